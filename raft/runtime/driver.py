@@ -178,11 +178,11 @@ class Driver:
         """Whether the node has stopped or failed."""
         return self._stopped
 
-    def know(self, addresses: Mapping[NodeId, str]) -> None:
+    def know(self, addresses: Mapping[NodeId, str], *, verified: bool = False) -> None:
         """Give the node the addresses of other servers. If several addresses are known for a
         server, :mod:`raft.runtime.reach` selects one.
         """
-        self._links.know(addresses)
+        self._links.know(addresses, verified=verified)
 
     @property
     def holds_lease(self) -> bool:

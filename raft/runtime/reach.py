@@ -1,7 +1,9 @@
 """Knows the addresses of the other servers, and which of these servers can be reached.
 
-Addresses come from three sources:
+Addresses come from four sources:
 
+* Addresses that the application has verified (:attr:`Addresses.verified`). They have the highest
+  priority, so that members with new addresses can elect a leader.
 * The cluster's configuration. A new configuration is used as soon as its entry is in this node's
   log.
 * The application (:meth:`Addresses.tell`). While this node's log is behind the leader's log,
@@ -24,9 +26,13 @@ from raft.ports.transport import Transport
 
 
 class Addresses:
-    """The addresses that one node knows. The module's docstring describes their sources."""
+    """The addresses that one node knows. The module's docstring describes their sources.
+
+    :ivar verified: the addresses at which the application has reached other servers.
+    """
 
     def __init__(self) -> None:
+        self.verified: dict[NodeId, str] = {}
         self._seen: dict[NodeId, str] = {}
         self._configured: dict[NodeId, str] = {}
         self._told: dict[NodeId, str] = {}
@@ -43,13 +49,7 @@ class Addresses:
             the newest configuration, so the addresses in this configuration have priority.
         :raises ValueError: for an empty id or address. No address is changed in this case.
         """
-        for node, address in addresses.items():
-            if not (isinstance(node, str) and node and isinstance(address, str) and address):
-                raise ValueError(
-                    f"can't use address {address!r} for server {node!r}; both must be text, and not"
-                    " empty"
-                )
-        self._told |= addresses
+        self._told |= _checked(addresses)
         if newest is not None:
             self.caught_up(newest)
 
@@ -75,9 +75,19 @@ class Addresses:
 
     def book(self, me: NodeId) -> dict[NodeId, str]:
         """The addresses of all other nodes."""
-        addresses = {**self._seen, **self._configured, **self._told}
+        addresses = {**self._seen, **self._configured, **self._told, **self.verified}
         addresses.pop(me, None)
         return addresses
+
+
+def _checked(addresses: Mapping[NodeId, str]) -> dict[NodeId, str]:
+    for node, address in addresses.items():
+        if not (isinstance(node, str) and node and isinstance(address, str) and address):
+            raise ValueError(
+                f"can't use address {address!r} for server {node!r}; both must be text, and not"
+                " empty"
+            )
+    return dict(addresses)
 
 
 def holds_all_of(message: AppendRequest, node: RaftNode) -> bool:
@@ -101,11 +111,13 @@ class Links:
         self._node = node
         self._transport = transport
 
-    def know(self, addresses: Mapping[NodeId, str]) -> None:
-        """Store addresses from the application; see :meth:`Addresses.tell`."""
-        self.addresses.tell(
-            addresses, self._node.configuration if self._node.role is Role.LEADER else None
-        )
+    def know(self, addresses: Mapping[NodeId, str], *, verified: bool) -> None:
+        """Store addresses from the application; see :meth:`raft.RaftServer.know`."""
+        if verified:
+            self.addresses.verified = _checked(addresses)
+        else:
+            leads = self._node.role is Role.LEADER
+            self.addresses.tell(addresses, self._node.configuration if leads else None)
         self._connect()
 
     def configured(self) -> None:

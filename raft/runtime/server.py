@@ -366,19 +366,19 @@ class RaftServer:
         future: asyncio.Future[tuple[bytes, ...]] = asyncio.get_running_loop().create_future()
         await answer(future, self.driver.requests.change(wanted, resolver(future), within, seen))
 
-    def know(self, addresses: Mapping[NodeId, str]) -> None:
+    def know(self, addresses: Mapping[NodeId, str], *, verified: bool = False) -> None:
         """Give the node the addresses of other servers, as ``host:port``. A server that joins needs
         this, because it must answer its leader before it has received a configuration.
 
-        Pass only addresses that are correct now. These addresses have priority over the
-        configuration until this node has all entries that its leader has committed. After that, the
-        configuration has priority, because it is newer. For servers that are not in the
-        configuration, the given addresses are used until this method is called again. The node does
-        not store the addresses on disk.
+        These addresses have priority over the configuration until this node has all entries that
+        its leader has committed. The node does not store the addresses on disk.
 
+        :param verified: True if the application has reached the servers at these addresses. Such
+            addresses always have priority, so that members that have moved can elect a leader. They
+            replace all verified addresses of earlier calls.
         :raises ValueError: for an empty id or address. No address is changed in this case.
         """
-        self.driver.know(addresses)
+        self.driver.know(addresses, verified=verified)
 
     async def transfer(self, target: NodeId, within: float | None = None) -> NodeId:
         """Transfer leadership to ``target``, and wait until another node leads. New proposals wait

@@ -63,7 +63,7 @@ def test_signatures_of_the_server() -> None:
         "change": ["wanted", "within", "seen"],
         "read": ["function", "within", "lease"],
         "snapshot": [],
-        "know": ["addresses"],
+        "know": ["addresses", "verified"],
         "transfer": ["target", "within"],
         "status": [],
         "successors": [],

@@ -65,6 +65,14 @@ def test_a_leader_follows_its_configuration() -> None:
     assert addresses.book("a") == {"b": "b", "x": "apart"}
 
 
+def test_verified_addresses_have_priority() -> None:
+    """Even a leader uses them, because it needs a quorum to change the configuration."""
+    addresses = Addresses()
+    addresses.verified = {"b": "moved"}
+    addresses.tell({"b": "told"}, newest=configuration(a="a", b="b"))
+    assert addresses.book("a") == {"b": "moved"}
+
+
 def test_who_has_left_stays_reachable() -> None:
     """A former member keeps its last address while the node runs."""
     addresses = Addresses()
