@@ -26,7 +26,7 @@ UPGRADED_FROM = 83f514ae66236c458c66711ad346e6dc9943f092
 
 .POSIX:
 .SUFFIXES:
-.PHONY: help setup consul run test test-quick test-image raft-wheel-test sim sim-twice scenarios coverage explore sim-record explore-record crash-images differential mutants mutants-service session-faults watch-faults fuzz-http fuzz-cluster write-faults leader-changes older-copies upgrade-test verify format up down logs chaos-quick bench bench-quick bench-acl bench-redis bench-micro bench-cpu bench-million bench-growth bench-failover bench-waiters bench-wiped build lock docs clean clean-data
+.PHONY: help setup consul run test test-quick test-image raft-wheel-test sim sim-twice scenarios coverage explore sim-record explore-record crash-images differential mutants mutants-service session-faults watch-faults fuzz-http fuzz-cluster write-faults leader-changes older-copies upgrade-test verify format up upgrade down logs chaos-quick bench bench-quick bench-acl bench-redis bench-micro bench-cpu bench-million bench-growth bench-failover bench-waiters bench-wiped build lock docs clean clean-data
 
 help: ## list every target
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' Makefile
@@ -128,6 +128,9 @@ format: $(STAMP) ## bring the code into the house format
 up: ## three nodes in containers on 127.0.0.1:8501-8503, healthy when it returns
 	@docker/up.sh
 
+upgrade: ## rebuild the image, and replace the containers of `make up` one by one; the cluster stays available
+	@docker/up.sh --replace
+
 down: ## stop and remove the containers; their data stay
 	@docker/compose.sh down --remove-orphans
 
@@ -183,6 +186,7 @@ lock: $(STAMP) ## refresh the lock files (needs uv, which it installs into .venv
 
 docs: $(STAMP) ## the reference pages that are generated from the code
 	@$(BIN)/python -m service.settings.page > docs/settings.md
+	@$(BIN)/python -m service.api.metric_names > docs/metrics.md
 	@$(BIN)/python -m raft.testing.pages
 	@$(BIN)/python -m raft.testing.record_page docs/testing.md
 	@$(BIN)/python -m tests.compatibility

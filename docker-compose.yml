@@ -80,12 +80,6 @@ x-node: &node
     - ALL
   security_opt:
     - no-new-privileges:true
-  healthcheck:
-    test: ["CMD", "kvorum", "healthcheck"]
-    interval: 3s
-    timeout: 3s
-    retries: 4
-    start_period: 30s
   logging:
     driver: json-file
     options:
@@ -113,9 +107,9 @@ services:
       - no-new-privileges:true
     healthcheck:
       test: ["CMD", "test", "-s", "/tls/node1/node.pem", "-a", "-s", "/tls/node2/node.pem", "-a", "-s", "/tls/node3/node.pem"]
-      interval: 2s
-      timeout: 3s
-      retries: 15
+      interval: 10s
+      timeout: 30s
+      start_period: 60s
     logging:
       driver: json-file
       options:

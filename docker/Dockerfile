@@ -8,7 +8,7 @@ ENV PIP_DISABLE_PIP_VERSION_CHECK=1 \
     PIP_NO_CACHE_DIR=1 \
     PIP_ROOT_USER_ACTION=ignore
 WORKDIR /src
-# What changes seldom comes first, so that a change of the code installs nothing anew.
+# The lock files come first, so that a change of the code does not install the packages again.
 COPY requirements.lock requirements-build.lock ./
 RUN python3 -m venv /opt/build && python3 -m venv /opt/kvorum \
  && /opt/build/bin/pip install --quiet --only-binary :all: --no-deps --require-hashes --requirement requirements-build.lock \
@@ -34,13 +34,14 @@ LABEL org.opencontainers.image.title="kvorum" \
       org.opencontainers.image.version="${VERSION}" \
       org.opencontainers.image.revision="${REVISION}"
 # The official Python image ships without bytecode of the standard library, and a read-only root cannot keep any:
-# every health check would compile it again. /data belongs to the user, so that a new volume does too.
+# every start would compile it again. /data belongs to the user, so that a new volume does too.
 RUN groupadd --gid 10001 kvorum \
  && useradd --uid 10001 --gid 10001 --no-create-home --home-dir /data --shell /usr/sbin/nologin kvorum \
  && install --directory --owner=10001 --group=10001 --mode=0700 /data /authority /tls /tls/node1 /tls/node2 /tls/node3 \
  && python3 -m compileall -q -x '/(site-packages|test|tests|idlelib|tkinter|turtledemo|lib2to3)/' \
     "$(python3 -c 'import sysconfig; print(sysconfig.get_path("stdlib"))')"
 COPY --from=build /opt/kvorum /opt/kvorum
+COPY docker/healthcheck.sh /opt/kvorum/
 ENV PATH=/opt/kvorum/bin:${PATH} \
     PYTHONUNBUFFERED=1 \
     PYTHONDONTWRITEBYTECODE=1 \
@@ -52,6 +53,6 @@ WORKDIR /data
 VOLUME /data
 EXPOSE 8500 8300
 STOPSIGNAL SIGTERM
-HEALTHCHECK --interval=5s --timeout=3s --start-period=20s --retries=3 CMD ["kvorum", "healthcheck"]
+HEALTHCHECK --interval=10s --timeout=30s --start-period=60s --retries=3 CMD ["/opt/kvorum/healthcheck.sh"]
 ENTRYPOINT ["kvorum"]
 CMD ["server"]

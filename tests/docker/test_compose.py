@@ -15,6 +15,7 @@ sys.path.insert(0, str(TOP / "tests" / "processes"))
 
 from cluster import free_ports
 from consul_server import find_consul
+from patient_clients import Client
 
 pytestmark = [pytest.mark.docker, pytest.mark.slow, pytest.mark.timeout(900)]
 
@@ -72,14 +73,17 @@ def test_containers_are_confined(cluster: Cluster) -> None:
         run(["docker", "exec", node.container, "touch", "/data/written", "/tmp/written"])
 
 
-def test_health_check_is_that_of_the_command_line(cluster: Cluster) -> None:
-    """The engine calls a node healthy because `kvorum healthcheck` said so."""
+def test_health_check(cluster: Cluster) -> None:
+    """The engine calls a node healthy if it answers /livez, and the check can fail."""
     for node in cluster.nodes.values():
         health = json.loads(
             run(["docker", "inspect", "--format", "{{json .State.Health}}", node.container])
         )
         assert health["Status"] == "healthy"
-        assert health["Log"][-1]["ExitCode"] == 0
+        assert health["Log"][-1]["Output"] == "/livez: 200\n"
+    elsewhere = ["--env", "KVORUM_API_BIND=127.0.0.1:9", cluster.nodes["node1"].container]
+    with pytest.raises(ClusterError, match="ended with 1"):
+        run(["docker", "exec", *elsewhere, "/opt/kvorum/healthcheck.sh"])
 
 
 def test_cached_read(cluster: Cluster) -> None:
@@ -137,6 +141,31 @@ def test_chaos(cluster: Cluster, options: list[str]) -> None:
         check=False,
     )
     assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_changed_settings_restart_one_node_at_a_time(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """No request fails twice during the change. Invalid settings replace no container."""
+    before = Cluster().nodes  # an earlier test may have replaced a container
+    monkeypatch.setenv("KVORUM_LOG_LEVEL", "loud")
+    with pytest.raises(ClusterError, match="the new settings are invalid"):
+        run(["make", "upgrade"], UP_SECONDS_MAX)
+    assert Cluster().nodes == before
+
+    monkeypatch.setenv("KVORUM_LOG_LEVEL", "warning")
+    client = Client(0, [int(node.url.rpartition(":")[2]) for node in before.values()])
+    client.start()
+    try:
+        run(["make", "up"], UP_SECONDS_MAX)
+    finally:
+        client.stopping.set()
+        client.join()
+    cluster.nodes = Cluster().nodes
+    assert client.violations == []
+    assert client.repeated > 0
+    for node in cluster.nodes.values():
+        assert run(["docker", "exec", node.container, "printenv", "KVORUM_LOG_LEVEL"]) == "warning"
 
 
 def test_base_image_script_refuses_unknown_names() -> None:
