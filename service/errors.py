@@ -108,10 +108,15 @@ class BackendError(KvorumError):
 
 
 class NoLeader(BackendError):
-    """No leader was found in time. The command was not submitted."""
+    """No leader was found in time. The command was not submitted.
 
-    def __init__(self) -> None:
+    :param reason: the details, such as the unreachable members. They are not part of the error's
+        text, because Consul's clients compare this text.
+    """
+
+    def __init__(self, reason: str = "") -> None:
         super().__init__("No cluster leader")
+        self.reason = reason
 
 
 class RequestRejected(BackendError):

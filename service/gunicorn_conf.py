@@ -8,6 +8,7 @@ Workers keep no data, so gunicorn may replace them at any time.
 
 import os
 import sys
+from itertools import count
 from typing import Any
 
 import gunicorn.glogging
@@ -15,6 +16,7 @@ import gunicorn.glogging
 from service.lifetime import die_with_parent
 from service.logs import JsonLines, TextLines
 from service.open_files import connections_that_fit
+from service.reloading import WORKER_VARIABLE
 from service.settings import load
 from service.worker.certificate import Files
 from service.worker.drain import BACKLOG, STOP_SECONDS
@@ -92,9 +94,18 @@ control_socket_disable = True
 proc_name = "kvorum-web"
 
 
+def pre_fork(server: Any, worker: Any) -> None:
+    """Give a new worker the lowest free number. The metrics use this number as a label, so a worker
+    that replaces another one does not create new time series.
+    """
+    taken = {other.number for other in server.WORKERS.values()}
+    worker.number = next(number for number in count(1) if number not in taken)
+
+
 def post_fork(_server: Any, worker: Any) -> None:
     """Called in each new worker process. It ensures that the worker ends when its parent process
     ends, even if the parent is killed.
     """
     die_with_parent(worker.ppid)
+    os.environ[WORKER_VARIABLE] = str(worker.number)
     worker.https_files = None if _https is None else Files(*_https)

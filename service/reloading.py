@@ -28,6 +28,8 @@ REPORT_VARIABLE = "_KVORUM_REPORT_FD"
 """The environment variable with the number of a file descriptor. Through this descriptor, the agent
 sends the current settings to the supervisor, as lines of JSON.
 """
+WORKER_VARIABLE = "_KVORUM_WORKER"
+"""The environment variable with the number of a web worker. The first worker has the number 1."""
 
 Plain = str | int | float | bool
 

@@ -9,7 +9,10 @@ import asyncio
 import logging
 import ssl
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
+
+from cryptography.x509 import load_pem_x509_certificate
 
 from raft.core.model import NodeId
 from raft.transport.security import Contexts, Security, load_contexts, refuse_everyone
@@ -28,6 +31,7 @@ class Certificates:
 
     :ivar name_of: returns the name of the member with an id; None if the node does not know the id.
     :ivar security: the TLS settings of the node; None if the setting ``peer_tls`` is ``off``.
+    :ivar numbers: the values for ``/metrics``.
     :raises SettingsInvalid: when a file can't be used. The error names the settings.
     """
 
@@ -36,6 +40,7 @@ class Certificates:
         self.name_of: Callable[[NodeId], str | None] = lambda _: None
         self._owners: dict[NodeId, str] = {}
         self._seen = versions(self._paths)
+        self.numbers: dict[str, float] = {}
         self.security: Security | None = None
         if settings.peer_tls != "off":
             try:
@@ -77,7 +82,12 @@ class Certificates:
     def _load(self) -> Contexts:
         if not self._is_set:
             return refuse_everyone()
-        return load_contexts(*self._paths)
+        contexts = load_contexts(*self._paths)
+        with suppress(ValueError):  # OpenSSL accepts some files that this parser refuses
+            certificate = load_pem_x509_certificate(self._paths[0].read_bytes())
+            expiry = certificate.not_valid_after_utc.timestamp()
+            self.numbers = {"certificate_expiry_timestamp_seconds": expiry}
+        return contexts
 
     @property
     def _paths(self) -> tuple[Path, Path, Path]:

@@ -47,6 +47,7 @@ class Desk:
         valid, workers serve reads without asking the agent.
     :ivar reload: reads the settings again; see :class:`service.agent.reloading.Reloading`.
     :ivar acl_may_differ: called when access control may have been turned on or off.
+    :ivar warnings: returns one sentence for each member that is unreachable or has a wrong address.
     """
 
     def __init__(
@@ -67,6 +68,7 @@ class Desk:
         self.suspect: Callable[[], None] = lambda: None
         self.reload: Reload = _no_reload
         self.acl_may_differ: Callable[[], None] = lambda: None
+        self.warnings: Callable[[], list[str]] = list
         self._values: dict[str, Plain] = {}
         self._started = asyncio.Event()
         self._waiting: set[asyncio.Task[None]] = set()
@@ -204,7 +206,7 @@ class Desk:
     def _propose(self, worker: WorkerLink, ids: list[int], commands: list[bytes]) -> None:
         def settle(outcome: Sequence[bytes] | RaftError) -> None:
             if isinstance(outcome, RaftError):
-                worker.send(protocol.Failed(ids, _kind(outcome), str(outcome)))
+                worker.send(protocol.Failed(ids, _kind(outcome), self._explain(str(outcome))))
                 return
             for id_, result in zip(ids, outcome, strict=True):
                 if (failed := failure(result)) is not None:
@@ -225,7 +227,7 @@ class Desk:
     def _barrier(self, worker: WorkerLink, id_: int, *, lease: bool) -> None:
         def settle(outcome: int | RaftError) -> None:
             if isinstance(outcome, RaftError):
-                worker.send(protocol.Failed([id_], NO_LEADER, str(outcome)))
+                worker.send(protocol.Failed([id_], NO_LEADER, self._explain(str(outcome))))
             else:
                 worker.send(protocol.BarrierPassed(id_, outcome, self._machine.store.generation))
 
@@ -239,7 +241,7 @@ class Desk:
             try:
                 worker.send(protocol.Status(id_, await self.check(index)))
             except RaftError as error:
-                worker.send(protocol.Failed([id_], _kind(error), str(error)))
+                worker.send(protocol.Failed([id_], _kind(error), self._explain(str(error))))
 
         self._keep(ask())
 
@@ -260,11 +262,17 @@ class Desk:
     async def _answer_members(self, worker: WorkerLink, id_: int, operation: bytes) -> None:
         status, answer = await self._ask_members(operation)
         if status == NOT_HERE:
-            answer = answer | {"detail": self._reason() or answer["detail"]}
+            answer = answer | {"detail": self._explain(self._reason() or answer["detail"])}
         worker.send(protocol.Members(id_, status, membership.encode(answer)))
 
     async def _reload(self, worker: WorkerLink, id_: int) -> None:
         worker.send(protocol.Reloaded(id_, list(await self.reload())))
+
+    def _explain(self, error: str) -> str:
+        """If no leader is known, add the likely cause to an error: the unreachable members."""
+        if self._server is not None and self._server.leader is not None:
+            return error
+        return "; ".join([error, *self.warnings()])
 
     def _keep(self, work: Coroutine[Any, Any, None]) -> None:
         task = asyncio.get_running_loop().create_task(work)
@@ -292,6 +300,7 @@ class Desk:
             self._quitting,
             self._reason(),
             store.level,
+            self.warnings(),
         )
 
 

@@ -62,6 +62,10 @@ SWITCH_SECONDS = 0.0005
 for it. With Python's default of 5 ms, the event loop could notice the end of a disk write 5 ms too
 late.
 """
+RESOLVER_THREADS = 32
+"""The size of the event loop's thread pool, which resolves host names. With the default size, two
+names that get no response from the name server would delay all other names.
+"""
 
 
 def main() -> int:
@@ -71,6 +75,7 @@ def main() -> int:
     """
     import uvloop  # noqa: PLC0415 - only the process that runs the event loop needs it
 
+    os.environ.setdefault("UV_THREADPOOL_SIZE", str(RESOLVER_THREADS))
     keep_new_files_private()
     try:
         settings = load(os.environ)
@@ -142,7 +147,7 @@ class Agent:
                 security=self._certificates.security,
             )
             reporter = Reporter(me, machine, self._formation(stores), self._config.tick_ms)
-            reporter.numbers = lambda: self._reloading.numbers
+            reporter.numbers = lambda: self._reloading.numbers | self._certificates.numbers
             desk = Desk(
                 machine,
                 reporter.describe,
@@ -150,6 +155,7 @@ class Agent:
                 self._config.proposal_timeout_ms / 1000,
             )
             desk.configure(settings)
+            desk.warnings = reporter.warnings
             self._acl = AclSwitch(settings, desk.switch_acl)
             desk.acl_may_differ = self._acl.look
             desk.reload = self._reloading.reload

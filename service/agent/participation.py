@@ -18,7 +18,7 @@ from raft.storage.snapshots import FileSnapshots
 from raft.storage.sqlite import SqliteLog
 from raft.transport.http import HttpTransport
 from raft.transport.http_server import HttpServer
-from service.agent import cache_secret, checks, identity, membership, reaper
+from service.agent import cache_secret, checks, identity, locator, membership, reaper
 from service.agent.acl_keeper import AclKeeper
 from service.agent.acl_switch import AclSwitch
 from service.agent.caretaker import Caretaker
@@ -28,6 +28,7 @@ from service.agent.foresight import Foresight
 from service.agent.formation import Call
 from service.agent.invitations import Invitations
 from service.agent.levels import LevelledServer, Levels
+from service.agent.locator import Locator
 from service.agent.lock_delays import LockDelays
 from service.agent.membership import Membership
 from service.agent.observations import describe
@@ -128,6 +129,7 @@ class Participation:
                 task.cancel()
             await server.stop()
             self._reloading.detach()
+            self._reporter.locator = None
             if writer is not None:
                 self._reloading.listeners.remove(writer.configure)
                 await asyncio.to_thread(writer.stop)
@@ -153,6 +155,7 @@ class Participation:
             on_applied=desk.publish,
             on_lease=desk.lease.publish,
             foresee=Foresight(desk.lease, lambda: reporter.machine.store.acl_seen),
+            measure=reporter.measure,
             on_unknown=partial(_await_upgrade, reporter, desk),
         )
         server.check = self._levels.check
@@ -221,6 +224,7 @@ class Participation:
             self._expiry.run(server),
             self._delays.run(server),
             caretaker.run(),
+            self._make_locator(server).run(),
             self._acl.run(server, self._call),
             keep_acl.run(),
             self._levels.run(server),
@@ -230,6 +234,16 @@ class Participation:
         if self._settings.redis_url:
             work.append(cache_secret.provide(server, self._settings.data_dir))
         return [asyncio.create_task(one) for one in work]
+
+    def _make_locator(self, server: RaftServer) -> Locator:
+        settings, reporter = self._settings, self._reporter
+        seeds = [str(member.address) for member in settings.members]
+        seeds += [target for target in settings.join_targets if "://" not in target]
+        reporter.locator = Locator(
+            server, reporter.cluster_id, settings.peer_advertise, seeds=seeds, call=self._call
+        )
+        self._http.add_route(locator.PATH, reporter.locator.answer_peer)
+        return reporter.locator
 
     async def _until_stopped(
         self,

@@ -12,13 +12,15 @@ import msgspec
 from raft.core.model import NodeId
 from raft.core.status import Status
 from raft.errors import NodeStopped
+from raft.runtime.measures import Measured
 from raft.runtime.server import RaftServer
 from service.agent.formation import Formation
 from service.agent.identity import Identity
 from service.agent.levels import Levels
+from service.agent.locator import Locator
 from service.agent.machine import ObservedMachine
 from service.domain.levels import FEATURE_LEVEL
-from service.ipc.report import MemberReport, NodeReport, PeerReport
+from service.ipc.report import Durations, MemberReport, NodeReport, PeerReport
 
 
 class Reporter:
@@ -37,11 +39,13 @@ class Reporter:
         self.machine = machine
         self.server: RaftServer | None = None
         self.levels: Levels | None = None
+        self.locator: Locator | None = None
         self.numbers: Callable[[], dict[str, float]] = dict
         self.formation = formation
         self.upgrade = ""
         self._tick_ms = tick_ms
         self._started = time.monotonic()
+        self._durations = {kind.value: Durations() for kind in Measured}
 
     @property
     def cluster_id(self) -> str:
@@ -52,6 +56,14 @@ class Reporter:
     def waits_for(self) -> str:
         """The reason why the node is not ready; empty if the node is ready."""
         return self.upgrade or self.formation.waiting_for
+
+    def warnings(self) -> list[str]:
+        """One sentence for each other member that is unreachable or has a wrong address."""
+        return self.locator.warnings if self.locator else []
+
+    def measure(self, kind: Measured, seconds: float) -> None:
+        """Count a duration. Each kind is reported by only one thread, so no lock is needed."""
+        self._durations[kind].add(seconds)
 
     def name_of(self, node: NodeId) -> str | None:
         """The name of the member with this id; None if this node does not know the id."""
@@ -78,6 +90,9 @@ class Reporter:
             level_known=FEATURE_LEVEL,
             level_held_by=self.levels.held_by if self.levels else [],
             waits_for=self.waits_for,
+            warnings=self.warnings(),
+            unreachable=self.locator.unreachable if self.locator else [],
+            durations=self._durations,
         )
         fields: dict[str, Any] = msgspec.to_builtins(base)
         if self.server is not None:
@@ -140,9 +155,7 @@ class Reporter:
                 "raft_log_bytes": float(status.log_bytes),
                 "raft_uncommitted_bytes": float(status.uncommitted_bytes),
                 "raft_durable_index": float(status.durable_index),
-                "raft_disk_writes_total": float(disk.writes),
                 "raft_disk_entries_total": float(disk.entries),
-                "raft_disk_seconds_total": disk.seconds,
                 "raft_disk_slowest_seconds": disk.slowest,
                 "raft_put_off_total": float(server.put_off),
                 "raft_lease_held": float(lease),

@@ -9,6 +9,7 @@ from raft.storage.sqlite import SqliteLog
 from service.agent import identity
 from service.agent.identity import Identity
 from service.agent.machine import told_apart
+from service.settings.node_name import remember_name
 from service.store.machine import FIRST_GENERATION, KvMachine
 
 
@@ -36,6 +37,7 @@ def open_stores(data_dir: Path, name: str, generation: int = FIRST_GENERATION) -
     log = SqliteLog(data_dir)
     try:
         me = identity.load_identity(log, name)
+        remember_name(data_dir, name)
         with told_apart("open the state", data_dir, opening=True):
             return Stores(log, me, KvMachine(data_dir, generation))
     except BaseException:

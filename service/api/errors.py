@@ -6,10 +6,11 @@ from http import HTTPStatus
 
 from kvorum.errors import REJECTED, UNKNOWN
 from service.api.http import Answer
-from service.errors import BackendError, LevelTooLow
+from service.errors import BackendError, LevelTooLow, NoLeader
 
 TEXT = ("Content-Type", "text/plain; charset=utf-8")
 OUTCOME = "X-Kvorum-Outcome"
+REASON = "X-Kvorum-Reason"
 READ_METHODS = ("GET", "HEAD", "OPTIONS")
 
 
@@ -46,6 +47,8 @@ def backend_failure(error: BackendError, method: str) -> Answer:
     headers = [TEXT]
     if method not in READ_METHODS:
         headers.append((OUTCOME, error.outcome))
+    if isinstance(error, NoLeader) and error.reason:
+        headers.append((REASON, error.reason.encode("unicode_escape").decode()))
     status = (
         HTTPStatus.NOT_IMPLEMENTED
         if isinstance(error, LevelTooLow)

@@ -1,42 +1,27 @@
-"""The metrics of a worker and of its node, for Prometheus.
+"""Creates the response of ``/metrics``, in the text format of Prometheus.
 
-Counting a request takes only a few additions. The library prometheus-client only formats the
-result. Every worker counts its own requests, and sets the label ``worker`` to its process id. If a
-node has several workers, each request for the metrics reaches only one worker, and the response
-contains only the counts of this worker.
+:mod:`service.api.metric_names` defines the metrics, and this module supplies their values. Counting
+a request takes only a few additions. The library prometheus-client only formats the result.
 """
 
 import os
-from bisect import bisect_left
-from collections.abc import Iterator, Mapping
+import platform
+from collections.abc import Iterator
+from itertools import accumulate
 
-from prometheus_client import CollectorRegistry, generate_latest
-from prometheus_client.core import (
-    CounterMetricFamily,
-    GaugeMetricFamily,
-    HistogramMetricFamily,
-    Metric,
-)
+from prometheus_client import generate_latest
+from prometheus_client.core import Metric
+
+from service.api.metric_names import METRICS, PREFIX
+from service.ipc.report import BUCKETS_SECONDS, Durations, NodeReport
+from service.reloading import WORKER_VARIABLE
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
-BUCKETS_SECONDS = (
-    0.0005,
-    0.001,
-    0.0025,
-    0.005,
-    0.01,
-    0.025,
-    0.05,
-    0.1,
-    0.25,
-    0.5,
-    1.0,
-    2.5,
-    5.0,
-    10.0,
-)
-_COUNTER = "_total"
 _KNOWN_METHODS = frozenset({"GET", "PUT", "DELETE", "HEAD", "OPTIONS", "POST"})
+_BOUNDS = (*(str(float(bound)) for bound in BUCKETS_SECONDS), "+Inf")
+
+Sample = tuple[str, dict[str, str], float | Durations]
+"""The name of a metric without its prefix, the labels, and the value."""
 
 
 class Requests:
@@ -44,8 +29,7 @@ class Requests:
 
     def __init__(self) -> None:
         self.counts: dict[tuple[str, int], int] = {}
-        self._buckets = [0] * (len(BUCKETS_SECONDS) + 1)
-        self._seconds = 0.0
+        self.durations = Durations()
 
     def count(self, method: str, status: int, seconds: float, *, waited: bool = False) -> None:
         """Count a response.
@@ -56,60 +40,76 @@ class Requests:
         key = (method if method in _KNOWN_METHODS else "other", status)
         self.counts[key] = self.counts.get(key, 0) + 1
         if not waited:
-            self._buckets[bisect_left(BUCKETS_SECONDS, seconds)] += 1
-            self._seconds += seconds
-
-    def collect(self, worker: str) -> Iterator[Metric]:
-        """Return the counts as metrics."""
-        answered = CounterMetricFamily(
-            "kvorum_http_requests", "Answered requests.", labels=("worker", "method", "status")
-        )
-        for (method, status), number in sorted(self.counts.items()):
-            answered.add_metric((worker, method, str(status)), number)
-        yield answered
-        duration = HistogramMetricFamily(
-            "kvorum_http_request_seconds",
-            "Time to answer, without blocking queries.",
-            labels=("worker",),
-        )
-        total, steps = 0, []
-        for bound, number in zip((*BUCKETS_SECONDS, "+Inf"), self._buckets, strict=True):
-            total += number
-            steps.append((str(bound), float(total)))
-        duration.add_metric((worker,), steps, self._seconds)
-        yield duration
+            self.durations.add(seconds)
 
 
-def exposition(
-    requests: Requests, gauges: Mapping[str, float], agent: Mapping[str, float]
-) -> bytes:
+def exposition(requests: Requests, blocking_queries: int, report: NodeReport | None) -> bytes:
     """The text of ``/metrics``.
 
-    :param gauges: the values of this worker.
-    :param agent: the values of the node. They are the same for all workers.
+    :param blocking_queries: the number of blocking queries that wait in this worker.
+    :param report: the agent's report; None if the agent does not respond.
     """
-    registry = CollectorRegistry(auto_describe=False)
-    registry.register(_Collector(requests, gauges, agent))
-    return generate_latest(registry)
+    samples = [*_of_worker(requests, blocking_queries), ("agent_up", {}, float(report is not None))]
+    if report is not None:
+        samples += [*_of_node(report), *_of_peers(report)]
+    return generate_latest(_Collector(samples))
+
+
+def _of_worker(requests: Requests, blocking_queries: int) -> Iterator[Sample]:
+    worker = {"worker": os.environ.get(WORKER_VARIABLE, "1")}
+    for (method, status), number in sorted(requests.counts.items()):
+        yield "http_requests_total", worker | {"method": method, "code": str(status)}, number
+    yield "http_request_duration_seconds", worker, requests.durations
+    yield "blocking_queries", worker, blocking_queries
+
+
+def _of_node(report: NodeReport) -> Iterator[Sample]:
+    yield "build_info", {"version": report.version, "python": platform.python_version()}, 1
+    voters = [member for member in report.members if member.voter]
+    reachable = sum(member.name not in report.unreachable for member in voters)
+    numbers = {
+        "raft_has_leader": report.leader is not None,
+        "raft_is_leader": report.role == "leader",
+        "raft_spare_voters": reachable - (len(voters) // 2 + 1),
+        "raft_members": len(report.members),
+        "raft_term": report.term,
+        "raft_last_log_index": report.last_index,
+        "raft_commit_index": report.commit,
+        "raft_applied_index": report.applied,
+    }
+    for name, value in (numbers | report.numbers).items():
+        yield name, {}, value
+    for kind, durations in report.durations.items():
+        yield f"raft_{kind}_duration_seconds", {}, durations
+
+
+def _of_peers(report: NodeReport) -> Iterator[Sample]:
+    # While a member is being replaced, two members have one name. Each name may appear only once.
+    for name in sorted({member.name for member in report.members if member.id != report.id}):
+        yield "peer_reachable", {"peer": name}, name not in report.unreachable
+    for name, peer in {peer.name: peer for peer in report.peers}.items():
+        yield "raft_peer_lag_entries", {"peer": name}, report.last_index - peer.match_index
+        yield "raft_peer_last_contact_seconds", {"peer": name}, peer.last_contact_ms / 1000
 
 
 class _Collector:
-    def __init__(
-        self, requests: Requests, gauges: Mapping[str, float], agent: Mapping[str, float]
-    ) -> None:
-        self._requests = requests
-        self._gauges = gauges
-        self._agent = agent
+    def __init__(self, samples: list[Sample]) -> None:
+        self._samples = samples
 
     def collect(self) -> Iterator[Metric]:
-        worker = str(os.getpid())
-        yield from self._requests.collect(worker)
-        for name, value in self._gauges.items():
-            gauge = GaugeMetricFamily(
-                f"kvorum_worker_{name}", "A value of one web worker.", labels=("worker",)
-            )
-            gauge.add_metric((worker,), value)
-            yield gauge
-        for name, value in self._agent.items():
-            family = CounterMetricFamily if name.endswith(_COUNTER) else GaugeMetricFamily
-            yield family(f"kvorum_agent_{name}", "A value of the node.", value=value)
+        for name, (kind, text) in METRICS.items():
+            metric = Metric(PREFIX + name.removesuffix("_total"), text, kind)
+            for _, labels, value in (sample for sample in self._samples if sample[0] == name):
+                if isinstance(value, Durations):
+                    _add_histogram(metric, labels, value)
+                else:
+                    metric.add_sample(PREFIX + name, labels, float(value))
+            if metric.samples:
+                yield metric
+
+
+def _add_histogram(metric: Metric, labels: dict[str, str], durations: Durations) -> None:
+    for bound, total in zip(_BOUNDS, accumulate(durations.counts), strict=True):
+        metric.add_sample(f"{metric.name}_bucket", labels | {"le": bound}, total)
+    metric.add_sample(f"{metric.name}_count", labels, sum(durations.counts))
+    metric.add_sample(f"{metric.name}_sum", labels, durations.seconds)

@@ -192,6 +192,7 @@ class NodeState(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=15):
         ready.
     :param level: the feature level of the cluster. Workers do not propose commands that need a
         higher level.
+    :param warnings: one sentence for each other member that is unreachable or has a wrong address.
     """
 
     leader_known: bool
@@ -202,6 +203,7 @@ class NodeState(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=15):
     quitting: bool
     reason: str
     level: int = FIRST
+    warnings: list[str] = []
 
 
 class Members(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=16):
@@ -265,7 +267,7 @@ version can send, the outcome is unknown.
 def to_error(failed: Failed) -> BackendError:
     """Convert a :class:`Failed` message to an exception."""
     if failed.kind == "no-leader":
-        return NoLeader()
+        return NoLeader(failed.reason)
     return _ERRORS.get(failed.kind, OutcomeUnknown)(failed.reason)
 
 

@@ -6,11 +6,31 @@ an older agent does not send a field, the field gets its default value. Unknown 
 newer agent can send, are ignored.
 """
 
+from bisect import bisect_left
 from typing import Any
 
 import msgspec
 
 from service.domain.levels import FIRST
+
+BUCKETS_SECONDS = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10)
+
+
+class Durations(msgspec.Struct):
+    """A histogram of durations.
+
+    :param counts: the number of durations in each bucket. :data:`BUCKETS_SECONDS` has the upper
+        limits of the buckets. The last bucket has no limit.
+    :param seconds: the sum of all durations.
+    """
+
+    counts: list[int] = msgspec.field(default_factory=lambda: [0] * (len(BUCKETS_SECONDS) + 1))
+    seconds: float = 0.0
+
+    def add(self, seconds: float) -> None:
+        """Count one duration."""
+        self.counts[bisect_left(BUCKETS_SECONDS, seconds)] += 1
+        self.seconds += seconds
 
 
 class MemberReport(msgspec.Struct, frozen=True):
@@ -61,8 +81,10 @@ class NodeReport(msgspec.Struct, frozen=True):
     :param level_held_by: the members that prevent a higher feature level, because they do not
         support it or do not respond. Empty if this node is not the leader.
     :param waits_for: the reason why the node is not ready; empty if it is ready.
-    :param numbers: further values for ``/metrics``. In ``/metrics``, the name of each value begins
-        with ``kvorum_agent_``.
+    :param numbers: further values for ``/metrics``; :mod:`service.api.metric_names` explains them.
+    :param durations: histograms for ``/metrics``.
+    :param warnings: one sentence for each other member that is unreachable or has a wrong address.
+    :param unreachable: the names of the members that don't respond to this node.
     """
 
     name: str = ""
@@ -89,6 +111,9 @@ class NodeReport(msgspec.Struct, frozen=True):
     level_known: int = FIRST
     level_held_by: list[str] = []
     waits_for: str = ""
+    durations: dict[str, Durations] = {}
+    warnings: list[str] = []
+    unreachable: list[str] = []
 
     @property
     def leader(self) -> MemberReport | None:

@@ -7,7 +7,8 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from service.errors import SettingsInvalid
-from service.settings.rules import broken_rules, derive, host_name, member_problems
+from service.settings.node_name import default_name
+from service.settings.rules import broken_rules, derive, member_problems
 from service.settings.sources import Given, collect, shown
 from service.settings.table import SETTINGS, Settings
 from service.settings.values import convert, spelled
@@ -61,7 +62,7 @@ def load_with_origins(
             )
     settings = Settings(**values)
     if not settings.name:
-        settings = replace(settings, name=host_name())
+        settings = replace(settings, name=default_name(settings.data_dir))
     together = member_problems(settings)
     if not (problems or together):
         settings = derive(settings)

@@ -2,8 +2,6 @@
 settings.
 """
 
-import re
-import socket
 from collections.abc import Iterator
 from dataclasses import replace
 from hashlib import sha256
@@ -12,19 +10,13 @@ from tempfile import gettempdir
 
 from kvorum.addresses import WILDCARDS, Address, parse_address
 from service.addresses import parse_members
+from service.settings.node_name import host_name
 from service.settings.table import SETTINGS, Settings
 
 SOCKET_PATH_BYTES_MAX = 100
 COMMAND_OVERHEAD_BYTES = 65_536
 _CERTIFICATE = ("peer_tls_cert", "peer_tls_key", "peer_tls_ca")
 _API_CERTIFICATE = ("api_tls_cert", "api_tls_key")
-
-
-def host_name() -> str:
-    """The name of this host, as the default name of the node. Characters that a node's name can't
-    contain are replaced.
-    """
-    return re.sub(r"[^A-Za-z0-9._-]", "-", socket.gethostname())[:63].lstrip("._-") or "node"
 
 
 def member_problems(settings: Settings) -> list[str]:

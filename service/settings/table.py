@@ -62,7 +62,10 @@ class Settings:
     """
 
     name: str = _row(
-        "", "The name of the node, unique in the cluster.", form="name", derived="the host's name"
+        "",
+        "The name of the node, unique in the cluster.",
+        form="name",
+        derived="the name that is stored in `data_dir`, or the host's name",
     )
     data_dir: Path = _row(  # noqa: RUF009 - a Path is immutable
         Path("kvorum-data"),

@@ -27,7 +27,7 @@ from raft.core.model import Boundary, Configuration, Member
 from raft.errors import MessageRefused
 from raft.transport import codec
 from raft.transport.http_server import MESSAGES_PATH, SNAPSHOT_PATH
-from service.agent import checks, formation, membership
+from service.agent import checks, formation, locator, membership
 from tests.fuzz.by_type import maker_of
 from tests.fuzz.inputs import (
     CLUSTER_ID,
@@ -173,6 +173,7 @@ def _question(dice: Random) -> Input:
     path, question = dice.choice(
         (
             (formation.PATH, {}),
+            (locator.PATH, _announcement(dice)),
             (checks.PATH, {"cluster_id": CLUSTER_ID, "index": dice.choice(NUMBERS)}),
             (membership.PATH, {"operation": {"type": "members", "stale": chance(dice, 0.5)}}),
             (membership.PATH, {"operation": {"type": "health"}}),
@@ -187,6 +188,13 @@ def _question(dice: Random) -> Input:
     if chance(dice, 0.05):
         body = b"[" * dice.choice(DEPTHS)
     return _request(dice.choice((0, 1, 2, LEADER)), path, body)
+
+
+def _announcement(dice: Random) -> dict[str, Any]:
+    """An address that is invalid, or at which no node runs."""
+    address = dice.choice(("127.0.0.1:1", "127.0.0.1:99999", "[::1", ""))
+    node = dice.choice((*NODE_IDS, *STRANGERS))
+    return {"cluster_id": CLUSTER_ID, "id": node, "process": odd_text(dice), "address": address}
 
 
 def _change(dice: Random) -> dict[str, Any]:

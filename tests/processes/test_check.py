@@ -81,7 +81,7 @@ def test_a_new_cluster_rises_to_its_feature_level(cluster: Cluster) -> None:
         )
         assert (told["feature_level_known"], told["feature_level_held_by"]) == (FEATURE_LEVEL, [])
         assert (
-            f"kvorum_agent_feature_level {FEATURE_LEVEL}.0"
+            f"kvorum_feature_level {FEATURE_LEVEL}.0"
             in requests.get(f"{node.url}/metrics", timeout=10).text
         )
     code, found = check(cluster.nodes[0])

@@ -117,9 +117,7 @@ def test_stop_answers_waiting_queries_and_hands_over(cluster: Cluster) -> None:
 def _blocking_queries(node: Node) -> float:
     lines = requests.get(f"{node.url}/metrics", timeout=5).text.splitlines()
     return sum(
-        float(line.split()[-1])
-        for line in lines
-        if line.startswith("kvorum_worker_blocking_queries")
+        float(line.split()[-1]) for line in lines if line.startswith("kvorum_blocking_queries")
     )
 
 

@@ -56,7 +56,7 @@ def propose(node: Node, command: bytes) -> str:
 def metric(node: Node, name: str) -> float:
     """One number of ``/metrics``; 0 when it is not there."""
     lines = requests.get(f"{node.url}/metrics", timeout=5).text.splitlines()
-    found = (line.split()[1] for line in lines if line.startswith(f"kvorum_agent_{name} "))
+    found = (line.split()[1] for line in lines if line.startswith(f"kvorum_{name} "))
     return float(next(found, "0"))
 
 

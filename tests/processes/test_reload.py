@@ -64,7 +64,7 @@ def number(node: Node, name: str) -> float:
     """One of the agent's numbers."""
     lines = requests.get(f"{node.url}/metrics", timeout=5).text.splitlines()
     return next(
-        (float(line.split()[1]) for line in lines if line.startswith(f"kvorum_agent_{name} ")), -1.0
+        (float(line.split()[1]) for line in lines if line.startswith(f"kvorum_{name} ")), -1.0
     )
 
 

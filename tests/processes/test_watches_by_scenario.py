@@ -76,7 +76,7 @@ def waiting(node: Node) -> float:
     return next(
         float(line.rpartition(" ")[2])
         for line in lines
-        if line.startswith("kvorum_worker_blocking_queries{")
+        if line.startswith("kvorum_blocking_queries{")
     )
 
 

@@ -146,6 +146,7 @@ def _status(node: Node) -> dict[str, Any]:
             "uptime_seconds": report.uptime_seconds,
             "waits_for": report.waits_for,
         },
+        "warnings": report.warnings,
         "peers": [
             {
                 "id": peer.id,

@@ -9,6 +9,8 @@ from service.api.routing import READ_ONLY, Route
 from service.errors import BackendError
 
 METHODS = (*READ_ONLY, "HEAD")
+BARRIER_SECONDS = 2.0
+"""A node is ready only if the leader confirms a read within this time."""
 
 
 def routes(node: Node, requests: Requests, blocking: Blocking) -> list[Route]:
@@ -20,40 +22,25 @@ def routes(node: Node, requests: Requests, blocking: Blocking) -> list[Route]:
     def readyz(environ: Environ) -> Answer:
         checks = _checks(node)
         ready = not any(checks.values())
+        warnings = node.backend.node_state.warnings
         if "verbose" in environ["QUERY_STRING"]:
             lines = [
                 f"[-] {name}: {problem}" if problem else f"[+] {name}"
                 for name, problem in checks.items()
             ]
+            lines += [f"[!] {warning}" for warning in warnings]
             text = "\n".join([*lines, "ready" if ready else "not ready"])
         else:
             text = "ok" if ready else "; ".join(problem for problem in checks.values() if problem)
+            text += "".join(f"\nwarning: {warning}" for warning in warnings)
         return 200 if ready else 503, [TEXT], f"{text}\n".encode()
 
     def metrics(_: Environ) -> Answer:
-        state = node.backend.node_state
-        gauges = {
-            "blocking_queries": blocking.waiting,
-            "agent_connected": int(node.backend.connected),
-        }
-        agent: dict[str, float] = {
-            "leader_known": state.leader_known,
-            "leading": state.leading,
-            "applied": state.applied,
-        }
         try:
             report = node.report()
         except BackendError:
-            pass
-        else:
-            agent |= {
-                "term": report.term,
-                "commit": report.commit,
-                "last_index": report.last_index,
-                "members": len(report.members),
-            }
-            agent |= report.numbers
-        return 200, [("Content-Type", CONTENT_TYPE)], exposition(requests, gauges, agent)
+            report = None
+        return 200, [("Content-Type", CONTENT_TYPE)], exposition(requests, blocking.waiting, report)
 
     return [
         Route("/livez", METHODS, livez),
@@ -67,9 +54,24 @@ def _checks(node: Node) -> dict[str, str]:
     problem, or to an empty text if the check has passed.
     """
     state = node.backend.node_state
-    return {
+    checks = {
         "agent": "" if node.backend.connected else "the agent of this node can't be reached",
         "leader": "" if state.leader_known else "no leader is known",
         "state": state.reason,
         "stopping": "the node is stopping" if state.quitting else "",
     }
+    return checks if any(checks.values()) else checks | {"read": _read_problem(node)}
+
+
+def _read_problem(node: Node) -> str:
+    """Try the first step of a linearizable read. Knowing the leader is not enough: a node may
+    receive the leader's messages, but be unable to reach the leader, or be far behind.
+    """
+    try:
+        node.backend.barrier(BARRIER_SECONDS, lease=True)
+    except BackendError:
+        return (
+            f"a test read took more than {BARRIER_SECONDS:g} s; this node can't reach the leader,"
+            " or has not caught up yet"
+        )
+    return ""

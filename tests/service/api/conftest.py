@@ -34,7 +34,7 @@ from service.store.machine import KvMachine
 from service.store.reader import Reader
 
 LEADER = "127.0.0.1:8300"
-NUMBERS = {"log_entries": 4.0, "disk_writes_total": 7.0}
+NUMBERS = {"raft_log_bytes": 4.0, "raft_disk_entries_total": 7.0}
 LEADING = protocol.NodeState(
     leader_known=True, leading=True, contact=0.0, applied=3, generation=1, quitting=False, reason=""
 )

@@ -96,7 +96,7 @@ class Node:
         """Return once that many requests wait for a change."""
         deadline = time.monotonic() + PATIENCE_SECONDS
         while not re.search(
-            rb'kvorum_worker_blocking_queries\{worker="\d+"\} %d\.0\n' % count,
+            rb'kvorum_blocking_queries\{worker="\d+"\} %d\.0\n' % count,
             self.send(request("GET", b"/metrics")),
         ):
             assert time.monotonic() < deadline

@@ -139,7 +139,7 @@ def test_metrics(worker: Any, query: str) -> None:
     assert (
         gauges["consul.raft.state.leader"],
         gauges["consul.raft.applied_index"],
-        gauges["kvorum.log_entries"],
+        gauges["kvorum.raft_log_bytes"],
     ) == (1, 3, 4)
     assert list(told["Gauges"][0]) == ["Name", "Value", "Labels"]
     assert b".0," not in reply.body

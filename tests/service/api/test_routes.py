@@ -7,6 +7,8 @@ from typing import Any
 
 import pytest
 
+from service.errors import NoLeader
+
 TEXT = "text/plain; charset=utf-8"
 LEADER = "127.0.0.1:8300"
 
@@ -152,7 +154,7 @@ def test_liveness_and_readiness(worker: Any) -> None:
     assert worker.call("GET", "/readyz")[::2] == (200, b"ok\n")
     assert (
         worker.call("GET", "/readyz?verbose").body
-        == b"[+] agent\n[+] leader\n[+] state\n[+] stopping\nready\n"
+        == b"[+] agent\n[+] leader\n[+] state\n[+] stopping\n[+] read\nready\n"
     )
     for changes, problem in (
         ({"leader_known": False}, b"no leader is known"),
@@ -177,6 +179,20 @@ def test_liveness_and_readiness(worker: Any) -> None:
     assert worker.call("GET", "/livez").status == 200
 
 
+def test_a_node_that_can_not_read_is_not_ready(
+    worker: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Knowing the leader is not enough, because the connection may work in only one direction."""
+
+    def fail(_seconds: float, **_options: bool) -> None:
+        raise NoLeader
+
+    monkeypatch.setattr(type(worker.client), "barrier", staticmethod(fail))
+    reply = worker.call("GET", "/readyz")
+    assert reply.status == 503
+    assert b"can't reach the leader" in reply.body
+
+
 def test_metrics(worker: Any) -> None:
     """The text holds the worker's counts and the node's numbers, and is complete without
     the agent.
@@ -186,19 +202,21 @@ def test_metrics(worker: Any) -> None:
     reply = worker.call("GET", "/metrics")
     assert reply.headers["Content-Type"].startswith("text/plain; version=0.0.4")
     text = reply.body.decode()
-    assert 'kvorum_http_requests_total{method="GET",status="404"' in text
+    assert 'kvorum_http_requests_total{code="404",method="GET",worker="1"}' in text
     count = next(
-        line for line in text.splitlines() if line.startswith("kvorum_http_request_seconds_count")
+        line
+        for line in text.splitlines()
+        if line.startswith("kvorum_http_request_duration_seconds_count")
     )
     assert count.endswith(" 1.0"), "a blocking query must not count as a slow request"
     for line in (
-        "kvorum_agent_term 2.0",
-        "kvorum_agent_log_entries 4.0",
-        "# TYPE kvorum_agent_disk_writes_total counter",
-        "kvorum_agent_disk_writes_total 7.0",
-        "kvorum_agent_leading 1.0",
+        "kvorum_raft_term 2.0",
+        "kvorum_raft_log_bytes 4.0",
+        "# TYPE kvorum_raft_disk_entries_total counter",
+        "kvorum_raft_disk_entries_total 7.0",
+        "kvorum_raft_is_leader 1.0",
     ):
         assert line in text.splitlines()
     worker.agent.stop()
     worker.until(lambda: not worker.client.connected)
-    assert "kvorum_worker_agent_connected" in worker.call("GET", "/metrics").body.decode()
+    assert "kvorum_agent_up 0.0" in worker.call("GET", "/metrics").body.decode()

@@ -1,0 +1,20 @@
+"""The documentation of the metrics matches the code."""
+
+import re
+from pathlib import Path
+
+from service.api.metric_names import METRICS, page
+
+DOCS = Path(__file__).parents[2] / "docs"
+
+
+def test_the_page_is_up_to_date() -> None:
+    """If this test fails, run ``make docs``."""
+    assert (DOCS / "metrics.md").read_text() == page()
+
+
+def test_the_recommended_alerts_use_existing_metrics() -> None:
+    """An alert on a metric that does not exist would never fire."""
+    named = set(re.findall(r"`kvorum_(\w+)", (DOCS / "operations.md").read_text()))
+    assert named
+    assert named <= METRICS.keys()

@@ -1,0 +1,101 @@
+"""Real nodes return with new addresses, or don't return at all."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+import requests
+from cluster import Cluster, Node, free_ports, wait_until
+from prometheus_client.parser import text_string_to_metric_families
+
+from service.api.metric_names import METRICS, PREFIX
+
+pytestmark = [pytest.mark.processes, pytest.mark.timeout(300)]
+
+
+def new_addresses(*nodes: Node) -> dict[Node, str]:
+    """A free address for each node."""
+    ports = free_ports(len(nodes))
+    return {node: f"127.0.0.1:{port}" for node, port in zip(nodes, ports, strict=True)}
+
+
+def move(cluster: Cluster, addresses: dict[Node, str]) -> None:
+    """Restart nodes at other addresses. Only the settings of these nodes change."""
+    key = "-".join(addresses.values())
+    wait_until(lambda: cluster.leader().put(key, b"kept").text == "true", "a write succeeds")
+    for node, address in addresses.items():
+        node.kill()
+        node.peer = address
+    members = ",".join(f"{node.name}=https://{node.peer}" for node in cluster.nodes)
+    for node in addresses:
+        node.environ |= {"KVORUM_PEER_BIND": node.peer, "KVORUM_INITIAL_CLUSTER": members}
+    cluster.start_all()
+    expected = {node.name: node.peer for node in cluster.nodes}
+    wait_until(
+        lambda: {one["name"]: one["address"] for one in cluster.nodes[0].members()} == expected,
+        "the configuration contains the new addresses",
+    )
+    assert [node.get(key).content for node in cluster.nodes] == [b"kept"] * 3
+
+
+def metrics(node: Node) -> str:
+    """The text of ``/metrics``."""
+    return requests.get(f"{node.url}/metrics", timeout=10).text
+
+
+def kvorum(node: Node, *arguments: str) -> tuple[int, str]:
+    """Run a command. Return its exit code and all of its output."""
+    argv = [sys.executable, "-m", "kvorum", *arguments, "--http-addr", node.url]
+    done = subprocess.run(argv, capture_output=True, text=True, check=False)
+    return done.returncode, done.stdout + done.stderr
+
+
+@pytest.mark.slow
+def test_nodes_move(cluster: Cluster) -> None:
+    """A follower, the leader, two nodes that swap, and all nodes keep their ids and their data."""
+    cluster.start_all()
+    ids = [node.status()["node"]["id"] for node in cluster.nodes]
+    move(cluster, new_addresses(cluster.followers()[0]))
+    move(cluster, new_addresses(cluster.leader()))
+    one, other = cluster.leader(), cluster.followers()[0]
+    move(cluster, {one: other.peer, other: one.peer})
+    move(cluster, new_addresses(*cluster.nodes))
+    assert [node.status()["node"]["id"] for node in cluster.nodes] == ids
+
+
+def test_a_node_keeps_its_name_on_a_new_host(tmp_path: Path) -> None:
+    """Without a configured name, the node uses the name in its data directory."""
+    cluster = Cluster(tmp_path, 1)
+    [node] = cluster.nodes
+    try:
+        cluster.start_all()
+        node.terminate()
+        del node.environ["KVORUM_NAME"], node.environ["KVORUM_INITIAL_CLUSTER"]
+        cluster.start_all()
+        assert node.status()["node"]["name"] == "n1"
+    finally:
+        cluster.stop_all()
+
+
+@pytest.mark.slow
+def test_missing_nodes_are_named(cluster: Cluster) -> None:
+    """The log, ``/readyz``, the metrics and the command line say which nodes are missing."""
+    cluster.start_all()
+    leader, (first, second) = cluster.leader(), cluster.followers()
+    names = {family.name for family in text_string_to_metric_families(metrics(leader))}
+    assert names == {PREFIX + name.removesuffix("_total") for name in METRICS}
+
+    first.kill()
+    missing = [f"{node.name} at {node.peer} has been unreachable since" for node in (first, second)]
+    wait_until(lambda: missing[0] in leader.log(), "the leader logs the missing node")
+    assert f'kvorum_peer_reachable{{peer="{first.name}"}} 0.0' in metrics(leader)
+    assert "kvorum_raft_spare_voters 0.0" in metrics(leader)
+    assert kvorum(leader, "status")[0] == 10
+
+    second.kill()
+    wait_until(lambda: missing[1] in leader.unready(), "/readyz names the missing node")
+    for command, expected in (("status", 11), ("kv get a", 1), ("member list", 1)):
+        code, output = kvorum(leader, *command.split())
+        assert code == expected, output
+        assert all(text in output for text in missing), output

@@ -1,0 +1,152 @@
+"""Members learn each other's addresses, and accept only addresses that they have verified."""
+
+import asyncio
+import logging
+from dataclasses import replace
+from types import SimpleNamespace
+from typing import Any
+
+import msgspec
+import pytest
+
+from raft import Configuration, Member, Relocate
+from raft.transport.http_answer import Origin
+from raft.transport.resolver import Resolver
+from service.agent.locator import BODY_BYTES_MAX, SILENT_SECONDS, Announcement, Locator
+
+ALIAS = "cluster"
+"""A host name that resolves to the hosts of all running nodes."""
+
+
+class World:
+    """The members a, b and c, which are configured at ``a:1``, ``b:1`` and ``c:1``. a leads."""
+
+    def __init__(self) -> None:
+        self.configuration = Configuration(tuple(Member(one, one, f"{one}:1") for one in "abc"))
+        self.at: dict[str, Locator] = {}
+        self.old_versions: set[str] = set()
+        self.used: dict[str, dict[str, str]] = {}
+        self.now = 0.0
+        for name in "abc":
+            self.start(name, f"{name}:1")
+
+    def start(self, name: str, address: str, advertised: str = "", seed: str = "") -> None:
+        """Run a member at an address."""
+        server: Any = SimpleNamespace(
+            node_id=name,
+            leader="a",
+            leads=name == "a",
+            status=lambda: self,
+            know=lambda addresses, **_: self.used.update({name: dict(addresses)}),
+            change=self._change,
+        )
+        self.at[address] = Locator(
+            server,
+            "c1",
+            advertised or address,
+            seeds=seed.split(),
+            call=self._call,
+            clock=lambda: self.now,
+        )
+
+    def settle(self) -> list[str]:
+        """Let every node send a few rounds of announcements. Return the configured addresses."""
+        for locator in [*self.at.values()] * 4:
+            asyncio.run(locator.look())
+        return [member.address for member in self.configuration.members]
+
+    async def resolve(self, host: str, port: int) -> list[tuple[str, int]]:
+        """The name server."""
+        hosts = [address.partition(":")[0] for address in self.at] if host == ALIAS else [host]
+        return [(one, port) for one in hosts]
+
+    async def _call(self, address: str, _path: str, body: bytes, _: float) -> tuple[int, bytes]:
+        if address in self.old_versions:
+            return 404, b""
+        if address not in self.at:
+            raise ConnectionRefusedError(address)
+        return await self.at[address].answer_peer(body)
+
+    async def _change(self, change: Relocate) -> None:
+        voters = tuple(
+            one._replace(address=change.address) if one.id == change.node else one
+            for one in self.configuration.voters
+        )
+        self.configuration = replace(self.configuration, voters=voters)
+
+
+@pytest.fixture
+def world(monkeypatch: pytest.MonkeyPatch) -> World:
+    """Three members that have found each other."""
+    made = World()
+    monkeypatch.setattr(Resolver, "resolve", made.resolve)
+    made.settle()
+    return made
+
+
+@pytest.mark.parametrize("seed", [f"{ALIAS}:1", "new-b:1"])
+def test_all_members_move(world: World, seed: str) -> None:
+    """A shared host name is enough to find all members, and so is the address of one member."""
+    world.at.clear()
+    for name in "abc":
+        world.start(name, f"new-{name}:1", seed=seed)
+    assert world.settle() == ["new-a:1", "new-b:1", "new-c:1"]
+    assert world.used["c"] == {"a": "new-a:1", "b": "new-b:1"}
+
+
+@pytest.mark.parametrize("name", ["a", "b"])
+def test_a_wrong_setting_cuts_no_member_off(world: World, name: str) -> None:
+    """An advertised address is reported, but not used, if the member does not respond there."""
+    world.start(name, f"{name}:1", advertised="c:1")
+    assert world.settle() == ["a:1", "b:1", "c:1"]
+    [warning] = world.at["c:1"].warnings
+    assert warning.startswith(f"{name} advertises c:1, but responds only at {name}:1")
+
+
+def test_a_copy_of_a_running_member_is_not_used(world: World) -> None:
+    """The copy stays excluded after the original has stopped, until the copy starts again."""
+    world.start("b", "copy:1")
+    assert world.settle() == ["a:1", "b:1", "c:1"]
+    assert "stop the node at copy:1" in world.at["a:1"].warnings[0]
+    del world.at["b:1"]
+    assert world.settle() == ["a:1", "b:1", "c:1"]
+    world.start("b", "copy:1")
+    assert world.settle() == ["a:1", "copy:1", "c:1"]
+
+
+def test_an_unreachable_member_is_named(world: World, caplog: pytest.LogCaptureFixture) -> None:
+    """The warning is logged once. A member with an earlier version counts as reachable."""
+    caplog.set_level(logging.INFO, "service.agent.locator")
+    del world.at["b:1"], world.at["c:1"]
+    world.old_versions.add("c:1")
+    world.settle()
+    assert world.at["a:1"].warnings == []
+    world.now += SILENT_SECONDS
+    world.settle()
+    assert world.at["a:1"].unreachable == ["b"]
+    world.start("b", "b:1")
+    world.settle()
+    assert world.at["a:1"].warnings == []
+    assert caplog.messages == [
+        "b at b:1 has been unreachable since 1970-01-01 00:00:00 UTC",
+        "the node b is reachable again",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("announcement", "sender", "status"),
+    [
+        (Announcement("c1", "b", "p", "x:1"), "c", 403),
+        (Announcement("c2", "b", "p", "x:1"), "b", 409),
+        (Announcement("c1", "b", "p", "x\r\n:1"), "b", 400),
+        (Announcement("c1", "b", "p" * BODY_BYTES_MAX, "x:1"), "b", 400),
+    ],
+)
+def test_refused_announcements(
+    world: World, announcement: Announcement, sender: str, status: int
+) -> None:
+    """Only a member itself can announce its address."""
+    locator, body = world.at["a:1"], msgspec.json.encode(announcement)
+    assert asyncio.run(locator.answer_peer(body, Origin(names=(sender,))))[0] == status
+    asyncio.run(locator.look())
+    assert locator.warnings == []
