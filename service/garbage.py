@@ -15,7 +15,7 @@ number. This number of objects takes about five megabytes.
 """
 
 
-def look_seldom() -> None:
+def collect_less_often() -> None:
     """Exclude all existing objects from garbage collection, and run the collector for new objects
     less often; see :data:`GROWTH`. Call this function after all modules have been imported.
     """

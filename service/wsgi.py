@@ -6,7 +6,7 @@ import os
 
 from service.api.app import EXTENSION, create_app
 from service.api.fastpath import FastPath
-from service.garbage import look_seldom
+from service.garbage import collect_less_often
 from service.ipc.client import AgentClient
 from service.settings import load
 from service.store.reader import Reader
@@ -17,7 +17,7 @@ the current settings can differ from those in the environment. If the agent does
 time, the worker starts anyway, so that it can report the problem to clients.
 """
 
-look_seldom()
+collect_less_often()
 settings = load(os.environ)
 client = AgentClient(settings.socket_path)
 app = create_app(client, Reader(settings.data_dir), settings)

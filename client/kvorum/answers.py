@@ -119,7 +119,7 @@ def text_chunks(response: requests.Response) -> Iterator[str]:
 def array_items(chunks: Iterator[str]) -> Iterator[Any]:
     """Decode the items of a JSON array whose text arrives in pieces.
 
-    :raises ValueError: when the text is not an array, or the array is incomplete.
+    :raises ValueError: when the text is not an array, or the JSON array is incomplete.
     """
     decoder = json.JSONDecoder()
     buffer = ""

@@ -32,7 +32,7 @@ def base_url(address: str, *, tls: bool = False) -> str:
     try:
         return f"{scheme}://{parse_address(rest.rstrip('/'), _PORTS[scheme])}"
     except ValueError as error:
-        raise AddressInvalid(f"the address {address!r} can't be used: {error}") from error
+        raise AddressInvalid(f"the address {address!r} is invalid: {error}") from error
 
 
 def find_url(address: str | None, variables: Variables) -> str:

@@ -57,7 +57,7 @@ class Positions:
 
 
 def encode_positions(positions: tuple[Position, ...]) -> bytes:
-    """Encode positions for the record on disk."""
+    """Encode the last acknowledged log position of each member as bytes, for storage on disk."""
     return json.dumps(positions, separators=(",", ":")).encode()
 
 

@@ -192,7 +192,7 @@ def check_deadline(seconds: float) -> float:
     if not isinstance(seconds, int | float) or isinstance(seconds, bool):
         raise TypeError(f"the deadline is {seconds!r}; it must be a number of seconds")
     if isnan(seconds):
-        raise ValueError("the deadline is not a number; it must be a number of seconds")
+        raise ValueError("the deadline is NaN; it must be a number of seconds")
     if seconds <= 0:
         raise DeadlinePassed(f"the deadline of {seconds:g} s passed before the operation began")
     return seconds

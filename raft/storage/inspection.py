@@ -146,7 +146,7 @@ def hold_for_reading(directory: Path) -> Iterator[None]:
         raise DirectoryLocked(
             "reading the data directory",
             cause,
-            "stop it first, or ask the running node: kvorum status",
+            "stop the node first, or ask the running node: kvorum status",
         ) from error
     try:
         yield

@@ -159,7 +159,7 @@ class MemorySnapshotSink:
 
     def _require_open(self, operation: str) -> None:
         if not self._open:
-            raise StorageFailed(operation, "it was already committed or discarded")
+            raise StorageFailed(operation, "the snapshot was already committed or discarded")
 
 
 class MemorySnapshots:

@@ -401,7 +401,7 @@ def _decode(content: bytes) -> _Manifest:
         fields = json.loads(content)
         checksum = fields.pop("checksum")
         if checksum != _checksum(fields):
-            raise _Damaged("the checksum of its manifest is wrong")
+            raise _Damaged("the checksum of the manifest is wrong")
         if fields["format"] > FORMAT_VERSION:
             raise StorageVersion(
                 "reading a snapshot",

@@ -66,7 +66,7 @@ class AclSwitch:
             self._state.reopen()  # after a repair, the state is in another file
             found, _ = self._state.tables(acl_rows.switch)
         except (StateUnreadable, TimeoutError) as error:
-            log.debug("the state does not say yet whether access control is on: %s", error)
+            log.debug("this node can't read yet whether access control is on: %s", error)
             return
         if found is None or found == self._found:
             return
@@ -98,7 +98,7 @@ class AclSwitch:
                 if self._found is None and server.leads and self._may_decide:
                     await server.propose([encode(SwitchAcl(*self.now, initial=True))])
             except RaftError as error:
-                log.debug("the switch for access control could not be created yet: %s", error)
+                log.debug("the cluster could not store its access control setting yet: %s", error)
             await asyncio.sleep(pause_seconds)
             # During an upgrade, it can take long until all members support the switch.
             pause_seconds = min(2 * pause_seconds, PASS_SECONDS_MAX)

@@ -31,7 +31,7 @@ async def provide(server: RaftServer, data_dir: Path) -> None:
                     return
                 await server.propose([encode(wanted)])
             except (RaftError, StateUnreadable, TimeoutError) as error:
-                log.debug("the secret of the cache could not be created yet: %s", error)
+                log.debug("the key that signs cache entries could not be created yet: %s", error)
             await asyncio.sleep(PASS_SECONDS)
     finally:
         state.close()

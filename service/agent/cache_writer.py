@@ -211,6 +211,6 @@ class CacheWriter:
                 reason,
             )
         elif self._failing and not failing:
-            log.info("the cache gets updates again; older entries are not served")
+            log.info("the cache works again; values from before the failure are ignored")
         self._failing = failing
         self._met = self._met or not failing

@@ -188,8 +188,8 @@ class Caretaker:
             )
         if chosen:
             log.warning(
-                "removing %s, which has been silent for %d ms",
-                chosen[0].peer,
+                "the leader removes the member %s, which has been silent for %d ms",
+                next(one.name for one in status.configuration.members if one.id == chosen[0].peer),
                 self._silent_ms(chosen[0]),
             )
             await self._server.change(Remove(chosen[0].peer))

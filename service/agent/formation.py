@@ -232,7 +232,7 @@ async def ask_hello(call: Call, address: str) -> Hello:
     """
     status, body = await call(address, PATH, b"", ASK_SECONDS)
     if status != 200:
-        raise ConnectionError(f"it answered with status {status}")
+        raise ConnectionError(f"{address} answered with status {status}")
     try:
         hello = msgspec.json.decode(body, type=Hello)
     except (ValueError, RecursionError) as error:

@@ -48,7 +48,7 @@ from service.agent.report import Reporter
 from service.agent.space import MIB, ROOM_BYTES, Space
 from service.agent.stores import Stores, open_stores
 from service.errors import SettingsInvalid
-from service.garbage import look_seldom
+from service.garbage import collect_less_often
 from service.ipc.worker_links import listen
 from service.open_files import connections_that_fit
 from service.private import keep_new_files_private, narrow
@@ -88,7 +88,7 @@ def main() -> int:
     logs.configure(settings.log_level, settings.log_format, settings.name)
     sys.setswitchinterval(SWITCH_SECONDS)
     _let_others_finish()
-    look_seldom()
+    collect_less_often()
     try:
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
             return runner.run(Agent(settings, config, sources).run())
@@ -176,7 +176,7 @@ class Agent:
                 return LISTENER
             desk.open()
             log.info(
-                "node %s, incarnation %s, listens for peers on %s",
+                "the node %s (id %s) listens for peers on %s",
                 me.name,
                 me.incarnation,
                 settings.peer_bind,

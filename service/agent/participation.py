@@ -279,7 +279,7 @@ class Participation:
         elif not _is_over(removal) or self._stop.is_set():
             drained = await server.retire(RETIRE_SECONDS)
             if server.leads:
-                log.warning("the node stops as the leader, because no other node took over in time")
+                log.warning("no other node took over leadership in time; this node stops anyway")
             elif not drained:
                 log.warning("the node stops, although some requests are still waiting")
             else:
@@ -315,5 +315,5 @@ def _await_upgrade(reporter: Reporter, desk: Desk, unknown: EntryUnknown) -> Non
     reason, and serves only ``?stale`` reads until it is restarted with a newer version.
     """
     reporter.upgrade = f"{unknown}; the data are kept, and the node continues after its upgrade"
-    log.error("the node waits: %s", reporter.upgrade)
+    log.error("the node needs an upgrade: %s", reporter.upgrade)
     desk.retire()

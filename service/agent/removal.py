@@ -94,8 +94,8 @@ def check_disk(me: Identity, address: str, members: Sequence[MemberView]) -> Non
     if later is not None:
         raise StorageCorrupt(
             "comparing this node with the members of its cluster",
-            f"the data belong to {me.name} with the id {me.incarnation}, which has since joined as"
-            f" {later}: the disk holds an older copy",
+            f"the data belong to {me.name} with the id {me.incarnation}, but this node has"
+            f" rejoined as {later}: the disk holds an older copy",
         )
 
 

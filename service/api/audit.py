@@ -48,7 +48,9 @@ class Audit:
     def complete(
         self, environ: Mapping[str, Any], method: str, path: str, answer: Answer
     ) -> Answer:
-        """Log a response if necessary. If the request lacked a permission, add the reason."""
+        """Log refused requests, snapshots, and changes of the ACL or the members. If the request
+        lacked a permission, add the reason to the response.
+        """
         if answer[0] == FORBIDDEN:
             return self._refused(environ, method, path, answer)
         if answer[0] < 300 and (
@@ -79,7 +81,10 @@ class Audit:
         now = int(time.monotonic())
         if now != self._second:
             if self._lines > LINES_A_SECOND_MAX:
-                log.info("refused %d further requests", self._lines - LINES_A_SECOND_MAX)
+                log.info(
+                    "%d more requests were refused, but not logged",
+                    self._lines - LINES_A_SECOND_MAX,
+                )
             self._second, self._lines = now, 0
         self._lines += 1
         if self._lines <= LINES_A_SECOND_MAX:

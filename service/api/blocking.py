@@ -368,7 +368,7 @@ class Blocking:
             try:
                 self._backend.watch(on=False)
             except BackendError as error:
-                log.debug("the subscription to changes could not be ended: %s", error)
+                log.debug("the worker could not unsubscribe from key changes: %s", error)
 
 
 def _overlaps(query: Query, deleted: Prefixes) -> bool:

@@ -307,7 +307,7 @@ class StateReads:
         read: Callable[[Authorizer, Connection], Read],
         freshness: Freshness,
     ) -> Read:
-        """Like :meth:`look`, but the function also receives the permissions of a token.
+        """Run a function on the state and on a token's permissions; see :meth:`look`.
 
         :param token: the secret; None if access control is off, so that everything is permitted.
 
@@ -365,9 +365,9 @@ class StateReads:
             raise self._unreadable(error) from error
 
     def _own(self, local: Callable[[], Answered], place: int | None) -> Answered:
-        """Read this node's own state without a barrier. On the leader, wait first until all
-        acknowledged writes are applied. This is necessary because the leader can acknowledge a
-        write before applying it, but a client must be able to read what it has just written.
+        """Read this node's own state, which may be stale. A leader can acknowledge a write before
+        applying it. If the state lacks such a write, wait up to :data:`OWN_WRITES_SECONDS` and read
+        again, so that a client can read what it has just written.
         """
         if not self._backend.met:
             raise RequestRejected("the agent of this node has not opened the state yet")

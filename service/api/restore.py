@@ -356,4 +356,4 @@ class _Restore:
         try:
             self._backend.propose(encode(RestoreAbandon(self._parts.id)))
         except BackendError as error:
-            log.info("the parts of a failed restore could not be removed yet: %s", error)
+            log.info("a restore failed, and its temporary data could not be removed yet: %s", error)

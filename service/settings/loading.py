@@ -46,7 +46,7 @@ def load(
 def load_with_origins(
     environ: Mapping[str, str], flags: Mapping[str, str] | None = None, file: Path | None = None
 ) -> Effective:
-    """Like :func:`load`, but also return the source of each value."""
+    """Read the settings, and return them with the source of each value; see :func:`load`."""
     problems: list[str] = []
     given = collect(_SECRETS, environ, flags or {}, file, problems)
     values: dict[str, Any] = {}

@@ -143,7 +143,7 @@ def _read_file(file: Path) -> str:
     with file.open("rb") as stream:
         data = stream.read(FILE_BYTES_MAX + 1)
     if len(data) > FILE_BYTES_MAX:
-        raise ValueError(f"it has more than {FILE_BYTES_MAX} bytes")
+        raise ValueError(f"the file has more than {FILE_BYTES_MAX} bytes")
     return data.decode("utf-8")
 
 

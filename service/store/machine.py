@@ -338,9 +338,7 @@ class KvMachine(StateMachine):
         finally:
             held.close()
         if found is None:
-            raise RuntimeError(
-                "the digest is missing, although nothing has stopped its computation"
-            )
+            raise RuntimeError("computing the digest of the state returned no result")
         return found
 
     def close(self) -> None:

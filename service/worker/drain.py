@@ -106,7 +106,7 @@ def refuse_newcomers(listener: Any) -> bool:
     try:
         listener.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, bytes(program))
     except OSError as error:
-        log.debug("the listening socket can't filter new connections: %s", error)
+        log.debug("the stopping worker can't block new connections: %s", error)
         return False
     return True
 

@@ -5,7 +5,7 @@ import sys
 
 PROGRAM = """
 import gc
-from service.garbage import GROWTH, look_seldom
+from service.garbage import GROWTH, collect_less_often
 
 class Cycle:
     def __init__(self):
@@ -14,7 +14,7 @@ class Cycle:
 def collections():
     return sum(generation["collections"] for generation in gc.get_stats())
 
-look_seldom()
+collect_less_often()
 before = collections()
 for _ in range(50):
     wave = [[] for _ in range(10_000)]  # requests that come together, and go

@@ -195,12 +195,12 @@ class Permissions:
     def require_local(
         self, environ: Environ, level: str, resource: str, name: str | bytes = b""
     ) -> Authorizer:
-        """Like :meth:`require`, but find the permissions with :meth:`local`."""
+        """Refuse a request that lacks a permission. The token is looked up with :meth:`local`."""
         return _checked(self.local(environ), level, resource, name)
 
     def for_read(self, environ: Environ) -> Authorizer:
-        """Like :meth:`local`, but for reads: if the request is refused, the error response has the
-        index headers that every response to a read has.
+        """Return the permissions of a read request, using :meth:`local`. If the request is
+        refused, the error response gets the usual index headers of a read.
         """
         try:
             return self.local(environ)

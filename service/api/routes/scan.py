@@ -64,7 +64,8 @@ def routes(backend: AgentClient, access: Access) -> list[Route]:
 def _refuse_waiting(params: Params) -> None:
     if params.index:
         raise RequestRefused(
-            400, "/v1/scan does not wait for changes; GET /v1/kv/PREFIX?recurse&index=N does"
+            400,
+            "/v1/scan does not wait for changes; to wait, use GET /v1/kv/PREFIX?recurse&index=N",
         )
 
 

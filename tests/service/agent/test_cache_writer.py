@@ -169,7 +169,7 @@ def test_frozen_redis(state: Any, redis_server: Any, caplog: pytest.LogCaptureFi
     assert slowest < 1.0
     until(lambda: not state.writer._batches, "what could not be written is dropped")
     redis_server.thaw()
-    until(lambda: "the cache gets updates again" in caplog.text, "it works again")
+    until(lambda: "the cache works again" in caplog.text, "it works again")
     assert redis_server.value(b"a") in {None, b"300"}
     assert redis_server.ask(b"still") is None
     state.apply(KvPut(b"a", b"end"))

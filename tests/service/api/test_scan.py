@@ -144,7 +144,10 @@ def test_modes(worker: Any, query: str) -> None:
         ("limit=-1", "limit is '-1'; expected a number from 0 to 10000"),
         ("limit=", "limit is ''; expected a number from 0 to 10000"),
         ("limit=" + "9" * 50, f"limit is '{'9' * 50}'; expected a number from 0 to 10000"),
-        ("index=7", "/v1/scan does not wait for changes; GET /v1/kv/PREFIX?recurse&index=N does"),
+        (
+            "index=7",
+            "/v1/scan does not wait for changes; to wait, use GET /v1/kv/PREFIX?recurse&index=N",
+        ),
         (
             "consistency=x",
             'Invalid consistency "x", expected one of default, consistent, stale, available',
