@@ -1,7 +1,6 @@
 """The operations of a node's HTTP API."""
 
 import json
-from base64 import b64encode
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, BinaryIO, NamedTuple, Self
 from urllib.parse import quote
@@ -9,10 +8,11 @@ from urllib.parse import quote
 import requests
 from urllib3.exceptions import HTTPError as TransportError
 
-from kvorum import answers
+from kvorum import answers, transactions
 from kvorum.answers import CHUNK_BYTES, Entry, Page
 from kvorum.connection import Connection
 from kvorum.errors import ClientError
+from kvorum.transactions import key_path, operation
 
 ANSWER_SECONDS = 30.0
 CONSISTENCIES = ("default", "consistent", "stale", "available")
@@ -76,7 +76,8 @@ class Client:
 
     Every method that sends a request raises a :class:`ClientError` if the request fails. The client
     never repeats a write automatically. Keys are text. If a key contains bytes that are not UTF-8,
-    these bytes appear as surrogates, as in :func:`os.fsdecode`.
+    these bytes appear as surrogates, as in :func:`os.fsdecode`. Listings show each such byte as
+    U+FFFD. If a URL path can't carry a key, such as ``a//b``, the client uses a transaction.
 
     :param address: ``host:port`` or ``http(s)://host:port``. If this is None, the client uses the
         address in the environment variables, or ``127.0.0.1:8500`` if no variable is set.
@@ -142,13 +143,15 @@ class Client:
         :returns: the key with its value, or None if the key does not exist.
         :raises ValueError: for an unknown ``consistency``.
         """
-        response = self._node.request("GET", _key_path(key), _consistency(consistency))
+        if (path := key_path(key)) is None:
+            return transactions.get(self._node, key, _consistency(consistency))
+        response = self._node.request("GET", path, _consistency(consistency))
         if response.status_code == 404:
             return None
         rows = self._node.json(response, list)
         if len(rows) != 1:
             raise ClientError(f"{self.url} answered with {len(rows)} entries for one key")
-        return answers.entry(rows[0])
+        return answers.entry(rows[0])._replace(key=key)
 
     def put(
         self,
@@ -171,11 +174,12 @@ class Client:
         :returns: True if the key was written. False if the condition was not met. In this case,
             nothing has changed.
         """
+        if (path := key_path(key)) is None:
+            write = operation("set" if cas is None else "cas", key, value, flags, cas)
+            return transactions.write(self._node, [write], _headers(once))
         parameters = {"flags": flags} if flags else {}
         return self._node.verdict(
-            self._node.request(
-                "PUT", _key_path(key), parameters | _cas(cas), value, headers=_headers(once)
-            )
+            self._node.request("PUT", path, parameters | _cas(cas), value, headers=_headers(once))
         )
 
     def put_all(
@@ -188,13 +192,7 @@ class Client:
             text in total.
         :param once: makes the write repeatable.
         """
-        operations = [
-            {"KV": {"Verb": "set", "Key": key, "Value": b64encode(value).decode(), "Flags": flags}}
-            for key, value, flags in entries
-        ]
-        self._node.request(
-            "PUT", "/v1/txn", body=json.dumps(operations).encode(), headers=_headers(once)
-        ).close()
+        transactions.write(self._node, [operation("set", *one) for one in entries], _headers(once))
 
     def delete(self, key: str, *, cas: int | None = None, once: Once | None = None) -> bool:
         """Delete a key.
@@ -204,8 +202,11 @@ class Client:
         :returns: True if the key was deleted or did not exist. False if the condition was not met.
             In this case, nothing has changed.
         """
+        if (path := key_path(key)) is None:
+            write = operation("delete" if cas is None else "delete-cas", key, index=cas)
+            return transactions.write(self._node, [write], _headers(once))
         return self._node.verdict(
-            self._node.request("DELETE", _key_path(key), _cas(cas), headers=_headers(once))
+            self._node.request("DELETE", path, _cas(cas), headers=_headers(once))
         )
 
     def delete_tree(self, prefix: str, *, once: Once | None = None) -> bool:
@@ -216,8 +217,11 @@ class Client:
         :param once: makes the write repeatable.
         :returns: True.
         """
+        if (path := key_path(prefix)) is None:
+            write = operation("delete-tree", prefix)
+            return transactions.write(self._node, [write], _headers(once))
         return self._node.verdict(
-            self._node.request("DELETE", _key_path(prefix), {"recurse": ""}, headers=_headers(once))
+            self._node.request("DELETE", path, {"recurse": ""}, headers=_headers(once))
         )
 
     def keys(self, prefix: str = "", consistency: str = "default") -> list[str]:
@@ -225,9 +229,9 @@ class Client:
 
         :param consistency: see :meth:`get`.
         """
-        response = self._node.request(
-            "GET", _key_path(prefix), {"keys": ""} | _consistency(consistency)
-        )
+        if (path := key_path(prefix)) is None:
+            return [entry.key for entry in self.entries(prefix, consistency)]
+        response = self._node.request("GET", path, {"keys": ""} | _consistency(consistency))
         if response.status_code == 404:
             return []
         return [str(name) for name in self._node.json(response, list)]
@@ -240,8 +244,11 @@ class Client:
 
         :param consistency: see :meth:`get`.
         """
+        if (path := key_path(prefix)) is None:
+            yield from transactions.get_tree(self._node, prefix, _consistency(consistency))
+            return
         response = self._node.request(
-            "GET", _key_path(prefix), {"recurse": ""} | _consistency(consistency), stream=True
+            "GET", path, {"recurse": ""} | _consistency(consistency), stream=True
         )
         with response:
             if response.status_code == 404:
@@ -457,10 +464,6 @@ class Client:
         """
         response = self._node.send("GET", "/readyz")
         return response.status_code == 200, answers.text(response)
-
-
-def _key_path(key: str) -> str:
-    return "/v1/kv/" + quote(key.encode("utf-8", "surrogateescape"), safe="/")
 
 
 def _consistency(consistency: str) -> dict[str, str | int | bytes]:

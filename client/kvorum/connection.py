@@ -89,16 +89,16 @@ class Connection:
         headers: Headers = NOTHING,
         stream: bool = False,
     ) -> requests.Response:
-        """Send a request. Return the response if its status is below 400. For a GET request, also
+        """Send a request. Return the response if its status is below 300. For a GET request, also
         return a response with the status 404.
 
         :raises ClientError: when the response has another status, or when there is no response.
         """
         response = self.send(method, path, parameters, body, headers=headers, stream=stream)
-        if response.ok or (response.status_code == 404 and method == "GET"):
+        if response.status_code < 300 or (response.status_code == 404 and method == "GET"):
             return response
         with response:
-            raise self._refused(method, response)
+            raise self.refused(method, response)
 
     def send(
         self,
@@ -117,8 +117,7 @@ class Connection:
         request = self._session.prepare_request(
             requests.Request(method, self.url, headers=headers, data=body)
         )
-        # Set the URL here, because the library ``requests`` would otherwise remove "." and ".."
-        # from a key.
+        # Set the URL here, because the library ``requests`` would otherwise normalize the path.
         request.url = self.url + path + ("?" + query if query else "")
         try:
             response = self._session.send(
@@ -149,13 +148,19 @@ class Connection:
             f"the connection to {self.url} broke: {_cause(error)}{hint}", outcome
         ) from error
 
-    def _refused(self, method: str, response: requests.Response) -> ClientError:
+    def refused(self, method: str, response: requests.Response, reason: str = "") -> ClientError:
+        """Create the error for a response that does not report a success.
+
+        :param reason: the text of the error; empty to use the body of the response.
+        """
         status = response.status_code
         told = response.headers.get(answers.OUTCOME_HEADER, "").lower()
         if told not in (REJECTED, UNKNOWN):
             told = REJECTED if method == "GET" or 300 <= status < 500 else UNKNOWN
         problem = answers.problem(response)
-        text = problem.get("detail") or answers.text(response) or response.reason
+        if response.is_redirect:
+            reason = f"a redirect to {response.headers['Location']}; the client follows no redirect"
+        text = reason or problem.get("detail") or answers.text(response) or response.reason
         return ClientError(f"{self.url} answered {status}: {text}", told, status, problem)
 
     def verdict(self, response: requests.Response) -> bool:

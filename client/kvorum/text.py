@@ -1,4 +1,13 @@
-"""Makes text safe to show."""
+"""Checks text, and makes it safe to show."""
+
+
+def is_utf8(text: str) -> bool:
+    """Whether a text can be encoded as UTF-8. A text with invalid bytes (surrogates) can't."""
+    try:
+        text.encode()
+    except UnicodeEncodeError:
+        return False
+    return True
 
 
 def escaped(text: str) -> str:

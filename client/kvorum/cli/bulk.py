@@ -21,6 +21,7 @@ from kvorum import Client, ClientError, Once
 from kvorum.cli.console import printable
 from kvorum.cli.sources import Record
 from kvorum.errors import UNKNOWN
+from kvorum.text import is_utf8
 
 MESSAGES_MAX = 20
 _UNDER_WAY_PER_THREAD = 4
@@ -173,7 +174,7 @@ class BulkWriter:
             value = self._read(record)
             if isinstance(value, _Outcome):
                 outcomes.append(value)
-            elif not _is_text(record.key):
+            elif not is_utf8(record.key):
                 outcomes.append(self._put(record, value))
             else:
                 if together and size + len(value) > TOGETHER_BYTES_MAX:
@@ -201,14 +202,14 @@ class BulkWriter:
         if len(pairs) < 2:
             return [self._put(record, value) for record, value in pairs]
         entries = [(record.key, value, record.flags) for record, value in pairs]
-        once = self._once("\n".join(key for key, _, _ in entries))
+        once = self._once([key for key, _, _ in entries])
         counter, error = self._attempt(lambda client: client.put_all(entries, once=once), once)
         if error is not None and counter != UNKNOWN and not error.retryable:
             return [self._put(record, value) for record, value in pairs]
         return [_outcome(record, value, counter, error) for record, value in pairs]
 
     def _put(self, record: Record, value: bytes) -> _Outcome:
-        once = self._once(record.key)
+        once = self._once([record.key])
         return _outcome(
             record,
             value,
@@ -245,14 +246,14 @@ class BulkWriter:
             else:
                 return "written", None
 
-    def _once(self, key: str) -> Once | None:
+    def _once(self, keys: list[str]) -> Once | None:
         """Return the idempotency key for a write; None if the server does not support such keys.
         Each run of the command uses different idempotency keys.
         """
         if not self._since:
             return None
         return Once(
-            f"{self._run}-{sha256(key.encode('utf-8', 'surrogateescape')).hexdigest()}",
+            f"{self._run}-{sha256(ascii(keys).encode()).hexdigest()}",
             max(self._since, self._client().index),
         )
 
@@ -269,17 +270,6 @@ class BulkWriter:
         finally:
             for client in self._clients:
                 client.close()
-
-
-def _is_text(key: str) -> bool:
-    """Whether a key is valid UTF-8. Only such a key can be part of a transaction, because
-    transactions are sent as JSON.
-    """
-    try:
-        key.encode()
-    except UnicodeEncodeError:
-        return False
-    return True
 
 
 def _outcome(record: Record, value: bytes, counter: str, error: ClientError | None) -> _Outcome:

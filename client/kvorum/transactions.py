@@ -1,0 +1,114 @@
+"""Uses transactions to read and write the keys that a URL path can't carry.
+
+A node redirects a path that contains ``//``, ``/./`` or ``/../``. It refuses a path with
+unprintable characters, and a very long path. A transaction has its keys in the JSON body of the
+request, where these rules do not apply.
+"""
+
+import json
+import re
+from base64 import b64encode
+from collections.abc import Sequence
+from typing import Any
+from urllib.parse import quote
+
+import requests
+
+from kvorum import answers
+from kvorum.answers import Entry
+from kvorum.connection import NOTHING, Connection, Headers, Parameters
+from kvorum.errors import REJECTED, ClientError
+from kvorum.text import is_utf8
+
+PATH_CHARACTERS_MAX = 8_000
+"""Many proxies refuse a request line of more than 8 KiB."""
+_REDIRECTED = re.compile(r"//|/\.\.?(/|\Z)")
+# Two errors are normal results. Only the end of the error text identifies them.
+_CONDITION_NOT_MET = ", index is stale"
+_NO_SUCH_KEY = " doesn't exist"
+
+Operation = dict[str, str | int]
+
+
+def key_path(key: str) -> str | None:
+    """Return the URL path of a key or a prefix; None if the key needs a transaction."""
+    try:
+        raw = key.encode("utf-8", "surrogateescape")
+    except UnicodeEncodeError as error:
+        raise ClientError(f"the key {key!r} is not valid Unicode") from error
+    path = "/v1/kv/" + quote(raw, safe="/")
+    if _REDIRECTED.search(path) or not raw.decode("utf-8", "replace").isprintable():
+        return None
+    return None if len(path) > PATH_CHARACTERS_MAX and is_utf8(key) else path
+
+
+def operation(
+    verb: str, key: str, value: bytes = b"", flags: int = 0, index: int | None = None
+) -> Operation:
+    """Create one operation of a transaction.
+
+    :raises ClientError: when the key is not UTF-8. The node would use another key instead.
+    """
+    if not is_utf8(key):
+        raise ClientError(
+            f"the key {key!r} must be sent in a transaction, but a transaction accepts only keys in"
+            " UTF-8; rename the key"
+        )
+    made: Operation = {"Verb": verb, "Key": key, "Value": b64encode(value).decode(), "Flags": flags}
+    return made if index is None else made | {"Index": index}
+
+
+def write(node: Connection, operations: Sequence[Operation], headers: Headers) -> bool:
+    """Send a transaction that writes. Return False if a condition was not met."""
+    return _send(node, operations, _CONDITION_NOT_MET, NOTHING, headers) is not None
+
+
+def get(node: Connection, key: str, consistency: Parameters) -> Entry | None:
+    """Read a key; None if the key does not exist."""
+    found = _read(node, operation("get", key), consistency)
+    if found == []:
+        raise ClientError(f"Permission denied: the token may not read the key {key!r}", status=403)
+    return found[0] if found else None
+
+
+def get_tree(node: Connection, prefix: str, consistency: Parameters) -> list[Entry]:
+    """Read all keys that begin with a prefix."""
+    return _read(node, operation("get-tree", prefix), consistency) or []
+
+
+def _read(node: Connection, wanted: Operation, consistency: Parameters) -> list[Entry] | None:
+    try:
+        response = _send(node, [wanted], _NO_SUCH_KEY, consistency, NOTHING)
+    except ClientError as error:
+        error.outcome = REJECTED  # the request is a PUT, but it changes nothing
+        raise
+    if response is None:
+        return None
+    return [answers.entry(one.get("KV")) for one in node.json(response, dict).get("Results") or []]
+
+
+def _send(
+    node: Connection,
+    operations: Sequence[Operation],
+    expected_error: str,
+    parameters: Parameters,
+    headers: Headers,
+) -> requests.Response | None:
+    """Send a transaction. Return None if its error text ends with ``expected_error``."""
+    body = json.dumps([{"KV": one} for one in operations], ensure_ascii=False).encode()
+    response = node.send("PUT", "/v1/txn", parameters, body, headers=headers)
+    if response.status_code == 200:
+        return response
+    error = _first_error(response)
+    if error.endswith(expected_error):
+        return None
+    raise node.refused("PUT", response, error)
+
+
+def _first_error(response: requests.Response) -> str:
+    """The error text of the first failed operation; empty if the response has no such text."""
+    try:
+        content: Any = response.json()
+        return str(content["Errors"][0]["What"])
+    except (ValueError, LookupError, TypeError):
+        return ""
