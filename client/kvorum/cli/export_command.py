@@ -1,7 +1,7 @@
 """``kvorum kv export``."""
 
 import sys
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import BinaryIO
@@ -9,10 +9,10 @@ from typing import BinaryIO
 import click
 
 from kvorum import Client, Entry
-from kvorum.cli.console import consistency_options, node_options, say
+from kvorum.cli.console import FAILED, complain, consistency_options, leave, node_options, say
 from kvorum.cli.errors import ExportInvalid
 from kvorum.cli.progress import progress
-from kvorum.cli.targets import FORMATS, write_directory, write_stream
+from kvorum.cli.targets import FORMATS, loss, write_directory, write_stream
 
 
 @click.command("export")
@@ -50,8 +50,21 @@ def export_command(
     json and env, values must be text. `kvorum kv import` can read all formats. Other users can't
     read the files that --to creates.
     """
+    left_out: list[str] = []
+    losses: dict[str, str] = {}
+
+    def checked(client: Client, advance: Callable[[], None]) -> Iterator[Entry]:
+        for entry in client.entries(prefix, consistency):
+            advance()
+            if not _has_real_name(client, entry, consistency):
+                left_out.append(entry.key)
+                continue
+            if lost := loss(entry, form, prefix):
+                losses.setdefault(lost, entry.key)
+            yield entry
+
     with Client(address, token) as client, progress("exporting", None) as advance:
-        entries = _counted(client.entries(prefix, consistency), advance)
+        entries = checked(client, advance)
         if form == "dir":
             if target is None:
                 raise click.UsageError("--format dir requires --to DIRECTORY")
@@ -59,13 +72,22 @@ def export_command(
         else:
             with _output(target) as stream:
                 count = write_stream(entries, form, prefix, stream)
+    for lost, key in losses.items():
+        say(f"warning: {lost}, for example {key!r}; --format consul is exact")
+    for key in left_out:
+        complain(f"left out: {key!r} is not UTF-8; only kvorum snapshot save can save such a key")
     say(f"exported: {count} keys" + (f" to {target}" if target else ""))
+    leave(FAILED if left_out else 0)
 
 
-def _counted(entries: Iterable[Entry], advance: Callable[[], None]) -> Iterator[Entry]:
-    for entry in entries:
-        yield entry
-        advance()
+def _has_real_name(client: Client, entry: Entry, consistency: str) -> bool:
+    """Whether a listing shows the real name of a key. A listing replaces each byte that is not
+    UTF-8 with U+FFFD, but a real name can contain this character, too.
+    """
+    if "\ufffd" not in entry.key:
+        return True
+    stored = client.get(entry.key, consistency)
+    return stored is not None and stored.create_index == entry.create_index
 
 
 @contextmanager

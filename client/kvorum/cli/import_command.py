@@ -39,6 +39,12 @@ from kvorum.cli.sources import FORMATS, Source, open_source
     help="What PATH is.",
 )
 @click.option(
+    "--all",
+    "everything",
+    is_flag=True,
+    help='Also import .git and the like, and directories whose names begin with "..".',
+)
+@click.option(
     "--skip-unchanged",
     is_flag=True,
     help="Compare with the stored keys, and write only the differences.",
@@ -72,6 +78,7 @@ def import_command(
     path: Path,
     prefix: str,
     form: str,
+    everything: bool,
     skip_unchanged: bool,
     parallel: int,
     patience_seconds: float,
@@ -87,10 +94,11 @@ def import_command(
     write with an unknown outcome is repeated only on a kvorum server, where it takes effect only
     once.
     """
-    source = open_source(path, form, sys.stdin.buffer.read)
+    source = open_source(path, form, sys.stdin.buffer.read, prefix=prefix, everything=everything)
+    for note in source.notes:
+        say(printable(note))
     if not source.records:
         raise ImportInvalid(f"{path}: nothing to import")
-    source = _below(source, prefix)
 
     def connect() -> Client:
         return Client(address, token)
@@ -104,15 +112,6 @@ def import_command(
     if writer.stopped_by is not None:
         raise Terminated if writer.stopped_by == signal.SIGTERM else KeyboardInterrupt
     leave(_exit_code(tally))
-
-
-def _below(source: Source, prefix: str) -> Source:
-    if not prefix:
-        return source
-    base = prefix if prefix.endswith("/") else prefix + "/"
-    return source._replace(
-        records=[record._replace(key=base + record.key) for record in source.records]
-    )
 
 
 def _stored(connect: Callable[[], Client], prefix: str) -> dict[str, Digest]:
@@ -134,8 +133,6 @@ def _index(connect: Callable[[], Client]) -> int:
 
 
 def _report(source: Source, tally: Tally, seconds: float, output: str) -> None:
-    for note in source.notes:
-        say(note)
     for message in tally.messages:
         complain(printable(message))
     silent = tally.rejected + tally.unknown + tally.unreadable - len(tally.messages)

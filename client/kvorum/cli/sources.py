@@ -8,9 +8,7 @@ is read completely before the first key is written.
 """
 
 import json
-import os
 import re
-import stat
 import tomllib
 from base64 import b64decode
 from binascii import Error as Base64Error
@@ -20,6 +18,8 @@ from datetime import date, datetime, time
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from kvorum.cli.directory_source import find_files
+from kvorum.cli.env_file import read_env
 from kvorum.cli.errors import ImportInvalid
 from kvorum.cli.yaml_source import flatten_yaml
 
@@ -39,8 +39,6 @@ _SUFFIXES = {".json": "json", ".yaml": "yaml", ".yml": "yaml", ".toml": "toml", 
 _DEEP_KEY = re.compile(
     r"(?<![^\s=\[\]{},#])(?:[^\s.=\[\]{},#]+[ \t]*\.[ \t]*)" + f"{{{DEPTH_MAX}}}"
 )
-_ENV_LINE = re.compile(r"(?:export\s+)?([^\s=#'\"]+)\s*=\s*(.*)", re.DOTALL)
-_ENV_ESCAPES = {"n": "\n", "r": "\r", "t": "\t"}
 
 
 class Record(NamedTuple):
@@ -60,31 +58,47 @@ class Source(NamedTuple):
     notes: tuple[str, ...] = ()
 
 
-def open_source(path: Path, form: str, standard_input: Callable[[], bytes]) -> Source:
+def open_source(
+    path: Path,
+    form: str,
+    standard_input: Callable[[], bytes],
+    *,
+    prefix: str = "",
+    everything: bool = False,
+) -> Source:
     """Find the keys to import.
 
     :param path: a file, a directory, or ``-`` for standard input.
     :param form: one of :data:`FORMATS`; ``auto`` selects the format by the file name.
+    :param prefix: the folder in which all keys are placed.
+    :param everything: include the internal files of version control and of Kubernetes.
     :raises ImportInvalid: when the input is invalid; the text names the file and the position.
     """
     place = "standard input" if str(path) == "-" else str(path)
-    chosen = _guess(path, place) if form == "auto" else form
-    if chosen == "dir":
-        return _directory(path, place)
+    folder = as_folder(prefix)
     try:
+        if str(path) != "-":
+            path.stat()  # report a missing file before a problem with its format
+        chosen = _guess(path, place) if form == "auto" else form
+        if chosen == "dir":
+            return _directory(path, folder, everything)
         data = standard_input() if str(path) == "-" else path.read_bytes()
         text = data.decode("utf-8-sig")
     except OSError as error:
-        raise ImportInvalid(f"{place}: {error.strerror}") from error
+        raise ImportInvalid(f"{error.filename or place}: {error.strerror}") from error
     except UnicodeDecodeError as error:
         raise ImportInvalid(f"{place}: byte {error.start} is not UTF-8") from error
-    readers = {"json": _json, "consul": _json, "yaml": flatten_yaml, "toml": _toml, "env": _env}
+    readers = {"json": _json, "consul": _json, "yaml": flatten_yaml, "toml": _toml, "env": read_env}
     try:
-        return Source(
-            _unique(readers[chosen](text, place), place, GROWTH_MAX * len(data) + GROWTH_BYTES_MAX)
-        )
+        found = ((folder + key, value, flags) for key, value, flags in readers[chosen](text, place))
+        return Source(_unique(found, place, GROWTH_MAX * len(data) + GROWTH_BYTES_MAX))
     except RecursionError as error:
         raise ImportInvalid(f"{place}: nested too deeply") from error
+
+
+def as_folder(prefix: str) -> str:
+    """Add a slash to a prefix, unless the prefix is empty or already ends with a slash."""
+    return prefix and prefix.removesuffix("/") + "/"
 
 
 def _guess(path: Path, place: str) -> str:
@@ -99,30 +113,14 @@ def _guess(path: Path, place: str) -> str:
     return _SUFFIXES[suffix]
 
 
-def _directory(root: Path, place: str) -> Source:
-    """All regular files below ``root``. Links and special files are counted, but not imported."""
+def _directory(root: Path, folder: str, everything: bool) -> Source:
     if not root.is_dir():
-        raise ImportInvalid(f"{place}: this is not a directory")
-    records, skipped = [], 0
-
-    def fail(error: OSError) -> None:
-        raise ImportInvalid(f"{error.filename}: {error.strerror}") from error
-
-    for folder, folders, names in os.walk(root, onerror=fail):
-        folders.sort()
-        skipped += sum((Path(folder) / name).is_symlink() for name in folders)
-        for name in sorted(names):
-            file = Path(folder) / name
-            try:
-                regular = stat.S_ISREG(file.lstat().st_mode)
-            except OSError as error:
-                fail(error)
-            if regular:
-                records.append(Record(file.relative_to(root).as_posix(), file.read_bytes))
-            else:
-                skipped += 1
-    notes = (f"{skipped} links and special files ignored",) if skipped else ()
-    return Source(records, notes)
+        raise ImportInvalid(f"{root}: this is not a directory")
+    found = list(find_files(root, everything))
+    return Source(
+        [Record(folder + one.key, one.path.read_bytes) for one in found if not one.left_out],
+        tuple(f"left out: {one.key}: {one.left_out}" for one in found if one.left_out),
+    )
 
 
 def _unique(pairs: Iterable[tuple[str, bytes, int]], place: str, bytes_max: int) -> list[Record]:
@@ -232,29 +230,3 @@ def _scalar(value: Any) -> str:
     if isinstance(value, bool):
         return "true" if value else "false"
     return value.isoformat() if isinstance(value, (date, datetime, time)) else str(value)
-
-
-def _env(text: str, place: str) -> Iterator[tuple[str, bytes, int]]:
-    for number, line in enumerate(text.splitlines(), 1):
-        stripped = line.strip()
-        if not stripped or stripped.startswith("#"):
-            continue
-        match = _ENV_LINE.fullmatch(stripped)
-        if match is None:
-            raise ImportInvalid(f"{place}: line {number}: expected NAME=VALUE")
-        yield match[1], _env_value(match[2], f"{place}: line {number}").encode("utf-8"), 0
-
-
-def _env_value(text: str, place: str) -> str:
-    if text[:1] not in {"'", '"'}:
-        return re.split(r"\s#", text, maxsplit=1)[0].rstrip() if not text.startswith("#") else ""
-    quote = text[0]
-    body = r"[^']*" if quote == "'" else r'(?:[^"\\]|\\.)*'
-    match = re.fullmatch(rf"{quote}({body}){quote}\s*(#.*)?", text)
-    if match is None:
-        raise ImportInvalid(
-            f"{place}: the closing quotation mark is missing, or there is text after it"
-        )
-    if quote == "'":
-        return match[1]
-    return re.sub(r"\\(.)", lambda found: _ENV_ESCAPES.get(found[1], found[1]), match[1])

@@ -10,11 +10,37 @@ from typing import Any, BinaryIO
 import yaml
 
 from kvorum import Entry
+from kvorum.cli.directory_source import is_internal
+from kvorum.cli.env_file import quoted
 from kvorum.cli.errors import ExportInvalid
+from kvorum.cli.sources import DEPTH_MAX, as_folder
 
 FORMATS = ("consul", "json", "yaml", "env", "dir")
 _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
-_PLAIN = re.compile(r"[A-Za-z0-9_./:@%+,-]*")
+
+
+class _Dumper(yaml.SafeDumper):
+    """Writes YAML in which every text keeps its unprintable characters."""
+
+    def represent_str(self, data: str) -> yaml.ScalarNode:
+        """Use double quotes if necessary. In other styles, U+0085 is read back as a space."""
+        style = None if data.isprintable() else '"'
+        return self.represent_scalar("tag:yaml.org,2002:str", data, style)
+
+
+_Dumper.add_representer(str, _Dumper.represent_str)
+
+
+def loss(entry: Entry, form: str, prefix: str) -> str:
+    """Describe what an import with the same prefix would not restore; empty if nothing is lost."""
+    if form == "consul":
+        return ""
+    name = _below(entry.key, prefix)
+    if as_folder(prefix) + (_variable(name) if form == "env" else name) != entry.key:
+        return "an import will give other names to some keys"
+    if form == "dir" and is_internal(Path(name)):
+        return "an import without --all will leave out some keys"
+    return "an import will not restore the flags of some keys" if entry.flags else ""
 
 
 def write_stream(entries: Iterable[Entry], form: str, prefix: str, stream: BinaryIO) -> int:
@@ -40,8 +66,9 @@ def write_stream(entries: Iterable[Entry], form: str, prefix: str, stream: Binar
             + "\n"
         )
     else:
-        text = yaml.safe_dump(
+        text = yaml.dump(
             _nested([(key, _text_or_bytes(value)) for key, value in found]),
+            Dumper=_Dumper,
             allow_unicode=True,
             sort_keys=False,
         )
@@ -131,6 +158,8 @@ def _nested(pairs: Iterable[tuple[str, Any]]) -> dict[str, Any]:
     for key, value in pairs:
         level = root
         *folders, name = key.split("/")
+        if len(folders) >= DEPTH_MAX:
+            raise ExportInvalid(f"{key!r} has more than {DEPTH_MAX} levels; use --format consul")
         for folder in folders:
             level = level.setdefault(folder, {})
             if not isinstance(level, dict):
@@ -143,28 +172,19 @@ def _nested(pairs: Iterable[tuple[str, Any]]) -> dict[str, Any]:
     return root
 
 
+def _variable(key: str) -> str:
+    return re.sub(r"[/.-]", "_", key)
+
+
 def _env(pairs: Iterable[tuple[str, bytes]]) -> str:
     lines: dict[str, tuple[str, str]] = {}
     for key, value in pairs:
-        name = re.sub(r"[/.-]", "_", key)
+        name = _variable(key)
         if not _NAME.fullmatch(name):
             raise ExportInvalid(f"the key {key!r} can't be converted to the name of a variable")
         if name in lines:
             raise ExportInvalid(
                 f"the keys {lines[name][0]!r} and {key!r} would both become the variable {name}"
             )
-        lines[name] = (key, f"{name}={_quoted(_text(key, value))}\n")
+        lines[name] = (key, f"{name}={quoted(_text(key, value))}\n")
     return "".join(line for _key, line in lines.values())
-
-
-def _quoted(text: str) -> str:
-    if _PLAIN.fullmatch(text):
-        return text
-    escaped = (
-        text.replace("\\", "\\\\")
-        .replace('"', '\\"')
-        .replace("\n", "\\n")
-        .replace("\r", "\\r")
-        .replace("\t", "\\t")
-    )
-    return f'"{escaped}"'

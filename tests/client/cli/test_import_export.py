@@ -36,7 +36,7 @@ def files(tmp_path: Path) -> Path:
     (root / "sub" / "bytes").write_bytes(bytes(range(256)) * 40)
     (root / "sub" / "deep" / "empty").touch()
     (root / "sub" / "a b?c#d%ä").write_text("hard")
-    (root / "link").symlink_to("text.conf")
+    (root / "link").symlink_to(__file__)
     os.mkfifo(root / "pipe")
     return root
 
@@ -49,7 +49,8 @@ def test_a_directory_goes_in_and_comes_out_the_same(
     """
     ran = kvorum("kv", "import", str(files), "--prefix", "etc")
     assert ran.code == 0
-    assert "2 links and special files ignored" in ran.err
+    assert "left out: link: the link leads out of the directory" in ran.err
+    assert "left out: pipe: it is not a regular file" in ran.err
     assert "4 keys: 4 written, 0 unchanged, 0 rejected, 0 unknown" in ran.err
     assert {key.decode(): stored.value for key, stored in node.data.items()} == {
         f"etc/{name}": value for name, value in tree(files).items()
@@ -69,6 +70,7 @@ def test_every_form_can_be_read_back(node: Any, kvorum: Run, tmp_path: Path, for
         "p/empty": b"",
         "p/quoted": b"a'b\"c\\d\n#e",
         "p/utf8": "ä😀".encode(),
+        "p/breaks": "a\x85b\u2028c\x0b\r\n$x\0".encode(),
         "p/yes": b"yes",
         "p/null": b"null",
     }
@@ -76,6 +78,7 @@ def test_every_form_can_be_read_back(node: Any, kvorum: Run, tmp_path: Path, for
         values["p/binary"] = b"\x00\xff"
     if form != "env":
         values["p/sub/deep"] = b"1.10"
+        values["p/"] = b"the folder itself"
     for key, value in values.items():
         node.store(key, value)
     target = tmp_path / ("export." + {"consul": "json"}.get(form, form))
@@ -325,6 +328,7 @@ def test_ctrl_c_waits_for_what_is_under_way_and_tells_the_counts(
     [
         ("json", {"a": b"1", "a/b": b"2"}, "'a/b' has both a value and keys below it"),
         ("json", {"a": b"\xff"}, "'a' is not text"),
+        ("yaml", {"a/" * 100: b""}, "more than 100 levels"),
         ("env", {"1a": b""}, "'1a' can't be converted to the name of a variable"),
         ("env", {"a/b": b"", "a-b": b""}, "both become the variable a_b"),
         ("dir", {"../x": b""}, "'../x' can't be a file path"),
@@ -367,3 +371,22 @@ def test_a_reader_that_goes_away_is_no_traceback(node: Any, spawn: Spawn) -> Non
     process.stdin.close()
     assert process.wait(20) == 1
     assert b"Traceback" not in err
+
+
+@pytest.mark.parametrize(
+    "case",
+    [
+        ("json", "p/a", 1, "flags"),
+        ("yaml", "pa", 0, "other names"),
+        ("env", "p/a-b", 0, "other names"),
+        ("dir", "p/.git/a", 0, "--all"),
+    ],
+)
+def test_an_inexact_export_warns(
+    node: Any, kvorum: Run, tmp_path: Path, case: tuple[str, str, int, str]
+) -> None:
+    """An export names what an import would not restore."""
+    form, key, flags, expected = case
+    node.store(key, b"", flags)
+    ran = kvorum("kv", "export", "p", "--format", form, "--to", str(tmp_path / "out"))
+    assert (ran.code, expected in ran.err, repr(key) in ran.err) == (0, True, True)

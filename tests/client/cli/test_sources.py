@@ -225,9 +225,55 @@ def test_a_missing_file_and_a_missing_format_are_named(tmp_path: Path) -> None:
     with pytest.raises(ImportInvalid, match=r"absent\.json: No such file"):
         open_source(tmp_path / "absent.json", "auto", lambda: b"")
     with pytest.raises(ImportInvalid, match="is not a directory"):
-        open_source(tmp_path / "absent", "dir", lambda: b"")
+        open_source(Path(__file__), "dir", lambda: b"")
     with pytest.raises(
         ImportInvalid, match="standard input: the file name does not show the format"
     ):
         open_source(Path("-"), "auto", lambda: b"")
     assert open_source(Path("-"), "env", lambda: b"A=1").records[0].key == "A"
+
+
+@pytest.mark.parametrize("form", ["auto", "dir"])
+def test_a_missing_path_is_reported_as_missing(tmp_path: Path, form: str) -> None:
+    """The error for a path that does not exist is not about the format."""
+    with pytest.raises(ImportInvalid, match="missing: No such file or directory"):
+        open_source(tmp_path / "missing", form, lambda: b"")
+
+
+@pytest.mark.parametrize(
+    ("written", "value"),
+    [
+        ('="-----BEGIN\n# x\n\nB=1\n-----END" # comment', "-----BEGIN\n# x\n\nB=1\n-----END"),
+        ("='one\r\n two\\n'\r", "one\n two\\n"),
+        (r"='it\'s'", "it's"),
+        (r'="C:\dir \$x $y"', r"C:\dir $x $y"),
+        ("=#fff", "#fff"),
+        ("=a\u2028b\x0cc", "a\u2028b\x0cc"),
+        (": b=c", "b=c"),
+    ],
+)
+def test_env_values(tmp_path: Path, written: str, value: str) -> None:
+    """A quoted value can span lines, and only known escapes lose their backslash."""
+    assert read(tmp_path, ".env", f"A{written}\nZ=1") == {"A": value.encode(), "Z": b"1"}
+
+
+def test_a_mounted_volume_and_a_checkout(tmp_path: Path) -> None:
+    """Links inside the directory become keys. Every entry that is left out is named."""
+    root = tmp_path / "root"
+    for name in ("..d/level", "..d/sub/deep", ".git/config", ".hidden", "../secret"):
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_text(name)
+    bad = {"out": "../secret", "loop": "loop", "up": ".", "gone": "x", "git": ".git/config"}
+    links = {"..data": "..d", "level": "..data/level", "sub": "..data/sub", "..d/sub/back": ".."}
+    for name, target in (links | bad).items():
+        (root / name).symlink_to(target)
+    source = open_source(root, "auto", lambda: b"")
+    assert {one.key: one.read() for one in source.records} == {
+        ".hidden": b".hidden",
+        "level": b"..d/level",
+        "sub/deep": b"..d/sub/deep",
+    }
+    named = {note.split(": ")[1] for note in source.notes}
+    assert named == {"..d", "..data", ".git", "sub/back", *bad}
+    keys = {one.key for one in open_source(root, "auto", lambda: b"", everything=True).records}
+    assert keys & {".git/config", "..d/level", "out"} == {".git/config", "..d/level"}

@@ -1,0 +1,73 @@
+"""Finds the files that ``kvorum kv import`` reads from a directory.
+
+Kubernetes mounts a ConfigMap or a Secret as a directory of links. The links lead into an internal
+directory whose name begins with two dots. An import uses the names of the links as keys.
+"""
+
+import os
+from collections.abc import Iterator
+from pathlib import Path, PurePath
+from typing import NamedTuple
+
+_VERSION_CONTROL = frozenset({".git", ".hg", ".svn", ".bzr", ".jj"})
+
+
+class Found(NamedTuple):
+    """An entry of the directory.
+
+    :ivar path: the real path, without links.
+    :ivar left_out: the reason why the entry is not imported; empty if it is imported.
+    """
+
+    key: str
+    path: Path
+    left_out: str
+
+
+def find_files(root: Path, everything: bool) -> Iterator[Found]:
+    """Find all files below ``root``, and all entries that are left out.
+
+    :param everything: include the internal files of version control and of Kubernetes.
+    :raises OSError: when a directory can't be read.
+    """
+    root = root.resolve()
+    waiting = [("", root)]
+    while waiting:
+        prefix, folder = waiting.pop()
+        for entry in sorted(folder.iterdir()):
+            real = Path(os.path.realpath(entry)) if entry.is_symlink() else entry
+            reason = _reason_to_leave_out(entry, real, root, everything)
+            if not reason and real.is_dir():
+                waiting.append((f"{prefix}{entry.name}/", real))
+            else:
+                yield Found(prefix + entry.name, real, reason)
+
+
+def is_internal(file: PurePath) -> bool:
+    """Whether an import needs ``--all`` to include the file with this relative path."""
+    return _of_version_control(file) or _of_kubernetes(file.parent)
+
+
+def _reason_to_leave_out(entry: Path, real: Path, root: Path, everything: bool) -> str:
+    if not real.is_relative_to(root):
+        return "the link leads out of the directory"
+    target = real.relative_to(root)
+    if not everything and _of_version_control(target / entry.name):
+        return "it belongs to version control; --all includes it"
+    if not real.is_dir():
+        problem = "it is not a regular file" if real.exists() else "the link leads to no file"
+        return "" if real.is_file() else problem
+    if not everything and _of_kubernetes(PurePath(entry.name)):
+        return "it is an internal directory of a Kubernetes volume"
+    # Follow a link to a directory only from outside an internal directory into one. Such links
+    # can't form a loop.
+    enters = _of_kubernetes(target) and not _of_kubernetes(entry.relative_to(root))
+    return "" if real == entry or enters else "the link leads to a directory"
+
+
+def _of_version_control(path: PurePath) -> bool:
+    return not _VERSION_CONTROL.isdisjoint(path.parts)
+
+
+def _of_kubernetes(folder: PurePath) -> bool:
+    return any(name.startswith("..") for name in folder.parts)

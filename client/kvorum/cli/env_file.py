@@ -1,0 +1,59 @@
+"""Reads and writes ``.env`` files, with the quotes and comments of Docker Compose.
+
+Unlike Compose, this module never replaces ``$NAME`` with a variable. So an import gives the same
+values on every machine, and can't copy secrets from the environment into the store.
+"""
+
+import re
+from collections.abc import Iterator
+
+from kvorum.cli.errors import ImportInvalid
+
+_IGNORED = re.compile(r"(?:\s+|#.*)*")
+_NAME = re.compile(r"""(?:export[ \t]+)?(?:([^\s=#'"]+)[ \t]*=|([\w.-]+)[ \t]*:)[ \t]*""")
+_QUOTED = re.compile(r"""(['"])((?:\\[\s\S]|(?!\1)[^\\])*)\1[ \t]*(?:#.*)?$""", re.MULTILINE)
+_PLAIN = re.compile(r"[A-Za-z0-9_./:@%+,-]*")
+_ESCAPES = {
+    "\\" + letter: meaning
+    for letter, meaning in zip('abfnrtv\\"$', '\a\b\f\n\r\t\v\\"$', strict=True)
+}
+_ESCAPING = str.maketrans({meaning: escape for escape, meaning in _ESCAPES.items()})
+
+
+def read_env(text: str, place: str) -> Iterator[tuple[str, bytes, int]]:
+    """Convert each variable into a key, a value and flags. The flags are always 0.
+
+    :param place: the name of the file, for error messages.
+    :raises ImportInvalid: when the file is invalid; the text names the line.
+    """
+    text = text.replace("\r\n", "\n") + "\n"
+    position = 0
+    while (ignored := _IGNORED.match(text, position)) and ignored.end() < len(text):
+        try:
+            name, value, position = _variable(text, ignored.end())
+        except ValueError as error:
+            line = text.count("\n", 0, ignored.end()) + 1
+            raise ImportInvalid(f"{place}: line {line}: {error}") from error
+        yield name, value.encode(), 0
+
+
+def quoted(value: str) -> str:
+    """Format a value so that :func:`read_env` reads the same value again."""
+    return value if _PLAIN.fullmatch(value) else f'"{value.translate(_ESCAPING)}"'
+
+
+def _variable(text: str, position: int) -> tuple[str, str, int]:
+    """Read the variable at a position. Return its name, its value, and the position after it."""
+    head = _NAME.match(text, position)
+    if head is None:
+        raise ValueError("expected NAME=VALUE")
+    name, start = head[1] or head[2], head.end()
+    if text[start] not in "'\"":
+        end = text.index("\n", start)
+        # Include the character before the value: "A= #x" has a comment, but "A=#x" has none.
+        return name, re.split(r"[ \t]#", text[start - 1 : end], maxsplit=1)[0][1:].rstrip(), end
+    found = _QUOTED.match(text, start)
+    if found is None:
+        raise ValueError("the closing quotation mark is missing, or there is text after it")
+    escapes = _ESCAPES if found[1] == '"' else {"\\'": "'"}
+    return name, re.sub(r"\\.", lambda one: escapes.get(one[0], one[0]), found[2]), found.end()
