@@ -11,7 +11,7 @@ from pathlib import Path
 
 import click
 
-from kvorum import Client, Entry, Once
+from kvorum import Client, ClientError, Entry, Once
 from kvorum.cli.console import (
     CONDITION_NOT_MET,
     FAILED,
@@ -26,6 +26,7 @@ from kvorum.cli.console import (
 from kvorum.cli.export_command import export_command
 from kvorum.cli.import_command import import_command
 from kvorum.cli.scan_command import scan_command
+from kvorum.cli.sources import as_folder
 
 FLAGS_MAX = 2**64 - 1
 INDEX_MAX = 2**64 - 1
@@ -40,6 +41,39 @@ _once_option = click.option(
         " kvorum.)"
     ),
 )
+
+
+class _KeyThenValue(click.Command):
+    """A command that takes the argument after KEY as VALUE, even if it looks like an option."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Move KEY and VALUE behind "--", where click does not look for options."""
+        with_value = {
+            name
+            for option in self.params
+            if isinstance(option, click.Option) and not option.is_flag
+            for name in option.opts
+        }
+        at = 0
+        while at < len(args) and args[at].startswith("-") and args[at] not in {"-", "--"}:
+            at += 2 if args[at] in with_value else 1
+        before, rest = args[:at], args[at:]
+        if rest[:1] == ["--"]:
+            del rest[0]
+        elif len(rest) == 3 and rest[1] == "--" and not self._is_option(rest[2]):
+            del rest[1]  # the usual form KEY -- VALUE
+        if len(rest) < 2 or ctx.resilient_parsing:
+            return super().parse_args(ctx, args)
+        # Parse the options alone first. Otherwise an option without its value would consume "--".
+        options = [*before, *rest[2:]]
+        parsed, _, _ = self.make_parser(ctx).parse_args(list(options))
+        if isinstance(parsed.get("key"), str) or options[-1:] == ["--"]:
+            ctx.fail("there are too many arguments; write options before KEY or after VALUE")
+        return super().parse_args(ctx, [*options, "--", *rest[:2]])
+
+    def _is_option(self, argument: str) -> bool:
+        name = argument.partition("=")[0]
+        return name.startswith("-") and any(name in option.opts for option in self.params)
 
 
 @click.group()
@@ -71,9 +105,10 @@ def get(*, key: str, consistency: str, address: str | None, token: str | None) -
         write_data(b"\n")
 
 
-@kv.command()
+@kv.command(cls=_KeyThenValue)
 @click.argument("key")
 @click.argument("value")
+@click.option("--literal", is_flag=True, help='Store VALUE itself, even if it is "-" or "@PATH".')
 @click.option(
     "--cas",
     type=click.IntRange(0, INDEX_MAX),
@@ -93,6 +128,7 @@ def put(
     *,
     key: str,
     value: str,
+    literal: bool,
     cas: int | None,
     flags: int,
     once: Once | None,
@@ -101,8 +137,11 @@ def put(
 ) -> None:
     """Set KEY to VALUE. If VALUE is "-", read the value from standard input. If VALUE is "@PATH",
     read the value from the file PATH.
+
+    The argument after KEY is the value, even if it begins with a dash. Write options before KEY or
+    after VALUE. If KEY begins with a dash, write "--" before KEY.
     """
-    data = _value(value)
+    data = os.fsencode(value) if literal else _value(value)
     with Client(address, token) as client:
         done = client.put(_key(key), data, flags=flags, cas=cas, once=once)
     if done:
@@ -137,16 +176,16 @@ def delete(
 ) -> None:
     """Delete KEY. With --recurse, delete all keys that begin with the text KEY: "foo" also deletes
     "food", but "foo/" does not.
+
+    A missing KEY is an error only if there are keys below it and --recurse is not given.
     """
     if recurse and cas is not None:
         raise click.UsageError("--cas can't be used with --recurse")
     with Client(address, token) as client:
         if recurse:
             _delete_tree(client, _key(key), yes, once)
-        elif client.delete(_key(key), cas=cas, once=once):
-            say(f"deleted: {printable(key)}")
         else:
-            _condition_not_met(key, cas)
+            _delete_key(client, _key(key), cas, once)
 
 
 @kv.command("list")
@@ -205,6 +244,31 @@ def _as_json(entry: Entry) -> dict[str, object]:
     return {**entry._asdict(), "value": b64encode(entry.value).decode("ascii")}
 
 
+def _delete_key(client: Client, key: str, cas: int | None, once: Once | None) -> None:
+    # A node reports success even for a missing key, so read the key first. With an idempotency key,
+    # always send the write: only the node knows the result of an earlier attempt.
+    exists = client.get(key) is not None
+    if (exists or once) and not client.delete(key, cas=cas, once=once):
+        _condition_not_met(key, cas)
+    elif exists:
+        say(f"deleted: {printable(key)}")
+    else:
+        below = _count_below(client, key)
+        hint = f"; {below} {'key' if below == 1 else 'keys'} below it, use --recurse"
+        say(f"no such key: {printable(key)}{hint if below else ''}")
+        leave(FAILED if below and once is None else 0)
+
+
+def _count_below(client: Client, key: str) -> int:
+    """Count the keys below a key; 0 if the token may not list them."""
+    try:
+        return len(client.keys(as_folder(key)))
+    except ClientError as error:
+        if error.status != 403:
+            raise
+        return 0
+
+
 def _delete_tree(client: Client, prefix: str, yes: bool, once: Once | None) -> None:
     names = client.keys(prefix, "consistent")
     if not names:
@@ -261,5 +325,7 @@ def _value(argument: str) -> bytes:
         try:
             return Path(path).read_bytes()
         except OSError as error:
-            raise click.UsageError(f"{path!r} can't be read: {error.strerror}") from error
+            raise click.UsageError(
+                f"{path!r} can't be read: {error.strerror}; to store the text itself, add --literal"
+            ) from error
     return os.fsencode(argument)

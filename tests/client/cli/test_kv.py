@@ -146,6 +146,8 @@ def test_list_shows_keys_or_rows(node: Any, kvorum: Run) -> None:
         ("kv", "get"),
         ("kv", "get", ""),
         ("kv", "put", "k"),
+        ("kv", "put", "k", "--cas", "0", "v"),
+        ("kv", "put", "k", "v", "--token"),
         ("kv", "put", "k", "v", "--cas", "-1"),
         ("kv", "put", "k", "v", "--flags", str(2**64)),
         ("kv", "put", "k", "@/nonexistent/file"),
@@ -212,3 +214,35 @@ def test_scan_ends_at_its_limit(node: Any, kvorum: Run) -> None:
     assert ([entry["key"] for entry in json.loads(ran.out)], ran.err) == (["k3", "k4"], "")
     assert kvorum("kv", "scan", "--limit", "0", "-o", "json").out == b"[]\n"
     assert kvorum("kv", "scan", "none").err == "no keys\n"
+
+
+@pytest.mark.parametrize("value", ["-Xmx512m", "-h", "--help", "--version", "--cas", "--", "-1"])
+def test_the_argument_after_the_key_is_the_value(node: Any, kvorum: Run, value: str) -> None:
+    """A value can look like an option. Real options work before the key and after the value."""
+    assert kvorum("kv", "put", "a", value).code == 0
+    assert kvorum("kv", "put", "--flags", "1", "b", value, "--cas=0").code == 0
+    assert kvorum("kv", "put", "--", "-c", value, "--flags", "2").code == 0
+    assert {key: one[:2] for key, one in node.data.items()} == {
+        key: (value.encode(), flags) for flags, key in enumerate([b"a", b"b", b"-c"])
+    }
+
+
+def test_literal_values(node: Any, kvorum: Run) -> None:
+    """--literal turns off the meaning of "@" and "-". The form KEY -- VALUE works, too."""
+    kvorum("kv", "put", "a", "@daily", "--literal")
+    kvorum("kv", "put", "b", "-", "--literal")
+    kvorum("kv", "put", "c", "--", "-h")
+    assert [one.value for one in node.data.values()] == [b"@daily", b"-", b"-h"]
+
+
+def test_delete_reports_a_missing_key(node: Any, kvorum: Run) -> None:
+    """The command does not claim to have deleted a key that did not exist."""
+    for key in ("app/a", "app/b", "apple"):
+        node.store(key, b"")
+    assert kvorum("kv", "delete", "app") == (
+        1,
+        b"",
+        "no such key: app; 2 keys below it, use --recurse\n",
+    )
+    assert kvorum("kv", "delete", "other") == (0, b"", "no such key: other\n")
+    assert len(node.data) == 3

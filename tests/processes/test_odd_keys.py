@@ -1,0 +1,129 @@
+"""Odd keys and values pass through the client, the command line and a real node unchanged."""
+
+import json
+import os
+import random
+import signal
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from cluster import Cluster
+
+from kvorum import Client, Once
+from kvorum.cli.main import run
+
+pytestmark = pytest.mark.processes
+Capture = pytest.CaptureFixture[bytes]
+SEED = 20_261_224
+COUNT = 2_000
+PIECES = [
+    *"/.-@ \t\n\r\0\x1b\x7f\x85\xa0\u2028\ufeff\ufffd%?#&+=\\\"'$<aä語😀",
+    *("//", "/../", "/./", "..", "--", "-h", "--help", "%2F", "e\u0301", "null", "app/"),
+]
+
+
+@pytest.fixture(scope="module")
+def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    """The address of a cluster with one node."""
+    cluster = Cluster(tmp_path_factory.mktemp("odd"), 1)
+    try:
+        cluster.start_all()
+        yield cluster.nodes[0].url
+    finally:
+        cluster.stop_all()
+
+
+@pytest.fixture
+def client(url: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[Client]:
+    """A client of the empty node. The command line uses the same node."""
+    monkeypatch.setenv("KVORUM_HTTP_ADDR", url)
+    previous = signal.getsignal(signal.SIGTERM)
+    with Client() as made:
+        made.delete_tree("")
+        yield made
+    signal.signal(signal.SIGTERM, previous)
+
+
+def generated() -> dict[str, tuple[bytes, int]]:
+    """Odd keys with their values and flags."""
+    chance = random.Random(SEED)
+
+    def text() -> str:
+        return "".join(chance.choices(PIECES, k=chance.randint(1, 5)))
+
+    keys = {*PIECES, "long" * 1_000, "long" * 20_000, "語" * 10_000}
+    while len(keys) < COUNT:
+        keys.add(text())
+    return {
+        key: (
+            chance.choice([b"", text().encode(), b"-" + text().encode(), chance.randbytes(40)])
+            if number % 201
+            else chance.randbytes(200_000),
+            chance.choice([0, 1, 2**64 - 1]),
+        )
+        for number, key in enumerate(sorted(keys))
+    }
+
+
+def stored(client: Client) -> dict[str, tuple[bytes, int]]:
+    """All keys of the node with their values and flags."""
+    return {entry.key: (entry.value, entry.flags) for entry in client.entries()}
+
+
+@pytest.mark.slow
+def test_odd_keys_and_values_survive(client: Client, tmp_path: Path, capsysbinary: Capture) -> None:
+    """Every key survives export, import, the client and the command line. To save time, kv put
+    writes half of the keys, and kv get reads the other half.
+    """
+    wanted, file = generated(), str(tmp_path / "export.json")
+    entries = [(key, *rest) for key, rest in wanted.items()]
+    by_command, by_client = entries[::2], entries[1::2]
+    for start in range(0, len(by_client), 20):
+        client.put_all(by_client[start : start + 20])
+    for key, value, flags in by_command:
+        options = ["--literal", "--flags", str(flags)]
+        assert run(["kv", "put", *options, "--", key, os.fsdecode(value)]) == 0, (SEED, key)
+    assert run(["kv", "export", "--to", file]) == 0, SEED
+    client.delete_tree("")
+    assert stored(client) == {}
+    assert run(["kv", "import", file]) == 0, SEED
+    assert stored(client) == wanted, SEED
+    for key, value, _flags in by_client:
+        code = run(["kv", "get", "--", key])
+        assert (code, capsysbinary.readouterr().out) == (0, value), (SEED, key)
+    print("seed", SEED)  # noqa: T201 - the seed repeats the test
+
+
+@pytest.mark.parametrize("key", ["/app/db", "a//b", "a/../b", "./x", "a/.", "..", "a\tb", "a\xa0"])
+def test_every_operation(client: Client, key: str, tmp_path: Path) -> None:
+    """Conditions, listings, small imports and deletes work for keys that no path can carry."""
+    assert (client.get(key), client.keys(key)) == (None, [])
+    once = Once(key.encode().hex())
+    assert client.put(key, b"1", cas=0, once=once)
+    assert client.put(key, b"1", cas=0, once=once)
+    assert not client.put(key, b"2", cas=0)
+    (entry,) = client.entries(key, "available")
+    assert client.get(key, "consistent") == entry
+    assert run(["kv", "export", key, "--to", str(tmp_path / "a.json")]) == 0
+    assert not client.delete(key, cas=entry.modify_index + 1)
+    assert client.delete(key, cas=entry.modify_index)
+    assert client.keys() == []
+    assert run(["kv", "import", str(tmp_path / "a.json")]) == 0
+    client.put_all([(key + "/x", b"", 0), ("b", b"", 0)])
+    assert client.keys(key) == [key, key + "/x"]
+    assert client.delete(key)
+    assert client.keys(key) == [key + "/x"]
+    assert client.delete_tree(key)
+    assert client.keys() == ["b"]
+
+
+def test_a_key_that_is_not_utf8(client: Client, capsysbinary: Capture) -> None:
+    """An export reports a key whose name the node can't list, instead of renaming the key."""
+    client.put("a\udcff", b"bytes")
+    client.put("a\ufffd", b"text")
+    assert run(["kv", "export"]) == 1
+    out, err = capsysbinary.readouterr()
+    assert json.loads(out) == [{"key": "a\ufffd", "flags": 0, "value": "dGV4dA=="}]
+    assert b"is not UTF-8" in err
+    assert client.get("a\udcff")[:2] == ("a\udcff", b"bytes")
