@@ -11,6 +11,7 @@ from typing import Any
 import click
 
 from kvorum import Client, ClientError
+from kvorum.cli.commands import Command
 from kvorum.cli.console import leave, say
 from service.settings import Settings
 from service.supervisor.loopback import LoopbackCluster, api_url, plan_cluster
@@ -18,7 +19,7 @@ from service.supervisor.loopback import LoopbackCluster, api_url, plan_cluster
 _READY_ANSWER_SECONDS = 2.0
 
 
-@click.command()
+@click.command(cls=Command, examples=["", "--nodes 5 --port 9501 --data-dir five-nodes"])
 @click.option("--nodes", type=int, default=3, show_default=True, help="How many nodes.")
 @click.option(
     "--data-dir",

@@ -5,6 +5,7 @@ from pathlib import Path
 import click
 
 from kvorum import Client
+from kvorum.cli.commands import Command
 from kvorum.cli.console import node_options, say
 from service.addresses import NAME, NAME_RULE
 from service.certificates.authority import Authority
@@ -12,7 +13,7 @@ from service.certificates.invitation import invite as create
 from service.cli.tls import directory_option
 
 
-@click.command()
+@click.command(cls=Command, examples=["n4", "n4 --dir /etc/kvorum/tls --join 10.0.0.1:8300"])
 @click.argument("name")
 @directory_option
 @click.option(

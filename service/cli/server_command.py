@@ -8,6 +8,7 @@ from pathlib import Path
 
 import click
 
+from kvorum.cli.commands import Command
 from kvorum.cli.console import leave, say
 from service.reloading import Sources, settings_variables
 from service.settings import SETTINGS, Settings, load_with_origins
@@ -34,6 +35,8 @@ def _options() -> list[click.Parameter]:
         "You can also set every option as KVORUM_… in the environment, or in a TOML file. Secrets"
         " (KVORUM_REDIS_URL) can't be options."
     ),
+    cls=Command,
+    examples=["--config-file kvorum.toml", "--config-file kvorum.toml --print-config"],
 )
 @click.option(
     "--config-file",

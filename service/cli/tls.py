@@ -11,6 +11,7 @@ import click
 from cryptography import x509
 from cryptography.x509.oid import ExtensionOID, NameOID
 
+from kvorum.cli.commands import Group
 from kvorum.cli.console import say
 from service.addresses import NAME, NAME_RULE
 from service.certificates import folder
@@ -54,7 +55,7 @@ def _days(lifetime: timedelta) -> click.Option:
     )
 
 
-@click.group()
+@click.group(cls=Group, examples=["init", "node n1 n2 n3"])
 def tls() -> None:
     """Create and renew certificates.
 
@@ -64,7 +65,7 @@ def tls() -> None:
 
 
 @directory_option
-@tls.command()
+@tls.command(examples=["", "--dir /etc/kvorum/tls"])
 def init(directory: Path) -> None:
     """Create the authority of a cluster."""
     try:
@@ -76,7 +77,9 @@ def init(directory: Path) -> None:
 
 
 @directory_option
-@tls.command(params=[_days(NODE_LIFETIME)])
+@tls.command(
+    params=[_days(NODE_LIFETIME)], examples=["n1 n2 n3", "n1 --host kv.example.com --force"]
+)
 @click.argument("names", metavar="NAME...", nargs=-1, required=True)
 @click.option(
     "--host",
@@ -107,7 +110,7 @@ def node(
 
 
 @directory_option
-@tls.command(params=[_days(CLIENT_LIFETIME)])
+@tls.command(params=[_days(CLIENT_LIFETIME)], examples=["deployer", "deployer --days 7"])
 @click.argument("name")
 def client(name: str, directory: Path, days: float) -> None:
     """Create a certificate for a client.
@@ -126,7 +129,7 @@ def client(name: str, directory: Path, days: float) -> None:
 
 
 @directory_option
-@tls.command()
+@tls.command(examples=["", "--dir /etc/kvorum/tls"])
 def show(directory: Path) -> None:
     """Show all certificates in a directory, with their expiry dates."""
     found = sorted(directory.rglob("*.pem"))
@@ -143,7 +146,7 @@ def show(directory: Path) -> None:
 
 
 @directory_option
-@tls.command()
+@tls.command(examples=["", "--finish"])
 @click.option(
     "--finish", is_flag=True, help="End the replacement: nodes no longer trust the old authority."
 )
@@ -163,7 +166,10 @@ def replace(directory: Path, finish: bool) -> None:
 
 
 @directory_option
-@tls.command(params=[_days(NODE_LIFETIME)])
+@tls.command(
+    params=[_days(NODE_LIFETIME)],
+    examples=["n1=/tls/n1 n2=/tls/n2", "n1=/tls/n1 --dir /authority --days 7"],
+)
 @click.argument("places", metavar="NAME=DIR...", nargs=-1, required=True)
 def keep(places: tuple[str, ...], directory: Path, days: float) -> None:
     """Keep the certificates of nodes valid, until a signal arrives.

@@ -12,6 +12,7 @@ from uuid import uuid4
 import click
 
 from kvorum.addresses import parse_address
+from kvorum.cli.commands import Group
 from kvorum.cli.console import FAILED, leave, say
 from raft.errors import RaftError
 from raft.storage.directory import DirectoryLock
@@ -28,12 +29,12 @@ _DIRECTORY = click.Path(path_type=Path)
 _RANGE = re.compile(r"([0-9]{1,18}):([0-9]{1,18})?")
 
 
-@click.group()
+@click.group(cls=Group, examples=["inspect /var/lib/kvorum", "recover /var/lib/kvorum --dry-run"])
 def data() -> None:
     """Inspect and repair the data directory of a stopped node."""
 
 
-@data.command("inspect")
+@data.command("inspect", examples=["/var/lib/kvorum", "/var/lib/kvorum --entries 10:20"])
 @click.argument("directory", type=_DIRECTORY)
 @click.option(
     "--entries",
@@ -82,7 +83,9 @@ def inspect_command(*, directory: Path, wanted: str | None, values: bool, output
     leave(FAILED if inspection.damages else 0)
 
 
-@data.command("recover")
+@data.command(
+    "recover", examples=["/var/lib/kvorum --dry-run", "/var/lib/kvorum --compare /mnt/n2"]
+)
 @click.argument("directory", type=_DIRECTORY)
 @click.option(
     "--compare",
@@ -171,7 +174,7 @@ def recover_command(
     )
 
 
-@data.command("set-aside")
+@data.command("set-aside", examples=["/var/lib/kvorum", ".kvorum/n2 -o json"])
 @click.argument("directory", type=_DIRECTORY)
 def set_aside_command(directory: Path) -> None:
     """Move the node's files into a new subdirectory of DIRECTORY. The node then starts as a new,

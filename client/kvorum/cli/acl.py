@@ -12,6 +12,7 @@ from urllib.parse import quote
 import click
 
 from kvorum import Client
+from kvorum.cli.commands import Command, Group
 from kvorum.cli.console import columns, node_options, printable, say
 
 _UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
@@ -38,22 +39,24 @@ _rules = click.option(
 _name = click.argument("name")
 
 
-_HELP = """Manage access control.
-
-\b
-kvorum acl enable --default-policy deny
-kvorum acl bootstrap
-kvorum acl policy create app --rules 'key_prefix "app/" { policy = "write" }'
-kvorum acl token create --policy app
-"""
+_EXAMPLE = {"policy": "app", "role": "deployer", "token": "6a1253d2-1785-24fd-91c2-f8e78c745511"}
+"""For each kind of record: the NAME in the examples of the help."""
 
 
-@click.group(help=_HELP)
+@click.group(
+    cls=Group,
+    examples=[
+        "enable --default-policy deny",
+        "bootstrap",
+        'policy create app --rules \'key_prefix "app/" { policy = "write" }\'',
+        "token create --policy app",
+    ],
+)
 def acl() -> None:
-    """The group of all commands in this module."""
+    """Manage access control."""
 
 
-@acl.command()
+@acl.command(examples=["", "--default-policy deny"])
 @click.option(
     "--default-policy",
     "policy",
@@ -69,7 +72,7 @@ def enable(*, policy: str | None, address: str | None, token: str | None) -> Non
     say("access control is on; if there is no management token yet, run: kvorum acl bootstrap")
 
 
-@acl.command()
+@acl.command(examples=["", "--token-file management.token"])
 @node_options
 def disable(*, address: str | None, token: str | None) -> None:
     """Turn access control off for all nodes. Every client can then read and change everything."""
@@ -78,7 +81,7 @@ def disable(*, address: str | None, token: str | None) -> None:
     say("access control is off")
 
 
-@acl.command()
+@acl.command(examples=["", "-o json"])
 @_output
 @node_options
 def bootstrap(*, output: str, address: str | None, token: str | None) -> None:
@@ -87,22 +90,25 @@ def bootstrap(*, output: str, address: str | None, token: str | None) -> None:
         _show("token", client.call("PUT", "/v1/acl/bootstrap"), output)
 
 
-@acl.group()
+@acl.group(examples=["list", "create app --rules @app.hcl"])
 def policy() -> None:
     """Manage policies. NAME is a name or an id."""
 
 
-@acl.group()
+@acl.group(examples=["list", "create deployer --policy app"])
 def role() -> None:
     """Manage roles. NAME is a name or an id."""
 
 
-@acl.group()
+@acl.group(examples=["list", "create --policy app"])
 def token() -> None:
     """Manage tokens. NAME is the accessor id of a token."""
 
 
-@policy.command("create")
+@policy.command(
+    "create",
+    examples=['app --rules \'key_prefix "app/" { policy = "write" }\'', "app --rules @app.hcl"],
+)
 @_name
 @_rules
 @_description
@@ -117,7 +123,7 @@ def create_policy(
     )
 
 
-@role.command("create")
+@role.command("create", examples=["deployer --policy app", "operator --policy app --policy logs"])
 @_name
 @_policies
 @_description
@@ -130,7 +136,7 @@ def create_role(
     _put("role", "", {"Name": name, **_fields(given)}, output=output, address=address, token=token)
 
 
-@token.command("create")
+@token.command("create", examples=["--policy app", "--role deployer --ttl 24h"])
 @_policies
 @_roles
 @click.option(
@@ -164,13 +170,18 @@ def _update(kind: str, *options: Callable[[Any], Any]) -> click.Command:
     for option in (*options, _description, _output, _name):
         update = option(update)
     about = f"Change the {kind} NAME. What no option names stays as it is."
-    return click.command("update", help=about)(update)
+    change = "--rules @app.hcl" if kind == "policy" else "--policy app --policy logs"
+    examples = [f"{_EXAMPLE[kind]} {change}", f"{_EXAMPLE[kind]} --description 'For the shop'"]
+    return click.command("update", cls=Command, help=about, examples=examples)(update)
 
 
 def _common(kind: str) -> list[click.Command]:
     """The commands that are the same for all kinds of records."""
+    examples = [_EXAMPLE[kind], f"{_EXAMPLE[kind]} -o json"]
 
-    @click.command("list", help=f"List all {_KINDS[kind][0]}.")
+    @click.command(
+        "list", help=f"List all {_KINDS[kind][0]}.", cls=Command, examples=["", "-o json"]
+    )
     @_output
     @node_options
     def list_all(*, output: str, address: str | None, token: str | None) -> None:
@@ -182,7 +193,7 @@ def _common(kind: str) -> list[click.Command]:
         titles = _KINDS[kind][2]
         click.echo(columns([titles, *([_cell(one.get(name)) for name in titles] for one in found)]))
 
-    @click.command("read", help=f"Show the {kind} NAME.")
+    @click.command("read", help=f"Show the {kind} NAME.", cls=Command, examples=examples)
     @_name
     @_output
     @node_options
@@ -190,7 +201,7 @@ def _common(kind: str) -> list[click.Command]:
         with Client(address, token) as client:
             _show(kind, client.call("GET", _path(kind, name)), output)
 
-    @click.command("delete", help=f"Delete the {kind} NAME.")
+    @click.command("delete", help=f"Delete the {kind} NAME.", cls=Command, examples=examples)
     @_name
     @node_options
     def delete(name: str, *, address: str | None, token: str | None) -> None:

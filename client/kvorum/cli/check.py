@@ -9,13 +9,14 @@ from typing import Any
 import click
 
 from kvorum import Client
+from kvorum.cli.commands import Command
 from kvorum.cli.console import FAILED, columns, leave, node_options, printable, say
 
 POLL_SECONDS = 0.1
 _DIGEST_CHARACTERS = 16
 
 
-@click.command()
+@click.command(cls=Command, examples=["", "--timeout 600 -o json"])
 @node_options
 @click.option(
     "--timeout",

@@ -9,13 +9,14 @@ from typing import BinaryIO
 import click
 
 from kvorum import Client, Entry
+from kvorum.cli.commands import Command
 from kvorum.cli.console import FAILED, complain, consistency_options, leave, node_options, say
 from kvorum.cli.errors import ExportInvalid
 from kvorum.cli.progress import progress
 from kvorum.cli.targets import FORMATS, loss, write_directory, write_stream
 
 
-@click.command("export")
+@click.command("export", cls=Command, examples=["--to backup.json", "app/ --format yaml"])
 @click.argument("prefix", default="")
 @click.option(
     "--format",

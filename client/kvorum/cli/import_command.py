@@ -12,6 +12,7 @@ import click
 
 from kvorum import Client, ClientError
 from kvorum.cli.bulk import MESSAGES_MAX, BulkWriter, Digest, Tally, digest
+from kvorum.cli.commands import Command
 from kvorum.cli.console import (
     FAILED,
     OUTCOME_UNKNOWN,
@@ -27,7 +28,9 @@ from kvorum.cli.progress import progress
 from kvorum.cli.sources import FORMATS, Source, open_source
 
 
-@click.command("import")
+@click.command(
+    "import", cls=Command, examples=["./config --prefix app/", "backup.json --skip-unchanged"]
+)
 @click.argument("path", type=click.Path(path_type=Path))
 @click.option("--prefix", default="", metavar="KEY", help="Add this prefix to all keys.")
 @click.option(

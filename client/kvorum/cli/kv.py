@@ -12,6 +12,7 @@ from pathlib import Path
 import click
 
 from kvorum import Client, ClientError, Entry, Once
+from kvorum.cli.commands import Command, Group
 from kvorum.cli.console import (
     CONDITION_NOT_MET,
     FAILED,
@@ -43,7 +44,7 @@ _once_option = click.option(
 )
 
 
-class _KeyThenValue(click.Command):
+class _KeyThenValue(Command):
     """A command that takes the argument after KEY as VALUE, even if it looks like an option."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
@@ -76,7 +77,7 @@ class _KeyThenValue(click.Command):
         return name.startswith("-") and any(name in option.opts for option in self.params)
 
 
-@click.group()
+@click.group(cls=Group, examples=["put app/db/host 10.0.0.7", "list app/"])
 def kv() -> None:
     """Read and write keys."""
 
@@ -86,7 +87,7 @@ kv.add_command(export_command)
 kv.add_command(scan_command)
 
 
-@kv.command()
+@kv.command(examples=["app/db/host", "app/db/host --stale -o json"])
 @click.argument("key")
 @consistency_options
 @node_options
@@ -105,7 +106,7 @@ def get(*, key: str, consistency: str, address: str | None, token: str | None) -
         write_data(b"\n")
 
 
-@kv.command(cls=_KeyThenValue)
+@kv.command(cls=_KeyThenValue, examples=["app/jvm -Xmx512m", "app/certificate @server.pem --cas 0"])
 @click.argument("key")
 @click.argument("value")
 @click.option("--literal", is_flag=True, help='Store VALUE itself, even if it is "-" or "@PATH".')
@@ -150,7 +151,7 @@ def put(
         _condition_not_met(key, cas)
 
 
-@kv.command()
+@kv.command(examples=["app/db/host", "app/ --recurse"])
 @click.argument("key")
 @click.option(
     "--cas",
@@ -188,7 +189,7 @@ def delete(
             _delete_key(client, _key(key), cas, once)
 
 
-@kv.command("list")
+@kv.command("list", examples=["app/", "--keys -o json"])
 @click.argument("prefix", default="")
 @click.option(
     "--keys", "only_keys", is_flag=True, help="Print only the names, each on its own line."

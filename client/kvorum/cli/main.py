@@ -13,6 +13,7 @@ from typing import NoReturn
 import click
 
 from kvorum.cli import plugins
+from kvorum.cli.commands import Group
 from kvorum.cli.console import (
     EXIT_CODES,
     FAILED,
@@ -44,7 +45,7 @@ _COMMANDS = {
 _PRIVATE = 0o077
 
 
-class CommandsOnDemand(click.Group):
+class CommandsOnDemand(Group):
     """A command group that imports a command only when it is called. So ``kvorum healthcheck``
     starts fast. This matters because containers run it every few seconds.
     """
@@ -82,6 +83,7 @@ class CommandsOnDemand(click.Group):
     cls=CommandsOnDemand,
     epilog=EXIT_CODES,
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 120},
+    examples=["kv put app/db/host 10.0.0.7", "status --http-addr 127.0.0.1:8502"],
 )
 def cli() -> None:
     """A replicated configuration store that stays available and consistent when machines fail."""

@@ -30,12 +30,12 @@ _output = click.option(
 )
 
 
-@click.group(cls=Extensible, entry_points_group=MEMBER_GROUP)
+@click.group(cls=Extensible, entry_points_group=MEMBER_GROUP, examples=["list", "remove n3"])
 def member() -> None:
     """List and change the members of the cluster. MEMBER is a name or an id."""
 
 
-@member.command("list")
+@member.command("list", examples=["", "--stale -o json"])
 @click.option(
     "--stale", is_flag=True, help="Show what the addressed node knows, even without a leader."
 )
@@ -49,7 +49,7 @@ def list_members(*, stale: bool, output: str, address: str | None, token: str | 
         _show(client.members(stale=stale), output)
 
 
-@member.command()
+@member.command(examples=["n4 10.0.0.4:8300", "n4 10.0.0.4:8300 --learner"])
 @click.argument("name")
 @click.argument("peer_address", metavar="ADDRESS")
 @click.option(
@@ -81,7 +81,7 @@ def add(
     )
 
 
-@member.command()
+@member.command(examples=["n3 n4 10.0.0.4:8300", "n3 n4 node4:8300 -o json"])
 @click.argument("old", metavar="MEMBER")
 @click.argument("name")
 @click.argument("peer_address", metavar="ADDRESS")
@@ -99,7 +99,7 @@ def replace(
     _tell(done, f"added: {name} as a learner; it replaces {old} when it is up to date", output)
 
 
-@member.command()
+@member.command(examples=["n4", "n4 -o json"])
 @click.argument("name", metavar="MEMBER")
 @_output
 @node_options
@@ -110,7 +110,7 @@ def promote(*, name: str, output: str, address: str | None, token: str | None) -
     _tell(done, f"promoted: {name}", output)
 
 
-@member.command()
+@member.command(examples=["n3", "n3 -o json"])
 @click.argument("name", metavar="MEMBER")
 @_output
 @node_options
@@ -121,7 +121,7 @@ def demote(*, name: str, output: str, address: str | None, token: str | None) ->
     _tell(done, f"demoted: {name}", output)
 
 
-@member.command()
+@member.command(examples=["n3", "n3 --http-addr 127.0.0.1:8502"])
 @click.argument("name", metavar="MEMBER")
 @_output
 @node_options
@@ -134,7 +134,7 @@ def remove(*, name: str, output: str, address: str | None, token: str | None) ->
     _tell(done, f"removed: {name}", output)
 
 
-@member.command()
+@member.command(examples=["", "n2"])
 @click.argument("name", metavar="[MEMBER]", default="")
 @_output
 @node_options

@@ -11,6 +11,7 @@ from typing import Any
 
 import click
 
+from kvorum.cli.commands import Group
 from kvorum.errors import KvorumError
 
 GROUP = "kvorum.commands"
@@ -32,7 +33,7 @@ def installed(group: str = GROUP) -> dict[str, EntryPoint]:
     return {found.name: found for found in entry_points(group=group)}
 
 
-class Extensible(click.Group):
+class Extensible(Group):
     """A command group to which other distributions add commands.
 
     :param entry_points_group: the group of their entry points.

@@ -3,10 +3,11 @@
 import click
 
 from kvorum import Client
+from kvorum.cli.commands import Command
 from kvorum.cli.console import node_options, say
 
 
-@click.command()
+@click.command(cls=Command, examples=["", "--http-addr 127.0.0.1:8502"])
 @node_options
 def reload(address: str | None, token: str | None) -> None:
     """Make a running node reload its settings. The signal SIGHUP has the same effect.

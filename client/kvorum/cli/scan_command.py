@@ -7,13 +7,14 @@ from collections.abc import Iterable
 import click
 
 from kvorum import Client, Page
+from kvorum.cli.commands import Command
 from kvorum.cli.console import columns, consistency_options, node_options, printable, say
 from kvorum.client import SCAN_PAGE
 
 PAGE_MAX = 10_000
 
 
-@click.command("scan")
+@click.command("scan", cls=Command, examples=["app/ --limit 100", "app/ --start app/db -o json"])
 @click.argument("prefix", default="")
 @click.option("--start", default="", metavar="KEY", help="The first key.")
 @click.option(

@@ -18,6 +18,7 @@ from kvorum import Client
 from kvorum.archive import state_bin
 from kvorum.archive.container import Meta, Reader
 from kvorum.archive.msgpack import Unpacker
+from kvorum.cli.commands import Group
 from kvorum.cli.console import columns, consistency_options, node_options, say
 
 ANSWER_SECONDS = 900.0
@@ -26,14 +27,14 @@ before the node responds.
 """
 
 
-@click.group()
+@click.group(cls=Group, examples=["save backup.snap", "restore backup.snap"])
 def snapshot() -> None:
     """Save, inspect and restore the whole state. The files have the format of `consul snapshot`:
     kvorum can restore Consul's files, and Consul can restore kvorum's files.
     """
 
 
-@snapshot.command()
+@snapshot.command(examples=["backup.snap", "backup.snap --stale"])
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False))
 @consistency_options
 @node_options
@@ -52,7 +53,7 @@ def save(*, file: Path, consistency: str, address: str | None, token: str | None
     )
 
 
-@snapshot.command()
+@snapshot.command(examples=["backup.snap", "backup.snap -o json"])
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False, exists=True))
 @click.option(
     "-o", "--output", type=click.Choice(["table", "json"]), default="table", show_default=True
@@ -91,7 +92,7 @@ def inspect(*, file: Path, output: str) -> None:
         say(f"left out when it was saved: {found.left_out}")
 
 
-@snapshot.command()
+@snapshot.command(examples=["backup.snap", "backup.snap --yes"])
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False, exists=True))
 @click.option("--yes", is_flag=True, help="Do not ask.")
 @node_options

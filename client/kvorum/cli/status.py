@@ -7,6 +7,7 @@ from typing import Any
 import click
 
 from kvorum import Client
+from kvorum.cli.commands import Command
 from kvorum.cli.console import columns, node_options, printable
 
 _NODE_LINES = (
@@ -40,7 +41,7 @@ _PEER_COLUMNS = (
 )
 
 
-@click.command()
+@click.command(cls=Command, examples=["", "--http-addr 127.0.0.1:8502 -o json"])
 @node_options
 @click.option(
     "-o", "--output", type=click.Choice(["table", "json"]), default="table", show_default=True

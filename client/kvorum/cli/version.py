@@ -1,12 +1,11 @@
 """``kvorum version``: shows the versions of kvorum and Python."""
 
-import platform
-from importlib.metadata import version as distribution_version
-
 import click
 
+from kvorum.cli.commands import Command, version_line
 
-@click.command()
+
+@click.command(cls=Command, examples=["", "-o json"])
 def version() -> None:
     """Show the version of kvorum and the version of Python."""
-    click.echo(f"kvorum {distribution_version('kvorum')} (Python {platform.python_version()})")
+    click.echo(version_line())

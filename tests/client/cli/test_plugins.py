@@ -21,7 +21,7 @@ def greet() -> None:
 def add(monkeypatch: pytest.MonkeyPatch, *names: str) -> None:
     """Let these be the only added commands."""
     found = {name: EntryPoint(name, f"{__name__}:greet", plugins.GROUP) for name in names}
-    monkeypatch.setattr(plugins, "installed", lambda: found)
+    monkeypatch.setattr(plugins, "installed", lambda *group: {} if group else found)
     monkeypatch.setattr(EntryPoint, "load", lambda _self: greet)
 
 
