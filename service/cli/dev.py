@@ -12,7 +12,7 @@ import click
 
 from kvorum import Client, ClientError
 from kvorum.cli.commands import Command
-from kvorum.cli.console import leave, say
+from kvorum.cli.console import leave, output_option, say
 from service.settings import Settings
 from service.supervisor.loopback import LoopbackCluster, api_url, plan_cluster
 
@@ -47,9 +47,12 @@ _READY_ANSWER_SECONDS = 2.0
     "--json",
     "as_json",
     is_flag=True,
-    help="When the cluster is ready, print a JSON object for each node instead of text.",
+    help="The same as -o json: when the cluster is ready, print a JSON object for each node.",
 )
-def dev(nodes: int, data_dir: Path, port: int, https_port: int | None, as_json: bool) -> None:
+@output_option
+def dev(
+    *, nodes: int, data_dir: Path, port: int, https_port: int | None, as_json: bool, output: str
+) -> None:
     """Run a whole cluster on this machine, in the foreground.
 
     Ctrl-C stops the cluster and keeps the data. A node that you kill is not restarted
@@ -59,7 +62,7 @@ def dev(nodes: int, data_dir: Path, port: int, https_port: int | None, as_json: 
     plan = plan_cluster(nodes, data_dir, port, os.environ, https_port=https_port)
     say(f"starting {nodes} nodes in {plan.data_dir}")
     cluster = LoopbackCluster(plan, _ready, say)
-    leave(cluster.run(_print_json if as_json else _print_text))
+    leave(cluster.run(_print_json if as_json or output == "json" else _print_text))
 
 
 def _ready(settings: Settings) -> tuple[bool, str]:

@@ -6,7 +6,7 @@ import click
 
 from kvorum import Client
 from kvorum.cli.commands import Command
-from kvorum.cli.console import node_options, say
+from kvorum.cli.console import node_options, output_option, print_result, say
 from service.addresses import NAME, NAME_RULE
 from service.certificates.authority import Authority
 from service.certificates.invitation import invite as create
@@ -21,9 +21,16 @@ from service.cli.tls import directory_option
     metavar="HOST:PORT,...",
     help="The peer addresses of some members. Default: all members, from the addressed node.",
 )
+@output_option
 @node_options
 def invite(
-    name: str, *, directory: Path, join: str | None, address: str | None, token: str | None
+    name: str,
+    *,
+    directory: Path,
+    join: str | None,
+    address: str | None,
+    token: str | None,
+    output: str,
 ) -> None:
     """Invite a new machine to become the member NAME.
 
@@ -42,4 +49,6 @@ def invite(
         f" act as {name}."
     )
     # Other users of a machine can see the arguments of a process, but not its environment.
-    click.echo(f"KVORUM_INVITATION={text} kvorum server")
+    print_result(
+        output, {"name": name, "invitation": text}, f"KVORUM_INVITATION={text} kvorum server"
+    )

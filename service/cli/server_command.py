@@ -9,10 +9,10 @@ from pathlib import Path
 import click
 
 from kvorum.cli.commands import Command
-from kvorum.cli.console import leave, say
+from kvorum.cli.console import leave, output_option, print_result, say
 from service.reloading import Sources, settings_variables
 from service.settings import SETTINGS, Settings, load_with_origins
-from service.settings.page import print_config
+from service.settings.page import print_config, shown_value
 from service.settings.sources import CONFIG_FILE, INVITATION, PREFIX, collect
 from service.supervisor.node import run_node
 
@@ -51,20 +51,26 @@ def _options() -> list[click.Parameter]:
     is_flag=True,
     help="Print all settings with their sources, and end. Secrets are masked.",
 )
-def server(config_file: Path | None, only_print: bool, **given: str | None) -> None:
+@output_option
+def server(config_file: Path | None, only_print: bool, output: str, **given: str | None) -> None:
     """Run a node in the foreground: its agent and its web server.
 
     SIGTERM or Ctrl-C stops the node in an orderly way. A second SIGTERM or Ctrl-C stops it
     immediately. SIGHUP makes the node read its settings again, like the command kvorum reload.
     To join a cluster with an invitation, run the command that kvorum member invite has printed.
+    With -o json, the node writes its log as JSON.
     """
     flags = {name: value for name, value in given.items() if value is not None}
     environ = settings_variables(os.environ)
     if invitation := os.environ.get(INVITATION):
         environ = _invited(invitation, flags, environ, config_file) | environ
     if only_print:
-        click.echo(print_config(load_with_origins(environ, flags, config_file)), nl=False)
+        effective = load_with_origins(environ, flags, config_file)
+        values = {row.name: shown_value(row, effective.settings) for row in SETTINGS}
+        print_result(output, values, print_config(effective).removesuffix("\n"))
         return
+    if output == "json":
+        flags.setdefault("log_format", "json")
     leave(run_node(Sources(flags, environ, config_file and config_file.absolute())))
 
 

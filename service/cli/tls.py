@@ -12,7 +12,7 @@ from cryptography import x509
 from cryptography.x509.oid import ExtensionOID, NameOID
 
 from kvorum.cli.commands import Group
-from kvorum.cli.console import say
+from kvorum.cli.console import output_option, print_result, say
 from service.addresses import NAME, NAME_RULE
 from service.certificates import folder
 from service.certificates.authority import (
@@ -66,13 +66,15 @@ def tls() -> None:
 
 @directory_option
 @tls.command(examples=["", "--dir /etc/kvorum/tls"])
-def init(directory: Path) -> None:
+@output_option
+def init(directory: Path, output: str) -> None:
     """Create the authority of a cluster."""
     try:
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     except OSError as error:
         raise AuthorityUnusable(f"{directory} can't be created: {error.strerror}") from error
     Authority.create(directory)
+    print_result(output, {"directory": str(directory)})
     say(f"created an authority in {directory}; keep {directory / KEY} secret")
 
 
@@ -88,8 +90,15 @@ def init(directory: Path) -> None:
     help="A host name or IP address at which HTTPS clients reach the nodes. Can be repeated.",
 )
 @click.option("--force", is_flag=True, help="Replace the certificates even if they are still good.")
+@output_option
 def node(
-    names: tuple[str, ...], hosts: tuple[str, ...], directory: Path, days: float, *, force: bool
+    names: tuple[str, ...],
+    hosts: tuple[str, ...],
+    directory: Path,
+    days: float,
+    *,
+    force: bool,
+    output: str,
 ) -> None:
     """Create or renew the certificates of nodes.
 
@@ -99,20 +108,25 @@ def node(
     for name in names:
         _check_name(name)
     authority = Authority.load(directory)
+    results, lines = [], []
     for name in names:
         place = directory / name
         if force:
             folder.forget(place)
         is_new = folder.provide(authority, name, place, _lifetime(days), hosts)
         say(f"{name}: {'created' if is_new else 'kept'} the certificate in {place}")
-        for setting, value in folder.settings_of(place.absolute()).items():
-            click.echo(f"KVORUM_{setting.upper()}={value}")
+        settings = folder.settings_of(place.absolute())
+        variables = {f"KVORUM_{setting.upper()}": value for setting, value in settings.items()}
+        results.append({"name": name, "created": is_new, "env": variables})
+        lines.append(_assignments(variables))
+    print_result(output, results, "\n".join(lines))
 
 
 @directory_option
 @tls.command(params=[_days(CLIENT_LIFETIME)], examples=["deployer", "deployer --days 7"])
 @click.argument("name")
-def client(name: str, directory: Path, days: float) -> None:
+@output_option
+def client(name: str, directory: Path, days: float, output: str) -> None:
     """Create a certificate for a client.
 
     A client certificate can't be used by a node.
@@ -123,18 +137,23 @@ def client(name: str, directory: Path, days: float) -> None:
     place.mkdir(mode=0o700, parents=True, exist_ok=True)
     write(place / "client.key", issued.key)
     write(place / "client.pem", issued.certificate)
-    click.echo(f"KVORUM_CLIENT_CERT={(place / 'client.pem').absolute()}")
-    click.echo(f"KVORUM_CLIENT_KEY={(place / 'client.key').absolute()}")
-    click.echo(f"KVORUM_CACERT={(directory / CERTIFICATE).absolute()}")
+    variables = {
+        "KVORUM_CLIENT_CERT": str((place / "client.pem").absolute()),
+        "KVORUM_CLIENT_KEY": str((place / "client.key").absolute()),
+        "KVORUM_CACERT": str((directory / CERTIFICATE).absolute()),
+    }
+    print_result(output, {"name": name, "env": variables}, _assignments(variables))
 
 
 @directory_option
 @tls.command(examples=["", "--dir /etc/kvorum/tls"])
-def show(directory: Path) -> None:
+@output_option
+def show(directory: Path, output: str) -> None:
     """Show all certificates in a directory, with their expiry dates."""
     found = sorted(directory.rglob("*.pem"))
     if not found:
         raise AuthorityUnusable(f"{directory} contains no certificates")
+    results = []
     for path in found:
         if path.name == folder.AUTHORITY and path.parent != directory:
             continue  # a node's copy of the authority's certificate
@@ -142,7 +161,11 @@ def show(directory: Path) -> None:
             end = certificate.not_valid_after_utc
             days = (end - now()) / _DAY
             left = f"{days:.0f} days left" if days > 0 else "EXPIRED"
-            click.echo(f"{_described(certificate):<28} {end:%Y-%m-%d %H:%M} UTC  {left:<16} {path}")
+            name = _described(certificate)
+            results.append({"name": name, "expires": end.isoformat(), "file": str(path)})
+            if output != "json":
+                click.echo(f"{name:<28} {end:%Y-%m-%d %H:%M} UTC  {left:<16} {path}")
+    print_result(output, results)
 
 
 @directory_option
@@ -150,7 +173,8 @@ def show(directory: Path) -> None:
 @click.option(
     "--finish", is_flag=True, help="End the replacement: nodes no longer trust the old authority."
 )
-def replace(directory: Path, finish: bool) -> None:
+@output_option
+def replace(directory: Path, finish: bool, output: str) -> None:
     """Replace the authority while the cluster runs.
 
     After this command, nodes trust the old authority and a new one. From half a minute later on,
@@ -163,6 +187,7 @@ def replace(directory: Path, finish: bool) -> None:
     else:
         Authority.begin_replacement(directory)
         say(f"created a new authority in {directory}; nodes will trust both authorities")
+    print_result(output, {"directory": str(directory), "finished": finish})
 
 
 @directory_option
@@ -171,7 +196,8 @@ def replace(directory: Path, finish: bool) -> None:
     examples=["n1=/tls/n1 n2=/tls/n2", "n1=/tls/n1 --dir /authority --days 7"],
 )
 @click.argument("places", metavar="NAME=DIR...", nargs=-1, required=True)
-def keep(places: tuple[str, ...], directory: Path, days: float) -> None:
+@output_option
+def keep(places: tuple[str, ...], directory: Path, days: float, output: str) -> None:
     """Keep the certificates of nodes valid, until a signal arrives.
 
     Each node's certificate is in its own directory, for example a volume that only this command and
@@ -186,8 +212,13 @@ def keep(places: tuple[str, ...], directory: Path, days: float) -> None:
         authority = Authority.load(directory)
         for name, place in nodes.items():
             if folder.provide(authority, name, place, _lifetime(days)):
+                print_result(output, {"name": name, "directory": str(place)})
                 say(f"{name}: created a certificate in {place}")
         pause.wait(min(RENEW_SECONDS, _lifetime(days).total_seconds() / 10))
+
+
+def _assignments(variables: dict[str, str]) -> str:
+    return "\n".join(f"{name}={value}" for name, value in variables.items())
 
 
 def _places(places: tuple[str, ...]) -> Iterator[tuple[str, Path]]:

@@ -13,7 +13,7 @@ import click
 
 from kvorum.addresses import parse_address
 from kvorum.cli.commands import Group
-from kvorum.cli.console import FAILED, leave, say
+from kvorum.cli.console import FAILED, leave, output_option, print_result, say
 from raft.errors import RaftError
 from raft.storage.directory import DirectoryLock
 from raft.storage.inspection import hold_for_reading, read_entries
@@ -47,9 +47,7 @@ def data() -> None:
     is_flag=True,
     help="Show the values of keys in the entries, too. Secrets of tokens are never shown.",
 )
-@click.option(
-    "-o", "--output", type=click.Choice(["table", "json"]), default="table", show_default=True
-)
+@output_option
 def inspect_command(*, directory: Path, wanted: str | None, values: bool, output: str) -> None:
     """Read and verify all data in DIRECTORY. Nothing is changed.
 
@@ -116,6 +114,7 @@ def inspect_command(*, directory: Path, wanted: str | None, values: bool, output
 )
 @click.option("--dry-run", is_flag=True, help="Show what would be done, and change nothing.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@output_option
 def recover_command(
     directory: Path,
     others: tuple[Path, ...],
@@ -125,6 +124,7 @@ def recover_command(
     *,
     dry_run: bool,
     yes: bool,
+    output: str,
 ) -> None:
     """Start a new cluster from the data in DIRECTORY when the old cluster can't continue.
 
@@ -162,12 +162,16 @@ def recover_command(
             _check_lost(plan, asked)
             say(explained(plan))
             if dry_run:
+                print_result(output, {"recovered": False, "name": plan.member.name})
                 say("nothing was changed")
                 return
             _confirm(yes)
             recovery.carry_out(plan)
     except RaftError as error:
         raise DataUnusable(str(error)) from error
+    print_result(
+        output, {"recovered": True, "name": plan.member.name, "cluster_id": plan.cluster.cluster_id}
+    )
     say(
         f"done: {plan.member.name} is now cluster {plan.cluster.cluster_id}; start the"
         " node as usual"
@@ -176,7 +180,8 @@ def recover_command(
 
 @data.command("set-aside", examples=["/var/lib/kvorum", ".kvorum/n2 -o json"])
 @click.argument("directory", type=_DIRECTORY)
-def set_aside_command(directory: Path) -> None:
+@output_option
+def set_aside_command(directory: Path, output: str) -> None:
     """Move the node's files into a new subdirectory of DIRECTORY. The node then starts as a new,
     empty member.
 
@@ -187,11 +192,13 @@ def set_aside_command(directory: Path) -> None:
     try:
         with DirectoryLock(directory):
             if not files_of(directory):
+                print_result(output, {"moved_to": None})
                 say(f"nothing to do: {directory} holds no files of a node")
                 return
             place = set_aside(directory, Kind.BY_HAND)
     except RaftError as error:
         raise DataUnusable(str(error)) from error
+    print_result(output, {"moved_to": str(place)})
     say(f"done: the files are in {place}")
 
 

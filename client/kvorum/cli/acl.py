@@ -13,7 +13,7 @@ import click
 
 from kvorum import Client
 from kvorum.cli.commands import Command, Group
-from kvorum.cli.console import columns, node_options, printable, say
+from kvorum.cli.console import columns, node_options, output_option, print_result, printable, say
 
 _UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _KINDS = {
@@ -25,9 +25,6 @@ _KINDS = {
 table.
 """
 
-_output = click.option(
-    "-o", "--output", type=click.Choice(["text", "json"]), default="text", show_default=True
-)
 _description = click.option("--description", help="A text for people.")
 _policies = click.option(
     "--policy", "policies", multiple=True, metavar="NAME", help="Can be repeated."
@@ -63,26 +60,30 @@ def acl() -> None:
     type=click.Choice(["allow", "deny"]),
     help="What happens with requests without a matching rule. Default: as before.",
 )
+@output_option
 @node_options
-def enable(*, policy: str | None, address: str | None, token: str | None) -> None:
+def enable(*, policy: str | None, address: str | None, token: str | None, output: str) -> None:
     """Turn access control on for all nodes."""
     fields = {"default_policy": policy} if policy else {}
     with Client(address, token) as client:
         client.call("POST", "/v1/cluster/acl", {"enabled": True, **fields})
+    print_result(output, {"enabled": True, **fields})
     say("access control is on; if there is no management token yet, run: kvorum acl bootstrap")
 
 
 @acl.command(examples=["", "--token-file management.token"])
+@output_option
 @node_options
-def disable(*, address: str | None, token: str | None) -> None:
+def disable(*, address: str | None, token: str | None, output: str) -> None:
     """Turn access control off for all nodes. Every client can then read and change everything."""
     with Client(address, token) as client:
         client.call("POST", "/v1/cluster/acl", {"enabled": False})
+    print_result(output, {"enabled": False})
     say("access control is off")
 
 
 @acl.command(examples=["", "-o json"])
-@_output
+@output_option
 @node_options
 def bootstrap(*, output: str, address: str | None, token: str | None) -> None:
     """Create the first management token. This works only once."""
@@ -112,7 +113,7 @@ def token() -> None:
 @_name
 @_rules
 @_description
-@_output
+@output_option
 @node_options
 def create_policy(
     name: str, *, output: str, address: str | None, token: str | None, **given: Any
@@ -127,7 +128,7 @@ def create_policy(
 @_name
 @_policies
 @_description
-@_output
+@output_option
 @node_options
 def create_role(
     name: str, *, output: str, address: str | None, token: str | None, **given: Any
@@ -143,7 +144,7 @@ def create_role(
     "--ttl", metavar="DURATION", help="For example 24h. Default: the token never expires."
 )
 @_description
-@_output
+@output_option
 @node_options
 def create_token(*, output: str, address: str | None, token: str | None, **given: Any) -> None:
     """Create a token. The output contains its secret."""
@@ -167,7 +168,7 @@ def _update(kind: str, *options: Callable[[Any], Any]) -> click.Command:
             token=token,
         )
 
-    for option in (*options, _description, _output, _name):
+    for option in (*options, _description, output_option, _name):
         update = option(update)
     about = f"Change the {kind} NAME. What no option names stays as it is."
     change = "--rules @app.hcl" if kind == "policy" else "--policy app --policy logs"
@@ -182,7 +183,7 @@ def _common(kind: str) -> list[click.Command]:
     @click.command(
         "list", help=f"List all {_KINDS[kind][0]}.", cls=Command, examples=["", "-o json"]
     )
-    @_output
+    @output_option
     @node_options
     def list_all(*, output: str, address: str | None, token: str | None) -> None:
         with Client(address, token) as client:
@@ -195,7 +196,7 @@ def _common(kind: str) -> list[click.Command]:
 
     @click.command("read", help=f"Show the {kind} NAME.", cls=Command, examples=examples)
     @_name
-    @_output
+    @output_option
     @node_options
     def read(name: str, *, output: str, address: str | None, token: str | None) -> None:
         with Client(address, token) as client:
@@ -203,11 +204,13 @@ def _common(kind: str) -> list[click.Command]:
 
     @click.command("delete", help=f"Delete the {kind} NAME.", cls=Command, examples=examples)
     @_name
+    @output_option
     @node_options
-    def delete(name: str, *, address: str | None, token: str | None) -> None:
+    def delete(name: str, *, address: str | None, token: str | None, output: str) -> None:
         with Client(address, token) as client:
             identifier = client.call("GET", _path(kind, name))[_KINDS[kind][1]]
             client.call("DELETE", f"/v1/acl/{kind}/{identifier}")
+        print_result(output, {"deleted": identifier})
         say(f"deleted the {kind} {printable(name)}")
 
     return [list_all, read, delete]

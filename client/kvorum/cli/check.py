@@ -10,7 +10,15 @@ import click
 
 from kvorum import Client
 from kvorum.cli.commands import Command
-from kvorum.cli.console import FAILED, columns, leave, node_options, printable, say
+from kvorum.cli.console import (
+    FAILED,
+    columns,
+    leave,
+    node_options,
+    output_option,
+    printable,
+    say,
+)
 
 POLL_SECONDS = 0.1
 _DIGEST_CHARACTERS = 16
@@ -26,9 +34,7 @@ _DIGEST_CHARACTERS = 16
     show_default=True,
     help="Seconds to wait for slow nodes.",
 )
-@click.option(
-    "-o", "--output", type=click.Choice(["table", "json"]), default="table", show_default=True
-)
+@output_option
 def check(address: str | None, token: str | None, seconds: float, output: str) -> None:
     """Compare the states of all nodes.
 

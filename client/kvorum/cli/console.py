@@ -3,6 +3,7 @@ node.
 """
 
 import functools
+import json
 import sys
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -105,6 +106,34 @@ def consistency_options(command: _Command) -> _Command:
         "--default", "consistency", flag_value="default", default="default", hidden=True
     )
     return stale(consistent(available(plain(command))))
+
+
+def output_option(command: _Command) -> _Command:
+    """Add the option ``-o`` to a command. The command's function receives the parameter ``output``.
+    The values ``text`` and ``table`` have the same meaning.
+    """
+    option = click.option(
+        "-o",
+        "--output",
+        type=click.Choice(["text", "table", "json"]),
+        metavar="[text|json]",
+        default="text",
+        help="json: print the result as JSON on standard output.",
+    )
+    return option(command)
+
+
+def print_result(output: str, result: object, text: str | None = None) -> None:
+    """Print the result of a command on standard output.
+
+    :param output: the value of the option ``-o``.
+    :param result: printed as one line of JSON if ``output`` is ``json``.
+    :param text: printed otherwise; None to print nothing.
+    """
+    if output == "json":
+        click.echo(json.dumps(result))
+    elif text is not None:
+        click.echo(text)
 
 
 def say(text: str) -> None:

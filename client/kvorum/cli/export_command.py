@@ -10,7 +10,16 @@ import click
 
 from kvorum import Client, Entry
 from kvorum.cli.commands import Command
-from kvorum.cli.console import FAILED, complain, consistency_options, leave, node_options, say
+from kvorum.cli.console import (
+    FAILED,
+    complain,
+    consistency_options,
+    leave,
+    node_options,
+    output_option,
+    print_result,
+    say,
+)
 from kvorum.cli.errors import ExportInvalid
 from kvorum.cli.progress import progress
 from kvorum.cli.targets import FORMATS, loss, write_directory, write_stream
@@ -34,6 +43,7 @@ from kvorum.cli.targets import FORMATS, loss, write_directory, write_stream
     help="The file to write. For dir, a new or empty directory.",
 )
 @consistency_options
+@output_option
 @node_options
 def export_command(
     *,
@@ -43,6 +53,7 @@ def export_command(
     consistency: str,
     address: str | None,
     token: str | None,
+    output: str,
 ) -> None:
     """Export all keys that begin with PREFIX. All keys are read at the same moment.
 
@@ -51,6 +62,8 @@ def export_command(
     json and env, values must be text. `kvorum kv import` can read all formats. Other users can't
     read the files that --to creates.
     """
+    if output == "json" and target is None and form in {"yaml", "env"}:
+        raise click.UsageError(f"-o json with --format {form} requires --to FILE")
     left_out: list[str] = []
     losses: dict[str, str] = {}
 
@@ -78,6 +91,8 @@ def export_command(
     for key in left_out:
         complain(f"left out: {key!r} is not UTF-8; only kvorum snapshot save can save such a key")
     say(f"exported: {count} keys" + (f" to {target}" if target else ""))
+    if target is not None:
+        print_result(output, {"keys": count, "to": str(target), "left_out": left_out})
     leave(FAILED if left_out else 0)
 
 

@@ -20,6 +20,7 @@ from kvorum.cli.console import (
     complain,
     leave,
     node_options,
+    output_option,
     printable,
     say,
 )
@@ -67,14 +68,7 @@ from kvorum.cli.sources import FORMATS, Source, open_source
     show_default=True,
     help="How long to repeat failed writes, in seconds.",
 )
-@click.option(
-    "-o",
-    "--output",
-    type=click.Choice(["text", "json"]),
-    default="text",
-    show_default=True,
-    help="json: print the counts on standard output.",
-)
+@output_option
 @node_options
 def import_command(
     *,

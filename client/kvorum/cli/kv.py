@@ -20,6 +20,8 @@ from kvorum.cli.console import (
     consistency_options,
     leave,
     node_options,
+    output_option,
+    print_result,
     printable,
     say,
     write_data,
@@ -90,8 +92,9 @@ kv.add_command(scan_command)
 @kv.command(examples=["app/db/host", "app/db/host --stale -o json"])
 @click.argument("key")
 @consistency_options
+@output_option
 @node_options
-def get(*, key: str, consistency: str, address: str | None, token: str | None) -> None:
+def get(*, key: str, consistency: str, address: str | None, token: str | None, output: str) -> None:
     """Write the value of KEY to standard output, byte for byte. The exit code is 1 if the key does
     not exist.
     """
@@ -99,7 +102,11 @@ def get(*, key: str, consistency: str, address: str | None, token: str | None) -
         entry = client.get(_key(key), consistency)
     if entry is None:
         say(f"no such key: {printable(key)}")
+        print_result(output, None)
         leave(FAILED)
+        return
+    if output == "json":
+        print_result(output, _as_json(entry))
         return
     write_data(entry.value)
     if sys.stdout.isatty() and not entry.value.endswith(b"\n"):
@@ -124,6 +131,7 @@ def get(*, key: str, consistency: str, address: str | None, token: str | None) -
     help="A number that is stored with the value.",
 )
 @_once_option
+@output_option
 @node_options
 def put(
     *,
@@ -135,6 +143,7 @@ def put(
     once: Once | None,
     address: str | None,
     token: str | None,
+    output: str,
 ) -> None:
     """Set KEY to VALUE. If VALUE is "-", read the value from standard input. If VALUE is "@PATH",
     read the value from the file PATH.
@@ -145,6 +154,7 @@ def put(
     data = os.fsencode(value) if literal else _value(value)
     with Client(address, token) as client:
         done = client.put(_key(key), data, flags=flags, cas=cas, once=once)
+    print_result(output, {"key": key, "written": done, "bytes": len(data)})
     if done:
         say(f"written: {printable(key)} ({len(data)} bytes)")
     else:
@@ -164,6 +174,7 @@ def put(
 )
 @click.option("--yes", is_flag=True, help="Do not ask.")
 @_once_option
+@output_option
 @node_options
 def delete(
     *,
@@ -174,6 +185,7 @@ def delete(
     once: Once | None,
     address: str | None,
     token: str | None,
+    output: str,
 ) -> None:
     """Delete KEY. With --recurse, delete all keys that begin with the text KEY: "foo" also deletes
     "food", but "foo/" does not.
@@ -184,9 +196,9 @@ def delete(
         raise click.UsageError("--cas can't be used with --recurse")
     with Client(address, token) as client:
         if recurse:
-            _delete_tree(client, _key(key), yes, once)
+            _delete_tree(client, _key(key), yes, once, output)
         else:
-            _delete_key(client, _key(key), cas, once)
+            _delete_key(client, _key(key), cas, once, output)
 
 
 @kv.command("list", examples=["app/", "--keys -o json"])
@@ -194,9 +206,7 @@ def delete(
 @click.option(
     "--keys", "only_keys", is_flag=True, help="Print only the names, each on its own line."
 )
-@click.option(
-    "-o", "--output", type=click.Choice(["table", "json"]), default="table", show_default=True
-)
+@output_option
 @consistency_options
 @node_options
 def list_keys(
@@ -245,11 +255,13 @@ def _as_json(entry: Entry) -> dict[str, object]:
     return {**entry._asdict(), "value": b64encode(entry.value).decode("ascii")}
 
 
-def _delete_key(client: Client, key: str, cas: int | None, once: Once | None) -> None:
+def _delete_key(client: Client, key: str, cas: int | None, once: Once | None, output: str) -> None:
     # A node reports success even for a missing key, so read the key first. With an idempotency key,
     # always send the write: only the node knows the result of an earlier attempt.
     exists = client.get(key) is not None
-    if (exists or once) and not client.delete(key, cas=cas, once=once):
+    refused = (exists or once) and not client.delete(key, cas=cas, once=once)
+    print_result(output, {"key": key, "deleted": int(exists and not refused)})
+    if refused:
         _condition_not_met(key, cas)
     elif exists:
         say(f"deleted: {printable(key)}")
@@ -270,17 +282,17 @@ def _count_below(client: Client, key: str) -> int:
         return 0
 
 
-def _delete_tree(client: Client, prefix: str, yes: bool, once: Once | None) -> None:
+def _delete_tree(client: Client, prefix: str, yes: bool, once: Once | None, output: str) -> None:
     names = client.keys(prefix, "consistent")
     if not names:
         say(f"no key begins with {printable(prefix)}")
-        click.echo(0)
+        print_result(output, {"prefix": prefix, "deleted": 0}, "0")
         return
     if not yes:
         _confirm(prefix, names)
     client.delete_tree(prefix, once=once)
     say(f"deleted: {len(names)} keys that began with {printable(prefix)}")
-    click.echo(len(names))
+    print_result(output, {"prefix": prefix, "deleted": len(names)}, str(len(names)))
 
 
 def _confirm(prefix: str, names: list[str]) -> None:

@@ -9,7 +9,16 @@ from typing import Any
 import click
 
 from kvorum import Client
-from kvorum.cli.console import CLEAN, FAILED, columns, leave, node_options, printable, say
+from kvorum.cli.console import (
+    CLEAN,
+    FAILED,
+    columns,
+    leave,
+    node_options,
+    output_option,
+    printable,
+    say,
+)
 from kvorum.cli.plugins import MEMBER_GROUP, Extensible
 
 _COLUMNS = (
@@ -25,9 +34,6 @@ _COLUMNS = (
     ("LAST CONTACT", "last_contact_ms"),
     ("BECOMES", "promotion"),
 )
-_output = click.option(
-    "-o", "--output", type=click.Choice(["table", "json"]), default="table", show_default=True
-)
 
 
 @click.group(cls=Extensible, entry_points_group=MEMBER_GROUP, examples=["list", "remove n3"])
@@ -39,7 +45,7 @@ def member() -> None:
 @click.option(
     "--stale", is_flag=True, help="Show what the addressed node knows, even without a leader."
 )
-@_output
+@output_option
 @node_options
 def list_members(*, stale: bool, output: str, address: str | None, token: str | None) -> None:
     """List the members. Only the leader knows how much of its log each member has already
@@ -57,7 +63,7 @@ def list_members(*, stale: bool, output: str, address: str | None, token: str | 
     is_flag=True,
     help="Add the server without a vote. Otherwise it gets one when it is up to date.",
 )
-@_output
+@output_option
 @node_options
 def add(
     *,
@@ -85,7 +91,7 @@ def add(
 @click.argument("old", metavar="MEMBER")
 @click.argument("name")
 @click.argument("peer_address", metavar="ADDRESS")
-@_output
+@output_option
 @node_options
 def replace(
     *, old: str, name: str, peer_address: str, output: str, address: str | None, token: str | None
@@ -101,7 +107,7 @@ def replace(
 
 @member.command(examples=["n4", "n4 -o json"])
 @click.argument("name", metavar="MEMBER")
-@_output
+@output_option
 @node_options
 def promote(*, name: str, output: str, address: str | None, token: str | None) -> None:
     """Give the learner MEMBER a vote."""
@@ -112,7 +118,7 @@ def promote(*, name: str, output: str, address: str | None, token: str | None) -
 
 @member.command(examples=["n3", "n3 -o json"])
 @click.argument("name", metavar="MEMBER")
-@_output
+@output_option
 @node_options
 def demote(*, name: str, output: str, address: str | None, token: str | None) -> None:
     """Make the voter MEMBER a learner."""
@@ -123,7 +129,7 @@ def demote(*, name: str, output: str, address: str | None, token: str | None) ->
 
 @member.command(examples=["n3", "n3 --http-addr 127.0.0.1:8502"])
 @click.argument("name", metavar="MEMBER")
-@_output
+@output_option
 @node_options
 def remove(*, name: str, output: str, address: str | None, token: str | None) -> None:
     """Remove MEMBER from the cluster. The removed server can join again only with an empty data
@@ -136,7 +142,7 @@ def remove(*, name: str, output: str, address: str | None, token: str | None) ->
 
 @member.command(examples=["", "n2"])
 @click.argument("name", metavar="[MEMBER]", default="")
-@_output
+@output_option
 @node_options
 def transfer(*, name: str, output: str, address: str | None, token: str | None) -> None:
     """Transfer leadership to the voter MEMBER. Without MEMBER, the leader selects an up-to-date

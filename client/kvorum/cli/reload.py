@@ -4,12 +4,13 @@ import click
 
 from kvorum import Client
 from kvorum.cli.commands import Command
-from kvorum.cli.console import node_options, say
+from kvorum.cli.console import node_options, output_option, print_result, say
 
 
 @click.command(cls=Command, examples=["", "--http-addr 127.0.0.1:8502"])
+@output_option
 @node_options
-def reload(address: str | None, token: str | None) -> None:
+def reload(address: str | None, token: str | None, output: str) -> None:
     """Make a running node reload its settings. The signal SIGHUP has the same effect.
 
     The node reads its settings file and its files with secrets again. Command-line flags and
@@ -19,4 +20,5 @@ def reload(address: str | None, token: str | None) -> None:
     """
     with Client(address, token) as client:
         client.reload()
+        print_result(output, {"reloaded": client.url})
         say(f"reloaded: {client.url}")

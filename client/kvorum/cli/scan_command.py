@@ -8,7 +8,14 @@ import click
 
 from kvorum import Client, Page
 from kvorum.cli.commands import Command
-from kvorum.cli.console import columns, consistency_options, node_options, printable, say
+from kvorum.cli.console import (
+    columns,
+    consistency_options,
+    node_options,
+    output_option,
+    printable,
+    say,
+)
 from kvorum.client import SCAN_PAGE
 
 PAGE_MAX = 10_000
@@ -31,9 +38,7 @@ PAGE_MAX = 10_000
     metavar="NUMBER",
     help="The number of keys to request at once.",
 )
-@click.option(
-    "-o", "--output", type=click.Choice(["table", "json"]), default="table", show_default=True
-)
+@output_option
 @consistency_options
 @node_options
 def scan_command(

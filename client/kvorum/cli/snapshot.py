@@ -19,7 +19,14 @@ from kvorum.archive import state_bin
 from kvorum.archive.container import Meta, Reader
 from kvorum.archive.msgpack import Unpacker
 from kvorum.cli.commands import Group
-from kvorum.cli.console import columns, consistency_options, node_options, say
+from kvorum.cli.console import (
+    columns,
+    consistency_options,
+    node_options,
+    output_option,
+    print_result,
+    say,
+)
 
 ANSWER_SECONDS = 900.0
 """The time to wait for the response to a save or a restore. A restore may replace millions of keys
@@ -37,8 +44,11 @@ def snapshot() -> None:
 @snapshot.command(examples=["backup.snap", "backup.snap --stale"])
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False))
 @consistency_options
+@output_option
 @node_options
-def save(*, file: Path, consistency: str, address: str | None, token: str | None) -> None:
+def save(
+    *, file: Path, consistency: str, address: str | None, token: str | None, output: str
+) -> None:
     """Save the whole state to FILE. All data are read at the same moment. FILE is created only
     after all data have been received and verified. Other users can't read FILE.
     """
@@ -47,17 +57,16 @@ def save(*, file: Path, consistency: str, address: str | None, token: str | None
             stream.write(piece)
         stream.seek(0)
         found = read_archive(stream.read)
-    say(
-        f"saved: {found.counts[state_bin.KEY]} keys at index {found.meta.index} to {file}"
-        + _without(found)
+    keys, index = found.counts[state_bin.KEY], found.meta.index
+    print_result(
+        output, {"file": str(file), "keys": keys, "index": index, "left_out": found.left_out}
     )
+    say(f"saved: {keys} keys at index {index} to {file}" + _without(found))
 
 
 @snapshot.command(examples=["backup.snap", "backup.snap -o json"])
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False, exists=True))
-@click.option(
-    "-o", "--output", type=click.Choice(["table", "json"]), default="table", show_default=True
-)
+@output_option
 def inspect(*, file: Path, output: str) -> None:
     """Verify FILE and show what it contains. This works without a running node."""
     with file.open("rb") as stream:
@@ -95,8 +104,9 @@ def inspect(*, file: Path, output: str) -> None:
 @snapshot.command(examples=["backup.snap", "backup.snap --yes"])
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False, exists=True))
 @click.option("--yes", is_flag=True, help="Do not ask.")
+@output_option
 @node_options
-def restore(*, file: Path, yes: bool, address: str | None, token: str | None) -> None:
+def restore(*, file: Path, yes: bool, address: str | None, token: str | None, output: str) -> None:
     """Replace the whole state of the cluster with the content of FILE: all keys, locks and
     sessions. If FILE contains ACL tokens, policies or roles, these replace the current tokens,
     policies and roles, too.
@@ -114,6 +124,7 @@ def restore(*, file: Path, yes: bool, address: str | None, token: str | None) ->
         stream.seek(0)
         with Client(address, token, answer_seconds=ANSWER_SECONDS) as client:
             skipped = client.restore_snapshot(stream)
+    print_result(output, {"file": str(file), "keys": keys, "ignored": skipped})
     say(f"restored: {keys} keys from {file}" + (f"; ignored: {skipped}" if skipped else ""))
 
 

@@ -8,7 +8,7 @@ import click
 
 from kvorum import Client
 from kvorum.cli.commands import Command
-from kvorum.cli.console import columns, node_options, printable
+from kvorum.cli.console import columns, node_options, output_option, printable
 
 _NODE_LINES = (
     ("node", "name"),
@@ -43,9 +43,7 @@ _PEER_COLUMNS = (
 
 @click.command(cls=Command, examples=["", "--http-addr 127.0.0.1:8502 -o json"])
 @node_options
-@click.option(
-    "-o", "--output", type=click.Choice(["table", "json"]), default="table", show_default=True
-)
+@output_option
 def status(address: str | None, token: str | None, output: str) -> None:
     """Show a node's role, term, vote, leader and log positions. The leader also shows the progress
     of each peer.

@@ -2,10 +2,12 @@
 
 import click
 
-from kvorum.cli.commands import Command, version_line
+from kvorum.cli.commands import Command, version_line, versions
+from kvorum.cli.console import output_option, print_result
 
 
 @click.command(cls=Command, examples=["", "-o json"])
-def version() -> None:
+@output_option
+def version(output: str) -> None:
     """Show the version of kvorum and the version of Python."""
-    click.echo(version_line())
+    print_result(output, versions(), version_line())

@@ -1,0 +1,104 @@
+"""The help that every command gives: examples, common options, suggestions and completion."""
+
+import json
+import shlex
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import click
+import pytest
+
+from kvorum.cli.main import cli
+
+Run = Callable[..., Any]
+
+
+def walk(command: click.Command, path: str) -> Iterator[tuple[str, click.Command]]:
+    """A command and all commands below it, including those of the server."""
+    yield path, command
+    if isinstance(command, click.Group):
+        context = click.Context(command)
+        for name in command.list_commands(context):
+            yield from walk(command.get_command(context, name), f"{path} {name}")
+
+
+COMMANDS = dict(walk(cli, "kvorum"))
+del COMMANDS["kvorum healthcheck"]  # container runtimes use only its exit code
+
+
+@pytest.mark.parametrize("path", COMMANDS)
+def test_examples_and_common_options(
+    kvorum: Run, path: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each command has --version and two examples. Each example is valid, also with -o json."""
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "backup.snap").touch()
+    words = path.split()[1:]
+    assert kvorum(*words, "--version") == kvorum("version")
+    section = kvorum(*words, "--help").out.decode().partition("Examples:\n")[2]
+    examples = section.partition("\n\n")[0].splitlines()
+    assert len(set(examples)) >= 2
+    given: dict[str, Any] = {}
+    for command in COMMANDS.values():
+        monkeypatch.setattr(command, "callback", given.update)
+    for example in examples:
+        assert example.startswith(f"  {path}")
+        arguments = shlex.split(example)[1:]
+        assert kvorum(*arguments) == (0, b"", ""), example
+        given.clear()
+        assert (kvorum(*arguments, "-o", "json").code, given.get("output")) == (0, "json"), example
+
+
+@pytest.mark.parametrize(
+    ("typed", "meant"),
+    [
+        ("stauts", "status"),
+        ("put", "kv put"),
+        ("kv ls", "kv list"),
+        ("member invte", "member invite"),
+        ("acl token craete", "acl token create"),
+        ("data inspcet", "data inspect"),
+    ],
+)
+def test_a_wrong_command_gets_a_suggestion(kvorum: Run, typed: str, meant: str) -> None:
+    """The error names the intended command after a typo, a missing group or a foreign name."""
+    ran = kvorum(*typed.split())
+    assert ran.code == 2
+    assert f"Did you mean 'kvorum {meant}'" in ran.err
+
+
+@pytest.mark.usefixtures("node")
+def test_results_as_json(kvorum: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """With -o json, standard output contains one JSON document and nothing else."""
+    monkeypatch.chdir(tmp_path)
+
+    def result(line: str) -> Any:
+        return json.loads(kvorum(*line.split(), "-o", "json").out)
+
+    assert result("kv put k v") == {"key": "k", "written": True, "bytes": 1}
+    assert result("kv put k v --cas 0")["written"] is False
+    assert result("kv get k")["value"] == result("kv export")[0]["value"] == "dg=="
+    assert result("kv export --to out")["keys"] == result("kv delete k")["deleted"] == 1
+    assert result("kv delete k --recurse")["deleted"] == 0
+    assert result("kv get k") is None
+    assert result("data set-aside .") == {"moved_to": None}
+    for line in ("version", "reload", "tls init", "tls client c", "member invite n4 --join h:1"):
+        assert result(line)
+    assert [one["name"] for one in result("tls node n1 n2")] == ["n1", "n2"]
+    assert "node n1" in [one["name"] for one in result("tls show")]
+    assert result("tls replace")["finished"] is False
+    monkeypatch.setenv("KVORUM_REDIS_URL", "redis://:hidden@h")
+    settings = result("server --name n1 --print-config")
+    assert (settings["name"], "hidden" in str(settings)) == ("n1", False)
+
+
+@pytest.mark.parametrize(("typed", "offered"), [("sn", "snapshot"), ("kv put k v --fl", "--flags")])
+def test_shell_completion(spawn: Run, typed: str, offered: str) -> None:
+    """The command answers the requests of the completion script for bash."""
+    process = spawn(
+        _KVORUM_COMPLETE="bash_complete",
+        COMP_WORDS=f"kvorum {typed}",
+        COMP_CWORD=str(len(typed.split())),
+    )
+    assert process.communicate(timeout=60)[0].decode() == f"plain,{offered}\n"
