@@ -14,6 +14,7 @@ import click
 from kvorum.addresses import parse_address
 from kvorum.cli.commands import Group
 from kvorum.cli.console import FAILED, leave, output_option, print_result, say
+from kvorum.cli.progress import progress
 from raft.errors import RaftError
 from raft.storage.directory import DirectoryLock
 from raft.storage.inspection import hold_for_reading, read_entries
@@ -70,7 +71,7 @@ def inspect_command(*, directory: Path, wanted: str | None, values: bool, output
                 click.echo(told)
                 leave(FAILED if any(entry.problem for entry in found) else 0)
                 return
-            inspection = inspect(directory)
+            inspection = _inspect(directory)
     except RaftError as error:
         raise DataUnusable(str(error)) from error
     click.echo(
@@ -149,7 +150,7 @@ def recover_command(
             narrow(directory)
             for other in others:
                 held.enter_context(hold_for_reading(other))
-            inspections = [inspect(path) for path in (directory, *others)]
+            inspections = [_inspect(path) for path in (directory, *others)]
             _check_best(inspections)
             plan = recovery.plan(
                 inspections[0],
@@ -166,7 +167,8 @@ def recover_command(
                 say("nothing was changed")
                 return
             _confirm(yes)
-            recovery.carry_out(plan)
+            with progress("recovering"):
+                recovery.carry_out(plan)
     except RaftError as error:
         raise DataUnusable(str(error)) from error
     print_result(
@@ -200,6 +202,11 @@ def set_aside_command(directory: Path, output: str) -> None:
         raise DataUnusable(str(error)) from error
     print_result(output, {"moved_to": str(place)})
     say(f"done: the files are in {place}")
+
+
+def _inspect(directory: Path) -> Inspection:
+    with progress("verifying"):
+        return inspect(directory)
 
 
 def _check_best(inspections: list[Inspection]) -> None:

@@ -19,6 +19,7 @@ from kvorum.cli.console import (
     printable,
     say,
 )
+from kvorum.cli.progress import progress
 
 POLL_SECONDS = 0.1
 _DIGEST_CHARACTERS = 16
@@ -43,7 +44,7 @@ def check(address: str | None, token: str | None, seconds: float, output: str) -
     and all digests are equal.
     """
     nothing = Event()  # the API has no notification, so poll
-    with Client(address, token) as client:
+    with Client(address, token) as client, progress("comparing"):
         index = client.begin_check()
         deadline = time.monotonic() + seconds
         found = client.check(index)

@@ -77,7 +77,7 @@ def export_command(
                 losses.setdefault(lost, entry.key)
             yield entry
 
-    with Client(address, token) as client, progress("exporting", None) as advance:
+    with Client(address, token) as client, progress("exporting") as advance:
         entries = checked(client, advance)
         if form == "dir":
             if target is None:

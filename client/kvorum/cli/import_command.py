@@ -5,6 +5,7 @@ import signal
 import sys
 import time
 from collections.abc import Callable
+from contextlib import nullcontext
 from dataclasses import asdict
 from pathlib import Path
 
@@ -91,7 +92,11 @@ def import_command(
     write with an unknown outcome is repeated only on a kvorum server, where it takes effect only
     once.
     """
-    source = open_source(path, form, sys.stdin.buffer.read, prefix=prefix, everything=everything)
+    # A progress bar would overwrite what the user types on standard input.
+    with nullcontext() if str(path) == "-" else progress("reading"):
+        source = open_source(
+            path, form, sys.stdin.buffer.read, prefix=prefix, everything=everything
+        )
     for note in source.notes:
         say(printable(note))
     if not source.records:
@@ -112,7 +117,7 @@ def import_command(
 
 
 def _stored(connect: Callable[[], Client], prefix: str) -> dict[str, Digest]:
-    with connect() as client, progress("reading", None) as advance:
+    with connect() as client, progress("reading the stored keys") as advance:
         known = {}
         for entry in client.entries(prefix, "consistent"):
             known[entry.key] = digest(entry.value, entry.flags)

@@ -1,32 +1,69 @@
-"""Shows a progress bar on standard error. If standard error is not a terminal, nothing is shown."""
+"""Shows the progress of long tasks on standard error: as a bar on a terminal, and otherwise as a
+line every few seconds.
+"""
 
 import sys
+import threading
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from itertools import count
+
+from kvorum.cli.console import say
+
+LINE_SECONDS = 5.0
 
 
 @contextmanager
-def progress(title: str, total: int | None) -> Iterator[Callable[[], None]]:
-    """Show a progress bar during a long task.
+def progress(title: str, total: int | None = None) -> Iterator[Callable[[], None]]:
+    """Show the progress of a long task.
 
     :param total: the number of steps; None if it is unknown.
-    :returns: a context manager that provides a function. The caller must call this function after
-        each step.
+    :returns: a context manager that provides a function. If the task has steps, call this function
+        after each step.
     """
     if not sys.stderr.isatty():
-        yield lambda: None
+        with _lines(title, total) as advance:
+            yield advance
         return
     from rich.console import Console  # noqa: PLC0415 - slow to import, and only needed on a terminal
-    from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn  # noqa: PLC0415 - as above
+    from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn  # noqa: PLC0415 - slow
 
     shown = Progress(
         TextColumn(title),
         BarColumn(),
-        MofNCompleteColumn(),
+        TextColumn("{task.fields[steps]}"),
         TimeElapsedColumn(),
         console=Console(stderr=True),
         transient=True,
     )
     with shown:
-        task = shown.add_task(title, total=total)
-        yield lambda: shown.advance(task)
+        task = shown.add_task(title, total=total, steps="")
+        done = count(1)
+        yield lambda: shown.update(task, advance=1, steps=_steps(next(done), total))
+
+
+@contextmanager
+def _lines(title: str, total: int | None) -> Iterator[Callable[[], None]]:
+    started, done, finished = time.monotonic(), 0, threading.Event()
+
+    def advance() -> None:
+        nonlocal done
+        done += 1
+
+    def report() -> None:
+        while not finished.wait(LINE_SECONDS):
+            steps = _steps(done, total) if done else "still working"
+            say(f"{title}: {steps} after {time.monotonic() - started:.0f} s")
+
+    reporter = threading.Thread(target=report, daemon=True)
+    reporter.start()
+    try:
+        yield advance
+    finally:
+        finished.set()
+        reporter.join()
+
+
+def _steps(done: int, total: int | None) -> str:
+    return str(done) if total is None else f"{done} of {total}"

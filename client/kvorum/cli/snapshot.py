@@ -27,6 +27,7 @@ from kvorum.cli.console import (
     print_result,
     say,
 )
+from kvorum.cli.progress import progress
 
 ANSWER_SECONDS = 900.0
 """The time to wait for the response to a save or a restore. A restore may replace millions of keys
@@ -53,8 +54,9 @@ def save(
     after all data have been received and verified. Other users can't read FILE.
     """
     with Client(address, token, answer_seconds=ANSWER_SECONDS) as client, _new_file(file) as stream:
-        for piece in client.save_snapshot(consistency):
-            stream.write(piece)
+        with progress("saving"):
+            for piece in client.save_snapshot(consistency):
+                stream.write(piece)
         stream.seek(0)
         found = read_archive(stream.read)
     keys, index = found.counts[state_bin.KEY], found.meta.index
@@ -122,7 +124,7 @@ def restore(*, file: Path, yes: bool, address: str | None, token: str | None, ou
             )
             _confirm(f"{keys} keys (saved at index {found.meta.index}){acl}")
         stream.seek(0)
-        with Client(address, token, answer_seconds=ANSWER_SECONDS) as client:
+        with Client(address, token, answer_seconds=ANSWER_SECONDS) as client, progress("restoring"):
             skipped = client.restore_snapshot(stream)
     print_result(output, {"file": str(file), "keys": keys, "ignored": skipped})
     say(f"restored: {keys} keys from {file}" + (f"; ignored: {skipped}" if skipped else ""))
@@ -159,7 +161,8 @@ def read_archive(read: Callable[[int], bytes]) -> Contents:
             counts[record.number] += 1
             without_place += record.number == state_bin.ACL_TOKEN and state_bin.has_no_place(record)
 
-    meta = Reader(read).read_all(take)
+    with progress("verifying"):
+        meta = Reader(read).read_all(take)
     return Contents(meta, counts, without_place, left_out)
 
 
