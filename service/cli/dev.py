@@ -14,7 +14,7 @@ from kvorum import Client, ClientError
 from kvorum.cli.commands import Command
 from kvorum.cli.console import leave, output_option, say
 from service.settings import Settings
-from service.supervisor.loopback import LoopbackCluster, api_url, plan_cluster
+from service.supervisor.loopback import LoopbackCluster, api_url, plan_cluster, restart_command
 
 _READY_ANSWER_SECONDS = 2.0
 
@@ -56,8 +56,8 @@ def dev(
     """Run a whole cluster on this machine, in the foreground.
 
     Ctrl-C stops the cluster and keeps the data. A node that you kill is not restarted
-    automatically. To restart it yourself, use the command (argv) and the environment (env) that
-    --json prints. Settings in the environment (KVORUM_…) apply to all nodes.
+    automatically. To restart it, send SIGUSR1 to this command, which prints the line to use.
+    Settings in the environment (KVORUM_…) apply to all nodes.
     """
     plan = plan_cluster(nodes, data_dir, port, os.environ, https_port=https_port)
     say(f"starting {nodes} nodes in {plan.data_dir}")
@@ -101,6 +101,7 @@ def _print_text(nodes: Sequence[dict[str, Any]]) -> None:
             f"  {node['name']}  clients {node['api']}   peers {node['peer']}   pid"
             f" {node['pids']['supervisor']}   {node['data_dir']}/node.log"
         )
+    click.echo(f"\nAfter you have killed a node, restart it with: {restart_command()}")
     click.echo(
         f"\nTry, in another terminal:\n\n  export KVORUM_HTTP_ADDR={first}\n  {command} kv put"
         f" greeting hello\n  {command} kv get greeting\n  {command} status\n  curl"

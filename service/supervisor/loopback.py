@@ -4,7 +4,9 @@ processes.
 The first node listens for clients on port P, which the user can choose. Node i listens for clients
 on port P + i - 1, and for its peers on port P + i - 201. The data of node i are in ``DIR/n<i>``,
 and its log lines are in ``DIR/n<i>/node.log``. Each node has its own supervisor, which is a child
-of this process, so all nodes end when this process ends. A node that has ended is not restarted.
+of this process, so all nodes end when this process ends. A node that has ended is restarted only
+when this process receives SIGUSR1.
+
 ``DIR/cluster.json`` stores the size of the cluster and its ports, so that existing data can't be
 used with another number of nodes or with other ports.
 """
@@ -37,8 +39,9 @@ NODE_ARGV = (sys.executable, "-P", "-m", "kvorum", "server")
 
 _HOST = "127.0.0.1"
 _STOP_SIGNALS = STOP_SIGNALS | {signal.SIGHUP}  # the terminal was closed
-_TAKEN = _STOP_SIGNALS | {signal.SIGCHLD}
+_TAKEN = _STOP_SIGNALS | {signal.SIGCHLD, signal.SIGUSR1}
 _POLL_SECONDS = 0.1
+_PROGRESS_SECONDS = 5.0
 _EXTRA_STOP_SECONDS = 2.0
 _LOG_TAIL_LINES = 12
 _SHAPE_FILE = "cluster.json"
@@ -180,6 +183,7 @@ class LoopbackCluster:
         self._tell = tell
         self._nodes: dict[str, Child] = {}
         self._told_dead: set[str] = set()
+        self._restart_asked = False
 
     def run(self, when_ready: Callable[[Sequence[dict[str, Any]]], None]) -> int:
         """Start all nodes, wait until all are ready, and run until a signal arrives or all nodes
@@ -211,21 +215,34 @@ class LoopbackCluster:
     def _start(self) -> None:
         self._provide_certificates()
         for settings in self._plan.settings:
-            try:
-                settings.data_dir.mkdir(parents=True, exist_ok=True)
-                with (settings.data_dir / "node.log").open("ab") as output:
-                    self._nodes[settings.name] = Child(
-                        settings.name, self._plan.argv, _environ(settings), output
-                    )
-            except OSError as error:
-                raise ClusterFailed(
-                    f"{settings.name} can't be started in {settings.data_dir}: {error.strerror}"
-                ) from error
+            self._start_node(settings)
         shape = {
             "nodes": len(self._plan.settings),
             "port": int(self._plan.settings[0].api_bind.rpartition(":")[2]),
         }
         (self._plan.data_dir / _SHAPE_FILE).write_text(json.dumps(shape) + "\n", encoding="utf-8")
+
+    def _start_node(self, settings: Settings) -> None:
+        try:
+            settings.data_dir.mkdir(parents=True, exist_ok=True)
+            with (settings.data_dir / "node.log").open("ab") as output:
+                self._nodes[settings.name] = Child(
+                    settings.name, self._plan.argv, _environ(settings), output
+                )
+        except OSError as error:
+            raise ClusterFailed(
+                f"{settings.name} can't be started in {settings.data_dir}: {error.strerror}"
+            ) from error
+
+    def _restart_ended(self) -> None:
+        self._restart_asked = False
+        if not self._told_dead:
+            self._tell("all nodes are running, so none is restarted")
+        for settings in self._plan.settings:
+            if settings.name in self._told_dead:
+                self._start_node(settings)
+                self._tell(f"restarted {settings.name} with pid {self._nodes[settings.name].pid}")
+        self._told_dead.clear()
 
     def _provide_certificates(self) -> None:
         """Create or renew the certificates of the nodes if necessary. The authority is in the
@@ -249,6 +266,7 @@ class LoopbackCluster:
         :returns: False if a signal to stop arrives first.
         """
         deadline = time.monotonic() + READY_SECONDS
+        report_at = time.monotonic() + _PROGRESS_SECONDS
         waiting = {settings.name: (settings, "") for settings in self._plan.settings}
         while waiting:
             if self._stop_asked(_POLL_SECONDS):
@@ -263,8 +281,12 @@ class LoopbackCluster:
                 is_ready, reason = self._ready(settings)
                 if is_ready:
                     del waiting[name]
+                    self._tell(f"{name} is ready")
                 else:
                     waiting[name] = (settings, reason)
+            if waiting and time.monotonic() > report_at:
+                report_at = time.monotonic() + _PROGRESS_SECONDS
+                self._tell(f"waiting for {', '.join(waiting)}")
             if waiting and time.monotonic() > deadline:
                 reasons = "; ".join(
                     f"{name}: {reason or 'no answer'}"
@@ -282,6 +304,7 @@ class LoopbackCluster:
             # ended nodes even if this process must stop.
             stopping = self._stop_asked(RENEW_SECONDS)
             self._provide_certificates()
+            known = set(self._told_dead)
             for name, child in self._nodes.items():
                 code = child.ended()
                 if code is not None and name not in self._told_dead:
@@ -289,12 +312,17 @@ class LoopbackCluster:
                     self._tell(f"{name} ended with {describe_end(code)}; it is not restarted")
             if stopping:
                 return 0
+            if self._restart_asked:
+                self._restart_ended()
             if len(self._told_dead) == len(self._nodes):
                 self._tell("all nodes have ended")
                 return 1
+            if self._told_dead - known:
+                self._tell(f"to restart the ended nodes, run: {restart_command()}")
 
     def _stop_asked(self, seconds: float) -> bool:
         taken = signal.sigtimedwait(_TAKEN, seconds)
+        self._restart_asked |= taken is not None and taken.si_signo == signal.SIGUSR1
         return taken is not None and taken.si_signo in _STOP_SIGNALS
 
     def _stop(self) -> None:
@@ -335,6 +363,11 @@ class LoopbackCluster:
             "env": _environ(settings),
             "pids": {"supervisor": supervisor, "agent": agent, "workers": workers},
         }
+
+
+def restart_command() -> str:
+    """The shell command that makes this process restart all nodes that have ended."""
+    return f"kill -USR1 {os.getpid()}"
 
 
 def api_url(settings: Settings) -> str:

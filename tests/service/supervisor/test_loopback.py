@@ -142,6 +142,26 @@ def test_a_killed_node_is_left_dead_and_can_be_started_by_hand(
     assert "n1 ended with signal 9 (SIGKILL); it is not restarted" in told
 
 
+def test_the_printed_command_restarts_a_node(
+    start_cluster: Callable[..., Cluster], wait_for: Wait, alive: Alive
+) -> None:
+    """The cluster reports its progress and how to restart a killed node. The restarted node stops
+    together with the cluster.
+    """
+    cluster = start_cluster()
+    cluster.wait_ready()
+    assert cluster.process.stderr is not None
+    os.kill(cluster.nodes[0]["pids"]["agent"], signal.SIGKILL)
+    lines = (line.strip() for line in cluster.process.stderr if not line.startswith("waiting"))
+    assert next(lines).endswith(" is ready")
+    hint = next(line for line in lines if line.startswith("to restart"))
+    subprocess.run(["sh", "-c", hint.partition("run: ")[2]], check=True)
+    pid = int(next(lines).removeprefix("restarted n1 with pid "))
+    wait_for(lambda: cluster.events.read_text().count("web pid") == 3, "the restarted node")
+    cluster.process.terminate()
+    assert (cluster.finish()[0], alive(pid)) == (0, False)
+
+
 def test_a_dead_node_is_told_before_the_stop(
     start_cluster: Callable[..., Cluster], wait_for: Wait, alive: Alive
 ) -> None:
