@@ -11,14 +11,15 @@ from typing import Any
 import click
 
 from kvorum import Client, ClientError
-from kvorum.cli.console import leave, say
+from kvorum.cli.commands import Command
+from kvorum.cli.console import leave, output_option, say
 from service.settings import Settings
-from service.supervisor.loopback import LoopbackCluster, api_url, plan_cluster
+from service.supervisor.loopback import LoopbackCluster, api_url, plan_cluster, restart_command
 
 _READY_ANSWER_SECONDS = 2.0
 
 
-@click.command()
+@click.command(cls=Command, examples=["", "--nodes 5 --port 9501 --data-dir five-nodes"])
 @click.option("--nodes", type=int, default=3, show_default=True, help="How many nodes.")
 @click.option(
     "--data-dir",
@@ -46,19 +47,22 @@ _READY_ANSWER_SECONDS = 2.0
     "--json",
     "as_json",
     is_flag=True,
-    help="When the cluster is ready, print a JSON object for each node instead of text.",
+    help="The same as -o json: when the cluster is ready, print a JSON object for each node.",
 )
-def dev(nodes: int, data_dir: Path, port: int, https_port: int | None, as_json: bool) -> None:
+@output_option
+def dev(
+    *, nodes: int, data_dir: Path, port: int, https_port: int | None, as_json: bool, output: str
+) -> None:
     """Run a whole cluster on this machine, in the foreground.
 
     Ctrl-C stops the cluster and keeps the data. A node that you kill is not restarted
-    automatically. To restart it yourself, use the command (argv) and the environment (env) that
-    --json prints. Settings in the environment (KVORUM_…) apply to all nodes.
+    automatically. To restart it, send SIGUSR1 to this command, which prints the line to use.
+    Settings in the environment (KVORUM_…) apply to all nodes.
     """
     plan = plan_cluster(nodes, data_dir, port, os.environ, https_port=https_port)
     say(f"starting {nodes} nodes in {plan.data_dir}")
     cluster = LoopbackCluster(plan, _ready, say)
-    leave(cluster.run(_print_json if as_json else _print_text))
+    leave(cluster.run(_print_json if as_json or output == "json" else _print_text))
 
 
 def _ready(settings: Settings) -> tuple[bool, str]:
@@ -97,6 +101,7 @@ def _print_text(nodes: Sequence[dict[str, Any]]) -> None:
             f"  {node['name']}  clients {node['api']}   peers {node['peer']}   pid"
             f" {node['pids']['supervisor']}   {node['data_dir']}/node.log"
         )
+    click.echo(f"\nAfter you have killed a node, restart it with: {restart_command()}")
     click.echo(
         f"\nTry, in another terminal:\n\n  export KVORUM_HTTP_ADDR={first}\n  {command} kv put"
         f" greeting hello\n  {command} kv get greeting\n  {command} status\n  curl"

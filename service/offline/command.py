@@ -12,7 +12,9 @@ from uuid import uuid4
 import click
 
 from kvorum.addresses import parse_address
-from kvorum.cli.console import FAILED, leave, say
+from kvorum.cli.commands import Group
+from kvorum.cli.console import FAILED, leave, output_option, print_result, say
+from kvorum.cli.progress import progress
 from raft.errors import RaftError
 from raft.storage.directory import DirectoryLock
 from raft.storage.inspection import hold_for_reading, read_entries
@@ -28,12 +30,12 @@ _DIRECTORY = click.Path(path_type=Path)
 _RANGE = re.compile(r"([0-9]{1,18}):([0-9]{1,18})?")
 
 
-@click.group()
+@click.group(cls=Group, examples=["inspect /var/lib/kvorum", "recover /var/lib/kvorum --dry-run"])
 def data() -> None:
     """Inspect and repair the data directory of a stopped node."""
 
 
-@data.command("inspect")
+@data.command("inspect", examples=["/var/lib/kvorum", "/var/lib/kvorum --entries 10:20"])
 @click.argument("directory", type=_DIRECTORY)
 @click.option(
     "--entries",
@@ -46,9 +48,7 @@ def data() -> None:
     is_flag=True,
     help="Show the values of keys in the entries, too. Secrets of tokens are never shown.",
 )
-@click.option(
-    "-o", "--output", type=click.Choice(["table", "json"]), default="table", show_default=True
-)
+@output_option
 def inspect_command(*, directory: Path, wanted: str | None, values: bool, output: str) -> None:
     """Read and verify all data in DIRECTORY. Nothing is changed.
 
@@ -71,7 +71,7 @@ def inspect_command(*, directory: Path, wanted: str | None, values: bool, output
                 click.echo(told)
                 leave(FAILED if any(entry.problem for entry in found) else 0)
                 return
-            inspection = inspect(directory)
+            inspection = _inspect(directory)
     except RaftError as error:
         raise DataUnusable(str(error)) from error
     click.echo(
@@ -82,7 +82,9 @@ def inspect_command(*, directory: Path, wanted: str | None, values: bool, output
     leave(FAILED if inspection.damages else 0)
 
 
-@data.command("recover")
+@data.command(
+    "recover", examples=["/var/lib/kvorum --dry-run", "/var/lib/kvorum --compare /mnt/n2"]
+)
 @click.argument("directory", type=_DIRECTORY)
 @click.option(
     "--compare",
@@ -113,6 +115,7 @@ def inspect_command(*, directory: Path, wanted: str | None, values: bool, output
 )
 @click.option("--dry-run", is_flag=True, help="Show what would be done, and change nothing.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@output_option
 def recover_command(
     directory: Path,
     others: tuple[Path, ...],
@@ -122,6 +125,7 @@ def recover_command(
     *,
     dry_run: bool,
     yes: bool,
+    output: str,
 ) -> None:
     """Start a new cluster from the data in DIRECTORY when the old cluster can't continue.
 
@@ -146,7 +150,7 @@ def recover_command(
             narrow(directory)
             for other in others:
                 held.enter_context(hold_for_reading(other))
-            inspections = [inspect(path) for path in (directory, *others)]
+            inspections = [_inspect(path) for path in (directory, *others)]
             _check_best(inspections)
             plan = recovery.plan(
                 inspections[0],
@@ -159,21 +163,27 @@ def recover_command(
             _check_lost(plan, asked)
             say(explained(plan))
             if dry_run:
+                print_result(output, {"recovered": False, "name": plan.member.name})
                 say("nothing was changed")
                 return
             _confirm(yes)
-            recovery.carry_out(plan)
+            with progress("recovering"):
+                recovery.carry_out(plan)
     except RaftError as error:
         raise DataUnusable(str(error)) from error
+    print_result(
+        output, {"recovered": True, "name": plan.member.name, "cluster_id": plan.cluster.cluster_id}
+    )
     say(
         f"done: {plan.member.name} is now cluster {plan.cluster.cluster_id}; start the"
         " node as usual"
     )
 
 
-@data.command("set-aside")
+@data.command("set-aside", examples=["/var/lib/kvorum", ".kvorum/n2 -o json"])
 @click.argument("directory", type=_DIRECTORY)
-def set_aside_command(directory: Path) -> None:
+@output_option
+def set_aside_command(directory: Path, output: str) -> None:
     """Move the node's files into a new subdirectory of DIRECTORY. The node then starts as a new,
     empty member.
 
@@ -184,12 +194,19 @@ def set_aside_command(directory: Path) -> None:
     try:
         with DirectoryLock(directory):
             if not files_of(directory):
+                print_result(output, {"moved_to": None})
                 say(f"nothing to do: {directory} holds no files of a node")
                 return
             place = set_aside(directory, Kind.BY_HAND)
     except RaftError as error:
         raise DataUnusable(str(error)) from error
+    print_result(output, {"moved_to": str(place)})
     say(f"done: the files are in {place}")
+
+
+def _inspect(directory: Path) -> Inspection:
+    with progress("verifying"):
+        return inspect(directory)
 
 
 def _check_best(inspections: list[Inspection]) -> None:

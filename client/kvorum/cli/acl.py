@@ -12,7 +12,8 @@ from urllib.parse import quote
 import click
 
 from kvorum import Client
-from kvorum.cli.console import columns, node_options, printable, say
+from kvorum.cli.commands import Command, Group
+from kvorum.cli.console import columns, node_options, output_option, print_result, printable, say
 
 _UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _KINDS = {
@@ -24,9 +25,6 @@ _KINDS = {
 table.
 """
 
-_output = click.option(
-    "-o", "--output", type=click.Choice(["text", "json"]), default="text", show_default=True
-)
 _description = click.option("--description", help="A text for people.")
 _policies = click.option(
     "--policy", "policies", multiple=True, metavar="NAME", help="Can be repeated."
@@ -38,48 +36,54 @@ _rules = click.option(
 _name = click.argument("name")
 
 
-_HELP = """Manage access control.
-
-\b
-kvorum acl enable --default-policy deny
-kvorum acl bootstrap
-kvorum acl policy create app --rules 'key_prefix "app/" { policy = "write" }'
-kvorum acl token create --policy app
-"""
+_EXAMPLE = {"policy": "app", "role": "deployer", "token": "6a1253d2-1785-24fd-91c2-f8e78c745511"}
+"""For each kind of record: the NAME in the examples of the help."""
 
 
-@click.group(help=_HELP)
+@click.group(
+    cls=Group,
+    examples=[
+        "enable --default-policy deny",
+        "bootstrap",
+        'policy create app --rules \'key_prefix "app/" { policy = "write" }\'',
+        "token create --policy app",
+    ],
+)
 def acl() -> None:
-    """The group of all commands in this module."""
+    """Manage access control."""
 
 
-@acl.command()
+@acl.command(examples=["", "--default-policy deny"])
 @click.option(
     "--default-policy",
     "policy",
     type=click.Choice(["allow", "deny"]),
     help="What happens with requests without a matching rule. Default: as before.",
 )
+@output_option
 @node_options
-def enable(*, policy: str | None, address: str | None, token: str | None) -> None:
+def enable(*, policy: str | None, address: str | None, token: str | None, output: str) -> None:
     """Turn access control on for all nodes."""
     fields = {"default_policy": policy} if policy else {}
     with Client(address, token) as client:
         client.call("POST", "/v1/cluster/acl", {"enabled": True, **fields})
+    print_result(output, {"enabled": True, **fields})
     say("access control is on; if there is no management token yet, run: kvorum acl bootstrap")
 
 
-@acl.command()
+@acl.command(examples=["", "--token-file management.token"])
+@output_option
 @node_options
-def disable(*, address: str | None, token: str | None) -> None:
+def disable(*, address: str | None, token: str | None, output: str) -> None:
     """Turn access control off for all nodes. Every client can then read and change everything."""
     with Client(address, token) as client:
         client.call("POST", "/v1/cluster/acl", {"enabled": False})
+    print_result(output, {"enabled": False})
     say("access control is off")
 
 
-@acl.command()
-@_output
+@acl.command(examples=["", "-o json"])
+@output_option
 @node_options
 def bootstrap(*, output: str, address: str | None, token: str | None) -> None:
     """Create the first management token. This works only once."""
@@ -87,26 +91,29 @@ def bootstrap(*, output: str, address: str | None, token: str | None) -> None:
         _show("token", client.call("PUT", "/v1/acl/bootstrap"), output)
 
 
-@acl.group()
+@acl.group(examples=["list", "create app --rules @app.hcl"])
 def policy() -> None:
     """Manage policies. NAME is a name or an id."""
 
 
-@acl.group()
+@acl.group(examples=["list", "create deployer --policy app"])
 def role() -> None:
     """Manage roles. NAME is a name or an id."""
 
 
-@acl.group()
+@acl.group(examples=["list", "create --policy app"])
 def token() -> None:
     """Manage tokens. NAME is the accessor id of a token."""
 
 
-@policy.command("create")
+@policy.command(
+    "create",
+    examples=['app --rules \'key_prefix "app/" { policy = "write" }\'', "app --rules @app.hcl"],
+)
 @_name
 @_rules
 @_description
-@_output
+@output_option
 @node_options
 def create_policy(
     name: str, *, output: str, address: str | None, token: str | None, **given: Any
@@ -117,11 +124,11 @@ def create_policy(
     )
 
 
-@role.command("create")
+@role.command("create", examples=["deployer --policy app", "operator --policy app --policy logs"])
 @_name
 @_policies
 @_description
-@_output
+@output_option
 @node_options
 def create_role(
     name: str, *, output: str, address: str | None, token: str | None, **given: Any
@@ -130,14 +137,14 @@ def create_role(
     _put("role", "", {"Name": name, **_fields(given)}, output=output, address=address, token=token)
 
 
-@token.command("create")
+@token.command("create", examples=["--policy app", "--role deployer --ttl 24h"])
 @_policies
 @_roles
 @click.option(
     "--ttl", metavar="DURATION", help="For example 24h. Default: the token never expires."
 )
 @_description
-@_output
+@output_option
 @node_options
 def create_token(*, output: str, address: str | None, token: str | None, **given: Any) -> None:
     """Create a token. The output contains its secret."""
@@ -161,17 +168,22 @@ def _update(kind: str, *options: Callable[[Any], Any]) -> click.Command:
             token=token,
         )
 
-    for option in (*options, _description, _output, _name):
+    for option in (*options, _description, output_option, _name):
         update = option(update)
     about = f"Change the {kind} NAME. What no option names stays as it is."
-    return click.command("update", help=about)(update)
+    change = "--rules @app.hcl" if kind == "policy" else "--policy app --policy logs"
+    examples = [f"{_EXAMPLE[kind]} {change}", f"{_EXAMPLE[kind]} --description 'For the shop'"]
+    return click.command("update", cls=Command, help=about, examples=examples)(update)
 
 
 def _common(kind: str) -> list[click.Command]:
     """The commands that are the same for all kinds of records."""
+    examples = [_EXAMPLE[kind], f"{_EXAMPLE[kind]} -o json"]
 
-    @click.command("list", help=f"List all {_KINDS[kind][0]}.")
-    @_output
+    @click.command(
+        "list", help=f"List all {_KINDS[kind][0]}.", cls=Command, examples=["", "-o json"]
+    )
+    @output_option
     @node_options
     def list_all(*, output: str, address: str | None, token: str | None) -> None:
         with Client(address, token) as client:
@@ -182,21 +194,23 @@ def _common(kind: str) -> list[click.Command]:
         titles = _KINDS[kind][2]
         click.echo(columns([titles, *([_cell(one.get(name)) for name in titles] for one in found)]))
 
-    @click.command("read", help=f"Show the {kind} NAME.")
+    @click.command("read", help=f"Show the {kind} NAME.", cls=Command, examples=examples)
     @_name
-    @_output
+    @output_option
     @node_options
     def read(name: str, *, output: str, address: str | None, token: str | None) -> None:
         with Client(address, token) as client:
             _show(kind, client.call("GET", _path(kind, name)), output)
 
-    @click.command("delete", help=f"Delete the {kind} NAME.")
+    @click.command("delete", help=f"Delete the {kind} NAME.", cls=Command, examples=examples)
     @_name
+    @output_option
     @node_options
-    def delete(name: str, *, address: str | None, token: str | None) -> None:
+    def delete(name: str, *, address: str | None, token: str | None, output: str) -> None:
         with Client(address, token) as client:
             identifier = client.call("GET", _path(kind, name))[_KINDS[kind][1]]
             client.call("DELETE", f"/v1/acl/{kind}/{identifier}")
+        print_result(output, {"deleted": identifier})
         say(f"deleted the {kind} {printable(name)}")
 
     return [list_all, read, delete]

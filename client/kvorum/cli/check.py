@@ -9,13 +9,23 @@ from typing import Any
 import click
 
 from kvorum import Client
-from kvorum.cli.console import FAILED, columns, leave, node_options, printable, say
+from kvorum.cli.commands import Command
+from kvorum.cli.console import (
+    FAILED,
+    columns,
+    leave,
+    node_options,
+    output_option,
+    printable,
+    say,
+)
+from kvorum.cli.progress import progress
 
 POLL_SECONDS = 0.1
 _DIGEST_CHARACTERS = 16
 
 
-@click.command()
+@click.command(cls=Command, examples=["", "--timeout 600 -o json"])
 @node_options
 @click.option(
     "--timeout",
@@ -25,9 +35,7 @@ _DIGEST_CHARACTERS = 16
     show_default=True,
     help="Seconds to wait for slow nodes.",
 )
-@click.option(
-    "-o", "--output", type=click.Choice(["table", "json"]), default="table", show_default=True
-)
+@output_option
 def check(address: str | None, token: str | None, seconds: float, output: str) -> None:
     """Compare the states of all nodes.
 
@@ -36,7 +44,7 @@ def check(address: str | None, token: str | None, seconds: float, output: str) -
     and all digests are equal.
     """
     nothing = Event()  # the API has no notification, so poll
-    with Client(address, token) as client:
+    with Client(address, token) as client, progress("comparing"):
         index = client.begin_check()
         deadline = time.monotonic() + seconds
         found = client.check(index)

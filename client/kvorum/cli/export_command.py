@@ -1,7 +1,7 @@
 """``kvorum kv export``."""
 
 import sys
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import BinaryIO
@@ -9,13 +9,23 @@ from typing import BinaryIO
 import click
 
 from kvorum import Client, Entry
-from kvorum.cli.console import consistency_options, node_options, say
+from kvorum.cli.commands import Command
+from kvorum.cli.console import (
+    FAILED,
+    complain,
+    consistency_options,
+    leave,
+    node_options,
+    output_option,
+    print_result,
+    say,
+)
 from kvorum.cli.errors import ExportInvalid
 from kvorum.cli.progress import progress
-from kvorum.cli.targets import FORMATS, write_directory, write_stream
+from kvorum.cli.targets import FORMATS, loss, write_directory, write_stream
 
 
-@click.command("export")
+@click.command("export", cls=Command, examples=["--to backup.json", "app/ --format yaml"])
 @click.argument("prefix", default="")
 @click.option(
     "--format",
@@ -33,6 +43,7 @@ from kvorum.cli.targets import FORMATS, write_directory, write_stream
     help="The file to write. For dir, a new or empty directory.",
 )
 @consistency_options
+@output_option
 @node_options
 def export_command(
     *,
@@ -42,6 +53,7 @@ def export_command(
     consistency: str,
     address: str | None,
     token: str | None,
+    output: str,
 ) -> None:
     """Export all keys that begin with PREFIX. All keys are read at the same moment.
 
@@ -50,8 +62,23 @@ def export_command(
     json and env, values must be text. `kvorum kv import` can read all formats. Other users can't
     read the files that --to creates.
     """
-    with Client(address, token) as client, progress("exporting", None) as advance:
-        entries = _counted(client.entries(prefix, consistency), advance)
+    if output == "json" and target is None and form in {"yaml", "env"}:
+        raise click.UsageError(f"-o json with --format {form} requires --to FILE")
+    left_out: list[str] = []
+    losses: dict[str, str] = {}
+
+    def checked(client: Client, advance: Callable[[], None]) -> Iterator[Entry]:
+        for entry in client.entries(prefix, consistency):
+            advance()
+            if not _has_real_name(client, entry, consistency):
+                left_out.append(entry.key)
+                continue
+            if lost := loss(entry, form, prefix):
+                losses.setdefault(lost, entry.key)
+            yield entry
+
+    with Client(address, token) as client, progress("exporting") as advance:
+        entries = checked(client, advance)
         if form == "dir":
             if target is None:
                 raise click.UsageError("--format dir requires --to DIRECTORY")
@@ -59,13 +86,24 @@ def export_command(
         else:
             with _output(target) as stream:
                 count = write_stream(entries, form, prefix, stream)
+    for lost, key in losses.items():
+        say(f"warning: {lost}, for example {key!r}; --format consul is exact")
+    for key in left_out:
+        complain(f"left out: {key!r} is not UTF-8; only kvorum snapshot save can save such a key")
     say(f"exported: {count} keys" + (f" to {target}" if target else ""))
+    if target is not None:
+        print_result(output, {"keys": count, "to": str(target), "left_out": left_out})
+    leave(FAILED if left_out else 0)
 
 
-def _counted(entries: Iterable[Entry], advance: Callable[[], None]) -> Iterator[Entry]:
-    for entry in entries:
-        yield entry
-        advance()
+def _has_real_name(client: Client, entry: Entry, consistency: str) -> bool:
+    """Whether a listing shows the real name of a key. A listing replaces each byte that is not
+    UTF-8 with U+FFFD, but a real name can contain this character, too.
+    """
+    if "\ufffd" not in entry.key:
+        return True
+    stored = client.get(entry.key, consistency)
+    return stored is not None and stored.create_index == entry.create_index
 
 
 @contextmanager

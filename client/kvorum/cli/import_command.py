@@ -5,6 +5,7 @@ import signal
 import sys
 import time
 from collections.abc import Callable
+from contextlib import nullcontext
 from dataclasses import asdict
 from pathlib import Path
 
@@ -12,6 +13,7 @@ import click
 
 from kvorum import Client, ClientError
 from kvorum.cli.bulk import MESSAGES_MAX, BulkWriter, Digest, Tally, digest
+from kvorum.cli.commands import Command
 from kvorum.cli.console import (
     FAILED,
     OUTCOME_UNKNOWN,
@@ -19,6 +21,7 @@ from kvorum.cli.console import (
     complain,
     leave,
     node_options,
+    output_option,
     printable,
     say,
 )
@@ -27,7 +30,9 @@ from kvorum.cli.progress import progress
 from kvorum.cli.sources import FORMATS, Source, open_source
 
 
-@click.command("import")
+@click.command(
+    "import", cls=Command, examples=["./config --prefix app/", "backup.json --skip-unchanged"]
+)
 @click.argument("path", type=click.Path(path_type=Path))
 @click.option("--prefix", default="", metavar="KEY", help="Add this prefix to all keys.")
 @click.option(
@@ -37,6 +42,12 @@ from kvorum.cli.sources import FORMATS, Source, open_source
     default="auto",
     show_default="by the name",
     help="What PATH is.",
+)
+@click.option(
+    "--all",
+    "everything",
+    is_flag=True,
+    help='Also import .git and the like, and directories whose names begin with "..".',
 )
 @click.option(
     "--skip-unchanged",
@@ -58,20 +69,14 @@ from kvorum.cli.sources import FORMATS, Source, open_source
     show_default=True,
     help="How long to repeat failed writes, in seconds.",
 )
-@click.option(
-    "-o",
-    "--output",
-    type=click.Choice(["text", "json"]),
-    default="text",
-    show_default=True,
-    help="json: print the counts on standard output.",
-)
+@output_option
 @node_options
 def import_command(
     *,
     path: Path,
     prefix: str,
     form: str,
+    everything: bool,
     skip_unchanged: bool,
     parallel: int,
     patience_seconds: float,
@@ -87,10 +92,15 @@ def import_command(
     write with an unknown outcome is repeated only on a kvorum server, where it takes effect only
     once.
     """
-    source = open_source(path, form, sys.stdin.buffer.read)
+    # A progress bar would overwrite what the user types on standard input.
+    with nullcontext() if str(path) == "-" else progress("reading"):
+        source = open_source(
+            path, form, sys.stdin.buffer.read, prefix=prefix, everything=everything
+        )
+    for note in source.notes:
+        say(printable(note))
     if not source.records:
         raise ImportInvalid(f"{path}: nothing to import")
-    source = _below(source, prefix)
 
     def connect() -> Client:
         return Client(address, token)
@@ -106,17 +116,8 @@ def import_command(
     leave(_exit_code(tally))
 
 
-def _below(source: Source, prefix: str) -> Source:
-    if not prefix:
-        return source
-    base = prefix if prefix.endswith("/") else prefix + "/"
-    return source._replace(
-        records=[record._replace(key=base + record.key) for record in source.records]
-    )
-
-
 def _stored(connect: Callable[[], Client], prefix: str) -> dict[str, Digest]:
-    with connect() as client, progress("reading", None) as advance:
+    with connect() as client, progress("reading the stored keys") as advance:
         known = {}
         for entry in client.entries(prefix, "consistent"):
             known[entry.key] = digest(entry.value, entry.flags)
@@ -134,8 +135,6 @@ def _index(connect: Callable[[], Client]) -> int:
 
 
 def _report(source: Source, tally: Tally, seconds: float, output: str) -> None:
-    for note in source.notes:
-        say(note)
     for message in tally.messages:
         complain(printable(message))
     silent = tally.rejected + tally.unknown + tally.unreadable - len(tally.messages)

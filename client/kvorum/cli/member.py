@@ -9,7 +9,16 @@ from typing import Any
 import click
 
 from kvorum import Client
-from kvorum.cli.console import CLEAN, FAILED, columns, leave, node_options, printable, say
+from kvorum.cli.console import (
+    CLEAN,
+    FAILED,
+    columns,
+    leave,
+    node_options,
+    output_option,
+    printable,
+    say,
+)
 from kvorum.cli.plugins import MEMBER_GROUP, Extensible
 
 _COLUMNS = (
@@ -25,21 +34,18 @@ _COLUMNS = (
     ("LAST CONTACT", "last_contact_ms"),
     ("BECOMES", "promotion"),
 )
-_output = click.option(
-    "-o", "--output", type=click.Choice(["table", "json"]), default="table", show_default=True
-)
 
 
-@click.group(cls=Extensible, entry_points_group=MEMBER_GROUP)
+@click.group(cls=Extensible, entry_points_group=MEMBER_GROUP, examples=["list", "remove n3"])
 def member() -> None:
     """List and change the members of the cluster. MEMBER is a name or an id."""
 
 
-@member.command("list")
+@member.command("list", examples=["", "--stale -o json"])
 @click.option(
     "--stale", is_flag=True, help="Show what the addressed node knows, even without a leader."
 )
-@_output
+@output_option
 @node_options
 def list_members(*, stale: bool, output: str, address: str | None, token: str | None) -> None:
     """List the members. Only the leader knows how much of its log each member has already
@@ -49,7 +55,7 @@ def list_members(*, stale: bool, output: str, address: str | None, token: str | 
         _show(client.members(stale=stale), output)
 
 
-@member.command()
+@member.command(examples=["n4 10.0.0.4:8300", "n4 10.0.0.4:8300 --learner"])
 @click.argument("name")
 @click.argument("peer_address", metavar="ADDRESS")
 @click.option(
@@ -57,7 +63,7 @@ def list_members(*, stale: bool, output: str, address: str | None, token: str | 
     is_flag=True,
     help="Add the server without a vote. Otherwise it gets one when it is up to date.",
 )
-@_output
+@output_option
 @node_options
 def add(
     *,
@@ -81,11 +87,11 @@ def add(
     )
 
 
-@member.command()
+@member.command(examples=["n3 n4 10.0.0.4:8300", "n3 n4 node4:8300 -o json"])
 @click.argument("old", metavar="MEMBER")
 @click.argument("name")
 @click.argument("peer_address", metavar="ADDRESS")
-@_output
+@output_option
 @node_options
 def replace(
     *, old: str, name: str, peer_address: str, output: str, address: str | None, token: str | None
@@ -99,9 +105,9 @@ def replace(
     _tell(done, f"added: {name} as a learner; it replaces {old} when it is up to date", output)
 
 
-@member.command()
+@member.command(examples=["n4", "n4 -o json"])
 @click.argument("name", metavar="MEMBER")
-@_output
+@output_option
 @node_options
 def promote(*, name: str, output: str, address: str | None, token: str | None) -> None:
     """Give the learner MEMBER a vote."""
@@ -110,9 +116,9 @@ def promote(*, name: str, output: str, address: str | None, token: str | None) -
     _tell(done, f"promoted: {name}", output)
 
 
-@member.command()
+@member.command(examples=["n3", "n3 -o json"])
 @click.argument("name", metavar="MEMBER")
-@_output
+@output_option
 @node_options
 def demote(*, name: str, output: str, address: str | None, token: str | None) -> None:
     """Make the voter MEMBER a learner."""
@@ -121,9 +127,9 @@ def demote(*, name: str, output: str, address: str | None, token: str | None) ->
     _tell(done, f"demoted: {name}", output)
 
 
-@member.command()
+@member.command(examples=["n3", "n3 --http-addr 127.0.0.1:8502"])
 @click.argument("name", metavar="MEMBER")
-@_output
+@output_option
 @node_options
 def remove(*, name: str, output: str, address: str | None, token: str | None) -> None:
     """Remove MEMBER from the cluster. The removed server can join again only with an empty data
@@ -134,9 +140,9 @@ def remove(*, name: str, output: str, address: str | None, token: str | None) ->
     _tell(done, f"removed: {name}", output)
 
 
-@member.command()
+@member.command(examples=["", "n2"])
 @click.argument("name", metavar="[MEMBER]", default="")
-@_output
+@output_option
 @node_options
 def transfer(*, name: str, output: str, address: str | None, token: str | None) -> None:
     """Transfer leadership to the voter MEMBER. Without MEMBER, the leader selects an up-to-date

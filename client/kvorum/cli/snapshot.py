@@ -18,7 +18,16 @@ from kvorum import Client
 from kvorum.archive import state_bin
 from kvorum.archive.container import Meta, Reader
 from kvorum.archive.msgpack import Unpacker
-from kvorum.cli.console import columns, consistency_options, node_options, say
+from kvorum.cli.commands import Group
+from kvorum.cli.console import (
+    columns,
+    consistency_options,
+    node_options,
+    output_option,
+    print_result,
+    say,
+)
+from kvorum.cli.progress import progress
 
 ANSWER_SECONDS = 900.0
 """The time to wait for the response to a save or a restore. A restore may replace millions of keys
@@ -26,37 +35,40 @@ before the node responds.
 """
 
 
-@click.group()
+@click.group(cls=Group, examples=["save backup.snap", "restore backup.snap"])
 def snapshot() -> None:
     """Save, inspect and restore the whole state. The files have the format of `consul snapshot`:
     kvorum can restore Consul's files, and Consul can restore kvorum's files.
     """
 
 
-@snapshot.command()
+@snapshot.command(examples=["backup.snap", "backup.snap --stale"])
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False))
 @consistency_options
+@output_option
 @node_options
-def save(*, file: Path, consistency: str, address: str | None, token: str | None) -> None:
+def save(
+    *, file: Path, consistency: str, address: str | None, token: str | None, output: str
+) -> None:
     """Save the whole state to FILE. All data are read at the same moment. FILE is created only
     after all data have been received and verified. Other users can't read FILE.
     """
     with Client(address, token, answer_seconds=ANSWER_SECONDS) as client, _new_file(file) as stream:
-        for piece in client.save_snapshot(consistency):
-            stream.write(piece)
+        with progress("saving"):
+            for piece in client.save_snapshot(consistency):
+                stream.write(piece)
         stream.seek(0)
         found = read_archive(stream.read)
-    say(
-        f"saved: {found.counts[state_bin.KEY]} keys at index {found.meta.index} to {file}"
-        + _without(found)
+    keys, index = found.counts[state_bin.KEY], found.meta.index
+    print_result(
+        output, {"file": str(file), "keys": keys, "index": index, "left_out": found.left_out}
     )
+    say(f"saved: {keys} keys at index {index} to {file}" + _without(found))
 
 
-@snapshot.command()
+@snapshot.command(examples=["backup.snap", "backup.snap -o json"])
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False, exists=True))
-@click.option(
-    "-o", "--output", type=click.Choice(["table", "json"]), default="table", show_default=True
-)
+@output_option
 def inspect(*, file: Path, output: str) -> None:
     """Verify FILE and show what it contains. This works without a running node."""
     with file.open("rb") as stream:
@@ -91,11 +103,12 @@ def inspect(*, file: Path, output: str) -> None:
         say(f"left out when it was saved: {found.left_out}")
 
 
-@snapshot.command()
+@snapshot.command(examples=["backup.snap", "backup.snap --yes"])
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False, exists=True))
 @click.option("--yes", is_flag=True, help="Do not ask.")
+@output_option
 @node_options
-def restore(*, file: Path, yes: bool, address: str | None, token: str | None) -> None:
+def restore(*, file: Path, yes: bool, address: str | None, token: str | None, output: str) -> None:
     """Replace the whole state of the cluster with the content of FILE: all keys, locks and
     sessions. If FILE contains ACL tokens, policies or roles, these replace the current tokens,
     policies and roles, too.
@@ -111,8 +124,9 @@ def restore(*, file: Path, yes: bool, address: str | None, token: str | None) ->
             )
             _confirm(f"{keys} keys (saved at index {found.meta.index}){acl}")
         stream.seek(0)
-        with Client(address, token, answer_seconds=ANSWER_SECONDS) as client:
+        with Client(address, token, answer_seconds=ANSWER_SECONDS) as client, progress("restoring"):
             skipped = client.restore_snapshot(stream)
+    print_result(output, {"file": str(file), "keys": keys, "ignored": skipped})
     say(f"restored: {keys} keys from {file}" + (f"; ignored: {skipped}" if skipped else ""))
 
 
@@ -147,7 +161,8 @@ def read_archive(read: Callable[[int], bytes]) -> Contents:
             counts[record.number] += 1
             without_place += record.number == state_bin.ACL_TOKEN and state_bin.has_no_place(record)
 
-    meta = Reader(read).read_all(take)
+    with progress("verifying"):
+        meta = Reader(read).read_all(take)
     return Contents(meta, counts, without_place, left_out)
 
 

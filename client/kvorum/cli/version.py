@@ -1,12 +1,13 @@
 """``kvorum version``: shows the versions of kvorum and Python."""
 
-import platform
-from importlib.metadata import version as distribution_version
-
 import click
 
+from kvorum.cli.commands import Command, version_line, versions
+from kvorum.cli.console import output_option, print_result
 
-@click.command()
-def version() -> None:
+
+@click.command(cls=Command, examples=["", "-o json"])
+@output_option
+def version(output: str) -> None:
     """Show the version of kvorum and the version of Python."""
-    click.echo(f"kvorum {distribution_version('kvorum')} (Python {platform.python_version()})")
+    print_result(output, versions(), version_line())
