@@ -9,7 +9,7 @@ docker image inspect "$image" >/dev/null 2>&1 || timeout 300 docker pull --quiet
 
 # The engine switches IPv6 off in a container, even on loopback, where some tests use it.
 docker run --rm --init --volume "$PWD:/checkout:ro" --volume kvorum-test-environment:/environment --tmpfs /tmp:exec,size=2g \
-  --sysctl net.ipv6.conf.lo.disable_ipv6=0 --env PYTHONDONTWRITEBYTECODE=1 "$image" sh -euc '
+  --sysctl net.ipv6.conf.lo.disable_ipv6=0 "$image" sh -euc '
     if ! (apt-get -qq update && DEBIAN_FRONTEND=noninteractive apt-get -qq install --yes --no-install-recommends redis-server curl) >/dev/null 2>&1; then
       echo "redis-server and curl can not be installed in the container"
     fi
