@@ -11,6 +11,7 @@ import requests
 
 from kvorum.errors import ClientError
 
+REASON_HEADER = "X-Kvorum-Reason"
 OUTCOME_HEADER = "X-Kvorum-Outcome"
 INDEX_HEADER = "X-Kvorum-Index"
 PROBLEM_TYPE = "application/problem+json"

@@ -161,6 +161,8 @@ class Connection:
         if response.is_redirect:
             reason = f"a redirect to {response.headers['Location']}; the client follows no redirect"
         text = reason or problem.get("detail") or answers.text(response) or response.reason
+        if details := response.headers.get(answers.REASON_HEADER):
+            text = f"{text} ({details})"
         return ClientError(f"{self.url} answered {status}: {text}", told, status, problem)
 
     def verdict(self, response: requests.Response) -> bool:

@@ -80,7 +80,9 @@ def test_health_check(cluster: Cluster) -> None:
             run(["docker", "inspect", "--format", "{{json .State.Health}}", node.container])
         )
         assert health["Status"] == "healthy"
-        assert health["Log"][-1]["Output"] == "/livez: 200\n"
+        assert (
+            run(["docker", "exec", node.container, "/opt/kvorum/healthcheck.sh"]) == "/livez: 200"
+        )
     elsewhere = ["--env", "KVORUM_API_BIND=127.0.0.1:9", cluster.nodes["node1"].container]
     with pytest.raises(ClusterError, match="ended with 1"):
         run(["docker", "exec", *elsewhere, "/opt/kvorum/healthcheck.sh"])

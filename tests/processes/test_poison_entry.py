@@ -127,8 +127,9 @@ def test_a_node_waits_in_front_of_a_command_of_a_later_version(tmp_path: Path) -
                 [executable, "-m", "kvorum", "status", "--http-addr", node.url],
                 capture_output=True,
                 text=True,
-                check=True,
+                check=False,
             )
+            assert asked.returncode == 11
             assert needs in asked.stdout
             assert node.terminate() == 0
     finally:

@@ -19,6 +19,8 @@ FAILED = 1
 USAGE = 2
 CONDITION_NOT_MET = 8
 OUTCOME_UNKNOWN = 9
+DEGRADED = 10
+UNAVAILABLE = 11
 INTERRUPTED = 130
 TERMINATED = 143
 
@@ -31,6 +33,8 @@ Exit codes:
        6 web server ended, 7 address in use
   8    the condition --cas did not hold; nothing was changed
   9    the outcome of a write is unknown: it may have happened
+  10   status: the node works, but another member has a problem
+  11   status: the node has no leader or is not ready
   130  interrupted (Ctrl-C), 143 terminated
 """
 

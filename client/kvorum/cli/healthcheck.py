@@ -1,6 +1,4 @@
-"""``kvorum healthcheck``, for containers. A container runtime runs this command every few seconds,
-so this module imports as little as possible.
-"""
+"""``kvorum healthcheck``: asks the local node whether it runs, or whether it is ready."""
 
 import os
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
@@ -8,13 +6,14 @@ from http.client import HTTPConnection, HTTPException, HTTPSConnection
 import click
 
 from kvorum.addresses import API_PORT, WILDCARDS, Address, parse_address
-from kvorum.cli.console import FAILED, leave, say
+from kvorum.cli.commands import Command
+from kvorum.cli.console import FAILED, leave, output_option, print_result, say
 from kvorum.variables import NO
 
 _REASON_CHARACTERS_MAX = 500
 
 
-@click.command()
+@click.command(cls=Command, examples=["", "--ready --timeout 10"])
 @click.option(
     "--http-addr",
     "--addr",
@@ -35,7 +34,8 @@ _REASON_CHARACTERS_MAX = 500
     show_default=True,
     help="Seconds to wait for the response.",
 )
-def healthcheck(address: str | None, ready: bool, seconds: float) -> None:
+@output_option
+def healthcheck(address: str | None, ready: bool, seconds: float, output: str) -> None:
     """Check the local node. The exit code is 0 if the node is healthy, and 1 if not."""
     needs_tls = (
         os.environ.get("KVORUM_API_HTTP", "") in NO
@@ -52,13 +52,14 @@ def healthcheck(address: str | None, ready: bool, seconds: float) -> None:
         answer = connection.getresponse()
         text = answer.read(_REASON_CHARACTERS_MAX).decode("utf-8", "replace").strip()
     except (OSError, HTTPException) as error:
-        say(f"{path} of {target}: {error or type(error).__name__}")
-        leave(FAILED)
+        healthy, result = False, str(error) or type(error).__name__
     else:
-        say(f"{path} of {target}: {answer.status} {text}")
-        leave(0 if answer.status == 200 else FAILED)
+        healthy, result = answer.status == 200, f"{answer.status} {text}"
     finally:
         connection.close()
+    say(f"{path} of {target}: {result}")
+    print_result(output, {"healthy": healthy, "result": result})
+    leave(0 if healthy else FAILED)
 
 
 def _connect_with_tls(host: str, port: int, timeout: float) -> HTTPConnection:

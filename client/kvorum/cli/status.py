@@ -8,7 +8,15 @@ import click
 
 from kvorum import Client
 from kvorum.cli.commands import Command
-from kvorum.cli.console import columns, node_options, output_option, printable
+from kvorum.cli.console import (
+    DEGRADED,
+    UNAVAILABLE,
+    columns,
+    leave,
+    node_options,
+    output_option,
+    printable,
+)
 
 _NODE_LINES = (
     ("node", "name"),
@@ -47,14 +55,25 @@ _PEER_COLUMNS = (
 def status(address: str | None, token: str | None, output: str) -> None:
     """Show a node's role, term, vote, leader and log positions. The leader also shows the progress
     of each peer.
+
+    The exit code is 10 if another member has a problem, and 11 if the node has no leader or is not
+    ready.
     """
     with Client(address, token) as client:
         content = client.status()
+    node, warnings = content.get("node") or {}, content.get("warnings") or []
     if output == "json":
         click.echo(json.dumps(content, indent=2))
-        return
-    click.echo(_node_text(content.get("node") or {}))
-    peers = content.get("peers") or []
+    else:
+        _show(node, content.get("peers") or [], warnings)
+    if not node.get("leader") or node.get("waits_for"):
+        leave(UNAVAILABLE)
+    if warnings:
+        leave(DEGRADED)
+
+
+def _show(node: Mapping[str, Any], peers: list[Mapping[str, Any]], warnings: list[str]) -> None:
+    click.echo(_node_text(node))
     if peers:
         click.echo()
         click.echo(
@@ -62,6 +81,10 @@ def status(address: str | None, token: str | None, output: str) -> None:
                 [[title for title, _name in _PEER_COLUMNS], *(_peer_cells(peer) for peer in peers)]
             )
         )
+    for warning in warnings:
+        click.echo(f"warning: {printable(warning)}")
+    if warnings and not node.get("leader"):
+        click.echo("Start the missing nodes. If their data are lost, follow docs/recovery.md.")
 
 
 def _node_text(node: Mapping[str, Any]) -> str:

@@ -24,7 +24,6 @@ def walk(command: click.Command, path: str) -> Iterator[tuple[str, click.Command
 
 
 COMMANDS = dict(walk(cli, "kvorum"))
-del COMMANDS["kvorum healthcheck"]  # container runtimes use only its exit code
 
 
 @pytest.mark.parametrize("path", COMMANDS)
