@@ -7,6 +7,7 @@ escapes. A test verifies that the fast path and Flask give the same responses.
 """
 
 import io
+import re
 from collections.abc import Iterable, Mapping
 from time import perf_counter
 from typing import Any
@@ -25,6 +26,10 @@ from service.worker.response import Complete
 
 _PREFIX = "/v1/kv/"
 _TXN = "/v1/txn"
+_ESSENTIAL = re.compile(
+    rb"DELETE |PUT /v1/session/(renew|destroy)/"
+    rb"|(GET|HEAD) /(livez|readyz|metrics|v1/agent/metrics|v1/status/leader)[ ?]"
+)
 
 
 class FastPath:
@@ -159,6 +164,13 @@ class FastPath:
             return self._kv.put_one(key, params, environ)
         get = self._kv.get_many if params.keys or params.recurse else self._kv.get_one
         return get(key, params, environ, basis)
+
+    @staticmethod
+    def is_essential(head: bytes) -> bool:
+        """Whether the web server must serve a request at every limit. Health checks, metrics and
+        deletes are essential. So are renewals of sessions, because a client would lose its locks.
+        """
+        return _ESSENTIAL.match(head) is not None
 
     def release(self) -> None:
         """Respond to all blocking queries with the current results. From now on, new requests don't

@@ -4,6 +4,7 @@ kvorum's own.
 :mod:`~service.worker.parser` and :mod:`~service.worker.body` parse requests, and
 :mod:`~service.worker.response` creates responses. :mod:`~service.worker.connection` serves one
 client connection. :mod:`~service.worker.watch` detects slow clients and disconnected clients.
+:mod:`~service.worker.shares` refuses a client that overloads the worker.
 :mod:`~service.worker.gunicorn_worker` is the worker class for gunicorn, and
 :mod:`~service.worker.drain` stops a worker without losing requests. :mod:`~service.worker.stock` is
 an alternative worker class. It uses gunicorn's own HTTP server, and also stops without losing

@@ -25,8 +25,8 @@ import io
 import logging
 import socket
 import time
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Mapping
+from dataclasses import replace
 from enum import IntEnum
 from http import HTTPStatus
 from typing import Any
@@ -36,7 +36,8 @@ import gevent
 from service.worker import parser
 from service.worker.body import PIECE_BYTES, Body, BodyBroken, Decoder, decoder
 from service.worker.parser import Fields, Head, Refused
-from service.worker.response import CONTINUE, Complete, Date, Response, refusal
+from service.worker.response import CONTINUE, Complete, Response, refusal
+from service.worker.shared import Service
 
 log = logging.getLogger(__name__)
 
@@ -73,30 +74,6 @@ _IDLE, _HEAD, _BODY, _ANSWERING, _SENDING, _ENDING = State
 
 class ClientGone(Exception):
     """The client has closed the connection."""
-
-
-@dataclass(slots=True, kw_only=True)
-class Service:
-    """The objects that all connections of a worker share.
-
-    :ivar environ: the part of WSGI's environment that is the same for all requests.
-    :ivar is_last: returns whether the server must close each connection after the next response,
-        even if the client wants to keep it open.
-    :ivar finished: called with a connection after a request, but only if :attr:`Connection.watched`
-        is True.
-    """
-
-    application: Any
-    environ: Mapping[str, Any]
-    is_last: Callable[[], bool]
-    finished: Callable[["Connection"], None] = lambda _: None
-    date: Date = field(default_factory=Date)
-    fast: Callable[[str, str, Mapping[str, str], bytes, Any], Complete | None] | None = None
-    recall: Callable[[bytes], Any] | None = None
-
-    def __post_init__(self) -> None:
-        self.fast = getattr(self.application, "fast", None)
-        self.recall = getattr(self.application, "recall", None)
 
 
 class Connection:
@@ -138,7 +115,7 @@ class Connection:
         self._writable: Any = None
         self._reads = self._parked = False
         self._buffer = b""
-        self._overdue = False
+        self._overdue: HTTPStatus | None = None
         self._lag_seconds = 0.0
         self.greenlet: Any = gevent.getcurrent()
         self.state = _IDLE
@@ -158,7 +135,8 @@ class Connection:
                 if self.watched:
                     self._service.finished(self)
         except Refused as refused:
-            log.info("rejected a request with status %d: %s", refused.status, refused)
+            if refused.status != HTTPStatus.TOO_MANY_REQUESTS:  # these would fill the log
+                log.info("rejected a request with status %d: %s", refused.status, refused)
             self._send_last(refusal(refused.status))
         except ClientGone as gone:
             log.debug("a client has disconnected: %s", gone)
@@ -171,11 +149,23 @@ class Connection:
         """Stop reading from the client. Requests that have already arrived are still served."""
         self._shut(socket.SHUT_RD)
 
-    def cut(self) -> None:
-        """End the connection because the client is too slow. If only a part of a request has
-        arrived, the client gets an error response.
+    def give_way(self, *, refuse: bool) -> None:
+        """End the connection after its next response.
+
+        :param refuse: whether a further request gets status 429, unless it is essential.
         """
-        self._overdue = True
+
+        def admit(head: bytes) -> None:
+            if refuse and not self._service.is_essential(head):
+                raise Refused(HTTPStatus.TOO_MANY_REQUESTS, "the client has too many connections")
+
+        self._service = replace(self._service, is_last=lambda: True, admit=admit)
+
+    def cut(self, status: HTTPStatus = HTTPStatus.REQUEST_TIMEOUT) -> None:
+        """End the connection because the client is too slow. If only a part of a request has
+        arrived, the client gets an error response with ``status``.
+        """
+        self._overdue = status
         self._shut(socket.SHUT_RDWR if self.state in (_SENDING, _ENDING) else socket.SHUT_RD)
 
     def _shut(self, how: int) -> None:
@@ -232,9 +222,7 @@ class Connection:
             received = self._receive(HEAD_BYTES)
             if not received:
                 if self._overdue and gathered:
-                    raise Refused(
-                        HTTPStatus.REQUEST_TIMEOUT, "the request's headers did not arrive in time"
-                    )
+                    raise Refused(self._overdue, "the request's headers did not arrive in time")
                 return b""
             gathered += received
 
@@ -246,6 +234,8 @@ class Connection:
         """
         self.state, self.since = _ANSWERING, time.monotonic()
         service, recalled = self._service, None
+        if service.admit is not None:
+            service.admit(raw)
         if service.recall is not None:
             try:
                 recalled = service.recall(raw)
@@ -279,7 +269,7 @@ class Connection:
             answer = service.fast(head.method, head.target, head.fields.variables, body, recalled)  # type: ignore[misc]  # the caller has checked that fast exists
             if answer is None:
                 return None
-            keeps = head.keeps and not service.is_last()
+            keeps = head.keeps and not self._service.is_last()
             data = answer.to_bytes(service.date, head.minor, keeps=keeps)
         except Exception:
             log.exception("a request failed")
@@ -289,7 +279,7 @@ class Connection:
 
     def _answer_wsgi(self, head: Head, body: bytes | Body) -> bool:
         service = self._service
-        response = Response(head, service.date, self._send, service.is_last)
+        response = Response(head, service.date, self._send, self._is_last)
         stream = io.BytesIO(body) if isinstance(body, bytes) else body.stream()
         try:
             pieces = service.application(self._make_environ(head, stream), response.start_response)
@@ -317,6 +307,9 @@ class Connection:
             return False
         self._buffer = body.rest
         return True
+
+    def _is_last(self) -> bool:
+        return self._service.is_last()  # give_way can replace the service during a request
 
     def _end(self, head: Head) -> bool:
         """End the connection after a response. Always returns False, because no further request may
@@ -377,9 +370,7 @@ class Connection:
                 gathered += found.feed(data)
                 continue
             if self._overdue:
-                raise Refused(
-                    HTTPStatus.REQUEST_TIMEOUT, "the request's body did not arrive in time"
-                )
+                raise Refused(self._overdue, "the request's body did not arrive in time")
             if found.must_be_whole:
                 raise Refused(HTTPStatus.BAD_REQUEST, "the request's body ended early")
             break
@@ -477,7 +468,7 @@ class Connection:
 
         :returns: always False, because no further request may follow.
         """
-        self._overdue = False
+        self._overdue = None
         try:
             if data:
                 self._send(data)

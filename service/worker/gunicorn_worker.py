@@ -2,9 +2,9 @@
 greenlet; see decision 22. With the setting ``worker_class``, gunicorn's own worker class can be
 used instead.
 
-The setting ``worker_connections`` limits the number of open connections. For each new connection
-above this limit, the worker closes the connection that has been idle for the longest time. If no
-connection is idle, the new connection waits in the kernel's queue, as with gunicorn's own worker.
+The setting ``worker_connections`` limits the number of open connections. Above this limit,
+:mod:`service.worker.watch` makes room. Until there is room, new connections wait in the kernel's
+queue.
 """
 
 from typing import Any
@@ -12,9 +12,11 @@ from typing import Any
 import gevent
 from gunicorn.http.wsgi import base_environ
 
-from service.worker.connection import Connection, Service, State
+from service.worker.connection import Connection, State
 from service.worker.drain import DrainingWorker
 from service.worker.https import TlsSocket
+from service.worker.shared import Service
+from service.worker.shares import Shares
 from service.worker.watch import Watch
 
 _INTERRUPTED = (State.IDLE, State.HEAD, State.ENDING)
@@ -37,7 +39,11 @@ class Worker(DrainingWorker):
         # Read the addresses of the listening sockets now. They are still needed for open
         # connections after the sockets have been closed.
         self._names = {id(sock): server_environ(sock.getsockname()) for sock in self.sockets}
-        super().run()
+        sharing = gevent.spawn(Shares(self._service).run)
+        try:
+            super().run()
+        finally:
+            sharing.kill()
 
     def handle(self, listener: Any, client: Any, addr: Any) -> None:
         """Serve a connection until it ends."""

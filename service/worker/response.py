@@ -23,6 +23,8 @@ JOINED_BYTES_MAX = 64 * 1024
 """The largest body that is copied into one buffer with the headers. A larger body is sent
 separately, because copying it would cost more than another system call.
 """
+RETRY_AFTER_SECONDS = 1
+_TRY_AGAIN = f"Retry-After: {RETRY_AFTER_SECONDS}\r\nX-Kvorum-Outcome: rejected\r\n"
 CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 _STATUS = re.compile(r"[1-9][0-9]{2}(?: [ \t\x21-\x7e\x80-\xff]*)?")
 _NAME = re.compile(r"[!#$%&'*+\-.^_`|~0-9A-Za-z]+")
@@ -127,9 +129,10 @@ def refusal(status: HTTPStatus) -> bytes:
     does not contain the reason, which is only logged.
     """
     text = f"{status.value} {_PHRASES.get(status, status.phrase)}"
+    advice = _TRY_AGAIN if status == HTTPStatus.TOO_MANY_REQUESTS else ""
     return (
         f"HTTP/1.1 {text}\r\nContent-Type: text/plain; charset=utf-8\r\nConnection:"
-        f" close\r\nContent-Length: {len(text)}\r\n\r\n{text}"
+        f" close\r\n{advice}Content-Length: {len(text)}\r\n\r\n{text}"
     ).encode("latin-1")
 
 

@@ -9,7 +9,8 @@ disconnection. When the client disconnects, the watch calls the application's me
 If there are too many connections, the watch closes some of them to make room for new ones. It
 begins with the client that has the most connections. So one client can use all connections while
 nobody else needs them, but it can't keep others out. Of the connections of a client, those that
-have been inactive for the longest time are closed first.
+have been inactive for the longest time are closed first. A connection that is in use ends after its
+next response. This response has status 429 if other clients are connected.
 """
 
 import heapq
@@ -17,6 +18,7 @@ import logging
 import math
 import time
 from collections import Counter
+from http import HTTPStatus
 from itertools import count
 from select import EPOLLONESHOT, EPOLLRDHUP, epoll
 from typing import Any
@@ -24,6 +26,7 @@ from typing import Any
 import gevent
 
 from service.worker.connection import Connection, State
+from service.worker.shared import client_of
 
 log = logging.getLogger(__name__)
 
@@ -41,12 +44,12 @@ SLOW_SECONDS = {
 in which the application handles a request.
 """
 NEW_SECONDS = 0.5
-"""A connection whose client was active within this time is not closed to make room, because a
-request may be in transit.
+"""A connection whose client was active within this time is not closed at once to make room,
+because a request may be in transit.
 """
 _WAITING = {State.ENDING: 0, State.IDLE: 1, State.HEAD: 2, State.BODY: 3, State.SENDING: 4}
 """The states in which a connection can be closed to make room. Connections with the lowest number
-are closed first. A connection whose request is being handled is never closed.
+are closed first. A connection whose request is being handled ends only after its response.
 """
 _CUT_AT_ONCE = 1 / 64
 """If there are too many connections, this additional share of the connections is closed. So the
@@ -66,7 +69,7 @@ class Watch:
     def __init__(self, application: Any, most: float = math.inf) -> None:
         self._most = most
         self.connections: set[Connection] = set()
-        self._cut: set[Connection] = set()
+        self._cut: dict[Connection, float] = {}  # connections that must end, and since when
         self._told_at = -math.inf
         self._gone = getattr(application, "gone", None)
         self._watched: dict[int, Connection] = {}
@@ -100,8 +103,12 @@ class Watch:
             if connection.state is State.ANSWERING:
                 if seconds >= LOOK_SECONDS and not connection.watched and self._gone is not None:
                     self._enter(connection)
+                if connection in self._cut:
+                    self._release(connection)
             elif seconds > SLOW_SECONDS[connection.state]:
                 connection.cut()
+            elif now - self._cut.get(connection, now) > NEW_SECONDS:
+                _end(connection)
 
     def add(self, connection: Connection) -> None:
         """Add a connection. If there are too many connections, close some of the others."""
@@ -118,23 +125,23 @@ class Watch:
         if excess <= 0:
             return
         now = time.monotonic()
-        counts = Counter(_client(one) for one in self.connections - self._cut)
-        waiting = (
-            one
-            for one in self.connections - self._cut
-            if one.state in _WAITING and now - one.since >= NEW_SECONDS
-        )
-        for connection in heapq.nsmallest(
-            int(excess + most * _CUT_AT_ONCE),
-            waiting,
-            key=lambda one: (-counts[_client(one)], _WAITING[one.state], one.since),
-        ):
-            self._cut.add(connection)
-            if connection.state is State.IDLE:
-                # A request that arrives at this moment still gets a response.
-                connection.end_reading()
-            else:
-                connection.cut()
+        staying = self.connections.difference(self._cut)
+        counts = Counter(client_of(one.greenlet) for one in staying)
+
+        def in_use(one: Connection) -> bool:
+            return one.state not in _WAITING or now - one.since < NEW_SECONDS
+
+        def order(one: Connection) -> tuple[float, ...]:
+            state = _WAITING.get(one.state, math.inf)
+            return -counts[client_of(one.greenlet)], in_use(one), state, one.since
+
+        for connection in heapq.nsmallest(int(excess + most * _CUT_AT_ONCE), staying, key=order):
+            self._cut[connection] = now
+            if not in_use(connection):
+                _end(connection)
+                continue
+            connection.give_way(refuse=len(counts) > 1)
+            self._release(connection)
         if now > self._told_at + _REMIND_SECONDS:
             self._told_at = now
             log.warning(
@@ -146,7 +153,7 @@ class Watch:
     def forget(self, connection: Connection) -> None:
         """Remove a connection that has ended."""
         self.connections.discard(connection)
-        self._cut.discard(connection)
+        self._cut.pop(connection, None)
 
     def finished(self, connection: Connection) -> None:
         """Stop watching for a disconnection of the client, because the client's request is
@@ -162,6 +169,11 @@ class Watch:
             gevent.sleep(LOOK_SECONDS)
             self.look(time.monotonic())
             self.make_room(self._most)
+
+    def _release(self, connection: Connection) -> None:
+        """If the request of a connection is waiting, ask the application to respond now."""
+        if connection.state is State.ANSWERING and self._gone is not None:
+            self._gone(connection.greenlet)
 
     def _enter(self, connection: Connection) -> None:
         connection.watched = True
@@ -179,6 +191,9 @@ class Watch:
                 self._gone(connection.greenlet)
 
 
-def _client(connection: Connection) -> str:
-    """The address of a connection's client."""
-    return getattr(connection.greenlet, "client", "")
+def _end(connection: Connection) -> None:
+    """End a connection to make room."""
+    if connection.state is State.IDLE:
+        connection.end_reading()  # a request that arrives at this moment still gets a response
+    else:
+        connection.cut(HTTPStatus.TOO_MANY_REQUESTS)

@@ -14,8 +14,9 @@ import gevent
 import gevent.socket
 from gunicorn.config import Config
 
-from service.worker.connection import Connection, Service
+from service.worker.connection import Connection
 from service.worker.response import Complete
+from service.worker.shared import Service
 from service.worker.stock import StockWorker, relax_parser, write_error
 
 PATIENCE_SECONDS = 60.0

@@ -19,6 +19,7 @@ from gunicorn.config import Config
 
 sys.path.insert(0, str(Path(__file__).parents[3]))
 
+from service.api.fastpath import FastPath
 from service.worker import drain, watch
 from service.worker.connection import State
 from service.worker.gunicorn_worker import Worker
@@ -30,6 +31,8 @@ GET = b"GET %b HTTP/1.1\r\nHost: x\r\n\r\n"
 
 class Waiting(Application):
     """Answers ``/wait`` when it is told to."""
+
+    is_essential = staticmethod(FastPath.is_essential)
 
     def __init__(self) -> None:
         super().__init__()
@@ -111,6 +114,12 @@ def answers(client: Any) -> bool:
     return bool(client.recv(9000).startswith(b"HTTP/1.1 200 OK\r\n"))
 
 
+def is_refused(client: Any) -> bool:
+    """Whether the next response tells a client to try again later."""
+    response = client.recv(9000)
+    return response.startswith(b"HTTP/1.1 429 ") and b"\r\nRetry-After: 1\r\n" in response
+
+
 @pytest.fixture
 def serving(monkeypatch: pytest.MonkeyPatch) -> Iterator[Serving]:
     """A worker with a few places."""
@@ -143,7 +152,7 @@ def test_clients_that_never_end_their_requests(serving: Serving) -> None:
     body = serving.connect(b"PUT / HTTP/1.1\r\nHost: x\r\nContent-Length: 5\r\n\r\na")
     heads = [serving.connect(b"GET / HTTP/1.1\r\n") for _ in range(PLACES - 1)]
     assert answers(serving.connect())
-    assert heads[0].recv(9000).startswith(b"HTTP/1.1 408 Request Timeout\r\n")
+    assert is_refused(heads[0])
     body.sendall(b"bcde")
     assert body.recv(9000).startswith(b"HTTP/1.1 200 OK\r\n")
 
@@ -156,7 +165,40 @@ def test_the_client_with_the_most_connections_gives_way(serving: Serving) -> Non
     for _ in range(3):
         assert answers(serving.connect(host="127.0.0.3"))
     assert answers(quiet)
-    assert greedy[0].recv(9000).startswith(b"HTTP/1.1 408 Request Timeout\r\n")
+    assert is_refused(greedy[0])
+
+
+@pytest.mark.parametrize(
+    ("line", "status"),
+    [(b"GET /", 429), (b"GET /readyz", 200), (b"GET /metrics?a", 200), (b"DELETE /v1/kv/a", 200)],
+)
+def test_busy_connections_give_way(
+    serving: Serving, monkeypatch: pytest.MonkeyPatch, line: bytes, status: int
+) -> None:
+    """The client with the most connections gives way even if it uses all of them. Its health
+    checks, metrics and deletes still get their responses.
+    """
+    monkeypatch.setattr(watch, "NEW_SECONDS", 30.0)
+    quiet = serving.connect(host="127.0.0.2")
+    next(iter(serving.connections)).since -= 31
+    greedy = [serving.connect() for _ in range(PLACES)]
+    assert answers(quiet)
+    greedy[0].sendall(line + b" HTTP/1.1\r\nHost: x\r\n\r\n")
+    response = greedy[0].recv(9000)
+    assert response.startswith(b"HTTP/1.1 %d " % status)
+    assert b"\r\nConnection: close\r\n" in response
+
+
+def test_waiting_requests_give_way(serving: Serving) -> None:
+    """If blocking queries hold the most connections, the oldest query gets its response early."""
+    quiet = serving.connect(host="127.0.0.2")
+    released: list[Any] = []
+    serving.worker._watch._gone = released.append
+    greedy = [serving.connect(GET % b"/wait") for _ in range(PLACES)]
+    assert answers(quiet)
+    assert len(set(released)) == 1
+    serving.application.go_on.set()
+    assert b"\r\nConnection: close\r\n" in greedy[0].recv(9000)
 
 
 def test_a_new_connection_has_time_for_its_request(
@@ -187,6 +229,7 @@ def test_without_a_free_place_new_clients_wait(
     serving.application.go_on.set()
     for client in [*waiting, late]:
         assert client.recv(9000).startswith(b"HTTP/1.1 200 OK\r\n")
+        client.close()
 
 
 def test_no_file_is_left(serving: Serving, monkeypatch: pytest.MonkeyPatch) -> None:

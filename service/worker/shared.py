@@ -1,0 +1,45 @@
+"""The objects that the connections of a worker share."""
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from typing import Any
+
+from service.worker.response import Complete, Date
+
+
+@dataclass(slots=True, kw_only=True)
+class Service:
+    """The objects that all connections of a worker share.
+
+    :ivar environ: the part of WSGI's environment that is the same for all requests.
+    :ivar is_last: returns whether the server must close each connection after the next response,
+        even if the client wants to keep it open.
+    :ivar finished: called with a connection after a request, but only if the connection is watched.
+    :ivar admit: called with the head of each request while the worker is at a limit. The function
+        raises :class:`~service.worker.parser.Refused` to refuse the request.
+    """
+
+    application: Any
+    environ: Mapping[str, Any]
+    is_last: Callable[[], bool]
+    finished: Callable[[Any], None] = lambda _: None
+    date: Date = field(default_factory=Date)
+    fast: Callable[[str, str, Mapping[str, str], bytes, Any], Complete | None] | None = None
+    recall: Callable[[bytes], Any] | None = None
+    admit: Callable[[bytes], None] | None = None
+
+    def __post_init__(self) -> None:
+        self.fast = getattr(self.application, "fast", None)
+        self.recall = getattr(self.application, "recall", None)
+
+    def is_essential(self, head: bytes) -> bool:
+        """Whether a request must be served at every limit. The application decides this with its
+        method ``is_essential(head)``, if it has one.
+        """
+        decide = getattr(self.application, "is_essential", None)
+        return decide is not None and bool(decide(head))
+
+
+def client_of(greenlet: Any) -> str:
+    """The address of the client that a greenlet serves; empty if it serves no client."""
+    return getattr(greenlet, "client", "")

@@ -1,0 +1,69 @@
+"""An overloaded worker refuses the client that uses most of its time. The clock is simulated."""
+
+from collections import Counter
+from types import SimpleNamespace
+
+import gevent
+import pytest
+from greenlet import greenlet
+
+from service.api.fastpath import FastPath
+from service.worker import shares
+from service.worker.parser import Refused
+from service.worker.shared import Service
+
+READ, HEALTH = b"GET /v1/kv/a HTTP/1.1", b"GET /readyz HTTP/1.1"
+DELETE, RENEW = b"DELETE /v1/kv/a HTTP/1.1", b"PUT /v1/session/renew/a HTTP/1.1"
+TURNS = 20
+
+
+@pytest.mark.parametrize(
+    ("requests", "expected"),
+    [
+        ([("a", READ, 0.2), *[("b", READ, 0.001)] * 9], {("a", READ)}),
+        ([("a", READ, 0.2)], set()),
+        ([("a", READ, 0.2), ("b", HEALTH, 0.001)], set()),
+        ([("a", READ, 0.05), ("b", READ, 0.001)], set()),
+        ([(client, READ, 0.2) for client in "abc"], set()),
+        (
+            [*(("a", head, 0.1) for head in (READ, HEALTH, DELETE, RENEW)), ("b", READ, 0.001)],
+            {("a", READ)},
+        ),
+    ],
+    ids=["greedy", "alone", "alone with health checks", "enough time", "equal", "essential"],
+)
+def test_refused_requests(
+    monkeypatch: pytest.MonkeyPatch,
+    requests: list[tuple[str, bytes, float]],
+    expected: set[tuple[str, bytes]],
+) -> None:
+    """A client is refused only for a while, and only if it delays others. Each turn of the event
+    loop handles the same requests, each with its client, its head and its cost in seconds.
+    """
+    application = SimpleNamespace(is_essential=FastPath.is_essential)
+    service = Service(application=application, environ={}, is_last=bool)
+    spent: list[float] = []
+    refused: Counter[tuple[str, bytes]] = Counter()
+    loop = gevent.getcurrent()
+    monkeypatch.setattr(shares, "time", SimpleNamespace(thread_time=lambda: sum(spent)))
+    monkeypatch.setattr(
+        shares, "gevent", SimpleNamespace(sleep=loop.switch, getcurrent=gevent.getcurrent)
+    )
+
+    def serve(client: str, head: bytes, seconds: float) -> None:
+        gevent.getcurrent().client = client
+        try:
+            if service.admit is not None:
+                service.admit(head)
+            spent.append(seconds)
+        except Refused:
+            refused[client, head] += 1
+
+    sharing = greenlet(shares.Shares(service).run)
+    for _ in range(TURNS):
+        sharing.switch()
+        for request in requests:
+            greenlet(serve).switch(*request)
+    sharing.throw()
+    assert set(refused) == expected
+    assert all(count < TURNS / 2 for count in refused.values())
