@@ -50,6 +50,17 @@ behind.
 """
 
 _Key = ec.EllipticCurvePrivateKey
+_AUTHORITY_USAGE = x509.KeyUsage(
+    digital_signature=True,
+    content_commitment=False,
+    key_encipherment=False,
+    data_encipherment=False,
+    key_agreement=False,
+    key_cert_sign=True,
+    crl_sign=True,
+    encipher_only=False,
+    decipher_only=False,
+)
 _BEGIN_CERTIFICATE = b"-----BEGIN CERTIFICATE-----"
 
 
@@ -154,6 +165,7 @@ class Authority:
         certificate = (
             _builder(name, name, key.public_key(), lifetime)
             .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
+            .add_extension(_AUTHORITY_USAGE, critical=True)
             .sign(key, hashes.SHA256())
         )
         made = cls(certificate, key)
@@ -199,7 +211,9 @@ class Authority:
         builder = _builder(
             _named(name), self._certificate.subject, key.public_key(), lifetime
         ).add_extension(x509.ExtendedKeyUsage(usages), critical=False)
-        for extension in extensions:
+        # Strict clients, such as Python 3.13, require the identifiers of keys (RFC 5280, 4.2.1).
+        signer = x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key())
+        for extension in (signer, *extensions):
             builder = builder.add_extension(extension, critical=False)
         certificate = builder.sign(self._key, hashes.SHA256())
         return Issued(certificate.public_bytes(serialization.Encoding.PEM), _key_pem(key))
@@ -311,6 +325,7 @@ def _builder(
         .serial_number(x509.random_serial_number())
         .not_valid_before(present - CLOCKS_DIFFER)
         .not_valid_after(present + lifetime)
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
     )
 
 

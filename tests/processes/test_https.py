@@ -1,11 +1,16 @@
 """HTTPS clients of a real node: certificates, tokens, and new certificates while it runs."""
 
 import os
+import ssl
 import subprocess
 import sys
+import urllib.error
+import urllib.request
 import uuid
 from pathlib import Path
 
+import consul
+import consul_kv
 import pytest
 from cluster import Cluster, free_ports, wait_until
 from consul_server import find_consul
@@ -76,16 +81,9 @@ def test_clients_with_certificates_and_tokens(tmp_path: Path, server: str) -> No
             [KVORUM, "healthcheck"], env=os.environ | node.environ, check=False
         )
         assert healthy.returncode == 0
-        asked = ["curl", "-sS", "--fail", "--cacert", environ["CONSUL_CACERT"]]
-        shown = ["--cert", environ["CONSUL_CLIENT_CERT"], "--key", environ["CONSUL_CLIENT_KEY"]]
-        header = ["-H", f"X-Consul-Token: {token}"]
-        answer = subprocess.check_output([*asked, *shown, *header, f"{url}/v1/kv/a?raw"])
-        assert answer == b"x" * 100_000
-        if CONSUL:
-            argv = [CONSUL, "kv", "put", "b", "from consul"]
-            subprocess.run(argv, env=os.environ | environ, check=True)
-            argv = [CONSUL, "kv", "get", "b"]
-            assert subprocess.check_output(argv, env=os.environ | environ) == b"from consul\n"
+        _use_programs(environ)
+        _use_py_consul(environ, port)
+        _use_consul_kv(environ)
 
         before = node.log().count("new HTTPS connections use the new certificate")
         provide(Authority.load(tmp_path / "tls"), "n1", tmp_path / "tls/n1", hosts=["kv.test"])
@@ -97,6 +95,57 @@ def test_clients_with_certificates_and_tokens(tmp_path: Path, server: str) -> No
             assert client.get("b" if CONSUL else "a") is not None
     finally:
         cluster.stop_all()
+
+
+def _use_programs(environ: dict[str, str]) -> None:
+    """Read with curl. Write and read with Consul's command line."""
+    url, token = environ["CONSUL_HTTP_ADDR"], environ["CONSUL_HTTP_TOKEN"]
+    asked = ["curl", "-sS", "--fail", "--cacert", environ["CONSUL_CACERT"]]
+    shown = ["--cert", environ["CONSUL_CLIENT_CERT"], "--key", environ["CONSUL_CLIENT_KEY"]]
+    header = ["-H", f"X-Consul-Token: {token}"]
+    answer = subprocess.check_output([*asked, *shown, *header, f"{url}/v1/kv/a?raw"])
+    assert answer == b"x" * 100_000
+    if CONSUL:
+        argv = [CONSUL, "kv", "put", "b", "from consul"]
+        subprocess.run(argv, env=os.environ | environ, check=True)
+        argv = [CONSUL, "kv", "get", "b"]
+        assert subprocess.check_output(argv, env=os.environ | environ) == b"from consul\n"
+
+
+def _use_py_consul(environ: dict[str, str], port: int) -> None:
+    """Write and read with py-consul. A write without the token is refused."""
+    token = environ["CONSUL_HTTP_TOKEN"]
+    client = consul.Consul(
+        host="localhost",
+        port=port,
+        scheme="https",
+        verify=environ["CONSUL_CACERT"],
+        cert=(environ["CONSUL_CLIENT_CERT"], environ["CONSUL_CLIENT_KEY"]),
+    )
+    with client.http.session:
+        assert client.kv.put("c", "from py-consul", token=token)
+        assert client.kv.get("c", token=token)[1]["Value"] == b"from py-consul"
+        with pytest.raises(consul.ACLPermissionDenied):
+            client.kv.put("c", "without a token")
+
+
+def _use_consul_kv(environ: dict[str, str]) -> None:
+    """Write and read with consul-kv. It has no options for TLS or tokens, so urllib adds both."""
+    context = ssl.create_default_context(cafile=environ["CONSUL_CACERT"])
+    context.verify_flags |= ssl.VERIFY_X509_STRICT  # the default since Python 3.13
+    context.load_cert_chain(environ["CONSUL_CLIENT_CERT"], environ["CONSUL_CLIENT_KEY"])
+    opener = urllib.request.build_opener(urllib.request.HTTPSHandler(context=context))
+    client = consul_kv.Connection(endpoint=f"{environ['CONSUL_HTTP_ADDR']}/v1/")
+    urllib.request.install_opener(opener)
+    try:
+        with pytest.raises(urllib.error.HTTPError, match="403") as refused:
+            client.put("d", "without a token")
+        refused.value.close()
+        opener.addheaders = [("X-Consul-Token", environ["CONSUL_HTTP_TOKEN"])]
+        client.put("d", "from consul-kv")
+        assert client.get("d") == {"d": "from consul-kv"}
+    finally:
+        urllib.request.install_opener(None)
 
 
 def _is_ready(client: Client) -> bool:
