@@ -75,7 +75,9 @@ class Monitoring:
         """
         if len(self._followers) >= FOLLOWERS_MAX:
             raise RequestRefused(
-                429, f"Too many requests follow the log; the limit is {FOLLOWERS_MAX}."
+                429,
+                f"Too many requests follow the log; the limit is {FOLLOWERS_MAX}.",
+                (("Retry-After", "1"),),
             )
         return self._pieces(Follower(level, form), is_over)
 

@@ -100,6 +100,7 @@ def test_many_followers(worker: Any) -> None:
         429,
         b"Too many requests follow the log; the limit is 32.",
     )
+    assert reply.headers["Retry-After"] == "1"
     kept.pop().close()
     assert len(monitoring._followers) == FOLLOWERS_MAX - 1
     for one in kept:
