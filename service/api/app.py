@@ -187,9 +187,11 @@ def _flask_view(route: Route, audit: Audit) -> Callable[[], Response]:
         answer = route.answer(environ)
         if was_open and audit.permissions.enabled and environ["REQUEST_METHOD"] == "GET":
             answer = route.answer(environ)  # access control was turned on while the request waited
+        path = environ["PATH_INFO"] + environ.get(paths.KEY, b"").decode("latin-1")
         if isinstance(answer[2], bytes):
-            path = environ["PATH_INFO"] + environ.get(paths.KEY, b"").decode("latin-1")
             answer = audit.complete(environ, environ["REQUEST_METHOD"], path, answer)
+        else:  # a stream, such as a snapshot, is only logged
+            audit.complete(environ, environ["REQUEST_METHOD"], path, (answer[0], [], b""))
         status, headers, body = answer
         return PlainResponse(body, status, headers)
 
@@ -256,7 +258,7 @@ class PathGuard:
         return body
 
     def _guard(self, environ: dict[str, Any], method: str) -> Answer | None:
-        if refused := browsers.check(environ, self._live.now.api_origins):
+        if refused := browsers.check_origin(environ, self._live.now.api_origins):
             return refused
         target = paths.parse(paths.raw_uri(environ))
         path = target.path
@@ -273,4 +275,4 @@ class PathGuard:
             environ[paths.KEY] = behind
         environ["PATH_INFO"] = path.decode("latin-1")
         environ["SCRIPT_NAME"] = ""
-        return None
+        return browsers.check_content_type(environ)

@@ -24,6 +24,8 @@ log = logging.getLogger(__name__)
 REASON = "X-Kvorum-Denied"
 MISSING, UNKNOWN, INSUFFICIENT = "missing-token", "unknown-token", "insufficient-permission"
 LINES_A_SECOND_MAX = 10
+REFUSALS = frozenset({FORBIDDEN, 409})
+"""The statuses that can mean a missing permission. A refused transaction has status 409."""
 
 _DETAILS = {
     MISSING: "The request has no token.",
@@ -32,6 +34,7 @@ _DETAILS = {
 }
 _OWN = ("/v1/cluster/", "/v1/scan")
 _CHANGES = ("/v1/acl/", "/v1/cluster/", "/v1/operator/")
+_DENIED_OPERATION = f'"{DENIED}"'.encode()
 _SNAPSHOT = "/v1/snapshot"
 
 
@@ -49,7 +52,7 @@ class Audit:
         self, environ: Mapping[str, Any], method: str, path: str, answer: Answer
     ) -> Answer:
         """Log a response if necessary. If the request lacked a permission, add the reason."""
-        if answer[0] == FORBIDDEN:
+        if answer[0] == FORBIDDEN or (answer[0] in REFUSALS and _DENIED_OPERATION in answer[2]):
             return self._refused(environ, method, path, answer)
         if answer[0] < 300 and (
             path == _SNAPSHOT or (method not in READ_METHODS and path.startswith(_CHANGES))

@@ -23,7 +23,7 @@ _OWN = "/v1/cluster/"
 _JSON = "application/json"
 
 
-def check(environ: Mapping[str, Any], allowed: str) -> Answer | None:
+def check_origin(environ: Mapping[str, Any], allowed: str) -> Answer | None:
     """Refuse a request that can come from a foreign web page.
 
     :param allowed: the setting ``api_origins``.
@@ -36,7 +36,16 @@ def check(environ: Mapping[str, Any], allowed: str) -> Answer | None:
             f"The web site {origin[:200]} may not use this node. To allow this, add the site to the"
             " setting api_origins.",
         ).answer(environ["REQUEST_METHOD"])
-    if environ["REQUEST_METHOD"] != "POST" or not environ.get("RAW_URI", "").startswith(_OWN):
+    return None
+
+
+def check_content_type(environ: Mapping[str, Any]) -> Answer | None:
+    """Refuse a POST to kvorum's own routes if its body is not JSON.
+
+    :param environ: the request, with the decoded path that the router uses.
+    :returns: the response; None if the request is allowed.
+    """
+    if environ["REQUEST_METHOD"] != "POST" or not environ["PATH_INFO"].startswith(_OWN):
         return None
     given = environ.get("CONTENT_TYPE", "")
     has_body = environ.get("CONTENT_LENGTH", "0") != "0" or "HTTP_TRANSFER_ENCODING" in environ

@@ -15,8 +15,8 @@ from wsgiref.types import StartResponse
 
 from flask import Flask
 
-from service.api.acl.resolver import FORBIDDEN
 from service.api.app import EXTENSION, Services, failure
+from service.api.audit import REFUSALS
 from service.api.errors import RequestRefused
 from service.api.http import Answer
 from service.api.params import NO_PARAMS, Params, parse
@@ -144,7 +144,7 @@ class FastPath:
                 answer = self._act(method, path, params, environ, None)
         except Exception as error:  # noqa: BLE001 - Flask also handles every exception of a view
             answer = failure(error, method)
-        if answer[0] == FORBIDDEN:
+        if answer[0] in REFUSALS:
             answer = self._audit.complete(environ, method, path, answer)
         self._count(method, answer[0], perf_counter() - began, waited="index=" in query)
         return answer

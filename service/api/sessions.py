@@ -124,6 +124,7 @@ class Sessions:
             return backend_failure(error, "PUT")
 
     def _create(self, environ: Environ, params: Params, _name: str) -> Answer:
+        self._access.permissions.local(environ)  # refuse an unknown token before any work is done
         found, lock_delay_ns = session_body.parse(
             read_body(environ, self._live.now.kv_value_bytes_max), self._node
         )

@@ -175,7 +175,7 @@ class Endpoints:
 
     def _put_token(self, environ: Environ, accessor: str) -> Answer:
         params = _params(environ)
-        given = body.token(read_body(environ, BODY_BYTES_MAX))
+        given = body.token(self._body(environ))
         if accessor and given.get("AccessorID", accessor) not in ("", accessor):
             raise RequestRefused(
                 400, "Bad request: Token Accessor ID in URL and payload do not match"
@@ -201,7 +201,7 @@ class Endpoints:
     def clone(self, environ: Environ, accessor: str) -> Answer:
         """PUT: create a token with the same permissions as an existing token."""
         params = _params(environ)
-        given = body.token(read_body(environ, BODY_BYTES_MAX))
+        given = body.token(self._body(environ))
         actor = self._access.permissions.require(environ, WRITE, "acl").accessor
         wanted: list[tuple[Token, str]] = []
 
@@ -285,7 +285,7 @@ class Endpoints:
         return self._put_policy(environ, "")
 
     def _put_policy(self, environ: Environ, id_: str) -> Answer:
-        given = body.policy(read_body(environ, BODY_BYTES_MAX))
+        given = body.policy(self._body(environ))
         if id_ and given.get("ID", id_) not in ("", id_):
             raise RequestRefused(400, "Bad request: Policy ID in URL and payload do not match")
         if not id_ and given.get("ID"):
@@ -344,12 +344,19 @@ class Endpoints:
             return 404, [], b""
 
     def _put_role(self, environ: Environ, id_: str) -> Answer:
-        given = body.role(read_body(environ, BODY_BYTES_MAX))
+        given = body.role(self._body(environ))
         if given.get("ID", id_) not in ("", id_):
             raise RequestRefused(400, "Bad request: Role ID in URL and payload do not match")
         return self._put(environ, lambda acl: policies.role(id_, given, acl), documents.role)
 
     # -- shared parts --
+
+    def _body(self, environ: Environ) -> bytes:
+        """Read the body of a request that may change the ACL. The caller must check the permission
+        again, because a token can lose its permission while a slow body arrives.
+        """
+        self._access.permissions.require(environ, WRITE, "acl")
+        return read_body(environ, BODY_BYTES_MAX)
 
     def _read(
         self, environ: Environ, kind: str, view: Callable[[Everything, Params], Any]

@@ -184,6 +184,7 @@ def _authorize(access: Access, environ: Environ) -> Answer:
     """Respond whether the client's token grants the permissions in the request's body. The response
     contains a result for each permission.
     """
+    access.permissions.local(environ)  # refuse an unknown token before any work is done
     asked = body.questions(read_body(environ, BODY_BYTES_MAX))
     who = access.permissions.local(environ)
     told = []

@@ -73,6 +73,8 @@ def _configure(node: Node, access: Access, environ: Environ) -> Answer:
     params = parameters.parse_for_write(environ["QUERY_STRING"])
     if params.datacenter and params.datacenter != node.settings.datacenter:
         raise RequestRefused(500, "No path to datacenter")
+    # Check before and after the body, because the permission can end while a slow body arrives.
+    access.permissions.require(environ, WRITE, "operator")
     wanted = autopilot_body.parse(read_body(environ, BODY_BYTES_MAX))
     cas = None
     if "cas" in params.query:

@@ -60,3 +60,52 @@ def test_changes_are_logged(acl: Keeper, caplog: pytest.LogCaptureFixture) -> No
         f"carried out DELETE /v1/acl/token/{made['AccessorID']} for a client with token {accessor}"
     )
     assert made["SecretID"] not in caplog.text
+
+
+def test_a_saved_snapshot_is_logged(acl: Keeper, caplog: pytest.LogCaptureFixture) -> None:
+    """The log names each client that downloads all data."""
+    caplog.set_level(logging.INFO)
+    assert acl.call("GET", "/v1/snapshot").status == 200
+    assert "carried out GET /v1/snapshot for a client with token" in caplog.text
+
+
+def test_a_refused_transaction_is_logged(acl: Keeper, caplog: pytest.LogCaptureFixture) -> None:
+    """A missing permission is a refusal, although it has the same status as a failed condition."""
+    caplog.set_level(logging.INFO)
+    operations = [{"KV": {"Verb": "check-index", "Key": "Permission denied", "Index": 7}}]
+    for token, reason in ((acl.secret, None), ("", "missing-token")):
+        reply = acl.call("PUT", "/v1/txn", operations, token)
+        assert (reply.status, reply.headers.get("X-Kvorum-Denied")) == (409, reason)
+    assert caplog.text.count("refused PUT /v1/txn") == 1
+
+
+def test_an_operator_can_not_add_a_member(acl: Keeper) -> None:
+    """Only a management token can add a member, because a member can read all secrets."""
+    operator = acl.token('operator = "write"')["SecretID"]
+    assert acl.call("POST", "/v1/cluster/members", {}, operator).status == 403
+    assert acl.call("POST", "/v1/cluster/members", {}).status == 400
+
+
+@pytest.mark.parametrize(
+    ("method", "uri", "tokens"),
+    [
+        # On these three routes, the required permission depends on the body.
+        ("PUT", "/v1/txn", [UNKNOWN]),
+        ("PUT", "/v1/session/create", [UNKNOWN]),
+        ("POST", "/v1/internal/acl/authorize", [UNKNOWN]),
+        ("PUT", "/v1/acl/token", [UNKNOWN, ""]),
+        ("PUT", f"/v1/acl/token/{UNKNOWN}/clone", [UNKNOWN, ""]),
+        ("PUT", "/v1/acl/policy", [UNKNOWN, ""]),
+        ("PUT", "/v1/acl/role", [UNKNOWN, ""]),
+        ("PUT", "/v1/operator/autopilot/configuration", [UNKNOWN, ""]),
+        ("PUT", "/v1/snapshot", [UNKNOWN, ""]),
+        ("POST", "/v1/cluster/members", [UNKNOWN, ""]),
+        ("POST", "/v1/cluster/acl", [UNKNOWN, ""]),
+    ],
+)
+def test_the_token_is_checked_before_the_body(
+    acl: Keeper, method: str, uri: str, tokens: list[str]
+) -> None:
+    """A request with a wrong token is refused before the node finds the mistake in its body."""
+    for token in tokens:
+        assert acl.call(method, uri, b"{[", token).status == 403

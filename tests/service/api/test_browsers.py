@@ -43,3 +43,9 @@ def test_own_routes_need_json(worker: Any, given: str) -> None:
     assert reply.status == 415
     assert json.loads(reply.body)["type"] == "urn:kvorum:problem:wrong-content-type"
     assert worker.call("POST", MEMBERS, b"{}", Content_Type="application/json; a=b").status == 400
+
+
+@pytest.mark.parametrize("uri", ["/v1/%63luster/members", f"http://localhost{MEMBERS}"])
+def test_other_spellings_of_a_path_need_json(worker: Any, uri: str) -> None:
+    """The check uses the same decoded path as the router."""
+    assert worker.call("POST", uri, b"{}", Content_Type="text/plain").status == 415
