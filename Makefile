@@ -14,6 +14,7 @@ KILLS = 20
 FAULTS = 36
 REQUESTS = 100000
 ROUNDS = 20
+MINUTES = 10
 INPUTS = 100000
 OPERATIONS = 20000
 SCHEDULES = 100000
@@ -26,7 +27,7 @@ UPGRADED_FROM = 83f514ae66236c458c66711ad346e6dc9943f092
 
 .POSIX:
 .SUFFIXES:
-.PHONY: help setup consul run test test-quick test-image raft-wheel-test sim sim-twice scenarios coverage explore sim-record explore-record crash-images differential mutants mutants-service session-faults watch-faults fuzz-http fuzz-cluster write-faults leader-changes older-copies upgrade-test verify format up down logs chaos-quick bench bench-quick bench-acl bench-redis bench-micro bench-cpu bench-million bench-growth bench-failover bench-waiters bench-wiped build lock docs clean clean-data
+.PHONY: help setup consul run test test-quick test-image raft-wheel-test sim sim-twice scenarios coverage explore sim-record explore-record crash-images differential mutants mutants-service session-faults watch-faults fuzz-http fuzz-cluster write-faults leader-changes older-copies renewals greedy-client upgrade-test verify format up down logs chaos-quick bench bench-quick bench-acl bench-redis bench-micro bench-cpu bench-million bench-growth bench-failover bench-waiters bench-wiped build lock docs clean clean-data
 
 help: ## list every target
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' Makefile
@@ -110,6 +111,12 @@ leader-changes: $(STAMP) ## sessions over a hundred changes of the leader
 
 older-copies: $(STAMP) ## a follower and a leader whose disks return to an earlier moment, under load (ROUNDS=20)
 	@$(BIN)/python -m tests.processes.older_copies --rounds $(ROUNDS)
+
+renewals: $(STAMP) ## certificates and their authority are replaced under load (MINUTES=10)
+	@$(BIN)/python -m tests.processes.renewals --minutes $(MINUTES)
+
+greedy-client: $(STAMP) ## one client opens 18,000 connections: another client sees no error
+	@$(BIN)/python -m tests.processes.greedy_client
 
 upgrade-test: $(STAMP) ## a cluster of an earlier version (UPGRADED_FROM) is upgraded node by node, under load
 	@old=$$(tests/get-release.sh $(UPGRADED_FROM) .released $(VENV)) && $(BIN)/python -m tests.processes.upgrade $$old

@@ -16,7 +16,8 @@ import subprocess
 import sys
 import tempfile
 import time
-from contextlib import suppress
+from collections import Counter
+from contextlib import closing, suppress
 from pathlib import Path
 from statistics import median, quantiles
 
@@ -29,6 +30,14 @@ from service.open_files import raise_limit
 WAITING, IDLE, SLOW, BUSY = 12_000, 5_000, 1_000, 4
 AT_ONCE = 200
 """New connections that are opened together."""
+WAIT_SECONDS = 1
+POLITE = (
+    "PUT /v1/kv/polite",
+    "GET /v1/kv/polite",
+    "DELETE /v1/kv/polite",
+    "GET /readyz",
+    "GET /metrics",
+)
 READY = "all connections are open"
 
 
@@ -57,32 +66,61 @@ async def ask(
 
 
 async def be_greedy(port: int) -> None:
-    """Take all there is, until the process is ended."""
+    """Take all there is, until the standard input ends."""
     tasks: list[asyncio.Task[None]] = []
     opened: list[asyncio.StreamWriter] = []
+    statuses: Counter[int] = Counter()
 
     async def hold(kind: str) -> None:
         with suppress(OSError, asyncio.IncompleteReadError):
             reader, writer = await connect(port, "127.0.0.1")
-            opened.append(writer)
             if kind == "waiting":
                 writer.write(
                     b"GET /v1/kv/greedy?index=9999999&wait=10m HTTP/1.1\r\nHost: x\r\n\r\n"
                 )
-            while kind == "slow":
-                writer.write(b"G")
-                await asyncio.sleep(1)
-            while kind == "busy":
-                await ask(reader, writer, "GET /v1/kv/greedy")
+            if kind in {"waiting", "idle"}:
+                opened.append(writer)
+                return
+            with closing(writer):
+                while kind == "slow":
+                    writer.write(b"G")
+                    await writer.drain()
+                    await asyncio.sleep(1)
+                while True:
+                    statuses[await ask(reader, writer, "GET /v1/kv/greedy")] += 1
+
+    async def hold_again(kind: str) -> None:
+        while True:  # the node may close a connection
+            await hold(kind)
 
     for kind, count in (("waiting", WAITING), ("idle", IDLE), ("slow", SLOW), ("busy", BUSY)):
         for start in range(0, count, AT_ONCE):
-            some = [asyncio.create_task(hold(kind)) for _ in range(min(AT_ONCE, count - start))]
+            use = hold if kind in {"waiting", "idle"} else hold_again
+            some = [asyncio.create_task(use(kind)) for _ in range(min(AT_ONCE, count - start))]
             tasks += some
-            if kind in {"waiting", "idle"}:
+            if use is hold:
                 await asyncio.wait(some)
     print(READY, flush=True)
-    await asyncio.sleep(3600)
+    await asyncio.to_thread(sys.stdin.read)
+    print(f"responses to the busy connections, by status: {dict(statuses)}", flush=True)
+
+
+async def keep_waiting(port: int, end: float, errors: list[str]) -> None:
+    """Send blocking queries for a key that never changes. Each query must wait for its whole time.
+
+    :param end: the time of the last query, on the monotonic clock.
+    """
+    request = f"GET /v1/kv/unchanged?index=9999999&wait={WAIT_SECONDS}s"
+    while (began := time.monotonic()) < end:
+        try:
+            reader, writer = await connect(port, "127.0.0.2")
+            with closing(writer):
+                status = await asyncio.wait_for(ask(reader, writer, request), 10)
+        except (OSError, asyncio.IncompleteReadError) as error:
+            errors.append(f"{request}: {type(error).__name__} {error}")
+            continue
+        if status != 404 or time.monotonic() - began < WAIT_SECONDS / 2:
+            errors.append(f"{request}: {status} after {time.monotonic() - began:.1f} s")
 
 
 async def be_polite(port: int, seconds: float) -> tuple[list[float], list[str]]:
@@ -94,8 +132,9 @@ async def be_polite(port: int, seconds: float) -> tuple[list[float], list[str]]:
     errors: list[str] = []
     old = await connect(port, "127.0.0.2")
     end = time.monotonic() + seconds
+    waiting = asyncio.create_task(keep_waiting(port, end, errors))
     while time.monotonic() < end:
-        for request in ("PUT /v1/kv/polite", "GET /v1/kv/polite", "GET /v1/kv/polite?index=1"):
+        for request in POLITE:
             for fresh in (False, True):
                 began = time.monotonic()
                 try:
@@ -112,6 +151,7 @@ async def be_polite(port: int, seconds: float) -> tuple[list[float], list[str]]:
                     errors.append(f"{request}: {status}")
         await asyncio.sleep(0.01)
     old[1].close()
+    await waiting
     return times, errors
 
 
@@ -133,6 +173,7 @@ def main(arguments: list[str] | None = None) -> int:
     raise_limit()
     if options.greedy:
         asyncio.run(be_greedy(options.greedy))
+        return 0
     with tempfile.TemporaryDirectory(prefix="kvorum-greedy-") as directory:
         cluster = Cluster(Path(directory))
         greedy = None
@@ -142,13 +183,16 @@ def main(arguments: list[str] | None = None) -> int:
             before, errors = asyncio.run(be_polite(port, options.seconds))
             print(told("before", before), flush=True)
             command = [sys.executable, "-m", "tests.processes.greedy_client", "--greedy", str(port)]
-            greedy = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
+            greedy = subprocess.Popen(
+                command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+            )
             assert greedy.stdout is not None
             wait_until(lambda: READY in greedy.stdout.readline(), READY, 300)
             during, more = asyncio.run(be_polite(port, options.seconds))
             print(told("during", during), flush=True)
+            print(greedy.communicate(timeout=60)[0], end="")
             print("\n".join([f"errors: {len(errors + more)}", *sorted(set(errors + more))[:20]]))
-            return 1 if errors or more else 0
+            return 1 if errors or more or greedy.returncode else 0
         finally:
             if greedy is not None:
                 greedy.kill()
