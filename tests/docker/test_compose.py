@@ -16,6 +16,8 @@ sys.path.insert(0, str(TOP / "tests" / "processes"))
 from cluster import free_ports
 from consul_server import find_consul
 
+from tests import peer_port
+
 pytestmark = [pytest.mark.docker, pytest.mark.slow, pytest.mark.timeout(900)]
 
 UP_SECONDS_MAX = 600
@@ -80,6 +82,23 @@ def test_health_check_is_that_of_the_command_line(cluster: Cluster) -> None:
         )
         assert health["Status"] == "healthy"
         assert health["Log"][-1]["ExitCode"] == 0
+
+
+def test_the_port_for_nodes_refuses_strangers(cluster: Cluster) -> None:
+    """Each route of each node refuses six kinds of strangers before it reads a body.
+
+    Compose does not publish this port. So the check runs in a further container, which has the
+    network of a node and the volumes of the authority.
+    """
+    node = cluster.leader()
+    members = requests.get(f"{node.url}/v1/cluster/members", timeout=10).json()["members"]
+    image = run(["docker", "inspect", "--format", "{{.Image}}", node.container])
+    network = ["--network", f"container:{node.container}"]
+    volumes = ["--volumes-from", f"{compose('ps', '-q', 'authority')}:ro"]
+    python = ["docker", "run", "--rm", *network, *volumes, "--entrypoint", "python", image]
+    program = Path(peer_port.__file__).read_text()
+    refused = run([*python, "-c", program, "/authority", json.dumps(members)])
+    assert int(refused) == 3 * len(peer_port.ROUTES) * 6
 
 
 def test_cached_read(cluster: Cluster) -> None:

@@ -11,17 +11,9 @@ from cluster import Cluster, wait_until
 
 from service.certificates.authority import CERTIFICATE, Authority
 from service.certificates.folder import provide
+from tests.peer_port import ROUTES
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(120)]
-
-PATHS = (
-    "/raft/v1/messages",
-    "/raft/v1/snapshot",
-    "/raft/versions",
-    "/kvorum/v1/hello",
-    "/kvorum/v1/members",
-    "/kvorum/v1/digest",
-)
 
 
 def post(peer: str, path: str, body: bytes, context: ssl.SSLContext) -> tuple[int, str]:
@@ -58,7 +50,7 @@ def test_strangers_get_nowhere(cluster: Cluster, tmp_path: Path) -> None:
     client = authority.for_client("n1")
     (tmp_path / "client.pem").write_bytes(client.certificate)
     (tmp_path / "client.key").write_bytes(client.key)
-    for path in PATHS:
+    for path in ROUTES:
         with pytest.raises((OSError, HTTPException)):
             post(peer, path, b"{}", context(place / CERTIFICATE))
         status, reason = post(
@@ -73,11 +65,10 @@ def test_strangers_get_nowhere(cluster: Cluster, tmp_path: Path) -> None:
     newcomer = context(
         place / CERTIFICATE, tmp_path / "n4" / "node.pem", tmp_path / "n4" / "node.key"
     )
-    status, reason = post(peer, "/kvorum/v1/members", json.dumps(addition).encode(), newcomer)
-    assert (status, json.loads(reason)["detail"]) == (
-        403,
-        "n4 is not a member, and can only add itself",
-    )
+    for change in (addition, {"operation": {"type": "remove", "member": "n3"}}):
+        status, reason = post(peer, "/kvorum/v1/members", json.dumps(change).encode(), newcomer)
+        assert status == 403
+        assert json.loads(reason)["detail"] == "n4 is not a member, and can only add itself"
 
 
 def test_a_server_without_a_certificate_does_not_start(cluster: Cluster) -> None:
@@ -95,7 +86,7 @@ def test_a_server_without_a_certificate_does_not_start(cluster: Cluster) -> None
 
 
 def test_certificates_are_renewed_under_load(cluster: Cluster) -> None:
-    """New certificates, then those of a new authority, reach running nodes: no write fails."""
+    """New certificates reach running nodes: no write fails."""
     cluster.start_all()
     leader = cluster.leader()
     for number in range(20):

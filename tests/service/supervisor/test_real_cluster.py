@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 from kvorum import Client
+from tests.peer_port import ROUTES, check_refusals
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.timeout(300)]
 KVORUM = (sys.executable, "-m", "kvorum")
@@ -179,3 +180,11 @@ def test_an_agent_or_a_web_server_that_dies_takes_the_node_down(
     cluster.process.send_signal(signal.SIGTERM)
     _output, told = cluster.process.communicate(timeout=WAIT_SECONDS)
     assert "n2 ended with exit code 5" in told
+
+
+def test_the_port_for_nodes_refuses_strangers(cluster: Cluster, tmp_path: Path) -> None:
+    """Each route of each node refuses six kinds of strangers before it reads a body."""
+    with Client(cluster.nodes[0]["api"]) as client:
+        members = client.members()["members"]
+    (key,) = tmp_path.rglob("authority.key")
+    assert check_refusals(key.parent, members) == 3 * len(ROUTES) * 6

@@ -1,0 +1,94 @@
+"""Tries every route of the port for nodes with certificates that the node must refuse.
+
+This module imports nothing from the tests, so it also runs as a program in kvorum's image:
+``python peer_port.py AUTHORITY_DIRECTORY MEMBERS_AS_JSON``.
+"""
+
+import json
+import socket
+import ssl
+import sys
+import tempfile
+from collections.abc import Mapping, Sequence
+from datetime import timedelta
+from itertools import product
+from pathlib import Path
+
+from service.certificates.authority import CERTIFICATE, Authority, Issued
+
+ROUTES = (
+    "/raft/v1/messages",
+    "/raft/v1/snapshot",
+    "/raft/versions",
+    "/kvorum/v1/hello",
+    "/kvorum/v1/members",
+    "/kvorum/v1/digest",
+)
+CLOSED, FORBIDDEN, CONTINUE = "closed", "403", "100"
+PATIENCE_SECONDS = 10
+
+
+def check_refusals(place: Path, members: Sequence[Mapping[str, str]]) -> int:
+    """Check that each member refuses strangers on each route before it reads a body.
+
+    Each request announces a body, but never sends it. A node that wants to read the body responds
+    with status 100. Only the certificate of the sender itself may get this response.
+
+    :param place: the directory of the cluster's authority.
+    :param members: at least three members, as ``/v1/cluster/members`` lists them.
+    :returns: the number of refused requests.
+    """
+    ours, refused = Authority.load(place), 0
+    with tempfile.TemporaryDirectory() as directory:
+        foreign = Authority.create(Path(directory))
+
+        def tls(issued: Issued | None) -> ssl.SSLContext:
+            made = ssl.create_default_context(cafile=place / CERTIFICATE)
+            made.check_hostname = False
+            if issued is not None:
+                shown = Path(directory, "shown.pem")
+                shown.write_bytes(issued.key + issued.certificate)
+                made.load_cert_chain(shown)
+            return made
+
+        for number, receiver in enumerate(members):
+            sender, third = members[number - 1], members[number - 2]
+            name = sender["name"]
+            cases = (
+                ("no TLS", None, CLOSED),
+                ("no certificate", tls(None), CLOSED),
+                ("expired", tls(ours.for_node(name, timedelta(minutes=-1))), CLOSED),
+                ("another authority", tls(foreign.for_node(name)), CLOSED),
+                ("another member's name", tls(ours.for_node(third["name"])), FORBIDDEN),
+                ("a client's certificate", tls(ours.for_client(name)), FORBIDDEN),
+                ("the right certificate", tls(ours.for_node(name)), CONTINUE),
+            )
+            for route, (case, context, expected) in product(ROUTES, cases):
+                found = _announce_body(receiver["address"], route, sender["id"], context)
+                assert found == expected, f"{receiver['name']}, {route}, {case}: {found}"
+                refused += found != CONTINUE
+    return refused
+
+
+def _announce_body(address: str, route: str, sender: str, context: ssl.SSLContext | None) -> str:
+    """Send the headers of a request. Return the status of the response, or :data:`CLOSED`."""
+    host, _, port = address.rpartition(":")
+    head = (
+        f"POST {route} HTTP/1.1\r\nHost: {host}\r\nRaft-Node: {sender}\r\n"
+        "Content-Length: 59000000\r\nExpect: 100-continue\r\n\r\n"
+    )
+    # In TLS 1.3, the client finishes its handshake before the server checks the certificate.
+    with (
+        socket.create_connection((host, int(port)), PATIENCE_SECONDS) as plain,
+        context.wrap_socket(plain) if context else plain as sock,
+    ):
+        try:
+            sock.sendall(head.encode())
+            response = sock.recv(4096)
+        except (ConnectionError, ssl.SSLError):
+            return CLOSED
+    return response.split()[1].decode() if response else CLOSED
+
+
+if __name__ == "__main__":
+    print(check_refusals(Path(sys.argv[1]), json.loads(sys.argv[2])))  # noqa: T201 - the result
