@@ -43,7 +43,9 @@ READY = "all connections are open"
 
 async def connect(port: int, host: str) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     """Open a connection from an address of this machine."""
-    return await asyncio.open_connection("127.0.0.1", port, local_addr=(host, 0))
+    # The system chooses 127.0.0.1 by itself. With many connections, an explicit bind is very slow.
+    source = None if host == "127.0.0.1" else (host, 0)
+    return await asyncio.open_connection("127.0.0.1", port, local_addr=source)
 
 
 async def ask(
@@ -70,6 +72,7 @@ async def be_greedy(port: int) -> None:
     tasks: list[asyncio.Task[None]] = []
     opened: list[asyncio.StreamWriter] = []
     statuses: Counter[int] = Counter()
+    busy = asyncio.Event()
 
     async def hold(kind: str) -> None:
         with suppress(OSError, asyncio.IncompleteReadError):
@@ -88,6 +91,7 @@ async def be_greedy(port: int) -> None:
                     await asyncio.sleep(1)
                 while True:
                     statuses[await ask(reader, writer, "GET /v1/kv/greedy")] += 1
+                    busy.set()
 
     async def hold_again(kind: str) -> None:
         while True:  # the node may close a connection
@@ -100,9 +104,12 @@ async def be_greedy(port: int) -> None:
             tasks += some
             if use is hold:
                 await asyncio.wait(some)
+    await busy.wait()
+    statuses.clear()
     print(READY, flush=True)
     await asyncio.to_thread(sys.stdin.read)
     print(f"responses to the busy connections, by status: {dict(statuses)}", flush=True)
+    assert statuses, "the busy connections were not busy during the measurement"
 
 
 async def keep_waiting(port: int, end: float, errors: list[str]) -> None:
