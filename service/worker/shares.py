@@ -1,6 +1,6 @@
 """Refuses the client that uses most of an overloaded worker's time, if other clients are waiting.
 
-A worker is overloaded if one turn of its event loop takes :data:`TURN_SECONDS_MAX` or longer. Only
+A worker is overloaded if the turns of its event loop take :data:`TURN_SECONDS_MAX` on average. Only
 then does the worker measure the processor time of each client. So the measurement does not slow
 down a worker that has enough time.
 """
@@ -13,6 +13,7 @@ from typing import Any
 
 import gevent
 import greenlet
+from gevent.event import Event
 
 from service.worker.parser import Refused
 from service.worker.response import RETRY_AFTER_SECONDS
@@ -20,9 +21,13 @@ from service.worker.shared import Service, client_of
 
 log = logging.getLogger(__name__)
 
-TURN_SECONDS_MAX = 0.1
-MEASURE_SECONDS = 0.25
-"""The duration of a measurement, and the pause between two checks of the event loop."""
+TURN_SECONDS_MAX = 0.025
+TURNS = 8
+"""The most turns in one measurement. Single turns differ too much in their length."""
+PAUSE_SECONDS = 1.0
+"""The pause between two checks of the event loop."""
+ACTIVE_SECONDS = 5.0
+"""A client counts as active for this time after a request."""
 _SHORTEST_TIMER_SECONDS = 0.001
 
 
@@ -31,20 +36,24 @@ class Shares:
 
     def __init__(self, service: Service) -> None:
         self._service = service
+        self._asked_at: dict[str, float] = {}
 
     def run(self) -> None:
         """Check the worker repeatedly, until the greenlet is killed."""
         while True:
-            gevent.sleep(MEASURE_SECONDS)
-            if _is_overloaded() and (client := self._find_greedy()) and _is_overloaded():
+            gevent.sleep(PAUSE_SECONDS)
+            if not _is_overloaded():
+                continue
+            while client := self._find_greedy():
                 self._refuse(client)
 
     def _find_greedy(self) -> str | None:
         """Find the client that uses more than half of the processor time while other clients send
         requests. Essential requests, such as health checks, don't count as such requests.
+
+        :returns: the address of the client; None if the overload has ended.
         """
         seconds: dict[str, float] = defaultdict(float)
-        asking: set[str] = set()
         last = time.thread_time()
 
         def switched(_event: str, greenlets: tuple[Any, Any]) -> None:
@@ -52,25 +61,45 @@ class Shares:
             before, last = last, time.thread_time()
             seconds[client_of(greenlets[0])] += last - before
 
-        def note(head: bytes) -> None:
-            if not self._service.is_essential(head):
-                asking.add(client_of(gevent.getcurrent()))
-
-        self._service.admit = note
+        self._service.admit = self._note
         previous = greenlet.settrace(switched)
         try:
-            gevent.sleep(MEASURE_SECONDS)
+            while _is_overloaded():
+                client = max(seconds, key=seconds.__getitem__)
+                if (
+                    client
+                    and self._has_rivals(client)
+                    and 2 * seconds[client] > sum(seconds.values())
+                ):
+                    return client
+                seconds.clear()
         finally:
             greenlet.settrace(previous)
             self._service.admit = None
-        client = max(seconds, key=seconds.__getitem__)
-        return client if asking - {client} and 2 * seconds[client] > sum(seconds.values()) else None
+        return None
+
+    def _note(self, head: bytes) -> None:
+        if not self._service.is_essential(head):
+            self._asked_at[client_of(gevent.getcurrent())] = time.monotonic()
+
+    def _has_rivals(self, client: str) -> bool:
+        """Whether another client is active."""
+        oldest = time.monotonic() - ACTIVE_SECONDS
+        self._asked_at = {one: at for one, at in self._asked_at.items() if at > oldest}
+        return any(one != client for one in self._asked_at)
 
     def _refuse(self, client: str) -> None:
-        """Refuse the requests of a client for the time in the header ``Retry-After``."""
+        """Refuse the requests of a client for the time in the header ``Retry-After``.
+
+        The responses are sent at the end of this time. Otherwise a client that ignores the header
+        would keep the worker busy with refusals.
+        """
+        over = Event()
 
         def admit(head: bytes) -> None:
+            self._note(head)
             if client_of(gevent.getcurrent()) == client and not self._service.is_essential(head):
+                over.wait()
                 raise Refused(HTTPStatus.TOO_MANY_REQUESTS, "the client uses too much time")
 
         log.warning("the worker is overloaded, and refuses %s, which uses the most time", client)
@@ -78,6 +107,7 @@ class Shares:
         try:
             gevent.sleep(RETRY_AFTER_SECONDS)
         finally:
+            over.set()
             self._service.admit = None
 
 
@@ -87,6 +117,8 @@ def _is_overloaded() -> bool:
     Only processor time counts, because no client is to blame if the whole machine stalls.
     """
     began = time.thread_time()
-    for _ in range(2):  # a timer can fire at the beginning or at the end of a turn
+    for _ in range(TURNS):
         gevent.sleep(_SHORTEST_TIMER_SECONDS)
-    return time.thread_time() - began >= 2 * TURN_SECONDS_MAX
+        if time.thread_time() - began >= TURNS * TURN_SECONDS_MAX:
+            return True
+    return False

@@ -2,6 +2,7 @@
 
 from collections import Counter
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import gevent
 import pytest
@@ -14,7 +15,7 @@ from service.worker.shared import Service
 
 READ, HEALTH = b"GET /v1/kv/a HTTP/1.1", b"GET /readyz HTTP/1.1"
 DELETE, RENEW = b"DELETE /v1/kv/a HTTP/1.1", b"PUT /v1/session/renew/a HTTP/1.1"
-TURNS = 20
+TURNS = 40
 
 
 @pytest.mark.parametrize(
@@ -23,7 +24,7 @@ TURNS = 20
         ([("a", READ, 0.2), *[("b", READ, 0.001)] * 9], {("a", READ)}),
         ([("a", READ, 0.2)], set()),
         ([("a", READ, 0.2), ("b", HEALTH, 0.001)], set()),
-        ([("a", READ, 0.05), ("b", READ, 0.001)], set()),
+        ([("a", READ, 0.01), ("b", READ, 0.001)], set()),
         ([(client, READ, 0.2) for client in "abc"], set()),
         (
             [*(("a", head, 0.1) for head in (READ, HEALTH, DELETE, RENEW)), ("b", READ, 0.001)],
@@ -45,7 +46,13 @@ def test_refused_requests(
     spent: list[float] = []
     refused: Counter[tuple[str, bytes]] = Counter()
     loop = gevent.getcurrent()
-    monkeypatch.setattr(shares, "time", SimpleNamespace(thread_time=lambda: sum(spent)))
+    over = Mock()
+    monkeypatch.setattr(shares, "Event", lambda: over)
+    monkeypatch.setattr(
+        shares,
+        "time",
+        SimpleNamespace(thread_time=lambda: sum(spent), monotonic=lambda: sum(spent)),
+    )
     monkeypatch.setattr(
         shares, "gevent", SimpleNamespace(sleep=loop.switch, getcurrent=gevent.getcurrent)
     )
@@ -66,4 +73,6 @@ def test_refused_requests(
             greenlet(serve).switch(*request)
     sharing.throw()
     assert set(refused) == expected
-    assert all(count < TURNS / 2 for count in refused.values())
+    assert all(count <= TURNS / 2 for count in refused.values())
+    assert over.wait.call_count == refused.total()
+    assert over.set.called == bool(expected)
