@@ -46,6 +46,9 @@ class Invitations:
                     f" {wanted.name}' where the authority's key is",
                 )
             return
+        if not wanted.id:  # an empty id matches every server, so the invitation could be reused
+            detail = "a request with an invitation must contain the id of the server"
+            raise Refused(ask.INVITATION_REFUSED, detail)
         try:
             ticket = verify(wanted.ticket, wanted.name, _read(self._authorities))
             user = await self._claim(note_rows.INVITATION + ticket.id, wanted.id)
