@@ -15,6 +15,8 @@ from pathlib import Path
 from cryptography.x509 import load_pem_x509_certificate
 
 from raft.core.model import NodeId
+from raft.errors import NodeStopped
+from raft.runtime.server import RaftServer
 from raft.transport.security import Contexts, Security, load_contexts, refuse_everyone
 from service.errors import SettingsInvalid
 from service.file_versions import versions
@@ -29,7 +31,7 @@ LOOK_SECONDS = 5.0
 class Certificates:
     """The certificate of this node.
 
-    :ivar name_of: returns the name of the member with an id; None if the node does not know the id.
+    :ivar server: returns the Raft server; None while the node does not take part in a cluster.
     :ivar security: the TLS settings of the node; None if the setting ``peer_tls`` is ``off``.
     :ivar numbers: the values for ``/metrics``.
     :raises SettingsInvalid: when a file can't be used. The error names the settings.
@@ -37,8 +39,8 @@ class Certificates:
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
-        self.name_of: Callable[[NodeId], str | None] = lambda _: None
-        self._owners: dict[NodeId, str] = {}
+        self.server: Callable[[], RaftServer | None] = lambda: None
+        self._election_seconds = settings.raft_values["election_timeout_ms"] / 1000
         self._seen = versions(self._paths)
         self.numbers: dict[str, float] = {}
         self.security: Security | None = None
@@ -95,16 +97,26 @@ class Certificates:
         return settings.peer_tls_cert, settings.peer_tls_key, settings.peer_tls_ca
 
     def _owns(self, name: str, node: NodeId) -> bool:
-        """Whether a node may use an id. A node can receive messages from a new member before it
-        knows this member, so an unknown id may belong to any node with a certificate.
+        """Whether the node with this name may use an id.
+
+        An unknown id may belong to a new member that has become the leader. So this node accepts
+        unknown ids, unless it is a voter and in contact with a leader that it knows (decision 36).
         """
-        owner = self._owners.get(node)
-        if owner is None:
-            owner = self.name_of(node)
-            if owner is None:
-                return True
-            self._owners[node] = owner  # the name of a member never changes
-        return owner == name
+        server = self.server()
+        if server is None:
+            return True
+        try:
+            configuration = server.driver.node.configuration
+        except NodeStopped:
+            return True
+        for member in configuration.members:
+            if member.id == node:
+                return member.name == name
+        return not (
+            configuration.is_voter(server.node_id)
+            and server.leader in configuration.voter_ids
+            and server.silence_seconds < self._election_seconds
+        )
 
     def _problem(self, error: OSError) -> str:
         reason = error.reason if isinstance(error, ssl.SSLError) else error.strerror

@@ -181,7 +181,7 @@ class Agent:
                 me.incarnation,
                 settings.peer_bind,
             )
-            self._certificates.name_of = reporter.name_of
+            self._certificates.server = lambda: reporter.server
             watching = asyncio.create_task(self._certificates.watch())
             try:
                 return await self._live(stores, http, reporter, desk)

@@ -9,9 +9,7 @@ from typing import Any
 
 import msgspec
 
-from raft.core.model import NodeId
 from raft.core.status import Status
-from raft.errors import NodeStopped
 from raft.runtime.measures import Measured
 from raft.runtime.server import RaftServer
 from service.agent.formation import Formation
@@ -64,16 +62,6 @@ class Reporter:
     def measure(self, kind: Measured, seconds: float) -> None:
         """Count a duration. Each kind is reported by only one thread, so no lock is needed."""
         self._durations[kind].add(seconds)
-
-    def name_of(self, node: NodeId) -> str | None:
-        """The name of the member with this id; None if this node does not know the id."""
-        if self.server is None:
-            return None
-        try:
-            configuration = self.server.status().configuration
-        except NodeStopped:
-            return None
-        return next((one.name for one in configuration.members if one.id == node), None)
 
     def describe(self) -> dict[str, Any]:
         """The fields of a new report."""

@@ -63,8 +63,11 @@ def main(arguments: list[str] | None = None) -> int:
             load.judge(cluster.nodes)
             renewed = {node.name: node.log().count(LOADED) for node in cluster.nodes}
             print(f"certificates renewed: {renewed}")
+            # Raft's connections stay open, but each announcement of an address needs a handshake.
+            cut_off = [node.name for node in cluster.nodes if "been unreachable" in node.log()]
+            print(f"nodes whose new connections failed: {cut_off}")
             print("\n".join(load.failed))
-            return 1 if load.failed or not all(renewed.values()) else 0
+            return 1 if load.failed or cut_off or not all(renewed.values()) else 0
         finally:
             cluster.stop_all()
             keeper.terminate()

@@ -3,9 +3,12 @@
 import asyncio
 from collections.abc import Callable
 from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
 
 import pytest
 
+from raft import Configuration, Member
 from service.agent import certificates
 from service.agent.certificates import Certificates
 from service.certificates.authority import Authority
@@ -61,16 +64,31 @@ def test_new_files_are_used(
     assert "use the new certificate" in caplog.text
 
 
-def test_an_id_belongs_to_one_name(directory: Path) -> None:
-    """A new member may be unknown yet. Its id then belongs to any node with a certificate."""
+@pytest.mark.parametrize(
+    ("situation", "accepts_unknown"),
+    [
+        ({}, False),
+        ({"leader": None}, True),
+        ({"leader": "new"}, True),
+        ({"silence_seconds": 60}, True),
+        ({"node_id": "joining"}, True),
+    ],
+)
+def test_an_id_belongs_to_one_name(
+    directory: Path, situation: dict[str, Any], accepts_unknown: bool
+) -> None:
+    """A node accepts an unknown id only if its list of members may be outdated."""
+    configuration = Configuration((Member("a", "n1", "a:1"), Member("b", "n2", "b:1")))
+    driver = SimpleNamespace(node=SimpleNamespace(configuration=configuration))
+    usual = {"driver": driver, "node_id": "a", "leader": "b", "silence_seconds": 0}
     found = Certificates(settings(directory))
-    found.name_of = {"a": "n1"}.get
+    found.server = lambda: SimpleNamespace(**usual | situation)
     assert found.security is not None
     may_send = found.security.may_send
-    assert may_send(("n1",), "a")
-    assert not may_send(("n2",), "a")
     assert may_send(("n2",), "b")
-    assert not may_send((), "b")
+    assert not may_send(("n3",), "b")
+    assert may_send(("n3",), "new") == accepts_unknown
+    assert not may_send((), "new")
 
 
 def test_unusable_files_are_named(directory: Path) -> None:
