@@ -16,7 +16,7 @@ BROKEN = f" (perhaps the server does not accept this client's certificate; {OWN_
 when the connection breaks.
 """
 _NOT_TLS = frozenset({"WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "HTTP_REQUEST"})
-_NAME = " (to accept another server name, set KVORUM_TLS_SERVER_NAME)"
+_NAME = " (add the host with 'kvorum tls node NAME --host HOST', or set KVORUM_TLS_SERVER_NAME)"
 _AUTHORITY = " (set KVORUM_CACERT to the file with the certificate of its authority)"
 _HINTS = dict.fromkeys((62, 64), _NAME) | dict.fromkeys((2, 18, 19, 20, 21), _AUTHORITY)
 """Hints for error messages, by OpenSSL's error numbers: one hint for a certificate with a different

@@ -147,10 +147,15 @@ class Authority:
 
         :raises AuthorityUnusable: when the certificates of the nodes still need it.
         """
-        if (directory / NEXT).exists() or _age_seconds(directory / PREVIOUS) < SETTLED_SECONDS:
+        if (directory / NEXT).exists():
             raise AuthorityUnusable(
                 "the nodes do not have certificates of the new authority yet; create them with"
                 " 'kvorum tls node', or wait until they are created automatically"
+            )
+        if (seconds := SETTLED_SECONDS - _age_seconds(directory / PREVIOUS)) > 0:
+            raise AuthorityUnusable(
+                "the nodes may not have loaded the certificates of the new authority yet; try again"
+                f" in {int(seconds) + 1} s"
             )
         if not (directory / PREVIOUS).exists():
             raise AuthorityUnusable(f"the authority in {directory} is not being replaced")

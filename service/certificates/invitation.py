@@ -9,6 +9,7 @@ import binascii
 import uuid
 import zlib
 from base64 import urlsafe_b64decode, urlsafe_b64encode
+from collections.abc import Iterable
 from datetime import timedelta
 from pathlib import Path
 
@@ -16,8 +17,8 @@ import msgspec
 from cryptography import x509
 
 from kvorum.errors import KvorumError
-from service.certificates import folder
-from service.certificates.authority import Authority, has_signed, now, signed_by, write
+from service.certificates import folder, invited
+from service.certificates.authority import Authority, now, signed_by, write
 
 TICKET_LIFETIME = timedelta(hours=1)
 _BYTES_MAX = 64 * 1024
@@ -57,34 +58,28 @@ class Invitation(msgspec.Struct, frozen=True):
     ticket: str
 
     def settings(self, directory: Path) -> dict[str, str]:
-        """Store the certificate in a directory, unless the directory already contains a newer one
-        of the same authority. Return the settings with which the node joins.
+        """Store the certificate and the settings in a directory, and return the settings. A second
+        call keeps the stored certificate, because it may have been renewed in the meantime.
         """
         try:
             directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         except OSError as error:
             raise InvitationInvalid(f"{directory} can't be created: {error.strerror}") from error
-        if not self._is_outdated(folder.certificate_in(directory)):
+        is_stored = invited.stored_settings(directory).get("join_ticket") == self.ticket
+        if not is_stored or folder.certificate_in(directory) is None:
             write(directory / folder.AUTHORITY, self.authorities.encode())
             write(directory / folder.KEY, self.key.encode())
             write(directory / folder.CERTIFICATE, self.certificate.encode())
-        return {
+        settings = {
             "name": self.name,
             "join": self.join,
             "join_ticket": self.ticket,
             "peer_bind": "0.0.0.0:8300",
             **folder.settings_of(directory.absolute()),
         }
-
-    def _is_outdated(self, present: x509.Certificate | None) -> bool:
-        """Whether a certificate replaces the one in this invitation."""
-        if present is None or folder.name_of(present) != self.name:
-            return False
-        own = x509.load_pem_x509_certificate(self.certificate.encode())
-        authorities = x509.load_pem_x509_certificates(self.authorities.encode())
-        return present.not_valid_before_utc >= own.not_valid_before_utc and any(
-            has_signed(authority, present) for authority in authorities
-        )
+        if not is_stored:
+            write(directory / invited.SETTINGS_FILE, msgspec.json.encode(settings))
+        return settings
 
 
 def invite(
@@ -93,14 +88,17 @@ def invite(
     directory: Path,
     join: str,
     lifetime: timedelta = TICKET_LIFETIME,
+    *,
+    hosts: Iterable[str] = (),
 ) -> str:
     """Create an invitation.
 
     :param directory: the directory for the certificate of the new node. It stays there, so that it
         can be renewed later.
     :param lifetime: how long the invitation can be used.
+    :param hosts: the host names and IP addresses at which HTTPS clients reach the new node.
     """
-    folder.provide(authority, name, directory)
+    folder.provide(authority, name, directory, hosts=hosts)
     ticket = msgspec.json.encode(
         Ticket(uuid.uuid4().hex, name, int((now() + lifetime).timestamp()))
     )

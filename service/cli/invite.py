@@ -10,7 +10,7 @@ from kvorum.cli.console import node_options, output_option, print_result, say
 from service.addresses import NAME, NAME_RULE
 from service.certificates.authority import Authority
 from service.certificates.invitation import invite as create
-from service.cli.tls import directory_option
+from service.cli.tls import directory_option, host_option
 
 
 @click.command(cls=Command, examples=["n4", "n4 --dir /etc/kvorum/tls --join 10.0.0.1:8300"])
@@ -21,6 +21,7 @@ from service.cli.tls import directory_option
     metavar="HOST:PORT,...",
     help="The peer addresses of some members. Default: all members, from the addressed node.",
 )
+@host_option
 @output_option
 @node_options
 def invite(
@@ -28,6 +29,7 @@ def invite(
     *,
     directory: Path,
     join: str | None,
+    hosts: tuple[str, ...],
     address: str | None,
     token: str | None,
     output: str,
@@ -43,10 +45,10 @@ def invite(
     if join is None:
         with Client(address, token) as client:
             join = ",".join(one["address"] for one in client.members()["members"])
-    text = create(authority, name, directory / name, join)
+    text = create(authority, name, directory / name, join, hosts=hosts)
     say(
-        "Run this command on the new machine within an hour. It contains a key: whoever has it can"
-        f" act as {name}."
+        "Run this command on the new machine within an hour. Keep it secret, because it contains"
+        f" the private key of {name}."
     )
     # Other users of a machine can see the arguments of a process, but not its environment.
     print_result(

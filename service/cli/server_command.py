@@ -10,6 +10,7 @@ import click
 
 from kvorum.cli.commands import Command
 from kvorum.cli.console import leave, output_option, print_result, say
+from service.certificates import invited
 from service.reloading import Sources, settings_variables
 from service.settings import SETTINGS, Settings, load_with_origins
 from service.settings.page import print_config, shown_value
@@ -62,8 +63,7 @@ def server(config_file: Path | None, only_print: bool, output: str, **given: str
     """
     flags = {name: value for name, value in given.items() if value is not None}
     environ = settings_variables(os.environ)
-    if invitation := os.environ.get(INVITATION):
-        environ = _invited(invitation, flags, environ, config_file) | environ
+    environ = _invited(os.environ.get(INVITATION, ""), flags, environ, config_file) | environ
     if only_print:
         effective = load_with_origins(environ, flags, config_file)
         values = {row.name: shown_value(row, effective.settings) for row in SETTINGS}
@@ -77,20 +77,24 @@ def server(config_file: Path | None, only_print: bool, output: str, **given: str
 def _invited(
     invitation: str, flags: Mapping[str, str], environ: Mapping[str, str], file: Path | None
 ) -> dict[str, str]:
-    """Store the certificate of an invitation next to the data directory. Return the variables with
-    which the node joins. All settings of the user have priority over them.
+    """Return the variables from a new invitation, or from the invitation of an earlier start. All
+    settings of the user have priority over these variables.
     """
-    from service.certificates.invitation import read  # noqa: PLC0415 - few nodes start with an invitation
-
-    found = read(invitation)
     given = collect(dict.fromkeys((row.name for row in SETTINGS), False), environ, flags, file, [])
-    told = given["data_dir"].value if "data_dir" in given else Settings().data_dir
-    data_dir = Path(str(told)).absolute()
-    beside, inside = data_dir.with_name(f"{data_dir.name}-tls"), data_dir / "tls"
-    # In a container, only the data directory may be writable.
-    place = beside if beside.exists() or os.access(data_dir.parent, os.W_OK) else inside
-    settings = found.settings(place)
-    say(f"the certificate of this node is in {place}")
+    data_dir = given["data_dir"].value if "data_dir" in given else Settings().data_dir
+    try:
+        place = invited.directory_for(Path(str(data_dir)).absolute())
+    except ValueError:  # an invalid path is reported later, with all other invalid settings
+        return {}
+    if invitation:
+        from service.certificates.invitation import read  # noqa: PLC0415 - few nodes start with an invitation
+
+        settings = read(invitation).settings(place)
+        say(f"the certificate of this node is in {place}; later starts need no invitation")
+    else:
+        settings = invited.stored_settings(place)
+        if "initial_cluster" in given:
+            settings.pop("join", None)
     return {
         f"{PREFIX}{name.upper()}": value for name, value in settings.items() if name not in given
     }

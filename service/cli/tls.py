@@ -31,6 +31,13 @@ _Command = TypeVar("_Command", bound=Callable[..., Any])
 
 _DAY = timedelta(days=1)
 
+host_option = click.option(
+    "--host",
+    "hosts",
+    multiple=True,
+    help="A host name or IP address at which HTTPS clients reach the node. Can be repeated.",
+)
+
 
 def directory_option(command: _Command) -> _Command:
     """Add the option ``--dir`` to a command."""
@@ -83,12 +90,7 @@ def init(directory: Path, output: str) -> None:
     params=[_days(NODE_LIFETIME)], examples=["n1 n2 n3", "n1 --host kv.example.com --force"]
 )
 @click.argument("names", metavar="NAME...", nargs=-1, required=True)
-@click.option(
-    "--host",
-    "hosts",
-    multiple=True,
-    help="A host name or IP address at which HTTPS clients reach the nodes. Can be repeated.",
-)
+@host_option
 @click.option("--force", is_flag=True, help="Replace the certificates even if they are still good.")
 @output_option
 def node(
@@ -149,7 +151,7 @@ def client(name: str, directory: Path, days: float, output: str) -> None:
 @tls.command(examples=["", "--dir /etc/kvorum/tls"])
 @output_option
 def show(directory: Path, output: str) -> None:
-    """Show all certificates in a directory, with their expiry dates."""
+    """Show all certificates in a directory, with their expiry dates, authorities and hosts."""
     found = sorted(directory.rglob("*.pem"))
     if not found:
         raise AuthorityUnusable(f"{directory} contains no certificates")
@@ -162,9 +164,20 @@ def show(directory: Path, output: str) -> None:
             days = (end - now()) / _DAY
             left = f"{days:.0f} days left" if days > 0 else "EXPIRED"
             name = _described(certificate)
-            results.append({"name": name, "expires": end.isoformat(), "file": str(path)})
+            issuer = certificate.issuer.rfc4514_string().removeprefix("CN=")
+            hosts = sorted(folder.hosts_of(certificate))
+            results.append(
+                {
+                    "name": name,
+                    "expires": end.isoformat(),
+                    "file": str(path),
+                    "issuer": issuer,
+                    "hosts": hosts,
+                }
+            )
             if output != "json":
-                click.echo(f"{name:<28} {end:%Y-%m-%d %H:%M} UTC  {left:<16} {path}")
+                details = f"{path}  from {issuer}  {' '.join(hosts)}".rstrip()
+                click.echo(f"{name:<28} {end:%Y-%m-%d %H:%M} UTC  {left:<16} {details}")
     print_result(output, results)
 
 
@@ -182,8 +195,15 @@ def replace(directory: Path, finish: bool, output: str) -> None:
     this command again with --finish.
     """
     if finish:
+        if nodes := _outdated(directory, f"*/{folder.CERTIFICATE}"):
+            raise AuthorityUnusable(
+                f"these nodes still have certificates of the old authority: {nodes}; run 'kvorum"
+                f" tls node {nodes}', or delete the directories of removed nodes from {directory}"
+            )
         Authority.finish_replacement(directory)
         say("nodes will no longer trust the old authority")
+        if clients := _outdated(directory, "clients/*/client.pem"):
+            say(f"these clients need new certificates from 'kvorum tls client': {clients}")
     else:
         Authority.begin_replacement(directory)
         say(f"created a new authority in {directory}; nodes will trust both authorities")
@@ -215,6 +235,16 @@ def keep(places: tuple[str, ...], directory: Path, days: float, output: str) -> 
                 print_result(output, {"name": name, "directory": str(place)})
                 say(f"{name}: created a certificate in {place}")
         pause.wait(min(RENEW_SECONDS, _lifetime(days).total_seconds() / 10))
+
+
+def _outdated(directory: Path, pattern: str) -> str:
+    """The names of the nodes or clients whose certificates are not from the present authority."""
+    authority = Authority.load(directory)
+    return " ".join(
+        path.parent.name
+        for path in sorted(directory.glob(pattern))
+        if not authority.has_signed(_certificates(path)[0])
+    )
 
 
 def _assignments(variables: dict[str, str]) -> str:

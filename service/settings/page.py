@@ -24,6 +24,9 @@ An unknown name is an error. An empty variable counts as not set. Secrets can't 
 secret from a file, name the file in `KVORUM_…_FILE`. `kvorum server --print-config` shows all
 values and their sources, with secrets masked. You can use its output as a settings file.
 
+The variable `KVORUM_INVITATION` supplies several settings for the first start of an [invited
+node](operations.md#inviting-a-node). All three places have priority over it.
+
 Settings with the scope *cluster* must be the same on every node. A running node can
 [reload](operations.md#changing-settings-while-a-node-runs) those marked *reload*. Others need a
 restart.

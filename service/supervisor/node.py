@@ -285,10 +285,10 @@ def _check_certificate(settings: Settings) -> None:
         load_context(files)
     except OSError as error:  # ssl.SSLError is an OSError
         reason = error.reason if isinstance(error, ssl.SSLError) else error.strerror
-        used = ", ".join(str(path) for path in files if path is not None)
-        raise SettingsInvalid(
-            (f"api_tls_cert: HTTPS can't use the files {used}: {reason or error}",)
-        ) from error
+        paths = [path for path in files if path is not None]
+        unreadable = [path for path in paths if not os.access(path, os.R_OK)]
+        used = ", ".join(map(str, unreadable or paths))
+        raise SettingsInvalid((f"HTTPS can't use the files {used}: {reason or error}",)) from error
 
 
 def run_node(sources: Sources) -> int:

@@ -18,7 +18,7 @@ KVORUM = str(Path(sys.executable).with_name("kvorum"))
 
 def test_an_invitation_can_be_used_once(tmp_path: Path) -> None:
     """A certificate alone is not enough, because a new member can read everything. The command on
-    the new machine needs nothing else. The node can be started again in the same way.
+    the new machine needs nothing else. The node can be started again without the invitation.
     """
     secret = str(uuid.uuid4())
     cluster = Cluster(
@@ -55,6 +55,7 @@ def test_an_invitation_can_be_used_once(tmp_path: Path) -> None:
         wait_until(new.ready, f"the new member is ready: {new.log()[-2000:]}")
         assert "kvorum-tls" not in str(new.data_dir)
         new.terminate()
+        del new.environ["KVORUM_INVITATION"]
         new.start()
         wait_until(new.ready, "the new member is ready again")
 

@@ -26,7 +26,8 @@ def test_an_invitation_contains_all_settings(authority: Authority, tmp_path: Pat
     assert (settings["name"], settings["join"]) == ("n4", "h1:8300,h2:8300")
     assert settings["peer_tls_cert"] == str(place / "node.pem")
     assert verify(settings["join_ticket"], "n4", authority.trusted).name == "n4"
-    folder.provide(authority, "n4", place, hosts=["kv4.test"])
+    replaced = Authority.create(tmp_path / "n4")
+    folder.provide(replaced, "n4", place, hosts=["kv4.test"])
     newer = (place / "node.pem").read_bytes()
     found.settings(place)
     assert (place / "node.pem").read_bytes() == newer

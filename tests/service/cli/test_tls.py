@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from service.certificates import folder
+from service.certificates import authority, folder
 from service.certificates.authority import now
 
 Kvorum = Callable[..., Any]
@@ -34,12 +34,24 @@ def test_an_authority_and_its_certificates(kvorum: Kvorum, tmp_path: Path) -> No
 
 def test_an_expired_certificate_is_shown(kvorum: Kvorum, tmp_path: Path) -> None:
     """So that an operator finds it."""
+    expired = timedelta(minutes=-1)
+    folder.provide(authority.Authority.create(tmp_path), "n1", tmp_path / "n1", expired)
+    assert "EXPIRED" in kvorum("tls", "show", "--dir", str(tmp_path)).out
+
+
+def test_a_replacement_cuts_no_node_off(
+    kvorum: Kvorum, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The last step names the nodes and clients that still depend on the old authority."""
+    monkeypatch.setattr(authority, "SETTLED_SECONDS", -1.0)
     place = ("--dir", str(tmp_path))
-    kvorum("tls", "init", *place)
-    kvorum("tls", "node", "n1", "--days", "0.0001", *place)
-    certificate = tmp_path / "n1" / folder.CERTIFICATE
-    while "EXPIRED" not in kvorum("tls", "show", *place).out:
-        assert certificate.exists()
+    for step in ("init", "node n1 n2", "client app", "replace", "node n1"):
+        assert kvorum("tls", *step.split(), *place).code == 0
+    assert "old authority: n2;" in kvorum("tls", "replace", "--finish", *place).err
+    kvorum("tls", "node", "n2", *place)
+    finished = kvorum("tls", "replace", "--finish", *place)
+    assert finished.code == 0
+    assert finished.err.endswith(": app\n")
 
 
 @pytest.mark.parametrize(
