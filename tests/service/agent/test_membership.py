@@ -443,6 +443,6 @@ def test_a_later_self_shows_an_older_copy() -> None:
     check_disk(me, "a:1", [MemberView("b", "b", "b:1")])
     check_disk(me, "a:1", [MemberView("second", "a", "elsewhere:1")])
     with pytest.raises(
-        StorageCorrupt, match="has since joined as second: the disk holds an older copy"
+        StorageCorrupt, match="has rejoined as second: the disk holds an older copy"
     ):
         check_disk(me, "a:1", [MemberView("b", "b", "b:1"), MemberView("second", "a", "a:1")])

@@ -92,7 +92,7 @@ def test_the_whole_directory_is_set_aside(directory: Path) -> None:
     """
     before = names(directory)
     heal(directory, LOG_DAMAGE, Peers())
-    assert names(directory) == {"unrelated"}
+    assert names(directory) == {"NAME", "unrelated"}
     place = next(directory.glob("damaged-*"))
     assert {path.name for path in place.iterdir()} == before - {"unrelated"}
     stores = open_stores(directory, "n1", 8)
@@ -204,7 +204,7 @@ def test_a_crash_while_files_move(directory: Path, monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr(Path, "rename", rename)
     assert len(list(directory.glob("damaged-*.unfinished"))) == 1
     aside.finish(directory)
-    assert names(directory) == {"unrelated"}
+    assert names(directory) == {"NAME", "unrelated"}
     assert {path.name for path in next(directory.glob("damaged-*Z")).iterdir()} == before
     aside.finish(directory)
     assert len(list(directory.iterdir())) == 2
