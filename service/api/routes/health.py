@@ -67,6 +67,8 @@ def _read_problem(node: Node) -> str:
     """Try the first step of a linearizable read. Knowing the leader is not enough: a node may
     receive the leader's messages, but be unable to reach the leader, or be far behind.
     """
+    if not (node.settings.raft_forwarding or node.backend.node_state.leading):
+        return ""  # with this setting, a healthy follower refuses all such reads
     try:
         node.backend.barrier(BARRIER_SECONDS, lease=True)
     except BackendError:

@@ -174,7 +174,7 @@ def test_frozen_redis(state: Any, redis_server: Any, caplog: pytest.LogCaptureFi
     assert redis_server.ask(b"still") is None
     state.apply(KvPut(b"a", b"end"))
     until(lambda: redis_server.value(b"a") == b"end", "the cache is written again")
-    assert caplog.text.count("gets no updates") == caplog.text.count("gets updates again") == 1
+    assert caplog.text.count("gets no updates") == caplog.text.count("works again") == 1
 
 
 def test_overflow(state: Any, redis_server: Any, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -94,7 +94,7 @@ def test_the_whole_directory_is_set_aside(directory: Path) -> None:
     heal(directory, LOG_DAMAGE, Peers())
     assert names(directory) == {"NAME", "unrelated"}
     place = next(directory.glob("damaged-*"))
-    assert {path.name for path in place.iterdir()} == before - {"unrelated"}
+    assert {path.name for path in place.iterdir()} == before - {"NAME", "unrelated"}
     stores = open_stores(directory, "n1", 8)
     assert identity.load_cluster(stores.log) is None
     assert stores.state.generation == 8
@@ -188,7 +188,7 @@ def test_a_crash_while_files_move(directory: Path, monkeypatch: pytest.MonkeyPat
     """Whatever the moment, the next start finishes: nothing of the old node is left behind beside
     the new one.
     """
-    before = names(directory) - {"unrelated"}
+    before = names(directory) - {"NAME", "unrelated"}
     rename, moved = Path.rename, 0
 
     def stop_at_three(path: Path, target: Path) -> Path:
