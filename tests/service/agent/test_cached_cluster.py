@@ -201,7 +201,7 @@ def test_redis_under_load(cached: Cluster, redis_server: Any) -> None:
     assert load.problems == []
     for node in cached.nodes:
         failures, recoveries = (
-            node.log().count(f"the cache gets {what}") for what in ("no updates", "updates again")
+            node.log().count(f"the cache {what}") for what in ("gets no updates", "works again")
         )
         assert failures <= recoveries + 1, (
             "one line when Redis fails, however many changes it misses"

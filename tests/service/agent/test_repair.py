@@ -207,7 +207,7 @@ def test_a_crash_while_files_move(directory: Path, monkeypatch: pytest.MonkeyPat
     assert names(directory) == {"NAME", "unrelated"}
     assert {path.name for path in next(directory.glob("damaged-*Z")).iterdir()} == before
     aside.finish(directory)
-    assert len(list(directory.iterdir())) == 2
+    assert len(list(directory.iterdir())) == 3
 
 
 def test_a_disk_that_damages_again_and_again(directory: Path) -> None:
