@@ -109,7 +109,7 @@ class Certificates:
             configuration = server.driver.node.configuration
         except NodeStopped:
             return True
-        for member in configuration.members:
+        for member in (*configuration.voters, *configuration.outgoing, *configuration.learners):
             if member.id == node:
                 return member.name == name
         return not (

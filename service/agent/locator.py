@@ -33,8 +33,14 @@ log = logging.getLogger(__name__)
 
 PATH = "/kvorum/v1/address"
 BODY_BYTES_MAX = 64 * 1024
-PAUSE_SECONDS = 5.0
-"""The pause between two rounds of announcements while the cluster has a leader."""
+LONG_PAUSE_SECONDS = 30.0
+"""The pause between two rounds of announcements in a healthy cluster. It is long, because each
+announcement needs a TLS handshake.
+"""
+PAUSE_SECONDS = 3.0
+"""The pause while a member is silent, or while an address in the configuration is outdated."""
+SILENT_TICKS = 100
+"""The leader checks a follower early if the follower has sent nothing for this many Raft ticks."""
 SHORT_PAUSE_SECONDS = 0.5
 """The pause while there is no leader, or while a member has just moved."""
 SILENT_SECONDS = 3.0
@@ -129,10 +135,10 @@ class Locator:
                 except RaftError as error:
                     log.debug("updating the addresses failed; this node tries again: %s", error)
                     self._is_urgent = True
-                for _ in range(round(PAUSE_SECONDS / SHORT_PAUSE_SECONDS)):
+                waited = 0.0
+                while waited < self._pause_seconds():
                     await asyncio.sleep(SHORT_PAUSE_SECONDS)
-                    if self._is_urgent or self._server.leader is None:
-                        break
+                    waited += SHORT_PAUSE_SECONDS
         finally:
             await self._resolver.stop()
 
@@ -158,6 +164,17 @@ class Locator:
             self._is_urgent = True  # this node may be the leader soon
         elif self._server.leads:
             await self._update_configuration(responses)
+
+    def _pause_seconds(self) -> float:
+        if self._is_urgent or self._server.leader is None:
+            return SHORT_PAUSE_SECONDS
+        status = self._server.status()
+        addresses = self._reached | {self._own.id: self._own.address}
+        is_healthy = all(
+            one.id not in self._silent_since and addresses.get(one.id) == one.address
+            for one in status.configuration.members
+        ) and all(peer.contact_ticks < SILENT_TICKS for peer in status.peers)
+        return LONG_PAUSE_SECONDS if is_healthy and not self.warnings else PAUSE_SECONDS
 
     def _others(self) -> list[Member]:
         members = self._server.status().configuration.members
