@@ -196,7 +196,9 @@ class HttpTransport:
     def _receive_answer(self, peer: NodeId, body: bytes) -> None:
         _, messages = self._decode(body)
         if messages[0].sender != peer:
-            raise MalformedMessage(f"{peer!r} has sent messages of {messages[0].sender!r}")
+            raise MalformedMessage(
+                f"the response of {peer!r} names the wrong sender {messages[0].sender!r}"
+            )
         if self._handler is not None:
             self._handler.receive(messages)
 

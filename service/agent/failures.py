@@ -91,20 +91,23 @@ class Failures:
             await asyncio.sleep(POLL_SECONDS)
             answer = await gather(index)
         if answer["verdict"] == "equal":
-            log.info("a command failed; all nodes still have the same state at index %d", index)
+            log.info(
+                "check after a failed command: all nodes still have the same state at index %d",
+                index,
+            )
             return
         digests = {node["name"]: node["sha256"] or node["stage"] for node in answer["nodes"]}
         found = ", ".join(f"{name}: {digest}" for name, digest in digests.items())
         if answer["verdict"] == "different":
             self._differences += 1
             log.error(
-                "a command failed; the nodes now have different states at index %d: %s",
+                "check after a failed command: the nodes now have different states at index %d: %s",
                 index,
                 found,
             )
         else:
             log.warning(
-                "a command failed; not all states could be compared at index %d: %s",
+                "check after a failed command: not all states could be compared at index %d: %s",
                 index,
                 found,
             )

@@ -219,7 +219,7 @@ class Agent:
                 trouble = error
             finally:
                 stores.log.close()
-            log.error("the node can't continue for now: %s", trouble)
+            log.error("the node pauses until its storage works again: %s", trouble)
             reporter.server = None
             reporter.machine.listeners.clear()
             reporter.machine.store.close()
@@ -269,7 +269,7 @@ class Agent:
                 raise
             except (StorageFull, StorageCorrupt) as error:
                 trouble = error
-                log.warning("the node can't continue yet: %s", trouble)
+                log.warning("the node still can't open its data, and will try again: %s", trouble)
                 continue
             log.info("the node starts again from the data on its disk")
             reporter.machine.replace(stores.state)

@@ -110,8 +110,8 @@ class Repair:
             place = await asyncio.to_thread(set_aside, self._data_dir, Kind.DAMAGED_STATE)
             log.error("%s", damage)
             log.warning(
-                "the damaged state was moved to %s; the node rebuilds it from the log, which is"
-                " complete",
+                "the damaged state was moved to %s; the node rebuilds its state from its own log"
+                " and snapshots",
                 place,
             )
             return
@@ -120,8 +120,8 @@ class Repair:
         place = await asyncio.to_thread(set_aside, self._data_dir, Kind.DAMAGED)
         log.error("%s", damage)
         log.warning(
-            "the damaged data were moved to %s, because a quorum of cluster %s works without them;"
-            " this node joins again with an empty disk",
+            "the damaged data were moved to %s; this node joins cluster %s again and copies the"
+            " data from the other nodes",
             place,
             cluster_id,
         )

@@ -35,7 +35,10 @@ def connect(path: str) -> tuple[Any, bytearray]:
         hello = protocol.from_agent.decode(body)
         if not isinstance(hello, protocol.Hello) or hello.version != protocol.VERSION:
             log.error(
-                "the agent at %s does not use version %d of the protocol", path, protocol.VERSION
+                "this web worker can't connect: the agent at %s does not use version %d of"
+                " the internal protocol",
+                path,
+                protocol.VERSION,
             )
             raise EOFError("the agent uses another version of the protocol")  # noqa: TRY301 - one place closes the socket for every failure
         sock.settimeout(None)

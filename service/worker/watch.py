@@ -91,8 +91,8 @@ class Watch:
         self._epoll.close()
 
     def look(self, now: float) -> None:
-        """Close the connections of slow clients. If a request is taking a long time, start to watch
-        for a disconnection of its client.
+        """Check all connections. Close those whose client sends or receives too slowly. If a client
+        is waiting for the application, start to watch whether this client disconnects.
         """
         for number, connection in zip(count(1), tuple(self.connections)):
             if number % CONNECTIONS_A_SLICE == 0:
