@@ -267,8 +267,8 @@ class Links:
     :param size: the largest number of simultaneous requests to Redis. Further requests continue
         without the cache.
     :param pause_seconds_max: the longest pause after repeated failures.
-    :param limit: limits the time of a new connection. The timeout of a connection does not include
-        the time in which the system looks up the name of the host.
+    :param limit: returns a context manager that limits the time to open a connection. It is needed
+        because ``timeout_seconds`` does not cover the lookup of the host name.
     """
 
     def __init__(

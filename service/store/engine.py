@@ -165,7 +165,7 @@ def schema_text(connection: Connection) -> list[tuple[str, ...]]:
 
 
 def schema_text_of(at: int) -> list[tuple[str, ...]]:
-    """Return the result that :func:`schema_text` must have for a valid file at a feature level."""
+    """Return the SQL schema that a valid state database has at a feature level."""
     with create_engine("sqlite://", module=dbapi2, poolclass=NullPool).connect() as connection:
         metadata.create_all(connection, _tables(FIRST))
         made = cast("Connection", connection.connection.driver_connection)

@@ -150,8 +150,8 @@ def _unfolded(value: Value) -> Iterator[tuple[list[str], Value]]:
 
 
 def _of(items: list[Item], name: str) -> Iterator[tuple[list[str], Value]]:
-    """Find the items whose first key is ``name``, ignoring case. Return the other keys and the
-    value of each item.
+    """Find the HCL items that begin with the word ``name``, ignoring case. Return the labels and
+    the value of each item. In ``key_prefix "app/" {…}``, the label is ``app/``.
     """
     return ((item.keys[1:], item.value) for item in items if item.keys[0].casefold() == name)
 
