@@ -23,6 +23,7 @@ from raft.errors import (
     ChangePending,
     InsideJointChange,
     LearnerBehind,
+    NodeStopped,
     NotLeader,
     Outcome,
     OutcomeUnknown,
@@ -104,6 +105,8 @@ class Membership:
             await self._check_permission(operation, origin.names)
         except Refused as refused:
             status, answer = refused.reply
+        except NodeStopped as error:
+            status, answer = problem(ask.NO_LEADER, str(error))
         else:
             status, answer = await self.answer(
                 bytes(envelope.operation), forwarded=envelope.forwarded
@@ -159,6 +162,8 @@ class Membership:
         the outcome is reported as unknown, because the leader may have made the change. The change
         is reported as rejected only if the leader refused the connection.
         """
+        if self._server.leader is None:  # also true for a stopped server, which has no status
+            return problem(ask.NO_LEADER, "no leader is known")
         leader = next(
             (
                 member

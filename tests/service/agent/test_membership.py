@@ -446,3 +446,16 @@ def test_a_later_self_shows_an_older_copy() -> None:
         StorageCorrupt, match="has rejoined as second: the disk holds an older copy"
     ):
         check_disk(me, "a:1", [MemberView("b", "b", "b:1"), MemberView("second", "a", "a:1")])
+
+
+def test_a_stopped_server_rejects_requests() -> None:
+    """A request can arrive while the server stops for a repair. The route must not raise."""
+
+    async def scenario(world: World) -> None:
+        await world.servers["a"].stop()
+        members = world.members["a"]
+        status, body = await members.answer_peer(b'{"operation": {"type": "members"}}')
+        assert (status, ask.NO_LEADER.encode() in body) == (503, True)
+        assert kind(await members.answer(ask.encode(ask.Members()), forwarded=True)) == "no-leader"
+
+    run(scenario)
