@@ -91,7 +91,7 @@ def _in_subgroups(group: click.Group, ctx: click.Context, word: str) -> Iterator
 
 def versions() -> dict[str, str]:
     """The versions of kvorum and Python."""
-    from importlib.metadata import version  # noqa: PLC0415 - slow to import, and seldom needed
+    from importlib.metadata import version  # noqa: PLC0415 - slow to import, and rarely needed
     from platform import python_version  # noqa: PLC0415 - as above
 
     return {"kvorum": version("kvorum"), "python": python_version()}
