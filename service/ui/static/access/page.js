@@ -1,0 +1,45 @@
+// Access control: the user's token, what a token may do with a key, and all tokens and policies.
+
+import { get } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { token } from "../lib/token.js";
+import { listed } from "../lib/words.js";
+import { command } from "../parts/command.js";
+import { button, linkButton } from "../parts/form.js";
+import { pageHead, section } from "../parts/layout.js";
+import { accessCheck } from "./check.js";
+import { policyList, policyPage } from "./policies.js";
+import { signOut } from "./sign-in.js";
+import { tokenList, tokenPage } from "./tokens.js";
+
+export async function accessPage({ rest, query, context }) {
+  if (!context.acl.enabled) return switchedOff();
+  const { acl_read: mayRead, acl_write: mayWrite } = context.may;
+  const [, kind, id] = rest.match(/^(tokens|policies)\/([\w-]+)$/) ?? [];
+  if (kind) return (kind === "tokens" ? tokenPage : policyPage)(id, query.get("do"), mayWrite);
+
+  const [tokens, policies] = mayRead ? await Promise.all([get("acl/tokens"), get("acl/policies")]) : [[]];
+  const hidden = h("p.empty", 'Your token may not see them. It needs the rule acl = "read".');
+  return [
+    identity(context),
+    await accessCheck(query, tokens),
+    mayRead
+      ? [tokenList(tokens, mayWrite), policyList(policies, mayWrite)]
+      : section("Tokens and policies", null, hidden),
+  ];
+}
+
+const switchedOff = () => [
+  pageHead("Access control is off.", "Every client that reaches a node may read and change all keys."),
+  h("div.narrow",
+    h("p", "This command turns it on for all nodes. Tokens and policies then appear on this page."),
+    command("kvorum acl enable")),
+];
+
+function identity({ token: own, acl }) {
+  const fallback = `Where no rule applies, access is ${acl.default_policy === "deny" ? "denied" : "allowed"}.`;
+  if (!token()) return pageHead("You are not signed in.", fallback, linkButton("Sign in", "sign-in"));
+  return pageHead(`You use the token “${own.description || own.accessor}”.`,
+    `Its policies: ${listed(own.policies) || "none"}. ${fallback}`,
+    button("Sign out", signOut));
+}

@@ -1,0 +1,61 @@
+// Lists, creates, changes and deletes policies.
+
+import { get } from "../lib/api.js";
+import { fill, h } from "../lib/dom.js";
+import { go, protectDraft } from "../lib/router.js";
+import { VERBATIM, actions, field, form, input, linkButton, submitButton } from "../parts/form.js";
+import { pageHead, section, table } from "../parts/layout.js";
+import { notice } from "../parts/notice.js";
+import { codeView } from "../values/code-view.js";
+import { diffView } from "../values/diff-view.js";
+import { restoreLineEnds } from "../values/diff.js";
+import { deleteRecordPage, isBuiltIn, saveRecord } from "./records.js";
+
+const EXAMPLE = { Rules: 'key_prefix "app/" {\n  policy = "read"\n}\n' };
+
+export function policyList(policies, mayWrite) {
+  const row = (one) => [h("a", { href: `access/policies/${one.ID}` }, one.Name), one.Description];
+  return section("Policies", mayWrite && linkButton("New policy", "access/policies/new"),
+    table("policies", ["Policy", "Description"], policies.map(row)));
+}
+
+export async function policyPage(id, action, mayWrite) {
+  if (id === "new") return [pageHead("New policy"), policyForm("acl/policy", EXAMPLE)];
+  const path = `acl/policy/${id}`;
+  const policy = await get(path);
+  const title = `Policy “${policy.Name}”`;
+  if (action === "edit") return [pageHead(title), policyForm(path, policy)];
+  if (action === "delete") {
+    return deleteRecordPage(path, "policy", policy.Name, "Its rules stop applying to all tokens.");
+  }
+  return [
+    pageHead(title, policy.Description, mayWrite && !isBuiltIn(id) && [
+      linkButton("Delete", `access/policies/${id}?do=delete`),
+      linkButton("Edit", `access/policies/${id}?do=edit`, "primary"),
+    ]),
+    h("div.value", codeView(policy.Rules.trimEnd(), "toml")),
+  ];
+}
+
+function policyForm(path, policy) {
+  const name = input({ required: true, value: policy.Name });
+  const description = input({ value: policy.Description });
+  const area = h("textarea", { ...VERBATIM, rows: 10 }, policy.Rules);
+  const difference = h("div");
+  const rules = () => restoreLineEnds(policy.Rules, area.value);
+  area.oninput = () =>
+    fill(difference, policy.ID && diffView("Stored now", policy.Rules, "After saving", rules()));
+  protectDraft(() => rules() !== policy.Rules);
+
+  async function save() {
+    const changes = { Name: name.value, Description: description.value, Rules: rules() };
+    const { ID } = await saveRecord(path, policy, changes);
+    return go(`access/policies/${ID}`, notice("good", "Saved"));
+  }
+  return form(save,
+    field("Name", name),
+    field("Description", description),
+    field("Rules", area, "The levels are read, write and deny. The longest matching prefix decides."),
+    difference,
+    actions(submitButton("Save the policy"), linkButton("Cancel", "access")));
+}

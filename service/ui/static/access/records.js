@@ -1,0 +1,32 @@
+// What tokens and policies have in common. `path` is the record's path in the API.
+
+import { ApiError, get, send } from "../lib/api.js";
+import { go } from "../lib/router.js";
+import { confirmByName } from "../parts/form.js";
+import { pageHead } from "../parts/layout.js";
+import { notice } from "../parts/notice.js";
+
+/** The anonymous token and the built-in policies can't be deleted. */
+export const isBuiltIn = (id) => id.startsWith("00000000-0000-0000-0000-");
+
+/**
+ * Create or update a record. Fields that `changes` does not name stay as they are.
+ * The API has no conditional update, so the check for a newer version leaves a short gap.
+ */
+export async function saveRecord(path, record, changes) {
+  if (record.ModifyIndex && (await get(path)).ModifyIndex !== record.ModifyIndex) {
+    throw new ApiError("It was changed while you were editing. Reload the page.", { status: 409 });
+  }
+  return send("PUT", path, { json: { ...record, SecretID: undefined, ...changes } });
+}
+
+export function deleteRecordPage(path, kind, name, consequence) {
+  async function submit() {
+    await send("DELETE", path);
+    return go("access", notice("good", `Deleted the ${kind} ${name}`));
+  }
+  return [
+    pageHead(`Delete the ${kind} “${name}”`, `${consequence} This can't be undone.`),
+    confirmByName({ name, label: `Delete the ${kind}`, back: "access", submit }),
+  ];
+}

@@ -1,0 +1,38 @@
+// Asks for a token.
+
+import { here } from "../lib/address.js";
+import { get, nullIf } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { go } from "../lib/router.js";
+import { setToken } from "../lib/token.js";
+import { actions, button, field, form, input, submitButton } from "../parts/form.js";
+import { pageHead } from "../parts/layout.js";
+import { notice } from "../parts/notice.js";
+
+export function signInPage({ expired = false } = {}) {
+  // The field has no name, so even a form that the browser submits can't put the token in a URL.
+  const typed = input({ type: "password", required: true, autofocus: true });
+  async function signIn() {
+    const secret = typed.value.trim();
+    const context = /^[ -~]+$/.test(secret) && await get("ui/context", { secret }).catch(nullIf(403));
+    if (!context) {
+      return notice("bad", "The cluster does not know this token", "Use its secret, not its accessor.");
+    }
+    setToken(secret);
+    const home = context.may.operator_read ? "./" : "keys/";
+    return go(["", "sign-in"].includes(here()) ? home : here());
+  }
+  return [
+    pageHead(expired ? "Your token has expired or was deleted." : "Sign in with a token.",
+      "Access control is on. The page shows what your token may see."),
+    h("div.narrow",
+      form(signIn,
+        field("Token", typed, "Only this tab keeps the token, until you close it."),
+        actions(submitButton("Sign in"), expired && button("Sign out", signOut)))),
+  ];
+}
+
+export function signOut() {
+  setToken("");
+  go("./");
+}

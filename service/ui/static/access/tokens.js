@@ -1,0 +1,62 @@
+// Lists, creates, changes and deletes tokens.
+
+import { get } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { go } from "../lib/router.js";
+import { moment } from "../lib/words.js";
+import { command } from "../parts/command.js";
+import { actions, field, form, input, linkButton, submitButton } from "../parts/form.js";
+import { pageHead, quiet, section, separated, table } from "../parts/layout.js";
+import { notice } from "../parts/notice.js";
+import { deleteRecordPage, isBuiltIn, saveRecord } from "./records.js";
+
+export const tokenName = ({ Description, AccessorID }) => Description || AccessorID.slice(0, 8);
+
+export const tokenList = (tokens, mayWrite) =>
+  section("Tokens", mayWrite && linkButton("New token", "access/tokens/new"),
+    table("tokens", ["Token", "Policies", "Accessor", "Expires"], tokens.map(row)));
+
+function row(token) {
+  const { AccessorID, ExpirationTime, Policies = [], Roles = [] } = token;
+  const grants = [
+    ...Policies.map(({ ID, Name }) => h("a", { href: `access/policies/${ID}` }, Name)),
+    ...Roles.map(({ Name }) => `role ${Name}`),
+  ];
+  return [
+    h("a", { href: `access/tokens/${AccessorID}` }, tokenName(token)),
+    grants.length > 0 ? separated(grants) : quiet("none"),
+    h("code.quiet", AccessorID),
+    ExpirationTime ? moment(Date.parse(ExpirationTime)) : quiet("never"),
+  ];
+}
+
+export async function tokenPage(id, action, mayWrite) {
+  const isNew = id === "new";
+  const path = isNew ? "acl/token" : `acl/token/${id}`;
+  const [token, policies] = await Promise.all([isNew ? {} : get(path), get("acl/policies")]);
+  if (action === "delete" && !isNew) {
+    return deleteRecordPage(path, "token", tokenName(token), "Programs that use it lose access.");
+  }
+  const description = input({ value: token.Description, readonly: !mayWrite });
+  const has = new Set(token.Policies?.map(({ ID }) => ID));
+  const choice = ({ ID, Name }) =>
+    h("label.choice", h("input", { type: "checkbox", value: ID, checked: has.has(ID) }), Name);
+  const choices = h("fieldset", { disabled: !mayWrite }, h("legend", "Policies"), policies.map(choice));
+
+  async function save() {
+    const Policies = [...choices.querySelectorAll(":checked")].map(({ value }) => ({ ID: value }));
+    const saved = await saveRecord(path, token, { Description: description.value, Policies });
+    return go("access", notice("good", `Saved the token ${tokenName(saved)}`,
+      isNew && "Copy its secret now. This page does not show it again.",
+      isNew && command(saved.SecretID)));
+  }
+  return [
+    pageHead(isNew ? "New token" : `Token “${tokenName(token)}”`,
+      !isNew && ["Its accessor is ", h("code", id), "."],
+      mayWrite && !isNew && !isBuiltIn(id) && linkButton("Delete", `access/tokens/${id}?do=delete`)),
+    form(save,
+      field("Description", description, "Name the person or the program that uses the token."),
+      choices,
+      mayWrite && actions(submitButton("Save the token"), linkButton("Cancel", "access"))),
+  ];
+}

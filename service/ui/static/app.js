@@ -1,0 +1,85 @@
+// Starts the UI, and connects each section of the address to its page.
+
+import { accessPage } from "./access/page.js";
+import { signInPage } from "./access/sign-in.js";
+import { cluster, connect, watch } from "./cluster/connection.js";
+import { showContext, showSection, startFrame } from "./frame.js";
+import { keysPage } from "./keys/page.js";
+import { searchPage } from "./keys/search.js";
+import { get } from "./lib/api.js";
+import { h } from "./lib/dom.js";
+import { reload, setTitle, startRouter } from "./lib/router.js";
+import { token } from "./lib/token.js";
+import { livePage } from "./live/page.js";
+import { locksPage } from "./locks/page.js";
+import { membersPage } from "./members/page.js";
+import { overviewPage } from "./overview/page.js";
+import { button, linkButton } from "./parts/form.js";
+import { pageHead } from "./parts/layout.js";
+import { failure } from "./parts/notice.js";
+
+// Besides the router's fields, each page finds the response of /v1/ui/context in `visit.context`.
+const SECTIONS = new Map([
+  ["", { title: "Overview", page: overviewPage, showsCluster: true }],
+  ["keys", { title: "Keys", page: keysPage }],
+  ["search", { title: "Search", page: searchPage }],
+  ["live", { title: "Live", page: livePage, showsCluster: true }],
+  ["members", { title: "Members", page: membersPage, showsCluster: true }],
+  ["locks", { title: "Locks", page: locksPage }],
+  ["access", { title: "Access", page: accessPage }],
+  ["sign-in", { title: "Sign in", page: signInPage }],
+]);
+const NOT_FOUND = { title: "Not found", page: () => pageHead("This address has no page.") };
+
+let context = null;
+
+async function renderPage(name, visit) {
+  const section = SECTIONS.get(name) ?? NOT_FOUND;
+  setTitle(section.title);
+  showSection(name);
+  try {
+    await refreshContext();
+    if (section.showsCluster && !context.may.operator_read) {
+      return token() ? clusterHiddenPage() : signInPage();
+    }
+    return await section.page({ ...visit, context });
+  } catch (error) {
+    if (error.status === 403 && !token()) return signInPage();
+    if (error.denied === "unknown-token") return signInPage({ expired: true });
+    return errorPage(error, visit.signal);
+  }
+}
+
+async function refreshContext() {
+  try {
+    context = await get("ui/context");
+  } catch (error) {
+    // Without its node, the UI can still show what it has recorded.
+    if (error.status === 403 || !context) throw error;
+  }
+  showContext(context);
+}
+
+const clusterHiddenPage = () =>
+  pageHead("Your token may not see the nodes.",
+    ["This page needs the rule ", h("code", 'operator = "read"'), " in one of its policies."],
+    linkButton("Use another token", "sign-in"),
+    linkButton("Open your keys", "keys/", "primary"));
+
+function errorPage(error, signal) {
+  if (error.status === undefined) reportError(error);
+  let wasLost = false;
+  watch(signal, () => {
+    if (wasLost && !cluster.lost) reload();
+    wasLost = cluster.lost;
+  });
+  const title = error.status === 403 ? "Your token may not see this." : "This page did not load.";
+  return [
+    pageHead(title, null, button("Try again", () => reload())),
+    failure(error, "The request failed"),
+  ];
+}
+
+startFrame();
+startRouter(renderPage);
+connect();

@@ -1,0 +1,110 @@
+// Reads the tab's one event stream, and reconnects when the stream ends.
+
+import { open } from "../lib/api.js";
+import { Recording } from "./recording.js";
+
+const SILENCE_MS = 6000; // The node sends a line each second.
+const RETRY_MS = 1000;
+const RETRY_REFUSED_MS = 5000;
+
+/** What the tab knows about the cluster. */
+export const cluster = {
+  /** The newest overview; null before the first, and if the token may not see it. */
+  overview: null,
+  /** Whether the node that served this page has stopped answering. */
+  lost: false,
+  /** The error with which the node refused the stream, if it did. */
+  refusal: null,
+  recording: new Recording(),
+};
+
+const updates = new EventTarget();
+let connection = null;
+let backgroundSignal = AbortSignal.abort();
+
+/** Call `listener` now, and after each change of `cluster`, until `signal` fires. */
+export function watch(signal, listener) {
+  updates.addEventListener("change", listener, { signal });
+  listener();
+}
+
+/** Keep the stream open even while the tab is hidden, until `signal` fires. */
+export function recordInBackground(signal) {
+  backgroundSignal = signal;
+}
+
+export function connect() {
+  document.addEventListener("visibilitychange", followVisibility);
+  addEventListener("tokenchange", () => {
+    disconnect();
+    update({ overview: null, refusal: null, recording: new Recording() });
+    followVisibility();
+  });
+  followVisibility();
+}
+
+// A browser has six connections to a node for all its tabs, so a hidden tab gives up its stream.
+function followVisibility() {
+  if (document.hidden && backgroundSignal.aborted) {
+    disconnect();
+  } else if (!connection) {
+    connection = new AbortController();
+    keepReading(connection.signal);
+  }
+}
+
+function disconnect() {
+  connection?.abort();
+  connection = null;
+}
+
+function update(changes) {
+  Object.assign(cluster, changes);
+  updates.dispatchEvent(new Event("change"));
+}
+
+async function keepReading(signal) {
+  while (!signal.aborted) {
+    const error = await readStream(signal).catch((thrown) => thrown);
+    if (signal.aborted) return;
+    const refused = error?.status >= 400 && error.status < 500;
+    update(refused ? { lost: false, refusal: error, overview: null } : { lost: true });
+    await new Promise((resolve) => setTimeout(resolve, refused ? RETRY_REFUSED_MS : RETRY_MS));
+  }
+}
+
+async function readStream(stopped) {
+  const attempt = new AbortController();
+  const startTimer = () => setTimeout(() => attempt.abort(), SILENCE_MS);
+  let timer = startTimer();
+  try {
+    const signal = AbortSignal.any([stopped, attempt.signal]);
+    for await (const line of linesOf(await open("GET", "cluster/events", { signal }))) {
+      signal.throwIfAborted();
+      clearTimeout(timer);
+      timer = startTimer();
+      receive(JSON.parse(line));
+    }
+  } finally {
+    attempt.abort();
+  }
+}
+
+async function* linesOf(response) {
+  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
+  let unfinished = "";
+  for (let chunk = await reader.read(); !chunk.done; chunk = await reader.read()) {
+    const lines = (unfinished + chunk.value).split("\n");
+    unfinished = lines.pop();
+    yield* lines.filter(Boolean);
+  }
+}
+
+function receive(message) {
+  if (message.type === "raft") {
+    cluster.recording.addEvents(message.events);
+  } else if (message.type === "overview") {
+    cluster.recording.addOverview(message);
+    update({ overview: message, lost: false, refusal: null });
+  }
+}

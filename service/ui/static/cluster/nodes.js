@@ -1,0 +1,48 @@
+// How all pages show a node, and the parts of a page that follow the cluster.
+
+import { h, patch } from "../lib/dom.js";
+import { pageHead } from "../parts/layout.js";
+import { failure, mark } from "../parts/notice.js";
+import { cluster, watch } from "./connection.js";
+
+const TONES = { healthy: "good", behind: "warning", down: "bad" };
+const ROLES = {
+  leader: "leads",
+  follower: "follows",
+  "pre-candidate": "seeks a leader",
+  candidate: "asks for votes",
+  learner: "has no vote",
+};
+
+export const toneOf = (health) => TONES[health] ?? "unknown";
+
+export const nodeMark = (node) => mark(toneOf(node.health));
+
+export const nodeName = (node) => h("span.marked", nodeMark(node), h("strong", node.name));
+
+/** What a node does, as a `word`, and as a `kind` for the style sheet. */
+export function activityOf({ health, role }) {
+  if (health !== "healthy") return { word: health, kind: toneOf(health) };
+  return { word: ROLES[role] ?? "starts", kind: role ?? "unknown" };
+}
+
+export function activity(node) {
+  const { word, kind } = activityOf(node);
+  return h("span", { class: kind }, word);
+}
+
+/** The address of a node's UI; null if the node has announced none, or not a web address. */
+export const addressOf = ({ url }) =>
+  /^https?:\/\//.test(url) ? `${url.replace(/\/$/, "")}/ui/` : null;
+
+/** An element that always shows `draw(overview)` for the newest overview. */
+export function following(signal, draw) {
+  const element = h("div.following");
+  watch(signal, () => patch(element, cluster.overview ? draw(cluster.overview) : waiting()));
+  return element;
+}
+
+const waiting = () => [
+  pageHead("Connecting to the cluster…"),
+  cluster.refusal && failure(cluster.refusal, "The node refuses to send its events"),
+];

@@ -1,0 +1,67 @@
+// Remembers the last minutes of the event stream. All times are on the clock of the page's node.
+
+export const KEPT_MS = 15 * 60_000;
+
+const ROUTINE = new Set(["heartbeat", "append", "append-accepted", "append-rejected"]);
+const TIE_MS = 0.001;
+
+export class Recording {
+  overviews = [];
+  /** The points for the charts. */
+  traffic = [];
+  /** Samples of the messages that the nodes exchange all the time. */
+  routine = [];
+  /**
+   * All other events, sorted by time, and no two at the same time. Besides the node's events, there
+   * are the kinds "down", "behind" and "healthy". Each change creates a new array.
+   */
+  events = [];
+  #clockOffsetMs = 0;
+
+  get nowMs() {
+    return performance.now() + this.#clockOffsetMs;
+  }
+
+  addOverview(overview) {
+    this.#clockOffsetMs = overview.at_ms - performance.now();
+    this.addEvents(overview.nodes.flatMap((node) => this.#changeOfHealth(node, overview.at_ms)));
+    this.overviews.push(overview);
+    const points = [...this.traffic, ...overview.traffic.points];
+    this.traffic = [...new Map(points.map((point) => [point.at_ms, point])).values()].sort(byTime);
+    for (const list of ["overviews", "traffic", "routine", "events"]) {
+      const isOld = (item) => item?.at_ms < overview.at_ms - KEPT_MS;
+      if (isOld(this[list][0])) this[list] = this[list].filter((item) => !isOld(item));
+    }
+  }
+
+  /** Add events. Each gets `seen_ms`, the time of its arrival, which can be a second late. */
+  addEvents(events) {
+    for (const received of events) {
+      const event = { ...received, seen_ms: this.nowMs };
+      if (ROUTINE.has(event.kind)) {
+        this.routine.push(event);
+      } else {
+        while (this.events.some((other) => other.at_ms === event.at_ms)) event.at_ms += TIE_MS;
+        this.events = [...this.events, event].sort(byTime);
+      }
+    }
+  }
+
+  overviewAt(timeMs) {
+    return this.overviews.findLast((overview) => overview.at_ms <= timeMs) ?? this.overviews[0];
+  }
+
+  #changeOfHealth({ name, health, last_contact_ms }, nowMs) {
+    const before = this.overviews.at(-1)?.nodes.find((node) => node.name === name)?.health;
+    if (!before || before === health) return [];
+    const event = { kind: health, node: name, before, at_ms: nowMs };
+    if (health === "down") {
+      // A failure is noticed late. It happened right after the node's last sign of life.
+      const lastIn = (list) => list.findLast((other) => other.node === name)?.at_ms ?? 0;
+      event.at_ms = Math.max(nowMs - last_contact_ms, lastIn(this.routine), lastIn(this.events));
+    }
+    return [event];
+  }
+}
+
+const byTime = (one, other) => one.at_ms - other.at_ms;

@@ -1,0 +1,72 @@
+// What surrounds every page: the navigation, the search field, the banner and the footer.
+
+import { cluster, watch } from "./cluster/connection.js";
+import { addressOf, nodeMark } from "./cluster/nodes.js";
+import { here, withQuery } from "./lib/address.js";
+import { apiUrl } from "./lib/api.js";
+import { focus, h, patch } from "./lib/dom.js";
+import { go, mayLeave } from "./lib/router.js";
+import { separated } from "./parts/layout.js";
+import { mark, notice } from "./parts/notice.js";
+
+const find = (selector) => document.querySelector(selector);
+
+export function startFrame() {
+  const search = find("#search input");
+  find("#skip").onclick = () => focus(find("main"));
+  search.form.onsubmit = (event) => {
+    event.preventDefault();
+    if (!search.value || !mayLeave()) return;
+    search.blur();
+    go(withQuery("search", { q: search.value }));
+  };
+  addEventListener("keydown", (event) => {
+    if (event.key === "Escape" && event.target === search) focus(find("main"));
+    const isTyping = event.target.matches("input:not([type=range]), textarea, select");
+    if (event.key !== "/" || isTyping || event.ctrlKey || event.metaKey) return;
+    event.preventDefault();
+    search.focus();
+    search.select();
+  });
+  watch(undefined, showCluster);
+}
+
+export function showSection(name) {
+  for (const link of document.querySelectorAll("[data-section]")) {
+    link.ariaCurrent = link.dataset.section === name ? "page" : null;
+  }
+  showCluster();
+}
+
+export function showContext({ node, version, datacenter, acl, token }) {
+  const account = token?.anonymous === false
+    ? h("a", { href: "access" }, `Signed in: ${token.description || token.accessor}`)
+    : h("a", { href: "sign-in" }, "Sign in");
+  patch(find("footer"),
+    h("span", `${node} in ${datacenter}, kvorum ${version}`),
+    acl.enabled && account,
+    h("a", { href: apiUrl("openapi.json") }, "OpenAPI"));
+}
+
+function showCluster() {
+  const nodes = cluster.overview?.nodes ?? [];
+  patch(find("#marks"), nodes.map((node) => (cluster.lost ? mark("unknown") : nodeMark(node))));
+  patch(find("#banner"), cluster.lost ? lostNotice(nodes) : quorumNotice());
+  document.body.classList.toggle("lost", cluster.lost);
+}
+
+function lostNotice(nodes) {
+  const own = cluster.overview?.node;
+  const links = nodes
+    .filter((node) => node.name !== own && addressOf(node))
+    .map((node) => h("a", { href: addressOf(node) + here() }, node.name));
+  return notice("bad", `${own ?? "This node"} no longer answers`,
+    "What you see may be out of date. This page reconnects by itself.",
+    links.length > 0 && h("p", "Continue at ", separated(links, " or "), "."));
+}
+
+function quorumNotice() {
+  const isOverview = here() === "";
+  if (cluster.overview?.state !== "no-quorum" || isOverview) return null;
+  return notice("bad", cluster.overview.summary, null, h("a", { href: "./" }, "See what to do"));
+}

@@ -1,0 +1,145 @@
+// Changes a value in steps: write, review the difference, save, and resolve a conflict if needed.
+
+import { toBytes } from "../lib/bytes.js";
+import { fill, focus, h } from "../lib/dom.js";
+import { go, protectDraft } from "../lib/router.js";
+import { number } from "../lib/words.js";
+import { actions, button, field, form, input, linkButton, submitButton } from "../parts/form.js";
+import { failure, notice } from "../parts/notice.js";
+import { diffView } from "../values/diff-view.js";
+import { merge } from "../values/diff.js";
+import { textOf } from "../values/formats.js";
+import { TextField } from "../values/text-field.js";
+import { pathHead } from "./parts.js";
+import { folderHref, keyHref, nameOf, pathOf } from "./paths.js";
+import { absentEntry, readKey, writeKey } from "./store.js";
+
+export function editPage(entry, context) {
+  if (textOf(entry.value) === null) {
+    return pathHead(entry.path, "A text field would damage this binary value. Use kvorum kv put.");
+  }
+  const edit = new Edit(entry, () => entry.path, context);
+  edit.field.area.autofocus = true;
+  return [pathHead(entry.path), edit.render(keyHref(entry.path))];
+}
+
+export function newKeyPage(folder, context) {
+  const name = input({ required: true, autofocus: true });
+  const edit = new Edit(absentEntry(null), () => folder + pathOf(name.value), context);
+  const nameField = field("Name of the new key", name, "A slash in the name creates a folder.");
+  return [pathHead(folder), edit.render(folderHref(folder), nameField)];
+}
+
+const shownText = (entry) => textOf(entry.value) ?? "(a binary value)";
+
+class Edit {
+  /** The entry that the user has last seen. Saving succeeds only while it is the newest. */
+  #base;
+  #path;
+  #bytesMax;
+  #reason = input({ maxlength: 200 });
+  #writing;
+  #step = h("div");
+
+  /** `path()` returns the key's path, which can change while the user names a new key. */
+  constructor(entry, path, context) {
+    this.#base = entry;
+    this.#path = path;
+    this.#bytesMax = context.value_bytes_max;
+    this.field = new TextField(shownText(entry), path);
+    protectDraft(() => this.#isChanged);
+  }
+
+  render(cancelHref, nameField) {
+    this.#writing = form(() => this.#check(),
+      nameField,
+      this.field.element,
+      actions(submitButton("Review the change"), linkButton("Cancel", cancelHref)));
+    return [this.#writing, this.#step];
+  }
+
+  get #isChanged() {
+    return this.field.text !== textOf(this.#base.value);
+  }
+
+  /** Show a later step. The text field is only hidden, so that undo still works afterwards. */
+  #show(...content) {
+    this.#writing.hidden = true;
+    fill(this.#step, content);
+    focus(this.#step.firstChild);
+  }
+
+  #write() {
+    fill(this.#step);
+    this.#writing.hidden = false;
+    this.field.area.focus();
+  }
+
+  async #check() {
+    if (this.#base.path !== this.#path()) this.#base = absentEntry(this.#path());
+    if (this.#base.version && !this.#isChanged) return notice("unknown", "Nothing is changed yet");
+    const { length } = toBytes(this.field.text);
+    if (length > this.#bytesMax) {
+      return notice("bad", "The value is too large",
+        `It has ${number(length)} bytes; the limit is ${number(this.#bytesMax)}.`);
+    }
+    if (await this.field.check()) return this.#review();
+    return notice("bad", "The value is not valid", "Correct it, or check it as Text to save it anyway.");
+  }
+
+  #review() {
+    const { path, version, session } = this.#base;
+    const before = version ? "Stored now" : "The key does not exist yet";
+    this.#show(form(() => this.#save(),
+      session && notice("warning", "A session has locked this key", "The session keeps its lock."),
+      diffView(before, shownText(this.#base), "After saving", this.field.text),
+      field("Reason (optional)", this.#reason, "The cluster's log records it with the change."),
+      actions(
+        submitButton(`${version ? "Save" : "Create"} ${nameOf(path)}`),
+        button("Keep editing", () => this.#write()))));
+  }
+
+  async #save() {
+    const { path } = this.#base;
+    const { text } = this.field;
+    const reason = this.#reason.value.trim();
+    // The user may have left the page while the request was on its way.
+    const finish = (detail) =>
+      this.#step.isConnected && go(keyHref(path), notice("good", "Saved", detail));
+    try {
+      if (await writeKey(this.#base, toBytes(text), reason)) return finish(reason);
+    } catch (error) {
+      if (!error.uncertain) return failure(error, "Not saved");
+      return notice("warning", "It may or may not have been saved", error.message,
+        "Save again to find out. This is safe: it can't overwrite a newer change.");
+    }
+    const theirs = await readKey(path);
+    if (theirs.version && textOf(theirs.value) === text) return finish("The key has your value.");
+    return this.#resolve(theirs);
+  }
+
+  #resolve(theirs) {
+    const mine = this.field.text;
+    const canMerge = this.#base.version && theirs.version && textOf(theirs.value) !== null;
+    const merged = canMerge ? merge(shownText(this.#base), mine, shownText(theirs)) : null;
+    const continueWith = (text) => () => {
+      this.#base = theirs;
+      this.field.text = text;
+      this.#write();
+      this.#writing.requestSubmit();
+    };
+    const advice = merged === null ? "Compare the versions." : "The changes affect different lines.";
+    this.#show(
+      notice("warning", `Not saved: ${conflictOf(this.#base, theirs)}`, `Nothing is lost. ${advice}`),
+      diffView("Their version, stored now", shownText(theirs), "Your version", mine),
+      actions(
+        merged !== null && button("Combine both changes", continueWith(merged), "primary"),
+        button("Continue with mine", continueWith(mine)),
+        button("Discard mine", () => go(keyHref(theirs.path)))));
+  }
+}
+
+function conflictOf(base, theirs) {
+  if (!base.version) return "this key already exists";
+  return `the key was ${theirs.version ? "changed" : "deleted"} while you were editing`;
+}

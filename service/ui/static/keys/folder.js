@@ -1,0 +1,80 @@
+// One page of a folder, beside the tree that leads to it.
+
+import { fill, h } from "../lib/dom.js";
+import { go } from "../lib/router.js";
+import { token } from "../lib/token.js";
+import { command, shellWord } from "../parts/command.js";
+import { actions, form, input, linkButton } from "../parts/form.js";
+import { keyCount, keyTable, pathHead, staleNotice } from "./parts.js";
+import { canonical, folderHref, lastName, nameOf, pathOf, trailOf } from "./paths.js";
+import { listFolder } from "./store.js";
+
+const PAGE_ROWS = 50;
+const TREE_ROWS = 20;
+const TREE_LEVELS_MAX = 8;
+
+/** `from` is the part of a path after the folder. The page begins there. */
+export async function folderPage(path, from) {
+  const page = await listFolder(path, path + from, PAGE_ROWS);
+  const isEmpty = page.entries.length === 0 && !from && !page.next;
+  const mayDelete = path && page.writable && !isEmpty;
+  return [
+    pathHead(path, describe(page),
+      mayDelete && linkButton("Delete folder", folderHref(path, { do: "delete" })),
+      page.writable && linkButton("New key", folderHref(path, { do: "new" }), "primary")),
+    page.stale && staleNotice(),
+    isEmpty ? emptyFolder(path, page) : h("div.browser", listing(path, from, page), tree(path, page)),
+  ];
+}
+
+function describe(page) {
+  if (!page.filtered) return `This folder holds ${keyCount(page)}.`;
+  return token()
+    ? `You see only what your token may read: ${keyCount(page)}.`
+    : [`Without a token, you may read ${keyCount(page)}. `, h("a", { href: "sign-in" }, "Sign in")];
+}
+
+function emptyFolder(path, { writable }) {
+  const prefix = path && ` --prefix ${shellWord(nameOf(path))}`;
+  return writable && h("div.narrow",
+    h("p.empty", "No keys here yet. Create the first one, or import the files of a directory:"),
+    command(`kvorum kv import DIRECTORY${prefix}`));
+}
+
+function listing(path, from, { entries, next }) {
+  const inside = (full) => canonical(full).slice(path.length);
+  const start = input({ "aria-label": "Jump to a name", placeholder: "Jump to a name…" });
+  const jump = () => go(folderHref(path, { from: pathOf(start.value) }));
+  const nextLink = next
+    && h("a", { href: folderHref(path, { from: inside(next) }) }, `Next, from ${nameOf(inside(next))}`);
+  return h("div",
+    Boolean(from || next) && form(jump, actions(start, h("button", "Jump"))),
+    entries.length > 0
+      ? keyTable(entries, (full) => nameOf(inside(full)) || "(the folder's own key)")
+      : h("p.empty", `No name comes after ${nameOf(from)}.`),
+    h("p.pager", from ? h("a", { href: folderHref(path) }, "Back to the start") : h("span"), nextLink));
+}
+
+/** The tree loads after the listing, and the page works without it. */
+function tree(path, page) {
+  const element = h("nav.tree", { "aria-label": "Folders", "aria-busy": "true" });
+  const trail = ["", ...trailOf(path)].slice(-TREE_LEVELS_MAX);
+  const load = (folder) => listFolder(folder, folder, TREE_ROWS).catch(() => ({ entries: [] }));
+  Promise.all(trail.slice(0, -1).map(load)).then((above) => {
+    fill(element, h("ul", branch(trail, [...above, page])));
+    element.ariaBusy = "false";
+  });
+  return element;
+}
+
+function branch([folder, ...trail], [page, ...pages]) {
+  const link = (path, isCurrent) =>
+    h("a", { href: folderHref(path), "aria-current": isCurrent && "page" }, lastName(path) || "keys/");
+  const folders = page.entries.filter((row) => row.folder).map((row) => canonical(row.path));
+  const shown = [...new Set([...folders.slice(0, TREE_ROWS), ...trail.slice(0, 1)])];
+  const child = (path) => (path === trail[0] ? branch(trail, pages) : h("li", link(path, false)));
+  const isCut = page.next || folders.length > TREE_ROWS;
+  return h("li",
+    link(folder, trail.length === 0),
+    shown.length > 0 && h("ul", shown.map(child), isCut && h("li.cut", "…")));
+}

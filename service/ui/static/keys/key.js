@@ -1,0 +1,66 @@
+// One key: its value first, and beside it what else is known about it.
+
+import { withQuery } from "../lib/address.js";
+import { fill, h } from "../lib/dom.js";
+import { number, size } from "../lib/words.js";
+import { actions, button, linkButton } from "../parts/form.js";
+import { facts } from "../parts/layout.js";
+import { codeView, hexView } from "../values/code-view.js";
+import { withoutEnd } from "../values/diff.js";
+import { FORMATS, guessFormat, indentJson, textOf } from "../values/formats.js";
+import { keyCount, pathHead, staleNotice } from "./parts.js";
+import { folderHref, keyHref, lastName, nameOf } from "./paths.js";
+import { snippets } from "./snippets.js";
+import { listFolder } from "./store.js";
+
+export function keyPage(entry, access, context) {
+  const { path, value, session } = entry;
+  const text = textOf(value);
+  const format = text === null ? null : guessFormat(path, text);
+  const why = h("a", { href: withQuery("access", { key: nameOf(path) }) }, "Why?");
+  return [
+    pathHead(path, !access.write && ["Your token may read this key, but not change it. ", why],
+      access.write && linkButton("Delete", keyHref(path, { do: "delete" })),
+      access.write && format && linkButton("Edit", keyHref(path, { do: "edit" }), "primary")),
+    entry.stale && staleNotice(),
+    h("div.with-aside",
+      valueView(entry, text, format),
+      h("div",
+        facts({
+          Format: [FORMATS[format] ?? "Binary", text?.includes("\r\n") && ", CRLF line ends"],
+          Size: size(value.length),
+          Changed: `in log entry ${number(entry.version)}`,
+          Created: `in log entry ${number(entry.created)}`,
+          Flags: entry.flags,
+          Lock: session ? h("a", { href: `locks/${session}` }, "held by a session") : "none",
+        }),
+        snippets(path, context))),
+  ];
+}
+
+export async function missingKeyPage(path, access) {
+  const folder = await listFolder(`${path}/`, "", 1);
+  const link = h("a", { href: folderHref(`${path}/`) }, `a folder with ${keyCount(folder)}`);
+  return pathHead(path,
+    ["This key does not exist.", folder.count > 0 && [" But ", link, " has this name."]],
+    access.write && linkButton("Create it", keyHref(path, { do: "edit" }), "primary"));
+}
+
+function valueView(entry, text, format) {
+  if (text === "") return h("p.empty", "The value is empty.");
+  const asStored = () => (format ? codeView(withoutEnd(text), format) : hexView(entry.value));
+  const view = h("div.value", asStored());
+  const indent = h("input", { type: "checkbox" });
+  indent.onchange = () => fill(view, indent.checked ? codeView(indentJson(text), format) : asStored());
+  return h("div",
+    view,
+    actions(
+      button("Download", () => download(entry), "plain"),
+      format === "json" && h("label.choice", indent, "Indent for reading")));
+}
+
+function download({ path, value }) {
+  const href = URL.createObjectURL(new Blob([value], { type: "application/octet-stream" }));
+  h("a", { href, download: lastName(path) }).click();
+  URL.revokeObjectURL(href);
+}

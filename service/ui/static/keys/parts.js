@@ -1,0 +1,38 @@
+// What the pages about keys have in common.
+
+import { h } from "../lib/dom.js";
+import { counted, number, size } from "../lib/words.js";
+import { pageHead, quiet, table } from "../parts/layout.js";
+import { notice } from "../parts/notice.js";
+import { folderHref, keyHref, lastName, trailOf } from "./paths.js";
+
+/** The top of a page whose title is a path. Each folder in the path is a link. */
+export function pathHead(path, lead, ...controls) {
+  const crumbs = ["", ...trailOf(path)].map((part) => {
+    const name = part ? lastName(part) : "keys/";
+    return part === path ? h("strong", name) : h("a", { href: folderHref(part) }, name);
+  });
+  return pageHead(h("span.path", crumbs), lead, ...controls);
+}
+
+/** "31 keys", or "over 10,000 keys" if the node has stopped counting. */
+export const keyCount = ({ count, more }) =>
+  more ? `over ${number(count)} keys` : counted(count, "key");
+
+/** A table of the rows of /v1/ui/tree or /v1/ui/search. `label(path)` names a row. */
+export function keyTable(rows, label) {
+  const ofFolder = (row) => [
+    h("a.folder", { href: folderHref(row.path) }, label(row.path)),
+    quiet(keyCount(row)),
+    null,
+  ];
+  const ofKey = (row) => [
+    [h("a", { href: keyHref(row.path) }, label(row.path)), row.session && h("small", " locked")],
+    row.preview ? h("code", row.preview) : quiet(row.size ? "binary" : "empty"),
+    quiet(size(row.size)),
+  ];
+  return table("keys", ["Name", "Value", "Size"], rows.map((row) => (row.folder ? ofFolder : ofKey)(row)));
+}
+
+export const staleNotice = () =>
+  notice("warning", "This may be out of date", "The node has no leader, so it shows its own copy.");

@@ -1,0 +1,44 @@
+// Finds keys by a part of their name. The node searches in steps, so results appear as they come.
+
+import { get } from "../lib/api.js";
+import { fill, h, patch } from "../lib/dom.js";
+import { counted } from "../lib/words.js";
+import { button } from "../parts/form.js";
+import { pageHead } from "../parts/layout.js";
+import { failure } from "../parts/notice.js";
+import { keyTable, staleNotice } from "./parts.js";
+import { nameOf, pathOf } from "./paths.js";
+
+const PAGE_ROWS = 50;
+
+export function searchPage({ query, signal, context }) {
+  const wanted = query.get("q");
+  if (!wanted) return pageHead("Find a key", "Press / and type any part of its name.");
+  const [status, results, end] = [h("span", { role: "status" }), h("div.found"), h("div.pager")];
+  const label = (path) =>
+    nameOf(path).split(wanted).map((part, place) => [place > 0 && h("mark", wanted), part]);
+  const rows = [];
+  let next = "";
+
+  async function search() {
+    const enough = rows.length + PAGE_ROWS;
+    fill(status, "Searching…");
+    fill(end);
+    try {
+      while (next !== null && rows.length < enough && !signal.aborted) {
+        const page = await get(`ui/search?q=${pathOf(wanted)}&start=${next}&limit=${PAGE_ROWS}`);
+        rows.push(...page.entries);
+        next = page.next;
+        patch(results, page.stale && staleNotice(), rows.length > 0 && keyTable(rows, label));
+      }
+      fill(end, next !== null && button("Find more", search));
+    } catch (error) {
+      fill(end, failure(error, "The search stopped"));
+    }
+    fill(status, `Found ${counted(rows.length, "key")}${next === null ? "" : " so far"}.`);
+  }
+  search();
+  const scope = context.acl.enabled ? "names that your token may read" : "names";
+  const lead = [status, ` The search looks at ${scope}, not at values.`];
+  return [pageHead(`Keys with “${wanted}”`, lead), results, end];
+}

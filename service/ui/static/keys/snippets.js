@@ -1,0 +1,43 @@
+// Commands and code that read a key. They take the token from the environment, never from the page.
+
+import { apiUrl } from "../lib/api.js";
+import { fill, h } from "../lib/dom.js";
+import { command, shellWord } from "../parts/command.js";
+import { button } from "../parts/form.js";
+import { section } from "../parts/layout.js";
+import { exactName, fitsInUrl } from "./paths.js";
+
+export function snippets(path, context) {
+  const texts = Object.entries(snippetsFor(path, context.acl.enabled));
+  const shown = h("div");
+  const choices = texts.map(([label], place) => button(label, () => choose(place), "plain"));
+  function choose(chosen) {
+    choices.forEach((choice, place) => choice.setAttribute("aria-pressed", place === chosen));
+    fill(shown, command(texts[chosen][1]));
+  }
+  choose(0);
+  return section("Copy as", h("div.actions", choices), shown);
+}
+
+function snippetsFor(path, needsToken) {
+  const name = exactName(path);
+  const curl = needsToken ? 'curl -H "X-Consul-Token: $KVORUM_HTTP_TOKEN"' : "curl";
+  if (!fitsInUrl(path)) {
+    const body = shellWord(JSON.stringify([{ KV: { Verb: "get", Key: name } }]));
+    return { curl: `${curl} -X PUT ${shellWord(apiUrl("txn"))} -d ${body}` };
+  }
+  const byUrl = { curl: `${curl} ${shellWord(apiUrl(`kv/${path}?raw`))}` };
+  if (name === null) return byUrl;
+  const node = apiUrl("").replace(/\/v1\/$/, "");
+  const argument = (name.startsWith("-") ? "-- " : "") + shellWord(name);
+  return {
+    ...byUrl,
+    kvorum: `kvorum kv get --addr ${shellWord(node)} ${argument}`,
+    Python: [
+      "from kvorum import Client",
+      "",
+      `with Client(${JSON.stringify(node)}) as client:`,
+      `    print(client.get(${JSON.stringify(name)}).value)`,
+    ].join("\n"),
+  };
+}

@@ -1,0 +1,83 @@
+// Reads and changes keys.
+//
+// An "entry" is `{ path, value, flags, session, version, created, stale }`. Its version is the
+// key's ModifyIndex; 0 stands for a key that does not exist. Keys that do not fit into a URL, such
+// as "a//b", go through /v1/txn.
+
+import { ApiError, get, nullIf, request, send } from "../lib/api.js";
+import { fromBase64, toBase64, toBytes, toLatin1 } from "../lib/bytes.js";
+import { exactName, fitsInUrl } from "./paths.js";
+
+const EVEN_WITHOUT_LEADER = "?consistency=available";
+
+export const absentEntry = (path) => ({ path, value: new Uint8Array(), flags: 0, version: 0 });
+
+/** One page of a folder, from the path `start` on. */
+export const listFolder = (path, start, limit) =>
+  get(`ui/tree?prefix=${path}&start=${start}&limit=${limit}`);
+
+/** What a token may do with a key. Without `accessor`: the user's token. */
+export const accessTo = (path, accessor) =>
+  get(`ui/access?key=${path}${accessor ? `&accessor=${encodeURIComponent(accessor)}` : ""}`);
+
+export async function readKey(path) {
+  const response = fitsInUrl(path)
+    ? await request("GET", `kv/${path}${EVEN_WITHOUT_LEADER}`).catch(nullIf(404))
+    : await transact(path, [{ Verb: "get" }], { changes: false }, EVEN_WITHOUT_LEADER);
+  const found = response?.body[0] ?? response?.body.Results?.[0]?.KV;
+  if (!found) return absentEntry(path);
+  return {
+    path,
+    value: fromBase64(found.Value ?? ""),
+    flags: found.Flags,
+    session: found.Session,
+    version: found.ModifyIndex,
+    created: found.CreateIndex,
+    stale: response.headers.get("X-Kvorum-Consistency") === "stale",
+  };
+}
+
+/**
+ * Replace the value of an entry, and keep its flags and its lock. Return false if the key no longer
+ * has the entry's version. So it is safe to repeat a call whose outcome is unknown.
+ */
+export async function writeKey({ path, flags, session, version }, value, reason) {
+  const headers = reason ? { "X-Change-Reason": toLatin1(toBytes(reason)) } : {};
+  // A plain write resets LockIndex. A write in the name of the lock's holder does not.
+  if (!fitsInUrl(path)) {
+    const write = { Value: toBase64(value), Flags: flags };
+    const operations = session
+      ? [{ Verb: "check-index", Index: version }, { Verb: "lock", Session: session, ...write }]
+      : [{ Verb: "cas", Index: version, ...write }];
+    return Boolean(await transact(path, operations, { headers }));
+  }
+  if (session) headers["If-Match"] = `"${version}"`;
+  const target = `kv/${path}?flags=${flags}&${session ? `acquire=${session}` : `cas=${version}`}`;
+  return Boolean(await send("PUT", target, { body: value, headers }).catch(nullIf(412)));
+}
+
+/** Delete an entry. Return false if the key no longer has the entry's version. */
+export async function deleteKey({ path, version }) {
+  if (fitsInUrl(path)) return send("DELETE", `kv/${path}?cas=${version}`);
+  return Boolean(await transact(path, [{ Verb: "delete-cas", Index: version }]));
+}
+
+export const deleteFolder = (path) =>
+  fitsInUrl(path) ? send("DELETE", `kv/${path}?recurse`) : transact(path, [{ Verb: "delete-tree" }]);
+
+/** Run operations on one key. Return the response, or null if a condition did not hold. */
+async function transact(path, operations, options = {}, query = "") {
+  const Key = exactName(path);
+  if (Key === null) {
+    throw new ApiError("This name fits neither into a URL nor into JSON.", { status: 400 });
+  }
+  // Large integers are strings in the UI, but the node expects numbers.
+  const body = JSON.stringify(operations.map((operation) => ({ KV: { ...operation, Key } })))
+    .replace(/(,"(?:Flags|Index)":)"(\d+)"/g, "$1$2");
+  try {
+    return await request("PUT", `txn${query}`, { ...options, body });
+  } catch (error) {
+    if (error.status === 409 && !error.denied && !error.uncertain) return null;
+    throw error;
+  }
+}

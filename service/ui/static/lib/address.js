@@ -1,0 +1,14 @@
+// The addresses of the UI. All of them are relative to ROOT, so the UI works below any path.
+
+/** The URL that ends with "/ui/". */
+export const ROOT = new URL(document.baseURI);
+
+/** Add a query to a path. Parameters without a value are left out. */
+export function withQuery(path, parameters) {
+  const query = String(new URLSearchParams(Object.entries(parameters).filter(([, value]) => value)));
+  if (!query) return path;
+  return path + (path.includes("?") ? "&" : "?") + query.replaceAll("%2F", "/");
+}
+
+/** The present address, relative to ROOT. */
+export const here = () => location.pathname.slice(ROOT.pathname.length) + location.search;

@@ -1,0 +1,90 @@
+// Sends requests to the node's HTTP API.
+
+import { ROOT } from "./address.js";
+import { token } from "./token.js";
+
+const API = new URL("../v1/", ROOT);
+const TIMEOUT_MS = 60_000;
+
+/**
+ * A request has failed.
+ *
+ * `status` is 0 if no response arrived. `denied` is the header X-Kvorum-Denied. If `uncertain` is
+ * true, the request was a change that may still have taken effect.
+ */
+export class ApiError extends Error {
+  constructor(message, { status = 0, denied = null, uncertain = false }) {
+    super(message);
+    Object.assign(this, { status, denied, uncertain });
+  }
+}
+
+/** The full URL of a path below "/v1/". */
+export const apiUrl = (path) => API.href + path;
+
+/**
+ * Send a request, and return the response as soon as its headers have arrived.
+ *
+ * @param options Those of `fetch`. In addition, `json` is a body that is sent as JSON, `secret` is
+ *     a token other than the user's, and `changes: false` marks a POST that only reads.
+ * @throws {ApiError} if no response arrives, or if its status is not 2xx.
+ */
+export async function open(method, path, options = {}) {
+  const { json, secret = token(), changes = method !== "GET" } = options;
+  const headers = new Headers(options.headers);
+  if (secret) headers.set("X-Consul-Token", secret);
+  if (json) headers.set("Content-Type", "application/json");
+  const response = await fetch(apiUrl(path), {
+    method,
+    headers,
+    body: json ? JSON.stringify(json) : options.body,
+    signal: options.signal ?? AbortSignal.timeout(TIMEOUT_MS),
+    cache: "no-store",
+    redirect: "error", // A redirect would lead to another key.
+  }).catch(() => noAnswer(changes));
+  if (!response.ok) throw await errorOf(response, changes);
+  return response;
+}
+
+/** Send a request as `open` does, and return the decoded `body` and the `headers`. */
+export async function request(method, path, options = {}) {
+  const response = await open(method, path, options);
+  const text = await response.text().catch(() => noAnswer(options.changes ?? method !== "GET"));
+  return { body: text ? parseJson(text) : null, headers: response.headers };
+}
+
+/** Send a request as `open` does, and return the decoded body. */
+export const send = async (...parameters) => (await request(...parameters)).body;
+
+export const get = (path, options) => send("GET", path, options);
+
+/** Return a handler for `catch` that turns one status into null. */
+export const nullIf = (status) => (error) => {
+  if (error.status !== status) throw error;
+  return null;
+};
+
+/** Parse JSON. An integer that a Number would round, such as 64-bit flags, becomes a string. */
+function parseJson(text) {
+  const isTooLarge = (literal) => /^\d+$/.test(literal) && !Number.isSafeInteger(Number(literal));
+  const literals = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
+  return JSON.parse(text.replace(literals, (one) => (isTooLarge(one) ? `"${one}"` : one)));
+}
+
+function noAnswer(uncertain) {
+  throw new ApiError("The node did not answer.", { uncertain });
+}
+
+async function errorOf(response, changes) {
+  const { status, headers } = response;
+  const isProblem = headers.get("Content-Type")?.includes("problem+json");
+  const detail = isProblem ? response.json().then((problem) => problem.detail) : response.text();
+  const parts = [await detail.catch(() => ""), headers.get("X-Kvorum-Reason")].filter(Boolean);
+  // The error of a proxy has no outcome, and the node may have received the request.
+  const outcome = headers.get("X-Kvorum-Outcome") ?? (status >= 500 ? "unknown" : "rejected");
+  return new ApiError(parts.join(": ") || `The response has the status ${status}.`, {
+    status,
+    denied: headers.get("X-Kvorum-Denied"),
+    uncertain: changes && outcome === "unknown",
+  });
+}

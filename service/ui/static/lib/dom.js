@@ -1,0 +1,86 @@
+// Creates and updates elements. Strings always enter the page as text, never as markup.
+
+const SVG = "http://www.w3.org/2000/svg";
+
+/**
+ * Create an HTML element: `h("a.button", { href }, "Edit")`.
+ *
+ * The attributes are optional. An attribute whose value is a function is an event handler.
+ * Attributes and children that are `false`, `null` or `undefined` are left out.
+ */
+export function h(selector, ...content) {
+  const [tag, ...classes] = selector.split(".");
+  return build(document.createElement(tag), classes, content);
+}
+
+/** Create an SVG element, in the same way as `h`. */
+export function svg(selector, ...content) {
+  const [tag, ...classes] = selector.split(".");
+  return build(document.createElementNS(SVG, tag), classes, content);
+}
+
+/** Replace the children of an element. */
+export function fill(parent, ...children) {
+  parent.replaceChildren(fragment(children));
+}
+
+/**
+ * Make the children of an element equal to `children`, and change as little as possible.
+ * Parts that update by themselves use this function, because it keeps the focus and the selection.
+ * Such parts may only have click handlers.
+ */
+export function patch(parent, ...children) {
+  patchChildren(parent, fragment(children));
+}
+
+/** Move the focus to an element, even if the Tab key does not reach it. */
+export function focus(element, options) {
+  if (element.tabIndex < 0) element.tabIndex = -1;
+  element.focus(options);
+}
+
+const isPresent = (value) => value !== false && value !== null && value !== undefined;
+
+function fragment(children) {
+  const result = new DocumentFragment();
+  for (const child of children.flat(Infinity).filter(isPresent)) result.append(child);
+  return result;
+}
+
+function build(element, classes, content) {
+  const attributes = content[0]?.constructor === Object ? content.shift() : {};
+  for (const [name, value] of Object.entries(attributes)) {
+    if (typeof value === "function") element[name] = value;
+    else if (isPresent(value)) element.setAttribute(name, value === true ? "" : value);
+  }
+  element.classList.add(...classes);
+  element.append(fragment(content));
+  return element;
+}
+
+function patchChildren(parent, wanted) {
+  const before = [...parent.childNodes];
+  const after = [...wanted.childNodes];
+  after.forEach((node, place) => {
+    if (before[place]) patchNode(before[place], node);
+    else parent.append(node);
+  });
+  for (const node of before.slice(after.length)) node.remove();
+}
+
+function patchNode(node, wanted) {
+  if (node.nodeName !== wanted.nodeName) {
+    node.replaceWith(wanted);
+  } else if (node instanceof Text) {
+    if (node.data !== wanted.data) node.data = wanted.data;
+  } else {
+    for (const name of node.getAttributeNames()) {
+      if (!wanted.hasAttribute(name)) node.removeAttribute(name);
+    }
+    for (const { name, value } of wanted.attributes) {
+      if (node.getAttribute(name) !== value) node.setAttribute(name, value);
+    }
+    node.onclick = wanted.onclick;
+    patchChildren(node, wanted);
+  }
+}

@@ -1,0 +1,51 @@
+// Writes numbers, sizes and times for people.
+
+const NUMBER = new Intl.NumberFormat("en-US");
+const LIST = new Intl.ListFormat("en-GB");
+const SMALL = ["no", "one", "two", "three", "four", "five", "six", "seven", "eight", "nine"];
+const BYTE_UNITS = ["KiB", "MiB", "GiB", "TiB", "PiB"];
+
+/** Stands in the place of a value that is not known. */
+export const UNKNOWN = "–";
+
+/** "40,204". Accepts a BigInt too. */
+export const number = (value) => NUMBER.format(value);
+
+/** "three", or "12". */
+export const spelled = (value) => SMALL[value] ?? number(value);
+
+/** "1 key", or "2,318 keys". */
+export const counted = (value, one, many = `${one}s`) =>
+  `${number(value)} ${value === 1 ? one : many}`;
+
+/** "n1, n2 and n3". */
+export const listed = (names) => LIST.format(names);
+
+/** "262 bytes", or "38.1 GiB". */
+export function size(bytes) {
+  if (bytes < 1024) return counted(bytes, "byte");
+  const power = Math.min(Math.floor(Math.log2(bytes) / 10), BYTE_UNITS.length);
+  return `${(bytes / 1024 ** power).toFixed(1)} ${BYTE_UNITS[power - 1]}`;
+}
+
+/** "2.5 ms", "48 s", "12 min" or "3 h". */
+export function duration(ms) {
+  if (ms < 1000) return `${Number(ms.toPrecision(2))} ms`;
+  if (ms < 120_000) return `${Number((ms / 1000).toFixed(ms < 10_000 ? 1 : 0))} s`;
+  if (ms < 7_200_000) return `${Math.round(ms / 60_000)} min`;
+  return `${number(Math.round(ms / 3_600_000))} h`;
+}
+
+/** "14:02:11", in the browser's time zone. */
+export const clock = (timeMs) => new Date(timeMs).toTimeString().slice(0, 8);
+
+/** "14:02:11.625". */
+export const exactClock = (timeMs) =>
+  `${clock(timeMs)}.${String(Math.floor(timeMs % 1000)).padStart(3, "0")}`;
+
+/** "14:02" for a time of today, and "3 Dec 2026, 14:02" for any other day. */
+export function moment(timeMs) {
+  const date = new Date(timeMs);
+  const dateStyle = date.toDateString() === new Date().toDateString() ? undefined : "medium";
+  return date.toLocaleString("en-GB", { dateStyle, timeStyle: "short" });
+}

@@ -1,0 +1,61 @@
+// The controls for pause and replay.
+
+import { h, patch } from "../lib/dom.js";
+import { clock, exactClock } from "../lib/words.js";
+import { button } from "../parts/form.js";
+import { storyOf } from "./story.js";
+
+const MILESTONES_MAX = 6;
+// A replay of a milestone begins with the steps that led to it, up to this much earlier.
+const LEAD_IN_MS = 3000;
+
+export const reducedMotion = matchMedia("(prefers-reduced-motion: reduce)");
+
+/** Return the controls as `element`, and the function `update` that brings them up to date. */
+export function controls(player, recording) {
+  const buttons = h("div.actions");
+  const time = h("time");
+  const milestones = h("div.milestones");
+  const slider = h("input", { type: "range", step: 500, "aria-label": "Moment" });
+  slider.oninput = () => player.set("paused", slider.valueAsNumber);
+
+  function update() {
+    const { mode, timeMs } = player;
+    const max = Math.floor(recording.nowMs / 500) * 500;
+    const min = Math.min(max - 500, Math.ceil(recording.overviews[0].at_ms / 500) * 500);
+    Object.assign(slider, { min, max, value: timeMs, ariaValueText: clock(timeMs) });
+    patch(time, mode === "live" ? clock(timeMs) : exactClock(timeMs));
+    patch(buttons, playerButtons(player));
+    patch(milestones, milestoneButtons(player, storyOf(recording)));
+  }
+  return { element: h("div.controls", buttons, slider, time, milestones), update };
+}
+
+function playerButtons(player) {
+  // With `disabled`, a button would lose the focus at the end of the story.
+  const optional = (label, possible, act) =>
+    h("button", { "aria-disabled": String(!possible), onclick: () => possible && act() }, label);
+  const stepTo = (label, find) =>
+    optional(label, find(), () => player.set("paused", find()?.at_ms));
+  return [
+    player.mode === "paused"
+      ? button("Play", () => player.set("replay"), "primary")
+      : button("Pause", () => player.set("paused"), "primary"),
+    stepTo("Back", () => player.previousStep),
+    stepTo("Next", () => player.nextStep),
+    optional("Go live", player.mode !== "live", () => player.set("live")),
+  ];
+}
+
+function milestoneButtons(player, story) {
+  const milestones = story.filter((step) => step.milestone).slice(-MILESTONES_MAX);
+  if (milestones.length === 0) return "This tab records the last 15 minutes for replay.";
+  const replay = ({ at_ms }) => {
+    const start = story.find((step) => step.at_ms > at_ms - LEAD_IN_MS);
+    player.set(reducedMotion.matches ? "paused" : "replay", start.at_ms);
+  };
+  return [
+    "Replay slowly:",
+    milestones.map((step) => button(step.milestone, () => replay(step), "plain")),
+  ];
+}

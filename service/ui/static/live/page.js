@@ -1,0 +1,97 @@
+// The live page: the real messages of the cluster, drawn and explained.
+
+import { cluster, recordInBackground } from "../cluster/connection.js";
+import { following } from "../cluster/nodes.js";
+import { h, patch } from "../lib/dom.js";
+import { exactClock, spelled } from "../lib/words.js";
+import { button } from "../parts/form.js";
+import { pageHead } from "../parts/layout.js";
+import { controls, reducedMotion } from "./controls.js";
+import { logs } from "./logs.js";
+import { Player } from "./player.js";
+import { ring, ringLegend } from "./ring.js";
+import { sceneAt } from "./scene.js";
+import { storyOf } from "./story.js";
+
+const TEXT_EVERY_MS = 100; // Only the ring moves, so only the ring is drawn in every frame.
+const HEADLINE_MS = 10_000;
+const STEPS_MAX = 6;
+
+export function livePage({ signal }) {
+  // The user may stop a node in a terminal that covers the browser.
+  recordInBackground(signal);
+  const { recording } = cluster;
+  const player = new Player(recording);
+  const bar = controls(player, recording);
+  const [drawing, steps, strips] = [h("div"), h("div"), h("div")];
+  const telling = h("div.telling", { role: "status" });
+  const stage = h("div.following", { hidden: true },
+    h("div.stage", h("div", drawing, ringLegend()), h("div", telling, steps)),
+    bar.element,
+    strips);
+
+  let textAgeMs = Infinity;
+  everyFrame(signal, (elapsedMs) => {
+    stage.hidden = !cluster.overview;
+    if (stage.hidden) return;
+    player.advance(elapsedMs);
+    const scene = sceneAt(recording, player.timeMs);
+    const mayDrawFlights = player.mode === "paused" || !reducedMotion.matches;
+    patch(drawing, ring(scene, mayDrawFlights ? player.flights : []));
+    textAgeMs += elapsedMs;
+    if (textAgeMs < TEXT_EVERY_MS) return;
+    textAgeMs = 0;
+    const past = storyOf(recording).filter((step) => step.at_ms <= player.timeMs);
+    const { text, why } = headline(scene, past.at(-1), player);
+    patch(telling, h("p.sentence", text), h("p.quiet", why));
+    patch(steps, past.length > 0 ? stepList(past, player) : invitation(scene));
+    patch(strips, logs(scene));
+    bar.update();
+  });
+  return [following(signal, introduction), stage];
+}
+
+function everyFrame(signal, draw) {
+  let lastMs;
+  requestAnimationFrame(function frame(nowMs) {
+    if (signal.aborted) return;
+    requestAnimationFrame(frame);
+    draw(nowMs - (lastMs ?? nowMs));
+    lastMs = nowMs;
+  });
+}
+
+function introduction({ voters, quorum }) {
+  if (voters < 2) {
+    return pageHead("One node decides alone", "With three nodes, the cluster survives a failure.");
+  }
+  return pageHead(`How ${spelled(voters)} nodes agree`,
+    "Every node keeps the same list of changes, the log. One node leads, and sends each change to"
+    + ` the others. A change is safe once ${spelled(quorum)} of the ${spelled(voters)} have it.`);
+}
+
+function headline(scene, step, player) {
+  if (cluster.lost && player.mode === "live") {
+    return { text: `${scene.node} sends no more events.`, why: "This is the last known state." };
+  }
+  if (step && player.timeMs - step.at_ms < HEADLINE_MS) return step;
+  if (scene.state !== "healthy" || !scene.leader) return { text: scene.summary, why: scene.detail };
+  return {
+    text: `${scene.leader} leads, and all is well.`,
+    why: "The leader sends a heartbeat several times a second. If the heartbeats stop, the other"
+      + " nodes elect a new leader. The drawing shows a sample of the real messages.",
+  };
+}
+
+function stepList(past, player) {
+  const row = ({ at_ms, text }) =>
+    h("li", button([h("time", exactClock(at_ms)), text], () => player.set("paused", at_ms)));
+  return h("ol.events", past.slice(-STEPS_MAX).reverse().map(row));
+}
+
+function invitation({ leader, node, spare_voters }) {
+  if (!leader || spare_voters < 1) return null;
+  return h("p.empty",
+    "To see an election, ", h("a", { href: "members/transfer" }, "transfer the leadership"),
+    leader === node ? `. Or open this page at another node, and stop ${leader}.` : ` or stop ${leader}.`);
+}

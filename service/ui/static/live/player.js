@@ -1,0 +1,61 @@
+// Decides which moment the live page shows.
+//
+// An election takes a few milliseconds. So a replay stops its clock at each step of the story,
+// until the step's sentence can be read and its messages have arrived.
+
+import { flightsAt } from "./scene.js";
+import { storyOf } from "./story.js";
+
+const STEP_MS = 3000;
+
+export class Player {
+  /** "live", "paused" or "replay". */
+  mode = "live";
+  #recording;
+  #timeMs = 0;
+  #heldMs = 0;
+
+  constructor(recording) {
+    this.#recording = recording;
+  }
+
+  get timeMs() {
+    return this.mode === "live" ? this.#recording.nowMs : this.#timeMs;
+  }
+
+  get previousStep() {
+    return storyOf(this.#recording).findLast((step) => step.at_ms < this.timeMs);
+  }
+
+  get nextStep() {
+    return storyOf(this.#recording).find((step) => step.at_ms > this.timeMs);
+  }
+
+  /** The messages to draw, each with its `progress` from 0 to 1. */
+  get flights() {
+    const { routine, events } = this.#recording;
+    if (this.mode === "live") return [routine, events].flatMap((of) => flightsAt(of, this.timeMs));
+    const progress = this.mode === "paused" ? 0.5 : this.#heldMs / STEP_MS;
+    const ofStep = this.#heldStep?.messages.map((message) => ({ ...message, progress }));
+    return ofStep ?? flightsAt(routine, this.timeMs);
+  }
+
+  /** Continue in `mode`, at `timeMs`. */
+  set(mode, timeMs = this.timeMs) {
+    this.mode = mode;
+    this.#timeMs = timeMs;
+    this.#heldMs = 0;
+  }
+
+  /** Let `elapsedMs` of real time pass. */
+  advance(elapsedMs) {
+    if (this.mode !== "replay") return;
+    this.#heldMs += elapsedMs;
+    if (this.#heldStep && this.#heldMs < STEP_MS) return;
+    this.set("replay", Math.min(this.timeMs + elapsedMs, this.nextStep?.at_ms ?? Infinity));
+  }
+
+  get #heldStep() {
+    return storyOf(this.#recording).find((step) => step.at_ms === this.timeMs);
+  }
+}

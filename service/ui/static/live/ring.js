@@ -1,0 +1,103 @@
+// Draws the nodes in a ring, with the messages between them.
+
+import { activityOf } from "../cluster/nodes.js";
+import { h, svg } from "../lib/dom.js";
+import { number } from "../lib/words.js";
+
+const RING = { width: 205, height: 170 }; // The two radii of an ellipse.
+const NODE_RADIUS = 40;
+const MARGIN = 72;
+const LANE = 7; // Messages keep to the right, so that a reply does not cover a request.
+const NAME_CHARACTERS_MAX = 8;
+
+const MESSAGES = {
+  heartbeat: () => svg("circle.heartbeat", { r: 4 }),
+  append: () => svg("rect.entries", { x: -9, y: -6, width: 18, height: 12, rx: 2 }),
+  "append-accepted": () => svg("circle.accepted", { r: 3.5 }),
+  "append-rejected": () => speech("I have a gap"),
+  "pre-vote-request": () => speech("would you?"),
+  "pre-vote": ({ granted }) => speech(granted ? "I would" : "no"),
+  "vote-request": () => speech("vote for me"),
+  vote: ({ granted }) => speech(granted ? "my vote" : "no"),
+  "timeout-now": () => speech("take over"),
+  snapshot: () => speech("all data"),
+};
+
+export function ring(scene, flights) {
+  const { nodes, term, leader } = scene;
+  const places = new Map(nodes.map((node, index) => [node.name, placeOf(index, nodes.length)]));
+  const top = -RING.height - MARGIN;
+  const bottom = Math.max(0, ...[...places.values()].map(({ y }) => y)) + MARGIN;
+  const viewBox = `-260 ${top} 520 ${bottom - top}`;
+  const states = nodes.map((node) => `${node.name}: ${activityOf(node).word}`).join(", ");
+  const pairs = nodes.flatMap((one, index) => nodes.slice(0, index).map((other) => [one, other]));
+  return svg("svg.ring", { viewBox, role: "img", "aria-label": `Term ${term}. ${states}` },
+    svg("g", pairs.map((pair) => link(pair, places, leader))),
+    svg("text.term", { y: -14 }, `Term ${number(term)}`),
+    svg("text.caption", { y: 12 }, leader ? `${short(leader)} leads` : "no leader"),
+    svg("g", flights.map((flight) => message(flight, places))),
+    svg("g", nodes.map((node) => disc(node, places.get(node.name), scene))));
+}
+
+export function ringLegend() {
+  const item = (kind, text) =>
+    h("li", svg("svg", { viewBox: "-10 -7 20 14", "aria-hidden": "true" }, MESSAGES[kind]()), text);
+  return h("ul.legend",
+    item("heartbeat", "“I still lead”"),
+    item("append", "new entries"),
+    item("append-accepted", "“I have them”"));
+}
+
+function placeOf(index, count) {
+  const angle = (2 * Math.PI * index) / count;
+  return { x: RING.width * Math.sin(angle), y: -RING.height * Math.cos(angle) };
+}
+
+/** Long names of nodes usually differ at their end. */
+const short = (name) =>
+  name.length > NAME_CHARACTERS_MAX ? `…${name.slice(1 - NAME_CHARACTERS_MAX)}` : name;
+
+function link(pair, places, leader) {
+  const [from, to] = pair.map((node) => places.get(node.name));
+  const isBroken = pair.some((node) => node.health === "down");
+  const kind = isBroken ? "broken" : pair.some((node) => node.name === leader) && "used";
+  return svg("line.link", { class: kind, x1: from.x, y1: from.y, x2: to.x, y2: to.y });
+}
+
+function disc(node, { x, y }, { voters, term }) {
+  const isDeposed = node.role === "leader" && node.term < term && node.health === "healthy";
+  const { word, kind } = isDeposed ? { word: "led before", kind: "unknown" } : activityOf(node);
+  const isCandidate = kind === "candidate";
+  return svg("g.node", { class: kind, transform: `translate(${x} ${y})` },
+    svg("title", node.name),
+    svg("circle.body", { r: NODE_RADIUS }),
+    svg("text.label", short(node.name)),
+    svg("text.caption", { y: (y < -1 ? -1 : 1) * (NODE_RADIUS + 22) },
+      isCandidate ? `${node.votes} of ${voters} votes` : word),
+    isCandidate && svg("circle.votes", {
+      r: NODE_RADIUS + 7,
+      pathLength: voters,
+      "stroke-dasharray": `${node.votes} ${voters}`,
+    }));
+}
+
+function message(flight, places) {
+  const [from, to] = [places.get(flight.node), places.get(flight.to)];
+  if (!from || !to || from === to) return null;
+  const [dx, dy] = [to.x - from.x, to.y - from.y];
+  const aside = LANE / Math.hypot(dx, dy);
+  const x = from.x + dx * flight.progress - dy * aside;
+  const y = from.y + dy * flight.progress + dx * aside;
+  const turn = `rotate(${(Math.atan2(dy, dx) * 180) / Math.PI})`;
+  const shape = MESSAGES[flight.kind]?.(flight);
+  const arrow = shape?.matches(".speech")
+    && svg("path.arrow", { d: "M-62 0H62m-7-5l7 5l-7 5", transform: turn });
+  return svg("g", { transform: `translate(${x} ${y})` }, arrow, shape);
+}
+
+function speech(text) {
+  const width = 16 + 6.6 * text.length;
+  return svg("g.speech",
+    svg("rect", { x: -width / 2, y: -12, width, height: 24, rx: 4 }),
+    svg("text", text));
+}

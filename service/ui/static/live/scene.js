@@ -1,0 +1,46 @@
+// Computes the cluster at one moment of the recording. Live view, pause and replay all use this.
+
+// A real message needs about a millisecond. It is drawn for longer, so that the eye can follow it.
+const FLIGHT_MS = 500;
+// For this long, an overview can still show a node's earlier role.
+const OVERVIEW_LAG_MS = 2000;
+// A reply starts when its request has arrived. These are the delays, in flights.
+const DELAYS = {
+  "append-accepted": 1,
+  "append-rejected": 1,
+  "pre-vote": 1,
+  "vote-request": 2,
+  vote: 3,
+};
+
+/** The overview at `timeMs`, with exact roles and terms, and with the `votes` of each node. */
+export function sceneAt(recording, timeMs) {
+  const overview = recording.overviewAt(timeMs);
+  const past = recording.events.filter((event) => event.at_ms <= timeMs);
+  const nodes = overview.nodes.map((node) => nodeAfter(past, node, overview.at_ms));
+  const term = Math.max(overview.term, ...nodes.map((node) => node.term));
+  const leads = (node) => node.role === "leader" && node.term === term && node.health !== "down";
+  return { ...overview, nodes, term, leader: nodes.find(leads)?.name };
+}
+
+function nodeAfter(events, reported, reportedMs) {
+  const node = { ...reported };
+  for (const event of events.filter((one) => one.node === node.name)) {
+    if (event.before) node.health = event.kind;
+    if (event.at_ms < reportedMs - OVERVIEW_LAG_MS || event.term < node.term) continue;
+    if (event.kind === "role") Object.assign(node, { role: event.role, term: event.term });
+    if (event.kind === "vote") node.term = event.term;
+  }
+  const isVote = ({ kind, granted, to, term }) =>
+    kind === "vote" && granted && to === node.name && term === node.term;
+  node.votes = new Set([node.name, ...events.filter(isVote).map((vote) => vote.node)]).size;
+  return node;
+}
+
+/** The messages that are on their way at `timeMs`, each with its `progress` from 0 to 1. */
+export function flightsAt(events, timeMs) {
+  const progress = (event) => (timeMs - event.seen_ms) / FLIGHT_MS - (DELAYS[event.kind] ?? 0);
+  return events
+    .filter((event) => event.to && progress(event) >= 0 && progress(event) < 1)
+    .map((event) => ({ ...event, progress: progress(event) }));
+}

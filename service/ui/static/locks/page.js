@@ -1,0 +1,90 @@
+// Sessions, and the keys that they have locked.
+
+import { staleNotice } from "../keys/parts.js";
+import { keyHref, nameOf } from "../keys/paths.js";
+import { withQuery } from "../lib/address.js";
+import { get, send } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { go, reload } from "../lib/router.js";
+import { counted, duration } from "../lib/words.js";
+import { button, confirmByName } from "../parts/form.js";
+import { facts, pageHead, quiet, section, separated, table } from "../parts/layout.js";
+import { notice } from "../parts/notice.js";
+
+const PAGE_ROWS = 200;
+
+export async function locksPage({ rest, query, signal, context }) {
+  const [sessions, locks] = await Promise.all([
+    get("session/list?consistency=available"),
+    allLocks(signal),
+  ]);
+  const held = Map.groupBy(locks.entries, (row) => row.session);
+  const known = new Map(sessions.map((session) => [session.ID, session]));
+  if (rest) return sessionPage(known.get(rest), held.get(rest));
+
+  // A token can see a lock without seeing its session. Sessions with locks come first.
+  const ids = [...new Set([...held.keys(), ...known.keys()])];
+  const start = Number(query.get("from")) || 0;
+  const end = start + PAGE_ROWS;
+  const rows = ids.slice(start, end).map((id) => sessionRow(known.get(id), held.get(id)));
+  return [
+    pageHead(`${counted(ids.length, "session holds", "sessions hold")} ${counted(locks.entries.length, "lock")}.`,
+      [
+        "A program opens a session to lock keys. When the session ends, its locks end too.",
+        context.acl.enabled && " You see only what your token may read.",
+      ],
+      button("Refresh", () => reload())),
+    locks.stale && staleNotice(),
+    rows.length > 0 && table("sessions", ["Session", "Locked keys", "Node", "Expires"], rows),
+    end < ids.length && h("p.pager", h("a", { href: withQuery("locks", { from: end }) }, "Next")),
+  ];
+}
+
+async function allLocks(signal) {
+  const entries = [];
+  let page = { next: "" };
+  while (page.next !== null && !signal.aborted) {
+    page = await get(`ui/locks?limit=500&start=${page.next}`);
+    entries.push(...page.entries);
+  }
+  return { entries, stale: page.stale };
+}
+
+const sessionName = ({ Name, ID }) => Name || ID.slice(0, 8);
+
+const expiry = ({ TTL }) => (/[1-9]/.test(TTL) ? `after ${TTL} without renewal` : "never");
+
+function keyLinks(rows) {
+  const link = ({ path }) => h("a", { href: keyHref(path) }, h("code", nameOf(path)));
+  return rows ? separated(rows.map(link)) : quiet("none");
+}
+
+function sessionRow(session, rows) {
+  if (!session) return [quiet("not visible"), keyLinks(rows), null, null];
+  const link = h("a", { href: `locks/${session.ID}` }, sessionName(session));
+  return [link, keyLinks(rows), session.Node, expiry(session)];
+}
+
+function sessionPage(session, rows) {
+  if (!session) return pageHead("This session has ended, or your token may not see it.");
+  const name = sessionName(session);
+  const effect = session.Behavior === "delete" ? "deletes its locked keys" : "releases its locks";
+  async function submit() {
+    await send("PUT", `session/destroy/${session.ID}`);
+    return go("locks", notice("good", `The session ${name} has ended`));
+  }
+  return [
+    pageHead(`Session ${name}`),
+    h("div.narrow",
+      facts({
+        ID: h("code", session.ID),
+        "Locked keys": keyLinks(rows),
+        Node: session.Node,
+        Expires: expiry(session),
+        "Lock delay": duration(session.LockDelay / 1e6),
+      }),
+      section("End this session", null,
+        h("p", `Ending the session ${effect}. Its program may not notice this at once.`),
+        confirmByName({ name, label: "End the session", back: "locks", submit }))),
+  ];
+}

@@ -1,0 +1,115 @@
+// One change of the members: first a preview of its effect, then the change.
+
+import { withQuery } from "../lib/address.js";
+import { get, send } from "../lib/api.js";
+import { fill, focus, h } from "../lib/dom.js";
+import { go } from "../lib/router.js";
+import { command } from "../parts/command.js";
+import { actions, confirmByName, field, form, input, linkButton, submitButton } from "../parts/form.js";
+import { pageHead, table } from "../parts/layout.js";
+import { notice } from "../parts/notice.js";
+
+const MEMBERS = "cluster/members";
+const pathOf = (member) => `${MEMBERS}/${encodeURIComponent(member)}`;
+
+// `run` makes the change, and returns a sentence about the result.
+export const CHANGES = {
+  add: {
+    title: (member) => `Add ${member || "a node"}`,
+    needsNewcomer: true,
+    async run(member, newcomer) {
+      await send("POST", MEMBERS, { json: newcomer });
+      return `${member} was added, and now copies the data`;
+    },
+  },
+  replace: {
+    label: "Replace",
+    title: (member) => `Replace ${member}`,
+    needsNewcomer: true,
+    isDestructive: true,
+    async run(member, newcomer) {
+      await send("POST", MEMBERS, { json: { ...newcomer, replaces: member } });
+      return `${newcomer.name} replaces ${member} as soon as it has copied the data`;
+    },
+  },
+  remove: {
+    label: "Remove",
+    title: (member) => `Remove ${member}`,
+    isDestructive: true,
+    run: (member) => send("DELETE", pathOf(member)).then(() => `${member} was removed`),
+  },
+  promote: {
+    label: "Give a vote",
+    title: (member) => `Give ${member} a vote`,
+    run: (member) => send("POST", `${pathOf(member)}/promote`).then(() => `${member} has a vote`),
+  },
+  demote: {
+    label: "Take the vote",
+    title: (member) => `Take the vote from ${member}`,
+    isDestructive: true,
+    run: (member) => send("POST", `${pathOf(member)}/demote`).then(() => `${member} has no vote`),
+  },
+  transfer: {
+    label: "Make leader",
+    title: (member) => `Transfer the leadership${member && ` to ${member}`}`,
+    nextPage: "live",
+    async run(member) {
+      const { id, members } = await send("POST", withQuery("cluster/transfer", { to: member }));
+      return `The leadership went to ${members.find((one) => one.id === id)?.name ?? id}`;
+    },
+  },
+};
+
+export async function changePage(action, member, context) {
+  const { title, needsNewcomer } = CHANGES[action];
+  const content = needsNewcomer ? newcomerForm(action, member, context) : await preview(action, member);
+  return [pageHead(title(member)), h("div.narrow", content)];
+}
+
+function newcomerForm(action, member, { acl }) {
+  const name = input({ required: true, placeholder: "node4" });
+  const address = input({ required: true, placeholder: "10.0.0.4:8300" });
+  const voter = h("input", { type: "checkbox", checked: true });
+  const effect = h("div.narrow");
+  async function showEffect() {
+    const newcomer = { name: name.value.trim(), address: address.value.trim(), voter: voter.checked };
+    fill(effect, await preview(action, member || newcomer.name, newcomer));
+    focus(effect);
+  }
+  const details = form(showEffect,
+    field("Name of the new node", name),
+    field("Its address for other nodes", address),
+    action === "add" && h("label.choice", voter, "Give it a vote when it has copied the data"),
+    actions(h("button", "Preview the effect")));
+  details.oninput = () => fill(effect);
+  return [
+    h("p", "First start the new node, with an empty data directory and a certificate of this cluster."),
+    command("kvorum server --name NAME --data-dir DIRECTORY --join MEMBER:8300 --join-as by-hand"),
+    acl.enabled && h("p", "With access control on, ", h("code", "kvorum member invite"), " does both steps."),
+    details,
+    effect,
+  ];
+}
+
+async function preview(action, member, newcomer) {
+  const { title, run, isDestructive, nextPage = "members" } = CHANGES[action];
+  const voter = newcomer?.voter === false && "false";
+  const effect = await get(withQuery("cluster/preview", { action, member, voter }));
+  if (!effect.possible) return notice("bad", "This is not possible now", effect.summary);
+
+  const submit = async () => go(nextPage, notice("good", await run(member, newcomer)));
+  const row = (label, name) => [label, ...[effect.before, effect.after].map((at) => Math.max(0, at[name]))];
+  return [
+    h("p", effect.summary),
+    effect.warnings.map((warning) => notice("warning", warning)),
+    table("effect", ["Effect", "Now", "Afterwards"], [
+      row("Nodes with a vote", "voters"),
+      row("Votes that a change needs", "quorum"),
+      row("Nodes that may fail", "spare_voters"),
+    ]),
+    isDestructive
+      ? confirmByName({ name: member, label: title(member), back: "members", submit })
+      : form(submit, actions(submitButton(title(member)), linkButton("Cancel", "members"))),
+    !newcomer && [h("p.quiet", "The same on the command line:"), command(effect.command)],
+  ];
+}

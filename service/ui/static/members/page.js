@@ -1,0 +1,42 @@
+// The members of the cluster, and the changes that each of them allows.
+
+import { activity, addressOf, following, nodeName } from "../cluster/nodes.js";
+import { withQuery } from "../lib/address.js";
+import { h } from "../lib/dom.js";
+import { counted, spelled } from "../lib/words.js";
+import { actions, linkButton } from "../parts/form.js";
+import { pageHead, quiet, table } from "../parts/layout.js";
+import { CHANGES, changePage } from "./change.js";
+
+export function membersPage({ rest, query, signal, context }) {
+  if (Object.hasOwn(CHANGES, rest)) return changePage(rest, query.get("member") ?? "", context);
+  const mayChange = context.may.operator_write;
+  return following(signal, (overview) => [
+    pageHead(`The cluster has ${counted(overview.nodes.length, "member")}.`,
+      [tolerance(overview), !mayChange && ' To change them, a token needs operator = "write".'],
+      mayChange && linkButton("Add a node", "members/add", "primary")),
+    table("members", ["Node", "Role", "Address for nodes", "Address for clients", "Change"],
+      overview.nodes.map((node) => [
+        nodeName(node),
+        activity(node),
+        h("code", node.address),
+        addressOf(node) ? h("a", { href: addressOf(node) }, h("code", node.url)) : quiet("not known"),
+        mayChange ? changeLinks(node, overview.leader) : quiet("not permitted"),
+      ])),
+  ]);
+}
+
+function tolerance({ voters, quorum, spare_voters: spare }) {
+  const needs = `A change needs ${spelled(quorum)} of ${spelled(voters)} votes.`;
+  return `${needs} Right now, ${spelled(Math.max(0, spare))} ${spare > 1 ? "nodes" : "node"} may fail.`;
+}
+
+function changeLinks({ name, voter, health }, leader) {
+  const link = (action) => {
+    const { label, title } = CHANGES[action];
+    const href = withQuery(`members/${action}`, { member: name });
+    return h("a", { href, title: title(name) }, label);
+  };
+  const canLead = voter && health === "healthy" && name !== leader;
+  return actions(canLead && link("transfer"), [voter ? "demote" : "promote", "replace", "remove"].map(link));
+}

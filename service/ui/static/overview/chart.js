@@ -1,0 +1,46 @@
+// A line chart of the last minutes. Its scale begins at zero.
+
+import { KEPT_MS } from "../cluster/recording.js";
+import { h, svg } from "../lib/dom.js";
+import { UNKNOWN, clock } from "../lib/words.js";
+import { section } from "../parts/layout.js";
+
+const SPANS_MS = [60_000, 120_000, 300_000, 600_000];
+
+/**
+ * @param lines For the name of each line, the field of a point that has its values.
+ * @param show Turns a value into text.
+ */
+export function chart(title, lines, show, { points, stepMs, nowMs, milestones }) {
+  const fields = Object.entries(lines);
+  const top = roundUp(Math.max(1, ...points.flatMap((one) => fields.map(([, key]) => one[key]))));
+  const spanMs = SPANS_MS.find((span) => nowMs - span <= (points[0]?.at_ms ?? nowMs)) ?? KEPT_MS;
+  const x = (timeMs) => (100 - (100 * (nowMs - timeMs)) / spanMs).toFixed(2);
+  const y = (value) => (100 - (100 * value) / top).toFixed(2);
+
+  // Where nothing was measured, the line has a gap. "h0" makes a single point visible.
+  const path = (key) =>
+    points.filter((point) => point[key] !== null).map((point, place, measured) => {
+      const continues = point.at_ms - measured[place - 1]?.at_ms < 2 * stepMs;
+      return `${continues ? "L" : "M"}${x(point.at_ms)} ${y(point[key])}h0`;
+    }).join("");
+  const latest = ([name, key]) => {
+    const value = points.at(-1)?.[key] ?? null;
+    return h(`span.${name}`, `${name} `, h("strong", value === null ? UNKNOWN : show(value)));
+  };
+  const marked = milestones.filter((step) => step.at_ms > nowMs - spanMs);
+
+  return section(title, h("p.latest", fields.map(latest)),
+    h("div.chart", { role: "img", "aria-label": `${title}, on a scale up to ${show(top)}` },
+      h("div.scale", [top, top / 2, 0].map((value) => h("span", show(value)))),
+      svg("svg", { viewBox: "0 0 100 100", preserveAspectRatio: "none" },
+        svg("path.grid", { d: "M0 0h100M0 50h100M0 100h100" }),
+        svg("path.milestone", { d: marked.map((step) => `M${x(step.at_ms)} 0v100`).join("") }),
+        fields.map(([name, key]) => svg(`path.${name}`, { d: path(key) }))),
+      h("div.times", h("span", `${spanMs / 60_000} min ago`), h("span", clock(nowMs)))));
+}
+
+function roundUp(value) {
+  const power = 10 ** Math.floor(Math.log10(value));
+  return power * [1, 2, 4, 6, 10].find((factor) => factor * power >= value);
+}

@@ -1,0 +1,64 @@
+// The overview: the state of the cluster in one sentence, then problems, nodes and traffic.
+
+import { cluster } from "../cluster/connection.js";
+import { following, toneOf } from "../cluster/nodes.js";
+import { withQuery } from "../lib/address.js";
+import { h } from "../lib/dom.js";
+import { clock, duration, number } from "../lib/words.js";
+import { storyOf } from "../live/story.js";
+import { command } from "../parts/command.js";
+import { pageHead, section } from "../parts/layout.js";
+import { notice } from "../parts/notice.js";
+import { chart } from "./chart.js";
+import { nodeTable } from "./node-table.js";
+
+const RECENT_MAX = 6;
+
+export const overviewPage = ({ signal }) => following(signal, draw);
+
+function draw(overview) {
+  const milestones = storyOf(cluster.recording).filter((step) => step.milestone);
+  return [
+    h("div", { role: "status" }, headline(overview)),
+    h("div.problems", overview.problems.map(problem)),
+    nodeTable(overview),
+    charts(overview, milestones),
+    recent(milestones),
+  ];
+}
+
+function headline({ summary, detail, at_ms }) {
+  if (!cluster.lost) return pageHead(summary, detail);
+  return pageHead("The state of the cluster is not known.", `These numbers are from ${clock(at_ms)}.`);
+}
+
+function problem({ kind, severity, node, title, detail, remedy, command: text }) {
+  const href = withQuery("members/replace", { member: node });
+  const canReplace = kind === "down" && cluster.overview.leader;
+  return notice(toneOf(severity), title, detail, [
+    h("p", remedy),
+    text && command(text),
+    canReplace && h("p", h("a", { href }, `Replace ${node} with a new node`)),
+  ]);
+}
+
+function charts(overview, milestones) {
+  const data = {
+    points: cluster.recording.traffic,
+    stepMs: overview.traffic.step_ms,
+    nowMs: overview.at_ms,
+    milestones,
+  };
+  const rate = (value) => number(value < 10 ? Number(value.toFixed(1)) : Math.round(value));
+  return h("div.columns",
+    chart("Requests per second", { reads: "reads", writes: "writes" }, rate, data),
+    chart("Mean time of a request", { reads: "read_ms", writes: "write_ms" }, duration, data));
+}
+
+function recent(milestones) {
+  const row = ({ at_ms, text }) => h("li", h("div", h("time", clock(at_ms)), text));
+  return section("Recent events", h("a", { href: "live" }, "Watch it live"),
+    milestones.length > 0
+      ? h("ol.events", milestones.slice(-RECENT_MAX).reverse().map(row))
+      : h("p.empty", "Elections and failures appear here while this tab is open."));
+}

@@ -1,0 +1,66 @@
+// Forms and their fields.
+
+import { fill, h } from "../lib/dom.js";
+import { failure } from "./notice.js";
+
+/** Attributes that stop the browser from correcting or remembering what the user types. */
+export const VERBATIM = { autocomplete: "off", autocapitalize: "off", spellcheck: "false" };
+
+export const input = (attributes) => h("input", { ...VERBATIM, ...attributes });
+
+/** A list of choices. `options` contains pairs of value and label. */
+export const select = (options, chosen) =>
+  h("select",
+    options.map(([value, label]) => h("option", { value, selected: value === chosen }, label)));
+
+export const field = (label, control, hint) =>
+  h("div.field", h("label", h("span", label), control), hint && h("small", hint));
+
+export const button = (label, onclick, kind) =>
+  h("button", { type: "button", onclick, class: kind }, label);
+
+export const linkButton = (label, href, kind) => h("a.button", { href, class: kind }, label);
+
+export const submitButton = (label) => h("button.primary", label);
+
+export const actions = (...controls) => h("div.actions", controls);
+
+/**
+ * A form that calls `submit()`, one call at a time. Ctrl+Enter submits it from any field.
+ * The form shows the element that `submit` returns, or the error that it throws.
+ */
+export function form(submit, ...children) {
+  const outcome = h("div.outcome", { role: "status" });
+  const element = h("form", children, outcome);
+  element.onkeydown = (event) => {
+    if (event.key !== "Enter" || !(event.ctrlKey || event.metaKey)) return;
+    event.preventDefault();
+    element.requestSubmit();
+  };
+  element.onsubmit = async (event) => {
+    event.preventDefault();
+    if (element.classList.contains("busy")) return;
+    element.classList.add("busy");
+    fill(outcome);
+    try {
+      fill(outcome, await submit());
+    } catch (error) {
+      fill(outcome, failure(error));
+    }
+    element.classList.remove("busy");
+    if (outcome.hasChildNodes()) outcome.scrollIntoView({ block: "nearest" });
+  };
+  return element;
+}
+
+/** A form that calls `submit()` only after the user has typed `name`. `back` is an address. */
+export function confirmByName({ name, label, back, submit }) {
+  const confirm = h("button.danger", { disabled: true }, label);
+  const typed = input({ autofocus: true });
+  typed.oninput = () => {
+    confirm.disabled = typed.value.trim() !== name.trim();
+  };
+  return form(() => !confirm.disabled && submit(),
+    field(["Type ", h("code", name), " to confirm"], typed),
+    actions(confirm, linkButton("Cancel", back)));
+}

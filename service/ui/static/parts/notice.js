@@ -1,0 +1,30 @@
+// Messages with their next step. Each state has a shape, a colour and a word.
+
+import { h, svg } from "../lib/dom.js";
+
+const SHAPES = {
+  good: () => svg("circle.solid", { r: 4.5 }),
+  warning: () => [svg("circle", { r: 4.5 }), svg("path.solid", { d: "M-4 .7a4 4 0 0 0 8 0z" })],
+  bad: () => svg("path.cross", { d: "M-4-4l8 8M4-4l-8 8" }),
+  unknown: () => svg("circle", { r: 4.5 }),
+};
+
+/** The shape of a tone: "good", "warning", "bad" or "unknown". Put a word beside it. */
+export const mark = (tone) =>
+  svg(`svg.mark.${tone}`, { viewBox: "-6 -6 12 12", "aria-hidden": "true" }, SHAPES[tone]());
+
+/** A message: what happened on the left, and the optional `remedy` on the right. */
+export const notice = (tone, title, detail, remedy) =>
+  h("div.notice",
+    h("div.cause", mark(tone), h("strong", title), detail && h("p.quiet", detail)),
+    remedy && h("div.remedy", remedy));
+
+/** The message for an error. `title` says what did not happen, if that is certain. */
+export function failure(error, title = "That did not work") {
+  if (error.uncertain) {
+    const advice = "Look at the present state before you try again.";
+    return notice("warning", "The change may or may not have happened", error.message, advice);
+  }
+  const help = error.status === 403 && h("a", { href: "access" }, "What may your token do?");
+  return notice("bad", title, error.message, help);
+}

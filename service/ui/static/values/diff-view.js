@@ -1,0 +1,58 @@
+// Shows two texts side by side, and marks the words that differ.
+
+import { h } from "../lib/dom.js";
+import { counted } from "../lib/words.js";
+import { changes, splitLines, withoutEnd } from "./diff.js";
+
+const CONTEXT_LINES = 3;
+const VISIBLE_ENDS = { "\r": "␍", "\n": "↵" };
+
+export function diffView(beforeTitle, before, afterTitle, after) {
+  const lines = splitLines(before);
+  const rows = [];
+  let next = 0;
+  for (const { start, end, added } of changes(lines, splitLines(after))) {
+    rows.push(unchanged(lines.slice(next, start)), changed(lines.slice(start, end), added));
+    next = end;
+  }
+  return h("div.diff",
+    h("div.pair.titles", h("div.old", beforeTitle), h("div.new", afterTitle)),
+    rows,
+    unchanged(lines.slice(next)));
+}
+
+function unchanged(lines) {
+  const pair = (some) =>
+    h("div.pair", h("div", some.join("")), h("div.echo", { "aria-hidden": "true" }, some.join("")));
+  const folded = lines.slice(CONTEXT_LINES, -CONTEXT_LINES);
+  if (folded.length < CONTEXT_LINES) return pair(lines);
+  return [
+    pair(lines.slice(0, CONTEXT_LINES)),
+    h("details", h("summary", counted(folded.length, "unchanged line")), pair(folded)),
+    pair(lines.slice(-CONTEXT_LINES)),
+  ];
+}
+
+function changed(removed, added) {
+  const side = (selector, line, other) => (line ? h(selector, markWords(line, other)) : h("div"));
+  return Array.from({ length: Math.max(removed.length, added.length) }, (_, place) =>
+    h("div.pair",
+      side("del.old", removed[place], added[place]),
+      side("ins.new", added[place], removed[place])));
+}
+
+/** Mark the words of `line` that `other` does not have. A changed line end becomes visible. */
+function markWords(line, other) {
+  if (!other) return withoutEnd(line);
+  const words = (text) => text.match(/[\p{L}\p{N}_]+|[^]/gu);
+  const own = words(line);
+  const plain = (start, end) => withoutEnd(own.slice(start, end).join(""));
+  const parts = [];
+  let next = 0;
+  for (const { start, end } of changes(own, words(other))) {
+    const marked = own.slice(start, end).map((word) => VISIBLE_ENDS[word] ?? word);
+    parts.push(plain(next, start), end > start && h("mark", marked.join("")));
+    next = end;
+  }
+  return [parts, plain(next)];
+}

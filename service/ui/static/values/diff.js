@@ -1,0 +1,94 @@
+// Compares and merges texts line by line.
+
+// The comparison needs time and memory for each pair of lines. Above this limit, everything between
+// the first and the last difference counts as one change.
+const PAIRS_MAX = 16_000_000;
+const LINE_END = /\r\n|\r|\n/g;
+
+/** Split a text into lines. Each line keeps its line end. */
+export const splitLines = (text) => text.match(/[^\r\n]*(?:\r\n|\r|\n)|[^\r\n]+/g) ?? [];
+
+/** Remove the last line end. */
+export const withoutEnd = (text) => text.replace(/\r?\n?$/, "");
+
+/**
+ * Find the changes that turn the list `before` into the list `after`.
+ * A change `{ start, end, added }` replaces `before.slice(start, end)` with `added`.
+ */
+export function changes(before, after) {
+  const found = [];
+  let [start, next] = [0, 0];
+  for (const [old, fresh] of [...equalPlaces(before, after), [before.length, after.length]]) {
+    if (old > start || fresh > next) {
+      found.push({ start, end: old, added: after.slice(next, fresh) });
+    }
+    [start, next] = [old + 1, fresh + 1];
+  }
+  return found;
+}
+
+/** Combine two edits of the text `base`. Return null if they change the same place. */
+export function merge(base, mine, theirs) {
+  const lines = splitLines(base);
+  const all = [mine, theirs].flatMap((text) => changes(lines, splitLines(text)));
+  all.sort((one, other) => one.start - other.start);
+  const collides = (change, place) => {
+    const next = all[place + 1];
+    const lacksEnd = /[^\r\n]$/.test(change.added.join(""));
+    return next && (next.start < change.end || next.start === change.start || lacksEnd);
+  };
+  return all.some(collides) ? null : apply(lines, all);
+}
+
+/**
+ * Undo what a text field does to line ends: it turns all of them into LF.
+ * Unchanged lines keep their ends from `original`. Other lines get the end that was at their place.
+ */
+export function restoreLineEnds(original, edited) {
+  if (!original.includes("\r")) return edited;
+  const lines = splitLines(original);
+  const ends = original.match(LINE_END);
+  const found = changes(splitLines(original.replace(LINE_END, "\n")), splitLines(edited));
+  for (const change of found) {
+    change.added = change.added.map((line, place) =>
+      line.replace("\n", ends[change.start + place] ?? ends.at(-1)));
+  }
+  return apply(lines, found);
+}
+
+function apply(lines, sortedChanges) {
+  let [text, next] = ["", 0];
+  for (const { start, end, added } of sortedChanges) {
+    text += lines.slice(next, start).join("") + added.join("");
+    next = end;
+  }
+  return text + lines.slice(next).join("");
+}
+
+/** Yield, in order, the pairs of places at which the two lists have the same item. */
+function* equalPlaces(a, b) {
+  const shorter = Math.min(a.length, b.length);
+  let [head, tail] = [0, 0];
+  for (; head < shorter && a[head] === b[head]; head++) yield [head, head];
+  while (head + tail < shorter && a.at(-1 - tail) === b.at(-1 - tail)) tail++;
+  const middle = (list) => list.slice(head, list.length - tail);
+  for (const [i, j] of longestCommonSubsequence(middle(a), middle(b))) yield [head + i, head + j];
+  for (; tail > 0; tail--) yield [a.length - tail, b.length - tail];
+}
+
+function* longestCommonSubsequence(a, b) {
+  if (a.length * b.length > PAIRS_MAX) return;
+  // common[i][j] is the length of the result for a.slice(i) and b.slice(j).
+  const common = Array.from({ length: a.length + 1 }, () => new Uint16Array(b.length + 1));
+  for (let i = a.length - 1; i >= 0; i--) {
+    for (let j = b.length - 1; j >= 0; j--) {
+      common[i][j] =
+        a[i] === b[j] ? common[i + 1][j + 1] + 1 : Math.max(common[i + 1][j], common[i][j + 1]);
+    }
+  }
+  for (let i = 0, j = 0; i < a.length && j < b.length; ) {
+    if (a[i] === b[j]) yield [i++, j++];
+    else if (common[i + 1][j] >= common[i][j + 1]) i++;
+    else j++;
+  }
+}

@@ -1,0 +1,18 @@
+// Adds colours and line numbers to a text field, which also works without this module.
+//
+// The field becomes transparent and lies on top of a coloured copy of its text. So typing, undo and
+// screen readers work as in any text field.
+
+import { h, patch } from "../lib/dom.js";
+import { codeView } from "./code-view.js";
+
+/** Decorate the text field `area`. `format` is the control that selects the format. */
+export function decorate(area, format) {
+  const copy = h("div", { "aria-hidden": "true" });
+  const draw = () => patch(copy, codeView(area.value, format.value));
+  area.addEventListener("input", draw);
+  format.addEventListener("change", draw);
+  draw();
+  area.before(copy);
+  area.parentElement.classList.add("decorated");
+}

@@ -1,0 +1,81 @@
+// The field in which the user edits a value, with a check of the value's format.
+
+import { send } from "../lib/api.js";
+import { fill, h } from "../lib/dom.js";
+import { VERBATIM, button, select } from "../parts/form.js";
+import { mark } from "../parts/notice.js";
+import { restoreLineEnds, splitLines } from "./diff.js";
+import { FORMATS, guessFormat } from "./formats.js";
+
+const CHECK_AFTER_MS = 400;
+
+export class TextField {
+  area = h("textarea", { ...VERBATIM, "aria-label": "Value", rows: 12 });
+  #format = select(Object.entries(FORMATS));
+  #status = h("p.marked", { role: "status" });
+  #original;
+  #guess;
+  #timer;
+
+  /** `keyName()` returns the key's present name, which can reveal the format. */
+  constructor(text, keyName) {
+    this.element = h("div",
+      h("div.editor", this.area),
+      h("div.editor-bar", this.#status, h("label.choice", "Check as", this.#format)));
+    this.text = text;
+    this.#format.value = guessFormat(keyName(), text);
+    // The format of a new value follows what the user types, until the user chooses one.
+    this.#guess = text ? null : () => guessFormat(keyName(), this.area.value);
+    this.#format.onchange = () => {
+      this.#guess = null;
+      this.check();
+    };
+    this.area.oninput = () => {
+      if (this.#guess) this.#format.value = this.#guess();
+      clearTimeout(this.#timer);
+      this.#timer = setTimeout(() => this.check(), CHECK_AFTER_MS);
+    };
+    import("./editor.js").then(({ decorate }) => decorate(this.area, this.#format), console.warn);
+    if (text) this.check();
+  }
+
+  /** The edited text, with the line ends of the original. */
+  get text() {
+    return restoreLineEnds(this.#original, this.area.value);
+  }
+
+  set text(text) {
+    this.#original = text;
+    this.area.value = text;
+    this.area.setSelectionRange(0, 0);
+    this.area.dispatchEvent(new Event("input"));
+  }
+
+  /** Check the text and show the result. Return false only if the text is certainly invalid. */
+  async check() {
+    clearTimeout(this.#timer);
+    const json = { format: this.#format.value, text: this.area.value };
+    if (json.format === "text") {
+      fill(this.#status);
+      return true;
+    }
+    const result = await send("POST", "ui/validate", { json, changes: false })
+      .catch((error) => ({ valid: null, message: error.message }));
+    const isCurrent = json.text === this.area.value && json.format === this.#format.value;
+    if (isCurrent) fill(this.#status, this.#describe(result, FORMATS[json.format]));
+    return result.valid !== false;
+  }
+
+  #describe({ valid, message, line, column }, format) {
+    if (valid) return [mark("good"), `Valid ${format}`];
+    if (valid === null) return [mark("warning"), `Not checked: ${message}`];
+    const jump = line && button(`Go to line ${line}`, () => this.#moveTo(line, column), "plain");
+    return [mark("bad"), h("span", `Not valid ${format}: ${message} `, jump)];
+  }
+
+  #moveTo(line, column) {
+    const place = splitLines(this.area.value).slice(0, line - 1).join("").length + (column ?? 1) - 1;
+    this.area.setSelectionRange(place, place + 1);
+    this.area.focus();
+  }
+}
