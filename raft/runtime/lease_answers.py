@@ -6,7 +6,7 @@ Such a request is an ordinary :class:`ReadIndexRequest` whose number contains th
 flag, and confirms the read by a round of heartbeats.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 
 from raft.core.messages import Heartbeat, Message, ReadIndexRequest, ReadIndexResponse
@@ -28,6 +28,7 @@ class LeaseAnswers:
         self._holds_lease = holds_lease
         self._asked: list[ReadIndexRequest] = []
         self._told: dict[NodeId, int] = {}  # the commit index last sent to each follower
+        self._owed: dict[NodeId, int] = {}  # the commit index that a follower's reads wait for
 
     def take(self, message: Message) -> bool:
         """Keep a read request until the driver's next turn, if the leader may answer the request
@@ -45,6 +46,8 @@ class LeaseAnswers:
         """Create the responses to the kept requests. If this node has no lease, pass the requests
         to the core instead. The core confirms the reads by a round of heartbeats.
         """
+        if not self._asked and not self._owed:
+            return ()
         asked, self._asked = self._asked, []
         node = self._node
         answers: list[Message] = []
@@ -56,14 +59,28 @@ class LeaseAnswers:
                 continue
             peer, commit = question.sender, node.commit_index
             if self._told.get(peer) != commit:
-                # The follower can serve the read only after it has learned this commit index. As
-                # there is no round of heartbeats for this read, send one extra heartbeat with the
-                # index.
-                self._told[peer] = commit
-                answers.append(
-                    Heartbeat(node.node_id, peer, node.term, min(match, commit), node.round_begun)
-                )
+                self._owed[peer] = commit
             answers.append(
                 ReadIndexResponse(node.node_id, peer, node.term, question.context, commit)
             )
-        return tuple(answers)
+        return (*self._announce_commit(), *answers)
+
+    def _announce_commit(self) -> Iterator[Heartbeat]:
+        """Send an extra heartbeat with the commit index to each follower whose reads wait for it.
+        Without it, these reads would wait for the next regular heartbeat.
+
+        A heartbeat may announce only entries that the follower has stored. So a follower that is
+        behind gets another heartbeat when it has stored more.
+        """
+        node = self._node
+        for peer, needed in tuple(self._owed.items()):
+            match = node.match_index(peer)
+            if match is None or not self._holds_lease():  # regular heartbeats take over
+                del self._owed[peer]
+                continue
+            commit = min(match, node.commit_index)
+            if commit >= needed:
+                del self._owed[peer]
+            if commit != self._told.get(peer):
+                self._told[peer] = commit
+                yield Heartbeat(node.node_id, peer, node.term, commit, node.round_begun)

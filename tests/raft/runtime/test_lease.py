@@ -298,6 +298,27 @@ def test_a_follower_s_read_does_not_wait_for_a_heartbeat(run: Run) -> None:
     run(scenario())
 
 
+def test_a_read_at_a_slow_follower_does_not_wait_for_a_heartbeat(run: Run) -> None:
+    """The leader answers the read before the follower has stored the last committed entry. The
+    follower learns the commit index as soon as it has stored that entry.
+    """
+
+    async def scenario() -> None:
+        async with Servers("abc") as servers:
+            leader = await led(servers)
+            follower = await quiet(servers, leader)
+            servers.logs[follower].gate.shut()
+            index = int((await servers[leader].propose([b"x"]))[0].split(b":")[0])
+            read = asyncio.create_task(servers[follower].barrier(lease=True))
+            reads = servers[follower].driver.reads
+            await until(lambda: reads.waits_for_machine, "the leader has answered")
+            servers.logs[follower].gate.open()
+            async with asyncio.timeout(10):
+                assert await read == index
+
+    run(scenario())
+
+
 def test_a_transfer_revokes_the_lease_first(run: Run) -> None:
     """From the call of the transfer on the old leader serves nothing under its lease; nor does a
     node that has stopped.
