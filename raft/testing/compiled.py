@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import NoReturn
 
 import raft
+from raft.testing.plain_classes import expand
 from raft.testing.same_steps import differing, digests
 
 PACKAGE = Path(raft.__file__).parent
@@ -47,6 +48,9 @@ SIMULATOR = (
     "world",
 )
 """The modules of this package in which a schedule spends its time."""
+
+EXPANDED = ("raft/core/messages.py", "raft/core/ready.py")
+"""The modules whose dataclasses are compiled as plain classes."""
 
 
 def sources_hash() -> str:
@@ -75,6 +79,9 @@ def build(parent: Path) -> Path:
         shutil.copytree(
             PACKAGE, copy / "raft", ignore=shutil.ignore_patterns("__pycache__", "build", "*.so")
         )
+        originals = {path: path.read_text() for path in (copy / name for name in EXPANDED)}
+        for path, source in originals.items():
+            path.write_text(expand(source))
         argv = [
             sys.executable,
             "-c",
@@ -82,6 +89,8 @@ def build(parent: Path) -> Path:
             *_modules(copy),
         ]
         subprocess.run(argv, cwd=copy, env=_environment(copy), stdout=subprocess.PIPE, check=True)
+        for path, source in originals.items():
+            path.write_text(source)  # a record names the core by the digest of its sources
         shutil.rmtree(copy / "build", ignore_errors=True)
         copy.rename(target)
     return target

@@ -1,11 +1,15 @@
 """The compiled simulator: its steps are those of the sources."""
 
 from pathlib import Path
+from runpy import run_path
 
 import pytest
 
 import raft
+from raft.core import messages
+from raft.errors import MalformedMessage
 from raft.testing import compiled
+from raft.testing.plain_classes import expand
 
 
 def test_what_is_compiled_exists() -> None:
@@ -14,6 +18,19 @@ def test_what_is_compiled_exists() -> None:
     """
     for name in compiled.SIMULATOR:
         assert (Path(raft.__file__).parent / "testing" / f"{name}.py").is_file()
+
+
+def test_plain_classes_behave_like_their_dataclasses(tmp_path: Path) -> None:
+    """An expanded message keeps its defaults, text, equality, hash and inherited checks."""
+    path = tmp_path / "expanded.py"
+    path.write_text(expand(Path(messages.__file__).read_text()))
+    plain = run_path(str(path))["TimeoutNow"]
+    original = messages.TimeoutNow("a", "b", 3)
+    assert not hasattr(plain, "__dataclass_fields__")
+    assert (repr(plain("a", "b", 3)), hash(plain("a", "b", 3))) == (repr(original), hash(original))
+    assert plain("a", "b", 3) == plain("a", "b", 3, round=0) != plain("a", "b", 3, 1)
+    with pytest.raises(MalformedMessage):
+        plain("a", "a", 3)
 
 
 def test_a_failing_comparison_is_told(
