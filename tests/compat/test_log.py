@@ -8,7 +8,8 @@ import pytest
 
 from service.store.machine import KvMachine
 
-RECORDED = sorted(Path(__file__).parent.glob("level-*.log"))
+RELEASED = sorted(Path(__file__).parent.glob("level-*.txt"))
+RECORDED = [listing.with_suffix(".log") for listing in RELEASED]
 
 
 @pytest.mark.parametrize("path", RECORDED, ids=lambda path: path.stem)
