@@ -23,7 +23,8 @@ KEYS = 1000000
 PAIRS = 1
 GROWTH =
 TEST_OPTIONS =
-UPGRADED_FROM = 83f514ae66236c458c66711ad346e6dc9943f092
+LAST_RELEASE = $$(awk -F '`' '/^Commit `/ { print $$2; exit }' CHANGELOG.md)
+UPGRADED_FROM = 83f514ae66236c458c66711ad346e6dc9943f092 $(LAST_RELEASE)
 
 .POSIX:
 .SUFFIXES:
@@ -118,8 +119,9 @@ renewals: $(STAMP) ## certificates and their authority are replaced under load (
 greedy-client: $(STAMP) ## one client opens 18,000 connections: another client sees no error
 	@$(BIN)/python -m tests.processes.greedy_client
 
-upgrade-test: $(STAMP) ## a cluster of an earlier version (UPGRADED_FROM) is upgraded node by node, under load
-	@old=$$(tests/get-release.sh $(UPGRADED_FROM) .released $(VENV)) && $(BIN)/python -m tests.processes.upgrade $$old
+upgrade-test: $(STAMP) ## clusters of 0.1.0 and of the last release (UPGRADED_FROM) are upgraded node by node, under load
+	@for commit in $(UPGRADED_FROM); do echo "upgrade from $$commit"; \
+	  old=$$(tests/get-release.sh $$commit .released $(VENV)) && $(BIN)/python -m tests.processes.upgrade $$old || exit 1; done
 
 verify: $(STAMP) ## linters, types, import direction, shell scripts: what CI runs
 	$(BIN)/ruff check .

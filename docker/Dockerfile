@@ -17,16 +17,18 @@ COPY LICENSE ./
 COPY client client
 COPY raft raft
 COPY service service
+COPY docker/contents.py docker/
 # The wheels are made with the locked build tools. The final image compiles nothing and installs nothing: bytecode
 # is written here, pip leaves, and what is imported is what the lock says (pip check).
 RUN /opt/build/bin/pip wheel --quiet --no-deps --no-build-isolation --wheel-dir /wheels ./client ./raft ./service \
  && /opt/kvorum/bin/pip install --quiet --no-deps --no-index /wheels/*.whl \
  && /opt/kvorum/bin/pip check \
  && /opt/kvorum/bin/pip uninstall --quiet --yes pip \
+ && /opt/kvorum/bin/python docker/contents.py > /opt/kvorum/contents.cdx.json \
  && /opt/kvorum/bin/python -m compileall -q /opt/kvorum/lib
 
 FROM ${BASE_IMAGE}
-ARG VERSION=0.1.0
+ARG VERSION=1.0.0
 ARG REVISION=unknown
 LABEL org.opencontainers.image.title="kvorum" \
       org.opencontainers.image.description="A replicated configuration store that keeps answering, and never lies, while machines die." \

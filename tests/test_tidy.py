@@ -310,6 +310,7 @@ def test_distributions_go_together() -> None:
         f"kvorum-raft[http,sqlite]=={server['version']}",
     } <= set(server["dependencies"])
     assert client["version"] == library["version"] == server["version"]
+    assert f"ARG VERSION={server['version']}\n" in text("docker/Dockerfile")
 
 
 def test_links_lead_somewhere() -> None:

@@ -75,6 +75,14 @@ def test_containers_are_confined(cluster: Cluster) -> None:
         run(["docker", "exec", node.container, "touch", "/data/written", "/tmp/written"])
 
 
+def test_the_image_lists_its_contents(cluster: Cluster) -> None:
+    """The list names kvorum's own packages, their dependencies and Debian's packages."""
+    container = next(iter(cluster.nodes.values())).container
+    listing = run(["docker", "exec", container, "cat", "/opt/kvorum/contents.cdx.json"])
+    names = {component["name"] for component in json.loads(listing)["components"]}
+    assert {"kvorum", "kvorum-raft", "kvorum-server", "flask", "python", "libc6"} <= names
+
+
 def test_health_check(cluster: Cluster) -> None:
     """The engine calls a node healthy if it answers /livez, and the check can fail."""
     for node in cluster.nodes.values():

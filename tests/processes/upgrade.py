@@ -13,12 +13,13 @@ Prints what was done; the exit status is 1 after a violation.
 
 import argparse
 import random
+import subprocess
 import sys
 import tempfile
 import time
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import requests
 
@@ -48,6 +49,33 @@ DONE_A_STEP = 30
 """So much every kind of client does before the next step."""
 
 
+class Version(NamedTuple):
+    """An installed version of kvorum.
+
+    :ivar python: the interpreter of its environment.
+    :ivar protocol: the highest peer protocol that it supports.
+    :ivar level: the highest feature level that it supports.
+    """
+
+    python: str
+    protocol: int
+    level: int
+    has_tls: bool
+
+
+def version_of(python: str) -> Version:
+    """Ask an installed version what it supports."""
+
+    def output(code: str) -> str:
+        return subprocess.check_output([python, "-I", "-c", code], text=True)
+
+    if output("from importlib.metadata import version; print(version('kvorum'))").startswith("0."):
+        return Version(python, 1, FIRST_LEVEL, has_tls=False)
+    protocol = output("import raft.transport.versions as it; print(it.PROTOCOL_VERSION)")
+    level = output("import service.domain.levels as it; print(it.FEATURE_LEVEL)")
+    return Version(python, int(protocol), int(level), has_tls=True)
+
+
 def says(node: Node, texts: tuple[str, ...]) -> bool:
     """Whether the log of a node has one of the texts."""
     return any(text in node.log() for text in texts)
@@ -56,13 +84,14 @@ def says(node: Node, texts: tuple[str, ...]) -> bool:
 class Upgrade:
     """A cluster on its way from one version to the other.
 
-    :param old: the interpreter of the environment that has the earlier version.
+    :param old: the earlier version. If it has no TLS, the cluster also moves to TLS.
     :ivar violations: what went wrong, one line each.
     """
 
-    def __init__(self, cluster: Cluster, old: str, seed: int) -> None:
+    def __init__(self, cluster: Cluster, old: Version, seed: int) -> None:
         self.violations: list[str] = []
         self._cluster, self._old = cluster, old
+        self._tls = "required" if old.has_tls else "optional"
         self._data = Data(cluster)
         self._shown: dict[str, Any] = {}
         self._moments: list[float] = []
@@ -73,7 +102,7 @@ class Upgrade:
             Watches(cluster, seed),
         ]
         for node in cluster.nodes:
-            node.python = old
+            node.python = old.python
 
     def run(self) -> None:
         """Do all of it."""
@@ -85,13 +114,15 @@ class Upgrade:
         self._lead(second)
         self._join("n4", sys.executable)
         self._upgrade(second)
-        last = self._join("n5", self._old)
+        last = self._join("n5", self._old.python)
         self._upgrade(third)
         self._replace(last)
         self._look()
-        for node in self._cluster.nodes:
-            self._replace(node, "required")
-        self._look()
+        if self._tls != "required":
+            self._tls = "required"
+            for node in self._cluster.nodes:
+                self._replace(node)
+            self._look()
         for load in self._loads:
             load.stop()
         self._cluster.stop_all()
@@ -128,8 +159,8 @@ class Upgrade:
         """Let a learner join, which gets its state from the leader."""
         node = self._cluster.newcomer(name, self._cluster.leader().peer, KVORUM_JOIN_AS="learner")
         node.python = python
-        if python != self._old:
-            node.use_tls("optional")
+        if python != self._old.python:
+            node.use_tls(self._tls)
         node.start()
         wait_until(node.ready, f"{name} is ready")
         if not says(node, INSTALLED):
@@ -147,12 +178,8 @@ class Upgrade:
 
         wait_until(leads, f"{node.name} leads")
 
-    def _replace(self, node: Node, tls: str = "optional") -> None:
-        """Stop a node in good order, and start the present version in its place.
-
-        :param tls: the setting ``peer_tls``. The cluster first accepts both kinds of connections,
-            and later requires TLS.
-        """
+    def _replace(self, node: Node) -> None:
+        """Stop a node in good order, and start the present version in its place."""
         self._moments.append(time.time())
         began = time.monotonic()
         code = node.terminate()
@@ -160,7 +187,7 @@ class Upgrade:
         if code:
             self.violations.append(f"{node.name} ended with {code}: {node.log()[-2000:]}")
         node.python = sys.executable
-        node.use_tls(tls)
+        node.use_tls(self._tls)
         node.start()
         wait_until(node.ready, f"{node.name} is ready")
         down, up = stopped - began, time.monotonic() - stopped
@@ -194,7 +221,7 @@ class Upgrade:
             self.violations.append(f"{node.name} shows other data than before: {line}")
 
     def _protocol_version(self, node: Node) -> int:
-        """The version that a node speaks with present ones; it proves which code runs."""
+        """The version that a node speaks with present ones."""
         if node.environ.get("KVORUM_PEER_TLS") == "required":
             files = [node.environ[f"KVORUM_PEER_TLS_{name}"] for name in ("CERT", "KEY", "CA")]
             answer = requests.post(
@@ -206,7 +233,7 @@ class Upgrade:
         else:
             answer = requests.post(f"http://{node.peer}{VERSIONS_PATH}", timeout=30)
         version = common_version(answer.status_code, answer.content)
-        if (version == PROTOCOL_VERSION) != (node.python == sys.executable):
+        if version != (PROTOCOL_VERSION if node.python == sys.executable else self._old.protocol):
             self.violations.append(f"{node.name} runs {node.python} and speaks version {version}")
         return version
 
@@ -220,7 +247,7 @@ class Upgrade:
         if all(node.python == sys.executable for node in nodes):
             known = levels("feature_level_known")
             wait_until(lambda: levels("feature_level") == known, f"the level rises to {known}")
-        elif (found := levels("feature_level")) != [FIRST_LEVEL] * len(nodes):
+        elif (found := levels("feature_level")) != [self._old.level] * len(nodes):
             self.violations.append(f"the feature levels are {found} while {self._old} runs")
         return levels("feature_level")
 
@@ -250,8 +277,9 @@ def main(arguments: list[str] | None = None) -> int:
     options = parser.parse_args(arguments)
     print(f"seed {options.seed}", flush=True)
     with tempfile.TemporaryDirectory(prefix="kvorum-upgrade-") as directory:
-        cluster = Cluster(Path(directory), settings=ACL | SHORT_LOG, secure=False)
-        upgrade = Upgrade(cluster, options.python, options.seed)
+        old = version_of(options.python)
+        cluster = Cluster(Path(directory), settings=ACL | SHORT_LOG, secure=old.has_tls)
+        upgrade = Upgrade(cluster, old, options.seed)
         try:
             upgrade.run()
         except AssertionError:
