@@ -28,7 +28,7 @@ UPGRADED_FROM = 83f514ae66236c458c66711ad346e6dc9943f092 $(LAST_RELEASE)
 
 .POSIX:
 .SUFFIXES:
-.PHONY: help setup consul run test test-quick test-image raft-wheel-test sim sim-twice scenarios coverage explore sim-record explore-record crash-images differential mutants mutants-service session-faults watch-faults fuzz-http fuzz-cluster write-faults leader-changes older-copies renewals greedy-client upgrade-test verify format up upgrade down logs chaos-quick bench bench-quick bench-acl bench-redis bench-micro bench-cpu bench-million bench-growth bench-failover bench-waiters bench-wiped build lock docs clean clean-data
+.PHONY: help setup consul run test test-quick test-image ui-pictures raft-wheel-test sim sim-twice scenarios coverage explore sim-record explore-record crash-images differential mutants mutants-service session-faults watch-faults fuzz-http fuzz-cluster write-faults leader-changes older-copies renewals greedy-client upgrade-test verify format up upgrade down logs chaos-quick bench bench-quick bench-acl bench-redis bench-micro bench-cpu bench-million bench-growth bench-failover bench-waiters bench-wiped build lock docs clean clean-data
 
 help: ## list every target
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' Makefile
@@ -53,6 +53,9 @@ test-quick: $(STAMP) ## a part of the tests, for daily work: less than two minut
 
 test-image: ## the quick tests, on the Python of the image
 	@docker/test-in-image.sh
+
+ui-pictures: $(STAMP) ## screenshots of every page of the web UI in .ui-pictures, and its times in Chromium (KEYS=1000000)
+	@PYTHONPATH=tests/processes:. $(BIN)/python tests/ui/pictures.py --keys $(KEYS) --out .ui-pictures
 
 raft-wheel-test: $(STAMP) ## the quick tests of raft/ against its wheel alone, away from this checkout
 	@tests/raft-wheel.sh $(VENV)

@@ -228,6 +228,7 @@ class Cluster:
     :param count: of nodes.
     :param settings: KVORUM_ variables for all of them.
     :param secure: see :class:`Node`.
+    :param prefix: what the names of the nodes begin with.
     """
 
     def __init__(
@@ -237,12 +238,13 @@ class Cluster:
         settings: Mapping[str, str] | None = None,
         *,
         secure: bool = True,
+        prefix: str = "n",
     ) -> None:
         directory = self.directory = directory.absolute()
         self.settings = dict(settings or {})
         self._secure = secure
         ports = free_ports(2 * count)
-        names = [f"n{number}" for number in range(1, count + 1)]
+        names = [f"{prefix}{number}" for number in range(1, count + 1)]
         initial = ",".join(
             f"{name}=http://127.0.0.1:{port}"
             for name, port in zip(names, ports[count:], strict=True)

@@ -30,6 +30,6 @@ function verdict({ key, read, write, explanation, rules }) {
     write && notice("good", `It may read and change ${key}`, explanation),
     !write && read && notice("warning", `It may read ${key}, but not change it`, explanation),
     !write && !read && notice("bad", `It may neither read nor change ${key}`, explanation),
-    rules.length > 0 && table("rules", ["Matching rule", "Policy", "Level", "Effect"], rules.map(row)),
+    rules.length > 0 && table("rules", ["Rule", "Policy", "Level", "Effect"], rules.map(row)),
   ];
 }

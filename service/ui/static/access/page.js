@@ -18,7 +18,9 @@ export async function accessPage({ rest, query, context }) {
   const [, kind, id] = rest.match(/^(tokens|policies)\/([\w-]+)$/) ?? [];
   if (kind) return (kind === "tokens" ? tokenPage : policyPage)(id, query.get("do"), mayWrite);
 
-  const [tokens, policies] = mayRead ? await Promise.all([get("acl/tokens"), get("acl/policies")]) : [[]];
+  const [tokens, policies] = mayRead
+    ? await Promise.all([get("acl/tokens"), get("acl/policies")])
+    : [[], []];
   const hidden = h("p.empty", 'Your token may not see them. It needs the rule acl = "read".');
   return [
     identity(context),
@@ -30,15 +32,15 @@ export async function accessPage({ rest, query, context }) {
 }
 
 const switchedOff = () => [
-  pageHead("Access control is off.", "Every client that reaches a node may read and change all keys."),
+  pageHead("Access control is off.", "Every client may read and change all keys."),
   h("div.narrow",
     h("p", "This command turns it on for all nodes. Tokens and policies then appear on this page."),
     command("kvorum acl enable")),
 ];
 
 function identity({ token: own, acl }) {
-  const fallback = `Where no rule applies, access is ${acl.default_policy === "deny" ? "denied" : "allowed"}.`;
-  if (!token()) return pageHead("You are not signed in.", fallback, linkButton("Sign in", "sign-in"));
+  const fallback = `Where no rule applies, the default is “${acl.default_policy}”.`;
+  if (!token()) return pageHead("You have no token.", fallback, linkButton("Sign in", "sign-in"));
   return pageHead(`You use the token “${own.description || own.accessor}”.`,
     `Its policies: ${listed(own.policies) || "none"}. ${fallback}`,
     button("Sign out", signOut));

@@ -55,7 +55,7 @@ function policyForm(path, policy) {
   return form(save,
     field("Name", name),
     field("Description", description),
-    field("Rules", area, "The levels are read, write and deny. The longest matching prefix decides."),
+    field("Rules", area, "The levels are read, write and deny. The longest match decides."),
     difference,
     actions(submitButton("Save the policy"), linkButton("Cancel", "access")));
 }

@@ -14,9 +14,10 @@ export function signInPage({ expired = false } = {}) {
   const typed = input({ type: "password", required: true, autofocus: true });
   async function signIn() {
     const secret = typed.value.trim();
-    const context = /^[ -~]+$/.test(secret) && await get("ui/context", { secret }).catch(nullIf(403));
+    const fitsInHeader = /^[ -~]+$/.test(secret);
+    const context = fitsInHeader && await get("ui/context", { secret }).catch(nullIf(403));
     if (!context) {
-      return notice("bad", "The cluster does not know this token", "Use its secret, not its accessor.");
+      return notice("bad", "This token is not known", "Use its secret, not its accessor.");
     }
     setToken(secret);
     const home = context.may.operator_read ? "./" : "keys/";

@@ -41,7 +41,9 @@ export async function tokenPage(id, action, mayWrite) {
   const has = new Set(token.Policies?.map(({ ID }) => ID));
   const choice = ({ ID, Name }) =>
     h("label.choice", h("input", { type: "checkbox", value: ID, checked: has.has(ID) }), Name);
-  const choices = h("fieldset", { disabled: !mayWrite }, h("legend", "Policies"), policies.map(choice));
+  const choices = h("fieldset", { disabled: !mayWrite },
+    h("legend", "Policies"),
+    policies.map(choice));
 
   async function save() {
     const Policies = [...choices.querySelectorAll(":checked")].map(({ value }) => ({ ID: value }));
@@ -50,10 +52,11 @@ export async function tokenPage(id, action, mayWrite) {
       isNew && "Copy its secret now. This page does not show it again.",
       isNew && command(saved.SecretID)));
   }
+  const mayDelete = mayWrite && !isNew && !isBuiltIn(id);
   return [
     pageHead(isNew ? "New token" : `Token “${tokenName(token)}”`,
       !isNew && ["Its accessor is ", h("code", id), "."],
-      mayWrite && !isNew && !isBuiltIn(id) && linkButton("Delete", `access/tokens/${id}?do=delete`)),
+      mayDelete && linkButton("Delete", `access/tokens/${id}?do=delete`)),
     form(save,
       field("Description", description, "Name the person or the program that uses the token."),
       choices,

@@ -84,7 +84,7 @@ class Edit {
         `It has ${number(length)} bytes; the limit is ${number(this.#bytesMax)}.`);
     }
     if (await this.field.check()) return this.#review();
-    return notice("bad", "The value is not valid", "Correct it, or check it as Text to save it anyway.");
+    return notice("bad", "The value is not valid", "To save it anyway, check it as Text.");
   }
 
   #review() {
@@ -128,9 +128,10 @@ class Edit {
       this.#write();
       this.#writing.requestSubmit();
     };
-    const advice = merged === null ? "Compare the versions." : "The changes affect different lines.";
+    const advice = merged === null ? "Compare the versions." : "You changed different lines.";
     this.#show(
-      notice("warning", `Not saved: ${conflictOf(this.#base, theirs)}`, `Nothing is lost. ${advice}`),
+      notice("warning", `Not saved: ${conflictOf(this.#base, theirs)}`,
+        `Nothing is lost. ${advice}`),
       diffView("Their version, stored now", shownText(theirs), "Your version", mine),
       actions(
         merged !== null && button("Combine both changes", continueWith(merged), "primary"),

@@ -23,7 +23,9 @@ export async function folderPage(path, from) {
       mayDelete && linkButton("Delete folder", folderHref(path, { do: "delete" })),
       page.writable && linkButton("New key", folderHref(path, { do: "new" }), "primary")),
     page.stale && staleNotice(),
-    isEmpty ? emptyFolder(path, page) : h("div.browser", listing(path, from, page), tree(path, page)),
+    isEmpty
+      ? emptyFolder(path, page)
+      : h("div.browser", listing(path, from, page), tree(path, page)),
   ];
 }
 
@@ -45,14 +47,15 @@ function listing(path, from, { entries, next }) {
   const inside = (full) => canonical(full).slice(path.length);
   const start = input({ "aria-label": "Jump to a name", placeholder: "Jump to a name…" });
   const jump = () => go(folderHref(path, { from: pathOf(start.value) }));
-  const nextLink = next
-    && h("a", { href: folderHref(path, { from: inside(next) }) }, `Next, from ${nameOf(inside(next))}`);
+  const pageLink = (label, first) => h("a", { href: folderHref(path, { from: first }) }, label);
   return h("div",
     Boolean(from || next) && form(jump, actions(start, h("button", "Jump"))),
     entries.length > 0
       ? keyTable(entries, (full) => nameOf(inside(full)) || "(the folder's own key)")
       : h("p.empty", `No name comes after ${nameOf(from)}.`),
-    h("p.pager", from ? h("a", { href: folderHref(path) }, "Back to the start") : h("span"), nextLink));
+    h("p.pager",
+      from ? pageLink("Back to the start", "") : h("span"),
+      next && pageLink(`Next, from ${nameOf(inside(next))}`, inside(next))));
 }
 
 /** The tree loads after the listing, and the page works without it. */
@@ -69,7 +72,8 @@ function tree(path, page) {
 
 function branch([folder, ...trail], [page, ...pages]) {
   const link = (path, isCurrent) =>
-    h("a", { href: folderHref(path), "aria-current": isCurrent && "page" }, lastName(path) || "keys/");
+    h("a", { href: folderHref(path), "aria-current": isCurrent && "page" },
+      lastName(path) || "keys/");
   const folders = page.entries.filter((row) => row.folder).map((row) => canonical(row.path));
   const shown = [...new Set([...folders.slice(0, TREE_ROWS), ...trail.slice(0, 1)])];
   const child = (path) => (path === trail[0] ? branch(trail, pages) : h("li", link(path, false)));

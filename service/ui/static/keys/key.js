@@ -51,7 +51,8 @@ function valueView(entry, text, format) {
   const asStored = () => (format ? codeView(withoutEnd(text), format) : hexView(entry.value));
   const view = h("div.value", asStored());
   const indent = h("input", { type: "checkbox" });
-  indent.onchange = () => fill(view, indent.checked ? codeView(indentJson(text), format) : asStored());
+  indent.onchange = () =>
+    fill(view, indent.checked ? codeView(indentJson(text), format) : asStored());
   return h("div",
     view,
     actions(

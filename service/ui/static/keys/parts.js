@@ -31,7 +31,8 @@ export function keyTable(rows, label) {
     row.preview ? h("code", row.preview) : quiet(row.size ? "binary" : "empty"),
     quiet(size(row.size)),
   ];
-  return table("keys", ["Name", "Value", "Size"], rows.map((row) => (row.folder ? ofFolder : ofKey)(row)));
+  const cells = (row) => (row.folder ? ofFolder(row) : ofKey(row));
+  return table("keys", ["Name", "Value", "Size"], rows.map(cells));
 }
 
 export const staleNotice = () =>

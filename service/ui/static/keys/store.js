@@ -63,7 +63,9 @@ export async function deleteKey({ path, version }) {
 }
 
 export const deleteFolder = (path) =>
-  fitsInUrl(path) ? send("DELETE", `kv/${path}?recurse`) : transact(path, [{ Verb: "delete-tree" }]);
+  fitsInUrl(path)
+    ? send("DELETE", `kv/${path}?recurse`)
+    : transact(path, [{ Verb: "delete-tree" }]);
 
 /** Run operations on one key. Return the response, or null if a condition did not hold. */
 async function transact(path, operations, options = {}, query = "") {

@@ -5,7 +5,8 @@ export const ROOT = new URL(document.baseURI);
 
 /** Add a query to a path. Parameters without a value are left out. */
 export function withQuery(path, parameters) {
-  const query = String(new URLSearchParams(Object.entries(parameters).filter(([, value]) => value)));
+  const given = Object.entries(parameters).filter(([, value]) => value);
+  const query = String(new URLSearchParams(given));
   if (!query) return path;
   return path + (path.includes("?") ? "&" : "?") + query.replaceAll("%2F", "/");
 }

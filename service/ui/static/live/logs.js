@@ -12,7 +12,8 @@ export function logs(scene) {
   const last = Math.max(scene.last_index, ...scene.nodes.map((node) => node.last_index));
   const first = Math.max(1, last - CELLS + 1);
   const indexes = Array.from({ length: last - first + 1 }, (_, place) => first + place);
-  const legend = Object.entries(MEANINGS).map(([kind, text]) => h("li", h(`span.cell.${kind}`), text));
+  const legend = Object.entries(MEANINGS)
+    .map(([kind, text]) => h("li", h(`span.cell.${kind}`), text));
   return section("The log of each node", h("ul.legend", legend),
     scene.nodes.map((node) =>
       h("div.log",

@@ -93,5 +93,6 @@ function invitation({ leader, node, spare_voters }) {
   if (!leader || spare_voters < 1) return null;
   return h("p.empty",
     "To see an election, ", h("a", { href: "members/transfer" }, "transfer the leadership"),
-    leader === node ? `. Or open this page at another node, and stop ${leader}.` : ` or stop ${leader}.`);
+    ` or stop ${leader}.`,
+    leader === node && ` This page comes from ${leader}, so watch at another node if you stop it.`);
 }

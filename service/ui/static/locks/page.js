@@ -27,8 +27,10 @@ export async function locksPage({ rest, query, signal, context }) {
   const start = Number(query.get("from")) || 0;
   const end = start + PAGE_ROWS;
   const rows = ids.slice(start, end).map((id) => sessionRow(known.get(id), held.get(id)));
+  const holders = counted(ids.length, "session holds", "sessions hold");
+  const title = `${holders} ${counted(locks.entries.length, "lock")}.`;
   return [
-    pageHead(`${counted(ids.length, "session holds", "sessions hold")} ${counted(locks.entries.length, "lock")}.`,
+    pageHead(ids.length > 0 ? title : "There are no sessions.",
       [
         "A program opens a session to lock keys. When the session ends, its locks end too.",
         context.acl.enabled && " You see only what your token may read.",

@@ -5,7 +5,9 @@ import { get, send } from "../lib/api.js";
 import { fill, focus, h } from "../lib/dom.js";
 import { go } from "../lib/router.js";
 import { command } from "../parts/command.js";
-import { actions, confirmByName, field, form, input, linkButton, submitButton } from "../parts/form.js";
+import {
+  actions, confirmByName, field, form, input, linkButton, submitButton,
+} from "../parts/form.js";
 import { pageHead, table } from "../parts/layout.js";
 import { notice } from "../parts/notice.js";
 
@@ -62,7 +64,9 @@ export const CHANGES = {
 
 export async function changePage(action, member, context) {
   const { title, needsNewcomer } = CHANGES[action];
-  const content = needsNewcomer ? newcomerForm(action, member, context) : await preview(action, member);
+  const content = needsNewcomer
+    ? newcomerForm(action, member, context)
+    : await preview(action, member);
   return [pageHead(title(member)), h("div.narrow", content)];
 }
 
@@ -72,7 +76,11 @@ function newcomerForm(action, member, { acl }) {
   const voter = h("input", { type: "checkbox", checked: true });
   const effect = h("div.narrow");
   async function showEffect() {
-    const newcomer = { name: name.value.trim(), address: address.value.trim(), voter: voter.checked };
+    const newcomer = {
+      name: name.value.trim(),
+      address: address.value.trim(),
+      voter: voter.checked,
+    };
     fill(effect, await preview(action, member || newcomer.name, newcomer));
     focus(effect);
   }
@@ -83,9 +91,9 @@ function newcomerForm(action, member, { acl }) {
     actions(h("button", "Preview the effect")));
   details.oninput = () => fill(effect);
   return [
-    h("p", "First start the new node, with an empty data directory and a certificate of this cluster."),
+    h("p", "First start the new node, with an empty data directory and its certificate."),
     command("kvorum server --name NAME --data-dir DIRECTORY --join MEMBER:8300 --join-as by-hand"),
-    acl.enabled && h("p", "With access control on, ", h("code", "kvorum member invite"), " does both steps."),
+    acl.enabled && h("p", "Or let it join with ", h("code", "kvorum member invite"), "."),
     details,
     effect,
   ];
@@ -98,7 +106,8 @@ async function preview(action, member, newcomer) {
   if (!effect.possible) return notice("bad", "This is not possible now", effect.summary);
 
   const submit = async () => go(nextPage, notice("good", await run(member, newcomer)));
-  const row = (label, name) => [label, ...[effect.before, effect.after].map((at) => Math.max(0, at[name]))];
+  const row = (label, name) =>
+    [label, ...[effect.before, effect.after].map((at) => Math.max(0, at[name]))];
   return [
     h("p", effect.summary),
     effect.warnings.map((warning) => notice("warning", warning)),

@@ -3,7 +3,7 @@
 import { activity, addressOf, following, nodeName } from "../cluster/nodes.js";
 import { withQuery } from "../lib/address.js";
 import { h } from "../lib/dom.js";
-import { counted, spelled } from "../lib/words.js";
+import { UNKNOWN, counted, spelled } from "../lib/words.js";
 import { actions, linkButton } from "../parts/form.js";
 import { pageHead, quiet, table } from "../parts/layout.js";
 import { CHANGES, changePage } from "./change.js";
@@ -20,7 +20,7 @@ export function membersPage({ rest, query, signal, context }) {
         nodeName(node),
         activity(node),
         h("code", node.address),
-        addressOf(node) ? h("a", { href: addressOf(node) }, h("code", node.url)) : quiet("not known"),
+        addressOf(node) ? h("a", { href: addressOf(node) }, h("code", node.url)) : UNKNOWN,
         mayChange ? changeLinks(node, overview.leader) : quiet("not permitted"),
       ])),
   ]);
@@ -28,7 +28,8 @@ export function membersPage({ rest, query, signal, context }) {
 
 function tolerance({ voters, quorum, spare_voters: spare }) {
   const needs = `A change needs ${spelled(quorum)} of ${spelled(voters)} votes.`;
-  return `${needs} Right now, ${spelled(Math.max(0, spare))} ${spare > 1 ? "nodes" : "node"} may fail.`;
+  if (spare < 0) return `${needs} Too few nodes answer.`;
+  return `${needs} Right now, ${spelled(spare)} ${spare > 1 ? "nodes" : "node"} may fail.`;
 }
 
 function changeLinks({ name, voter, health }, leader) {
@@ -38,5 +39,9 @@ function changeLinks({ name, voter, health }, leader) {
     return h("a", { href, title: title(name) }, label);
   };
   const canLead = voter && health === "healthy" && name !== leader;
-  return actions(canLead && link("transfer"), [voter ? "demote" : "promote", "replace", "remove"].map(link));
+  return actions(
+    canLead && link("transfer"),
+    link(voter ? "demote" : "promote"),
+    link("replace"),
+    link("remove"));
 }

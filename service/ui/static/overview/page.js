@@ -29,7 +29,7 @@ function draw(overview) {
 
 function headline({ summary, detail, at_ms }) {
   if (!cluster.lost) return pageHead(summary, detail);
-  return pageHead("The state of the cluster is not known.", `These numbers are from ${clock(at_ms)}.`);
+  return pageHead("The state of the cluster is not known.", `The numbers are from ${clock(at_ms)}.`);
 }
 
 function problem({ kind, severity, node, title, detail, remedy, command: text }) {

@@ -74,7 +74,8 @@ export class TextField {
   }
 
   #moveTo(line, column) {
-    const place = splitLines(this.area.value).slice(0, line - 1).join("").length + (column ?? 1) - 1;
+    const linesAbove = splitLines(this.area.value).slice(0, line - 1);
+    const place = linesAbove.join("").length + (column ?? 1) - 1;
     this.area.setSelectionRange(place, place + 1);
     this.area.focus();
   }

@@ -1,0 +1,62 @@
+"""Real nodes and a real Chromium. Every test fails if a tab has noticed a fault."""
+
+import os
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from playwright.sync_api import Browser
+
+sys.path[:0] = [str(Path(__file__).parent), str(Path(__file__).parents[1] / "processes")]
+
+from cluster import Cluster
+from shop import KEYS, Api
+from tab import CHROMIUM, Tab, chromium
+
+
+@pytest.fixture(scope="module")
+def browser() -> Iterator[Browser]:
+    """The browser. It ends with the module, because its driver occupies the thread's event loop."""
+    if not CHROMIUM:
+        (pytest.fail if os.environ.get("CI") else pytest.skip)("chromium is not installed")
+    with chromium() as started:
+        yield started
+
+
+@pytest.fixture(scope="module")
+def api(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Api]:
+    """One node with the shop's keys and the module's ``SETTINGS``. It has no elections."""
+    settings = getattr(request.module, "SETTINGS", {})
+    cluster = Cluster(tmp_path_factory.mktemp("ui"), 1, settings)
+    try:
+        cluster.start_all()
+        made = Api(cluster.nodes[0], settings.get("KVORUM_ACL_INITIAL_MANAGEMENT", ""))
+        made.wait_for_token()
+        made.put(KEYS)
+        yield made
+    finally:
+        cluster.stop_all()
+
+
+@pytest.fixture
+def new_tab(browser: Browser) -> Iterator[Callable[..., Tab]]:
+    """Opens tabs; see :class:`Tab` for the parameters."""
+    tabs: list[Tab] = []
+
+    def make(url: str, **options: Any) -> Tab:
+        tabs.append(Tab(browser, url, **options))
+        return tabs[-1]
+
+    yield make
+    faults = [fault for one in tabs for fault in one.faults]
+    for one in tabs:
+        one.page.context.close()
+    assert not faults, "\n".join(faults)
+
+
+@pytest.fixture
+def tab(new_tab: Callable[..., Tab], api: Api) -> Tab:
+    """A tab at the single node."""
+    return new_tab(api.url)

@@ -1,0 +1,111 @@
+"""A tab of a real Chromium that notices errors of scripts and requests to other origins."""
+
+import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from axe_playwright_python.sync_playwright import Axe
+from cluster import PATIENCE_SECONDS
+from playwright.sync_api import (
+    Browser,
+    ConsoleMessage,
+    Locator,
+    Request,
+    expect,
+    sync_playwright,
+)
+
+CHROMIUM = shutil.which("chromium")
+SCRIPT = "<img src=x onerror=alert(1)>"
+"""Text that would run a script if a page treated it as markup."""
+
+
+@contextmanager
+def chromium() -> Iterator[Browser]:
+    """Start the system's Chromium without a window."""
+    expect.set_options(timeout=PATIENCE_SECONDS * 1000)
+    with sync_playwright() as driver:
+        yield driver.chromium.launch(
+            executable_path=CHROMIUM, args=["--disable-gpu", "--no-proxy-server"]
+        )
+
+
+class Tab:
+    """A tab with its own storage.
+
+    :param url: the address of a node. The tab may only send requests below this address.
+    :param options: for Playwright's ``new_context``.
+    :ivar faults: what the page has done wrong so far.
+    :ivar requested: the URLs of all requests so far.
+    """
+
+    def __init__(self, browser: Browser, url: str, **options: Any) -> None:
+        self.url = url
+        self.faults: list[str] = []
+        self.requested: list[str] = []
+        self.page = browser.new_context(**options).new_page()
+        self.page.set_default_timeout(PATIENCE_SECONDS * 1000)
+        self.page.on("pageerror", lambda error: self.faults.append(error.stack or error.message))
+        self.page.on("console", self._note_message)
+        self.page.on("request", self._note_request)
+        self.page.on("dialog", lambda dialog: dialog.accept())
+
+    def _note_message(self, message: ConsoleMessage) -> None:
+        # Violations of the Content-Security-Policy appear here. Failed requests are no fault.
+        if message.type == "error" and not message.text.startswith("Failed to load resource"):
+            self.faults.append(message.text)
+
+    def _note_request(self, request: Request) -> None:
+        self.requested.append(request.url)
+        if not request.url.startswith(f"{self.url}/"):
+            self.faults.append(f"a request went to {request.url}")
+
+    def open(self, address: str) -> None:
+        """Load an address below ``/ui/``."""
+        self.page.goto(f"{self.url}/ui/{address}")
+        self.wait_loaded()
+
+    def wait_loaded(self) -> None:
+        """Wait until no part of the page is loading."""
+        expect(self.page.locator("[aria-busy=true]")).to_have_count(0)
+
+    def follow(self, name: str) -> None:
+        """Click the first link with this name."""
+        self.page.get_by_role("link", name=name, exact=True).first.click()
+        self.wait_loaded()
+
+    def button(self, name: str) -> Locator:
+        """The button with this name."""
+        return self.page.get_by_role("button", name=name, exact=True)
+
+    def press(self, name: str) -> None:
+        """Click the button with this name."""
+        self.button(name).click()
+
+    def type(self, label: str, text: str) -> None:
+        """Replace the text in the field whose label contains ``label``."""
+        self.page.locator("main").get_by_role("textbox", name=label).fill(text)
+
+    def sees(self, text: str, within: str = "main") -> None:
+        """Wait until the element with the selector ``within`` contains a text."""
+        expect(self.page.locator(within)).to_contain_text(text)
+
+    def sign_in(self, secret: str) -> None:
+        """Enter a token on the page that asks for one."""
+        self.page.locator("[type=password]").fill(secret)
+        self.press("Sign in")
+        self.sees("Signed in", "footer")
+        self.wait_loaded()
+
+    def audit(self) -> None:
+        """Check the page with all default rules of axe, and check that it fits its window."""
+        self.wait_loaded()
+        violations = Axe().run(self.page).response["violations"]
+        self.faults += [
+            f"{self.page.url}: {violation['id']}: {node['html']}: {node['failureSummary']}"
+            for violation in violations
+            for node in violation["nodes"]
+        ]
+        if self.page.evaluate("document.documentElement.scrollWidth > innerWidth"):
+            self.faults.append(f"{self.page.url} scrolls sideways")

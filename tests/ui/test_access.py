@@ -1,0 +1,79 @@
+"""Tokens and policies in a real browser."""
+
+import pytest
+from playwright.sync_api import expect
+from shop import MANAGEMENT, WITH_ACL, Api
+from tab import SCRIPT, Tab
+
+pytestmark = pytest.mark.processes
+
+SETTINGS = WITH_ACL
+
+
+def test_a_limited_token(tab: Tab, api: Api) -> None:
+    """The page shows what the token may see, explains the rest, and keeps the token in the tab."""
+    token = api.limited_token("shop-team")
+    tab.open("")
+    tab.page.locator("[type=password]").fill(token["AccessorID"])
+    tab.press("Sign in")
+    tab.sees("This token is not known")
+    tab.audit()
+    tab.sign_in(token["SecretID"])
+    tab.sees("You see only what your token may read")
+    expect(tab.page.locator("tbody th")).to_have_text(["shop/"])
+    tab.follow("Overview")
+    tab.sees("Your token may not see the nodes")
+
+    tab.open("keys/shop/prod/database")
+    assert token["SecretID"] not in tab.page.content()
+    tab.follow("Why?")
+    tab.sees("It may read shop/prod/database, but not change it")
+    tab.sees('key_prefix "shop/prod/"', "tr:has-text('decides')")
+    tab.audit()
+    assert not [url for url in tab.requested if token["SecretID"] in url]
+    assert tab.page.evaluate("[localStorage.length, document.cookie]") == [0, ""]
+
+    api.call("DELETE", f"acl/token/{token['AccessorID']}")
+    tab.follow("Keys")
+    tab.sees("Your token has expired or was deleted")
+    tab.press("Sign out")
+    assert tab.page.evaluate("sessionStorage.length") == 0
+
+
+def test_managing_policies_and_tokens(tab: Tab, api: Api) -> None:
+    """A policy and a token are created, changed and deleted with the page alone."""
+    tab.open("access")
+    tab.follow("Sign in")
+    tab.sign_in(MANAGEMENT)
+    tab.follow("Access")
+    tab.follow("New policy")
+    tab.type("Name", "billing")
+    tab.press("Save the policy")
+    tab.follow("Edit")
+    tab.type("Rules", 'key_prefix "billing/" { policy = "write" }')
+    tab.audit()
+    tab.press("Save the policy")
+    tab.sees("billing/", ".value")
+
+    tab.follow("Access")
+    tab.follow("New token")
+    tab.page.get_by_label("billing").check()
+    tab.type("Description", "invoices")
+    tab.audit()
+    tab.press("Save the token")
+    tab.sees("Copy its secret now")
+    tab.audit()
+    tab.follow("invoices")
+    tab.type("Description", SCRIPT)
+    tab.press("Save the token")
+    tab.page.get_by_role("combobox").select_option(label=SCRIPT)
+    tab.type("Key", "billing/vat_percent")
+    tab.press("Check")
+    tab.sees("It may read and change billing/vat_percent")
+
+    tab.follow(SCRIPT)
+    tab.follow("Delete")
+    tab.type("to confirm", SCRIPT)
+    tab.press("Delete the token")
+    tab.sees("Deleted the token")
+    assert SCRIPT not in [token["Description"] for token in api.call("GET", "acl/tokens")]

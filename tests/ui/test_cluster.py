@@ -1,0 +1,137 @@
+"""The overview, the live page and the members in a real browser."""
+
+import json
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from cluster import Cluster, wait_until
+from playwright.sync_api import expect
+from shop import Api
+from tab import SCRIPT, Tab
+
+pytestmark = pytest.mark.processes
+
+FIXED_STREAM = """
+const fetchFromNode = fetch;
+const start = (stream) => stream.enqueue(new TextEncoder().encode(%s));
+window.fetch = async (url, options) =>
+  url.endsWith("/cluster/events")
+    ? new Response(new ReadableStream({ start }))
+    : fetchFromNode(url, options);
+"""
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[Cluster]:
+    """Three healthy nodes."""
+    made = Cluster(tmp_path)
+    try:
+        made.start_all()
+        yield made
+    finally:
+        made.stop_all()
+
+
+def fix_stream(tab: Tab, overview: dict[str, Any], events: list[dict[str, Any]]) -> None:
+    """Replace the tab's event stream, so that the page does not change while axe examines it."""
+    lines = [overview | {"type": "overview"}, {"type": "raft", "events": events}]
+    text = "".join(f"{json.dumps(line)}\n" for line in lines)
+    tab.page.add_init_script(FIXED_STREAM % json.dumps(text))
+
+
+def test_the_leader_is_killed_and_returns(new_tab: Callable[..., Tab], cluster: Cluster) -> None:
+    """The followers' pages show the election. The leader's page links to them, and reconnects."""
+    tabs = {node: new_tab(node.url, reduced_motion="reduce") for node in cluster.nodes}
+    for tab in tabs.values():
+        tab.open("live")
+        tab.sees("How three nodes agree")
+        tab.follow("Members")
+        expect(tab.page.locator("td a[href^=http]")).to_have_count(3)
+    # If the leader changes right now, the tabs have recorded that election instead.
+    leader = cluster.leader()
+    leader.kill()
+    orphan = tabs.pop(leader)
+    orphan.sees(f"{leader.name} no longer answers", "#banner")
+    for node in tabs:
+        link = orphan.page.locator("#banner").get_by_role("link", name=node.name)
+        expect(link).to_have_attribute("href", f"{node.url}/ui/members")
+
+    watcher = tabs[cluster.leader()]
+    watcher.follow("Live")
+    watcher.sees(" leads", ".milestones")
+    watcher.follow("Overview")
+    watcher.sees(f"{leader.name} is down", ".problems")
+    orphan.audit()
+
+    leader.start()
+    expect(orphan.page.locator("#banner")).to_be_empty()
+    watcher.sees("All three nodes agree")
+
+
+def test_replay_with_script_in_names(tab: Tab, api: Api) -> None:
+    """A replay tells an election step by step. Names, reasons and addresses from nodes are text."""
+    overview = api.call("GET", "cluster/overview")
+    own = overview["nodes"][0] | {"role": "follower"}
+    other = own | {"name": SCRIPT, "url": "javascript:alert(1)"}
+    down = own | {"name": "n3", "health": "down", "last_index": None}
+    problem = dict.fromkeys(["node", "title", "detail", "remedy", "command"], SCRIPT)
+    overview |= {"nodes": [own, other, down], "voters": 3, "quorum": 2}
+    overview["problems"] = [problem | {"kind": "down", "severity": "down"}]
+    events = [
+        {"kind": "role", "node": SCRIPT, "role": "candidate", "reason": SCRIPT},
+        {"kind": "vote-request", "node": SCRIPT, "to": "n1"},
+        {"kind": "vote", "node": "n1", "to": SCRIPT, "granted": True},
+        {"kind": "role", "node": SCRIPT, "role": "leader", "reason": SCRIPT},
+    ]
+    fix_stream(tab, overview, [one | {"at_ms": overview["at_ms"], "term": 90} for one in events])
+    tab.page.emulate_media(reduced_motion="reduce")
+
+    tab.open("")
+    for part in (".nodes", ".cause", ".command", ".events"):
+        tab.sees(SCRIPT, part)
+    tab.audit()
+    tab.follow("Members")
+    expect(tab.page.locator("[href^=javascript]")).to_have_count(0)
+    tab.audit()
+    tab.follow("Live")
+    tab.press(f"{SCRIPT} leads")
+    tab.sees(f"{SCRIPT} starts the election for term 90", ".sentence")
+    tab.sees("1 of 3 votes", ".ring")
+    tab.press("Next")
+    tab.sees(f"n1 votes for {SCRIPT}", ".sentence")
+    tab.sees("2 of 3 votes", ".ring")
+    tab.page.emulate_media(color_scheme="dark")
+    tab.audit()
+    tab.press("Play")
+    tab.sees("wins the election", ".events")
+
+
+def test_adding_and_removing_a_member(new_tab: Callable[..., Tab], tmp_path: Path) -> None:
+    """Each change has a preview. The new node gets no vote, so no election can interfere."""
+    cluster = Cluster(tmp_path, 1)
+    try:
+        cluster.start_all()
+        first = cluster.nodes[0]
+        second = cluster.newcomer("n2", first.url, KVORUM_JOIN_AS="by-hand")
+        second.start()
+        tab = new_tab(first.url)
+        tab.open("members/remove?member=n1")
+        tab.sees("This is not possible now")
+        tab.open("members/add")
+        tab.type("Name", second.name)
+        tab.type("address", second.peer)
+        tab.page.get_by_role("checkbox").uncheck()
+        tab.press("Preview the effect")
+        expect(tab.page.locator("tr:has-text('with a vote') td")).to_have_text(["1", "1"])
+        tab.audit()
+        wait_until(lambda: "member add" in second.unready(), "n2 waits to be added")
+        tab.press("Add n2")
+        tab.page.get_by_title("Remove n2").click()
+        tab.type("to confirm", "n2")
+        tab.press("Remove n2")
+        tab.sees("n2 was removed")
+        assert list(first.suffrages()) == ["n1"]
+    finally:
+        cluster.stop_all()

@@ -1,0 +1,225 @@
+"""Browsing and changing keys in a real browser."""
+
+import os
+import subprocess
+import sys
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+import requests
+from playwright.sync_api import Route, expect
+from shop import DATABASE, Api
+from tab import SCRIPT, Tab
+
+pytestmark = pytest.mark.processes
+
+FLAGS_MAX = 2**64 - 1
+
+
+def save(tab: Tab, text: str) -> None:
+    """Enter a value, review it, and press the button that saves it."""
+    tab.type("Value", text)
+    tab.press("Review the change")
+    tab.page.locator("form:has(.diff) .primary").click()
+
+
+def test_browse_and_search(tab: Tab, api: Api) -> None:
+    """Every place has an address, long folders have pages, and the keyboard alone finds a key."""
+    api.put({f"many/{number:02} %": b"" for number in range(60)})
+    tab.open("keys/")
+    tab.follow("many/")
+    tab.follow("Next, from 50 %")
+    expect(tab.page.locator("tbody tr")).to_have_count(10)
+    tab.audit()
+    tab.follow("59 %")
+    expect(tab.page).to_have_url(f"{api.url}/ui/keys/many/59%20%25")
+    tab.page.go_back()
+    tab.sees("Back to the start")
+
+    tab.page.keyboard.type("/od/datab\n")
+    tab.sees("Found 1 key.")
+    tab.audit()
+    tab.page.keyboard.press("Tab")
+    tab.page.keyboard.press("Enter")
+    tab.sees('"pool_size": 20', ".value")
+    tab.audit()
+
+    tab.open("keys/shop/prod/logo.png")
+    tab.sees("89 50 4E 47")
+    expect(tab.page.get_by_role("link", name="Edit")).to_have_count(0)
+
+
+def test_edit_check_review_save(tab: Tab, api: Api) -> None:
+    """Invalid JSON is stopped, the difference marks the word, and only Save writes."""
+    api.put({"edit/db": DATABASE.encode()}, Flags=FLAGS_MAX)
+    tab.open("keys/edit/db")
+    tab.follow("Edit")
+    tab.type("Value", DATABASE.replace(": 20,", ": ,"))
+    tab.sees("Go to line 5")
+    tab.press("Review the change")
+    tab.sees("The value is not valid")
+    tab.audit()
+    changed = DATABASE.replace(": 20,", ": 32,")
+    tab.type("Value", changed)
+    tab.sees("Valid JSON")
+    tab.press("Review the change")
+    expect(tab.page.locator(".diff mark")).to_have_text(["20", "32"])
+    tab.audit()
+    assert api.entry("edit/db")["Value"] == DATABASE.encode()
+    tab.press("Save edit/db")
+    tab.sees("Saved")
+    entry = api.entry("edit/db")
+    assert (entry["Value"], entry["Flags"]) == (changed.encode(), FLAGS_MAX)
+
+
+@pytest.mark.parametrize("key", ["locked/key", "locked//key"])
+def test_saving_changes_only_what_was_edited(tab: Tab, api: Api, key: str) -> None:
+    """Flags, the lock, a byte order mark and mixed line ends stay, even without the editor."""
+    api.lock(key, "holder", b"\xef\xbb\xbfa\r\nb\nc\r\nd\re", FLAGS_MAX)
+    before = api.entry(key)
+    tab.page.route("**/editor.js", lambda route: route.abort())
+    tab.open(f"keys/?key={key}&do=edit")
+    save(tab, "\ufeffa\nb\nC\nd\ne")
+    tab.sees("Saved")
+    after = api.entry(key)
+    changes = {"Value": b"\xef\xbb\xbfa\r\nb\nC\r\nd\re", "ModifyIndex": after["ModifyIndex"]}
+    assert after == before | changes
+
+
+def test_conflicts(tab: Tab, api: Api) -> None:
+    """A conflict shows both versions. Only changes of different lines can be combined."""
+    api.put({"conflict": b"a\nb\nc\n"})
+    tab.open("keys/conflict?do=edit")
+    api.put({"conflict": b"a\nb\ntheirs\n"})
+    save(tab, "mine\nb\nc\n")
+    tab.press("Combine both changes")
+    tab.press("Save conflict")
+    tab.sees("Saved")
+    assert api.entry("conflict")["Value"] == b"mine\nb\ntheirs\n"
+
+    tab.follow("Edit")
+    api.put({"conflict": b"red"})
+    save(tab, "blue")
+    tab.sees("was changed while you were editing")
+    expect(tab.page.locator(".diff mark")).to_have_text(["red", "blue"])
+    expect(tab.button("Combine both changes")).to_have_count(0)
+    tab.audit()
+    assert api.entry("conflict")["Value"] == b"red"
+
+
+def test_a_lost_response_is_no_failure(tab: Tab, api: Api) -> None:
+    """The page says that the outcome is unknown, and a second attempt finds it out."""
+    methods = []
+
+    def lose_first_response(route: Route) -> None:
+        methods.append(route.request.method)
+        response = route.fetch()
+        if len(methods) == 1:
+            route.abort()
+        else:
+            route.fulfill(response=response)
+
+    tab.page.route(lambda url: "cas=0" in url, lose_first_response)
+    tab.open("keys/lost?do=edit")
+    save(tab, "once")
+    tab.sees("It may or may not have been saved")
+    first = api.entry("lost")
+    tab.press("Create lost")
+    tab.sees("The key has your value")
+    assert api.entry("lost") == first
+
+
+def test_odd_names(tab: Tab, api: Api) -> None:
+    """The page changes exactly the key that its link names."""
+    shown = {"odd/..": "..", "odd/?#%2F+é": "?#%2F+é", "odd/a\n": r"a\u{a}"}
+    shown["odd/"] = "(the folder's own key)"
+    api.put(dict.fromkeys(shown, b"old"))
+    not_utf8 = f"{api.url}/v1/kv/odd/%FF?raw"
+    requests.put(not_utf8, b"old", timeout=60).raise_for_status()
+    tab.open("keys/")
+    for name in [*shown.values(), r"\xFF"]:
+        tab.follow("odd/")
+        tab.follow(name)
+        tab.follow("Edit")
+        save(tab, name)
+        tab.sees("Saved")
+        tab.follow("Keys")
+    assert {key: api.entry(key)["Value"].decode() for key in shown} == shown
+    assert requests.get(not_utf8, timeout=60).content == rb"\xFF"
+
+
+def test_script_stays_text_from_creation_to_deletion(tab: Tab, api: Api) -> None:
+    """Names, values and reasons are shown as text. Deleting needs the typed name."""
+    key = f"script/{SCRIPT}"
+    tab.open("keys/script/")
+    tab.follow("New key")
+    tab.type("Name", SCRIPT)
+    tab.type("Value", SCRIPT)
+    tab.press("Review the change")
+    tab.sees(SCRIPT, ".diff")
+    tab.type("Reason", f"{SCRIPT} €")
+    tab.press(f"Create {key}")
+    for part in (".value", "h1", "main > .notice"):
+        tab.sees(SCRIPT, part)
+    tab.follow("script/")
+    tab.sees(SCRIPT, "td code")
+    tab.follow(SCRIPT)
+    tab.follow("Delete")
+    tab.type("to confirm", "script/")
+    expect(tab.button("Delete the key")).to_be_disabled()
+    tab.type("to confirm", key)
+    tab.audit()
+    tab.press("Delete the key")
+    tab.sees("No keys here yet")
+    assert api.entry(key) is None
+
+
+def test_deleting_a_folder_spares_its_neighbours(tab: Tab, api: Api) -> None:
+    """Only the keys below the folder are deleted."""
+    keys = ["old/a", "old/b/c", "old", "older/a"]
+    api.put(dict.fromkeys(keys, b""))
+    tab.open("keys/old/?do=delete")
+    tab.type("to confirm", "old/")
+    tab.press("Delete 2 keys")
+    tab.sees("Deleted old/")
+    assert [key for key in keys if api.entry(key)] == ["old", "older/a"]
+
+
+def test_copied_commands_work(tab: Tab, api: Api) -> None:
+    """Each command reads the key, even if its name means something to a shell."""
+    api.put({"-it's $HOME": b"copied"})
+    tab.open("keys/-it's%20$HOME")
+    environ = os.environ | {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
+    for label, program in {"curl": "sh", "kvorum": "sh", "Python": sys.executable}.items():
+        tab.press(label)
+        text = tab.page.locator(".command code").inner_text()
+        assert b"copied" in subprocess.check_output([program, "-c", text], env=environ)
+
+
+def test_ending_a_session(tab: Tab, api: Api) -> None:
+    """The page shows which session holds a lock, and ends it."""
+    api.lock("jobs/report", SCRIPT)
+    tab.open("locks")
+    tab.audit()
+    tab.follow(SCRIPT)
+    tab.sees("jobs/report")
+    tab.type("to confirm", SCRIPT)
+    tab.press("End the session")
+    tab.sees("has ended")
+    assert not api.entry("jobs/report").get("Session")
+
+
+def test_below_the_path_of_a_proxy(new_tab: Callable[..., Tab], api: Api) -> None:
+    """Below another path, all requests stay there. This tab is a phone with the dark theme."""
+    outside = f"{api.url}/tools/config"
+    tab = new_tab(outside, color_scheme="dark", viewport={"width": 390, "height": 800})
+    # The page can't see that the browser changes the address of a request.
+    tab.page.route(
+        "**", lambda route: route.continue_(url=route.request.url.replace(outside, api.url))
+    )
+    tab.open("keys/shop/prod/")
+    tab.audit()
+    tab.follow("currency")
+    tab.sees(f"{outside}/v1/kv/shop/prod/currency")
+    tab.page.unroute_all(behavior="ignoreErrors")
