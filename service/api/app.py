@@ -53,6 +53,7 @@ from service.api.routing import Route
 from service.api.save import Saving
 from service.api.sessions import Sessions
 from service.api.txn import Transactions
+from service.api.ui import files
 from service.errors import BackendError
 from service.ipc.client import AgentClient
 from service.ipc.protocol import Configured
@@ -222,7 +223,7 @@ def failure(error: Exception, method: str) -> Answer:
 
 class PathGuard:
     """Checks the origin and the path of each request before Flask's router runs, and counts the
-    responses.
+    responses. Requests for the files of the web UI end here.
 
     A request for an unclean path, such as ``/v1//kv/a``, is redirected to the clean path. A path
     with unprintable characters is refused. If any other path contains a key, the key is removed
@@ -258,6 +259,8 @@ class PathGuard:
         return body
 
     def _guard(self, environ: dict[str, Any], method: str) -> Answer | None:
+        if page := files.serve(environ, paths.raw_uri(environ)):
+            return page
         if refused := browsers.check_origin(environ, self._live.now.api_origins):
             return refused
         target = paths.parse(paths.raw_uri(environ))

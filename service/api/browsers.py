@@ -56,6 +56,9 @@ def check_content_type(environ: Mapping[str, Any]) -> Answer | None:
 
 
 def _is_known(origin: str, environ: Mapping[str, Any], allowed: str) -> bool:
+    # A reverse proxy can change the header Host. A page can't set Sec-Fetch-Site; the browser does.
+    if environ.get("HTTP_SEC_FETCH_SITE") == "same-origin":
+        return True
     if origin.lower() in allowed.lower().split(","):
         return True
     try:

@@ -310,7 +310,7 @@ ELSEWHERE = (
     "/v1/session/destroy/",
     "/v1",
     "/v1/",
-    "/",
+    "/v",  # not "/", which differs because the Consul of the tests runs without its web UI
     "/nothing",
     "//",
     "/v1//kv/a",

@@ -39,7 +39,6 @@ NO_INDEX = (
 """The headers of a read that was refused before its index was known."""
 OPEN = frozenset(
     {
-        "/",
         "/livez",
         "/readyz",
         "/metrics",

@@ -6,7 +6,7 @@ from importlib.metadata import version
 from typing import Any
 
 from service.api.catalog import CONSUL_VERSION, COORDINATE, member
-from service.api.errors import TEXT, RequestRefused
+from service.api.errors import RequestRefused
 from service.api.http import Answer, Environ
 from service.api.params import Params, check_headers, parse
 from service.api.responses import json, json_answer
@@ -18,8 +18,6 @@ from service.ipc.report import MemberReport, NodeReport, read
 from service.reloading import Live
 from service.settings import SETTINGS, Settings
 from service.settings.page import shown_value
-
-GREETING = b"Consul Agent"
 
 
 class Node:
@@ -70,7 +68,6 @@ def routes(node: Node) -> list[Route]:
         return json_answer(json(_self(node)), indent=params.pretty)
 
     return [
-        Route("/", None, lambda _: (200, [TEXT], GREETING)),
         Route("/v1/status/leader", READ_ONLY, leader),
         Route("/v1/status/peers", READ_ONLY, peers),
         Route("/v1/operator/raft/configuration", READ_ONLY, configuration),

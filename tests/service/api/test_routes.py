@@ -82,14 +82,8 @@ def test_agent_self(worker: Any) -> None:
     assert worker.call("GET", "/v1/status/leader")[::2] == (500, b"No cluster leader")
 
 
-def test_greeting_and_unknown_paths(worker: Any) -> None:
-    """The root greets whatever the method; an unknown path is an empty 404 without headers."""
-    for method in ("GET", "PUT", "OPTIONS"):
-        assert worker.call(method, "/") == (
-            200,
-            {"Content-Type": TEXT, "Content-Length": "12"},
-            b"Consul Agent",
-        )
+def test_unknown_paths(worker: Any) -> None:
+    """An unknown path is an empty 404 without headers."""
     for path in (
         "/foo",
         "/v1",
