@@ -19,6 +19,12 @@ from playwright.sync_api import (
 CHROMIUM = shutil.which("chromium")
 SCRIPT = "<img src=x onerror=alert(1)>"
 """Text that would run a script if a page treated it as markup."""
+# axe needs a page that does not change, so it examines a copy.
+FREEZE = """() => {
+  const { body, activeElement } = document;
+  document.body = body.cloneNode(true);
+  window.thaw = () => { document.body = body; activeElement.focus(); };
+}"""
 
 
 @contextmanager
@@ -101,7 +107,9 @@ class Tab:
     def audit(self) -> None:
         """Check the page with all default rules of axe, and check that it fits its window."""
         self.wait_loaded()
+        self.page.evaluate(FREEZE)
         violations = Axe().run(self.page).response["violations"]
+        self.page.evaluate("thaw()")
         self.faults += [
             f"{self.page.url}: {violation['id']}: {node['html']}: {node['failureSummary']}"
             for violation in violations

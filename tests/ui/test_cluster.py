@@ -35,7 +35,7 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
 
 
 def fix_stream(tab: Tab, overview: dict[str, Any], events: list[dict[str, Any]]) -> None:
-    """Replace the tab's event stream, so that the page does not change while axe examines it."""
+    """Replace the tab's event stream with one overview and some events."""
     lines = [overview | {"type": "overview"}, {"type": "raft", "events": events}]
     text = "".join(f"{json.dumps(line)}\n" for line in lines)
     tab.page.add_init_script(FIXED_STREAM % json.dumps(text))
@@ -126,7 +126,7 @@ def test_adding_and_removing_a_member(new_tab: Callable[..., Tab], tmp_path: Pat
         tab.press("Preview the effect")
         expect(tab.page.locator("tr:has-text('with a vote') td")).to_have_text(["1", "1"])
         tab.audit()
-        wait_until(lambda: "member add" in second.unready(), "n2 waits to be added")
+        wait_until(lambda: "waiting to be added" in second.unready(), "n2 waits to be added")
         tab.press("Add n2")
         tab.page.get_by_title("Remove n2").click()
         tab.type("to confirm", "n2")

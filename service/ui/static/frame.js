@@ -9,7 +9,8 @@ import { go, mayLeave } from "./lib/router.js";
 import { separated } from "./parts/layout.js";
 import { mark, notice } from "./parts/notice.js";
 
-const find = (selector) => document.querySelector(selector);
+const { body } = document;
+const find = (selector) => body.querySelector(selector);
 
 export function startFrame() {
   const search = find("#search input");
@@ -52,7 +53,7 @@ function showCluster() {
   const nodes = cluster.overview?.nodes ?? [];
   patch(find("#marks"), nodes.map((node) => (cluster.lost ? mark("unknown") : nodeMark(node))));
   patch(find("#banner"), cluster.lost ? lostNotice(nodes) : quorumNotice());
-  document.body.classList.toggle("lost", cluster.lost);
+  body.classList.toggle("lost", cluster.lost);
 }
 
 function lostNotice(nodes) {
