@@ -9,7 +9,8 @@ from typing import Any
 import pytest
 from playwright.sync_api import Browser
 
-sys.path[:0] = [str(Path(__file__).parent), str(Path(__file__).parents[1] / "processes")]
+sys.path.insert(0, str(Path(__file__).parent))
+sys.path.insert(0, str(Path(__file__).parents[1] / "processes"))
 
 from cluster import Cluster
 from shop import KEYS, Api

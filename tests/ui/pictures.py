@@ -18,6 +18,7 @@ from pathlib import Path
 import requests
 import timings
 from cluster import Cluster, Node
+from many_keys import add_many_keys
 from shop import DATABASE, KEYS, MANAGEMENT, WITH_ACL, Api
 from tab import Tab, chromium
 
@@ -159,8 +160,11 @@ def tour(camera: Camera, cluster: Cluster, keys: int) -> None:
         failures(camera, cluster, api, cluster.nodes[-1])
     if keys:
         cluster.start_all()
-        api.add_carts(keys)
-        for address in ("keys/", "keys/carts/", f"keys/carts/?from={keys // 2:07}"):
+        cluster.stop_all()  # Now the killed nodes have closed their files.
+        for node in cluster.nodes:
+            add_many_keys(node.data_dir, keys)
+        cluster.start_all()
+        for address in ("keys/", "keys/warehouse/", f"keys/carts/?from=cart-{keys // 2:07}"):
             timings.folder(camera.tab, address)
         camera.take("keys-million")
         camera.take("overview-million", "")
@@ -169,7 +173,7 @@ def tour(camera: Camera, cluster: Cluster, keys: int) -> None:
 def main() -> int:
     """Start a cluster and a browser, and take the tour."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--keys", type=int, default=0, help="the size of the large folder")
+    parser.add_argument("--keys", type=int, default=0, help="how many keys to add at the end")
     parser.add_argument("--out", type=Path, required=True, help="the directory for the pictures")
     arguments = parser.parse_args()
     with tempfile.TemporaryDirectory() as directory, chromium() as browser:
