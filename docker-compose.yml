@@ -10,8 +10,10 @@ x-environment: &environment
   KVORUM_PEER_TLS_CA: /tls/authority.pem
   # The Redis of the profile `cache`. A node works without it.
   KVORUM_REDIS_URL: ${KVORUM_REDIS_URL:-redis://:kvorum@redis:6379/0}
+  # The web UI and `kvorum status` suggest this command when a node is down.
+  KVORUM_START_COMMAND: ${KVORUM_START_COMMAND:-docker compose start NODE}
   # These settings differ between the nodes, or depend on this file. A node refuses to start if one of them is set.
-  KVORUM_SETTING_THAT_COMPOSE_SETS_ITSELF: ${KVORUM_NAME:-}${KVORUM_DATA_DIR:-}${KVORUM_API_BIND:-}${KVORUM_PEER_BIND:-}${KVORUM_API_ADVERTISE:-}${KVORUM_PEER_ADVERTISE:-}${KVORUM_PEER_TLS_CERT:-}${KVORUM_PEER_TLS_KEY:-}${KVORUM_PEER_TLS_CA:-}${KVORUM_INITIAL_CLUSTER:-}${KVORUM_JOIN:-}${KVORUM_JOIN_TICKET:-}${KVORUM_JOIN_TICKET_FILE:-}${KVORUM_JOIN_AS:-}${KVORUM_SOCKET_PATH:-}
+  KVORUM_SETTING_THAT_COMPOSE_SETS_ITSELF: ${KVORUM_NAME:-}${KVORUM_DATA_DIR:-}${KVORUM_API_BIND:-}${KVORUM_PEER_BIND:-}${KVORUM_API_ADVERTISE:-}${KVORUM_BROWSER_URL:-}${KVORUM_PEER_ADVERTISE:-}${KVORUM_PEER_TLS_CERT:-}${KVORUM_PEER_TLS_KEY:-}${KVORUM_PEER_TLS_CA:-}${KVORUM_INITIAL_CLUSTER:-}${KVORUM_JOIN:-}${KVORUM_JOIN_TICKET:-}${KVORUM_JOIN_TICKET_FILE:-}${KVORUM_JOIN_AS:-}${KVORUM_SOCKET_PATH:-}
   # Every other setting comes from the environment or from .env. An empty variable has no effect.
   KVORUM_PEER_TLS: ${KVORUM_PEER_TLS:-}
   KVORUM_API_TLS_BIND: ${KVORUM_API_TLS_BIND:-}
@@ -127,6 +129,7 @@ services:
       <<: *environment
       KVORUM_NAME: node1
       KVORUM_API_ADVERTISE: node1:8500
+      KVORUM_BROWSER_URL: http://127.0.0.1:${NODE1_PORT:-8501}
       KVORUM_PEER_ADVERTISE: node1:8300
     ports:
       - 127.0.0.1:${NODE1_PORT:-8501}:8500
@@ -140,6 +143,7 @@ services:
       <<: *environment
       KVORUM_NAME: node2
       KVORUM_API_ADVERTISE: node2:8500
+      KVORUM_BROWSER_URL: http://127.0.0.1:${NODE2_PORT:-8502}
       KVORUM_PEER_ADVERTISE: node2:8300
     ports:
       - 127.0.0.1:${NODE2_PORT:-8502}:8500
@@ -153,6 +157,7 @@ services:
       <<: *environment
       KVORUM_NAME: node3
       KVORUM_API_ADVERTISE: node3:8500
+      KVORUM_BROWSER_URL: http://127.0.0.1:${NODE3_PORT:-8503}
       KVORUM_PEER_ADVERTISE: node3:8300
     ports:
       - 127.0.0.1:${NODE3_PORT:-8503}:8500

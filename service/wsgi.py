@@ -4,8 +4,11 @@ the settings from the environment.
 
 import os
 
+import gevent
+
 from service.api.app import EXTENSION, create_app
 from service.api.fastpath import FastPath
+from service.api.ui.traffic import report_traffic
 from service.garbage import collect_less_often
 from service.ipc.client import AgentClient
 from service.settings import load
@@ -23,6 +26,7 @@ client = AgentClient(settings.socket_path)
 app = create_app(client, Reader(settings.data_dir), settings)
 application = FastPath(app)
 client.start()
+gevent.spawn(report_traffic, app.extensions[EXTENSION].requests, client)
 if not client.await_settings(SETTINGS_SECONDS):
     # The agent may know that access control is on.
     app.extensions[EXTENSION].access.permissions.enabled = True

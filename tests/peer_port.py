@@ -24,6 +24,7 @@ ROUTES = (
     "/kvorum/v1/members",
     "/kvorum/v1/digest",
     "/kvorum/v1/address",
+    "/kvorum/v1/survey",
 )
 CLOSED, FORBIDDEN, CONTINUE = "closed", "403", "100"
 PATIENCE_SECONDS = 10

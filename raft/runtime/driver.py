@@ -59,6 +59,8 @@ class Driver:
     :param on_lease: see :class:`raft.runtime.server.RaftServer`, which also explains ``precede``,
         ``foresee`` and ``measure``.
     :param fail: called with the error when the node can't continue.
+    :ivar tap: None, or a function that watches the traffic. It is called with the messages that
+        arrive, and with the messages that the core sends. It must be fast and must not raise.
     """
 
     def __init__(
@@ -79,6 +81,7 @@ class Driver:
         fail: Callable[[RaftError], None],
     ) -> None:
         self.node = node
+        self.tap: Callable[[tuple[Message, ...]], None] | None = None
         self.loop = asyncio.get_running_loop()
         config = node.config
         self.proposals = Proposals(config.election_timeout_ms / 1000, foresee, measure)
@@ -208,6 +211,8 @@ class Driver:
             return
         if messages:
             self.contact.hear(messages[0].sender, self.loop.time())
+        if self.tap is not None:
+            self.tap(messages)
         self._notice_pause()
         for message in messages:
             try:
@@ -378,6 +383,8 @@ class Driver:
         self.reads.ask(self.node.read, self.requests.next_context(), self.loop.time())
 
     def _send(self, messages: tuple[Message, ...]) -> None:
+        if self.tap is not None:
+            self.tap(messages)
         plain = messages
         if any(isinstance(message, InstallSnapshot) for message in messages):
             plain = tuple(

@@ -9,10 +9,13 @@ import time
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from typing import Any
 
+import msgspec
+
 from raft.errors import NotLeader, Outcome, RaftError
 from raft.runtime.server import RaftServer
 from service.agent.machine import ObservedMachine
 from service.agent.monitors import Monitors
+from service.agent.survey import Surveyor
 from service.domain.results import failure
 from service.ipc import membership, protocol
 from service.ipc.page import LeasePage
@@ -47,6 +50,7 @@ class Desk:
         valid, workers serve reads without asking the agent.
     :ivar reload: reads the settings again; see :class:`service.agent.reloading.Reloading`.
     :ivar acl_may_differ: called when access control may have been turned on or off.
+    :ivar surveyor: collects the state of all members for the web UI.
     :ivar warnings: returns one sentence for each member that is unreachable or has a wrong address.
     """
 
@@ -69,6 +73,7 @@ class Desk:
         self.reload: Reload = _no_reload
         self.acl_may_differ: Callable[[], None] = lambda: None
         self.warnings: Callable[[], list[str]] = list
+        self.surveyor: Surveyor | None = None
         self._values: dict[str, Plain] = {}
         self._started = asyncio.Event()
         self._waiting: set[asyncio.Task[None]] = set()
@@ -178,7 +183,17 @@ class Desk:
                     )
                 )
             case _:
-                pass
+                self._handle_survey(worker, message)
+
+    def _handle_survey(self, worker: WorkerLink, message: protocol.FromWorker) -> None:
+        async def answer(surveyor: Surveyor, asked: protocol.AskNews) -> None:
+            news = await surveyor.news(asked)
+            worker.send(protocol.Status(asked.id, msgspec.structs.asdict(news)))
+
+        if self.surveyor and isinstance(message, protocol.AskNews):
+            self._keep(answer(self.surveyor, message))
+        elif self.surveyor and isinstance(message, protocol.Served):
+            self.surveyor.count(message)
 
     def publish(self, _index: int) -> None:
         """Tell the workers what the applied entries have changed. Called when readers can already

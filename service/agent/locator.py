@@ -79,6 +79,7 @@ class Locator:
     :param call: sends one request to a peer.
     :param clock: returns the time in seconds since 1970.
     :ivar warnings: one sentence for each member that has a problem.
+    :ivar address_warnings: the warnings about members that do respond.
     :ivar unreachable: the names of the members that don't respond.
     """
 
@@ -93,6 +94,7 @@ class Locator:
         clock: Callable[[], float] = time.time,
     ) -> None:
         self.warnings: list[str] = []
+        self.address_warnings: list[str] = []
         self.unreachable: list[str] = []
         self._server = server
         self._seeds = seeds
@@ -154,6 +156,11 @@ class Locator:
         warnings = [
             self._locate(one, announced.get(one.id), candidates[one], responses) for one in others
         ]
+        self.address_warnings = [
+            text
+            for one, text in zip(others, warnings, strict=True)
+            if text and one.id not in self._silent_since
+        ]
         for former in self._reached.keys() - {one.id for one in others}:
             del self._reached[former]
         self._server.know(self._reached, verified=True)
@@ -164,6 +171,12 @@ class Locator:
             self._is_urgent = True  # this node may be the leader soon
         elif self._server.leads:
             await self._update_configuration(responses)
+
+    def located(self) -> list[Member]:
+        """The other members, each with the address at which it has responded last."""
+        return [
+            one._replace(address=self._reached.get(one.id, one.address)) for one in self._others()
+        ]
 
     def _pause_seconds(self) -> float:
         if self._is_urgent or self._server.leader is None:

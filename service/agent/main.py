@@ -33,7 +33,7 @@ from raft.transport.http_client import call
 from raft.transport.http_server import HttpServer, not_attached
 from raft.transport.limits import HttpLimits
 from service import logs
-from service.agent import aside, formation, identity, membership
+from service.agent import aside, formation, identity, membership, survey
 from service.agent.acl_switch import AclSwitch
 from service.agent.certificates import Certificates
 from service.agent.desk import Desk
@@ -147,7 +147,6 @@ class Agent:
                 security=self._certificates.security,
             )
             reporter = Reporter(me, machine, self._formation(stores), self._config.tick_ms)
-            reporter.numbers = lambda: self._reloading.numbers | self._certificates.numbers
             desk = Desk(
                 machine,
                 reporter.describe,
@@ -155,7 +154,7 @@ class Agent:
                 self._config.proposal_timeout_ms / 1000,
             )
             desk.configure(settings)
-            desk.warnings = reporter.warnings
+            self._connect_reports(reporter, desk, http)
             self._acl = AclSwitch(settings, desk.switch_acl)
             desk.acl_may_differ = self._acl.look
             desk.reload = self._reloading.reload
@@ -193,6 +192,17 @@ class Agent:
                 self._acl.close()
                 machine.digests.stop()
                 machine.store.close()
+
+    def _connect_reports(self, reporter: Reporter, desk: Desk, http: HttpServer) -> None:
+        """Make the state of this node available to its web workers and to the other members."""
+        surveyor = survey.Surveyor(
+            reporter, survey.browser_url(self._settings), self._certificates.security
+        )
+        http.add_sync_route(survey.PATH, surveyor.answer_peer)
+        desk.surveyor, desk.warnings = surveyor, reporter.warnings
+        reporter.numbers = lambda: (
+            self._reloading.numbers | self._certificates.numbers | surveyor.numbers
+        )
 
     async def _open(self) -> Stores:
         """Open the log and the state. Repair damaged files if this is safe.

@@ -38,7 +38,7 @@ def describe(observation: Observation, configuration: Configuration) -> str:
             return f"no leader is known in term {observation.term}"
         case LeaderChanged():
             return (
-                f"{_name(observation.leader, configuration)} is the leader in term"
+                f"{name_of(observation.leader, configuration)} is the leader in term"
                 f" {observation.term}"
             )
         case RoleChanged():
@@ -50,15 +50,16 @@ def describe(observation: Observation, configuration: Configuration) -> str:
             return _members(observation.configuration, observation.index)
         case PeerContact():
             return "this node " + _REPLICATION[observation.state].format(
-                peer=_name(observation.peer, configuration)
+                peer=name_of(observation.peer, configuration)
             )
         case SnapshotMoved():
             return "this node " + _SNAPSHOTS[observation.event].format(
-                index=observation.index, peer=_name(observation.peer, configuration)
+                index=observation.index, peer=name_of(observation.peer, configuration)
             )
 
 
-def _name(node: str | None, configuration: Configuration) -> str:
+def name_of(node: str | None, configuration: Configuration) -> str:
+    """The name of a member; the id if the node is not a member."""
     return next((member.name for member in configuration.members if member.id == node), node or "")
 
 

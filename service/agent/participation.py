@@ -159,6 +159,7 @@ class Participation:
             on_unknown=partial(_await_upgrade, reporter, desk),
         )
         server.check = self._levels.check
+        server.observe(reporter.observe)
         server.observe(
             lambda observation: log.info("%s", describe(observation, server.status().configuration))
         )

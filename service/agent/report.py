@@ -9,7 +9,9 @@ from typing import Any
 
 import msgspec
 
+from raft.core.ready import LeaderChanged, Observation
 from raft.core.status import Status
+from raft.errors import NodeStopped
 from raft.runtime.measures import Measured
 from raft.runtime.server import RaftServer
 from service.agent.formation import Formation
@@ -19,6 +21,7 @@ from service.agent.locator import Locator
 from service.agent.machine import ObservedMachine
 from service.domain.levels import FEATURE_LEVEL
 from service.ipc.report import Durations, MemberReport, NodeReport, PeerReport
+from service.ipc.survey import Vitals, now_ms
 
 
 class Reporter:
@@ -43,6 +46,8 @@ class Reporter:
         self.upgrade = ""
         self._tick_ms = tick_ms
         self._started = time.monotonic()
+        self._version = version("kvorum-server")
+        self._leader_since_ms: int | None = None
         self._durations = {kind.value: Durations() for kind in Measured}
 
     @property
@@ -54,6 +59,46 @@ class Reporter:
     def waits_for(self) -> str:
         """The reason why the node is not ready; empty if the node is ready."""
         return self.upgrade or self.formation.waiting_for
+
+    @property
+    def running(self) -> RaftServer | None:
+        """The Raft server; None before it has started, and from the moment it begins to stop."""
+        try:
+            return self.server if self.server and self.server.driver else None
+        except NodeStopped:
+            return None
+
+    def observe(self, observation: Observation) -> None:
+        """Note the time of each change of the leader."""
+        if isinstance(observation, LeaderChanged):
+            self._leader_since_ms = now_ms()
+
+    def vitals(self, url: str) -> Vitals:
+        """The short report for a survey.
+
+        :param url: the address at which a browser reaches this node.
+        """
+        now, server = now_ms(), self.running
+        started = now - int((time.monotonic() - self._started) * 1000)
+        base = Vitals(now, started, self._version, url, self.machine.free_bytes(), self.waits_for)
+        if server is None:
+            return base
+        status = server.status()
+        silence_ms = {peer.peer: peer.contact_ticks * self._tick_ms for peer in status.peers}
+        if status.leader is not None:
+            silence_ms[status.leader] = int(server.silence_seconds * 1000)
+        return msgspec.structs.replace(
+            base,
+            role=status.role.value,
+            term=status.term,
+            leader=status.leader,
+            leader_since_ms=self._leader_since_ms,
+            last_index=status.last_index,
+            commit_index=status.commit_index,
+            applied_index=status.applied_index,
+            silence_ms=silence_ms,
+            matched={peer.peer: peer.match_index for peer in status.peers},
+        )
 
     def warnings(self) -> list[str]:
         """One sentence for each other member that is unreachable or has a wrong address."""
@@ -70,7 +115,7 @@ class Reporter:
             name=self.identity.name,
             id=self.identity.incarnation,
             cluster_id=self.cluster_id,
-            version=version("kvorum-server"),
+            version=self._version,
             applied=store.applied_index,
             generation=store.generation,
             uptime_seconds=round(time.monotonic() - self._started, 3),

@@ -30,6 +30,7 @@ class Access:
     """A worker's access to the state, for all endpoints.
 
     :ivar permissions: checks what a request may do.
+    :ivar resolver: finds the rules of tokens.
     :ivar reads: reads the local state. If needed, the leader first confirms that this state is
         recent enough.
     :ivar writes: replicates commands.
@@ -39,7 +40,7 @@ class Access:
     def __init__(self, backend: AgentClient, state: Reader, live: Live) -> None:
         self._backend = backend
         self._datacenter = live.now.datacenter
-        resolver = Resolver(state, live.now)
+        self.resolver = resolver = Resolver(state, live.now)
         self.reads = StateReads(backend, state, resolver)
         self.permissions = Permissions(resolver, self.reads, live.now)
         self.writes = Writes(backend, live)

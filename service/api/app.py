@@ -32,6 +32,7 @@ from service.api.routes import (
     acl,
     acl_switch,
     agent,
+    browse,
     catalog,
     check,
     cluster,
@@ -42,18 +43,22 @@ from service.api.routes import (
     monitor,
     node,
     operator,
+    overview,
     reload,
+    rights,
     scan,
     sessions,
     snapshot,
     telemetry,
     txn,
+    validate,
 )
 from service.api.routing import Route
 from service.api.save import Saving
 from service.api.sessions import Sessions
 from service.api.txn import Transactions
 from service.api.ui import files
+from service.api.ui.traffic import is_traffic
 from service.errors import BackendError
 from service.ipc.client import AgentClient
 from service.ipc.protocol import Configured
@@ -163,6 +168,10 @@ def create_app(backend: AgentClient, state: Reader, settings: Settings) -> Flask
         *acl_switch.routes(backend, services.access),
         *leadership.routes(about),
         *check.routes(about),
+        *overview.routes(about, services.access.permissions),
+        *browse.routes(backend, services.access),
+        *rights.routes(about, services.access),
+        *validate.routes(services.access.permissions),
         *health.routes(about, services.requests, services.access.blocking),
         *acl.routes(backend, services.access, settings),
     ]:
@@ -255,6 +264,7 @@ class PathGuard:
             seen[-1] if seen else 500,
             perf_counter() - began,
             waited="index=" in environ.get("QUERY_STRING", ""),
+            traffic=is_traffic(environ["PATH_INFO"]),
         )
         return body
 

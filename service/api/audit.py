@@ -32,7 +32,7 @@ _DETAILS = {
     UNKNOWN: "The token of the request does not exist or has expired.",
     INSUFFICIENT: "The token of the request does not permit this.",
 }
-_OWN = ("/v1/cluster/", "/v1/scan")
+_OWN = ("/v1/cluster/", "/v1/scan", "/v1/ui/")
 _CHANGES = ("/v1/acl/", "/v1/cluster/", "/v1/operator/")
 _DENIED_OPERATION = f'"{DENIED}"'.encode()
 _SNAPSHOT = "/v1/snapshot"

@@ -19,7 +19,7 @@ from service.api.http import Answer
 from service.api.routes.cluster import problem_answer
 from service.ipc import membership
 
-_OWN = "/v1/cluster/"
+_OWN = ("/v1/cluster/", "/v1/ui/")
 _JSON = "application/json"
 
 

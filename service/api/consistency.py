@@ -82,7 +82,7 @@ def evaluate(
     :raises BackendError: when the read needed a barrier and the barrier failed.
     """
     if params.available:
-        return _as_available(backend, params, read)
+        return as_available(backend, params, read)
     local = params.stale and not _is_too_old(backend, params)
     return read(Freshness(not local, params.consistent)), local
 
@@ -95,9 +95,10 @@ def effective(local: bool) -> Headers:
     return [("X-Kvorum-Consistency", "stale" if local else "leader")]
 
 
-def _as_available(
+def as_available(
     backend: AgentClient, params: Params, read: Callable[[Freshness], Found]
 ) -> tuple[Found, bool]:
+    """Read in the mode ``available``; see :func:`evaluate`."""
     reason: BackendError = RequestRejected("No cluster leader")
     if backend.node_state.leader_known:
         try:

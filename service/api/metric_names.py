@@ -120,6 +120,7 @@ METRICS = {
         HISTOGRAM,
         "The time to answer a request. Blocking queries are not included.",
     ),
+    "ui_watched": (GAUGE, "1 while this node collects live data for the web UI of any node."),
     "blocking_queries": (GAUGE, "The number of blocking queries that wait in one web worker."),
 }
 

@@ -12,8 +12,11 @@ from itertools import accumulate
 from prometheus_client import generate_latest
 from prometheus_client.core import Metric
 
+from service.api.errors import READ_METHODS
 from service.api.metric_names import METRICS, PREFIX
+from service.api.problems import margin_of
 from service.ipc.report import BUCKETS_SECONDS, Durations, NodeReport
+from service.ipc.survey import Traffic
 from service.reloading import WORKER_VARIABLE
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
@@ -30,17 +33,41 @@ class Requests:
     def __init__(self) -> None:
         self.counts: dict[tuple[str, int], int] = {}
         self.durations = Durations()
+        self._reads = self._writes = 0
+        self._read_seconds = self._write_seconds = 0.0
 
-    def count(self, method: str, status: int, seconds: float, *, waited: bool = False) -> None:
+    def count(
+        self,
+        method: str,
+        status: int,
+        seconds: float,
+        *,
+        waited: bool = False,
+        traffic: bool = True,
+    ) -> None:
         """Count a response.
 
         :param waited: True for a blocking query. Its duration is not measured, because it mostly
             consists of waiting for a change.
+        :param traffic: whether the request counts for :meth:`take_traffic`.
         """
         key = (method if method in _KNOWN_METHODS else "other", status)
         self.counts[key] = self.counts.get(key, 0) + 1
-        if not waited:
-            self.durations.add(seconds)
+        if waited:
+            return
+        self.durations.add(seconds)
+        if traffic and method in READ_METHODS:
+            self._reads += 1
+            self._read_seconds += seconds
+        elif traffic:
+            self._writes += 1
+            self._write_seconds += seconds
+
+    def take_traffic(self) -> Traffic:
+        """The requests since the previous call, without blocking queries."""
+        taken = Traffic(self._reads, self._read_seconds, self._writes, self._write_seconds)
+        self._reads, self._read_seconds, self._writes, self._write_seconds = Traffic()
+        return taken
 
 
 def exposition(requests: Requests, blocking_queries: int, report: NodeReport | None) -> bytes:
@@ -65,12 +92,10 @@ def _of_worker(requests: Requests, blocking_queries: int) -> Iterator[Sample]:
 
 def _of_node(report: NodeReport) -> Iterator[Sample]:
     yield "build_info", {"version": report.version, "python": platform.python_version()}, 1
-    voters = [member for member in report.members if member.voter]
-    reachable = sum(member.name not in report.unreachable for member in voters)
     numbers = {
         "raft_has_leader": report.leader is not None,
         "raft_is_leader": report.role == "leader",
-        "raft_spare_voters": reachable - (len(voters) // 2 + 1),
+        "raft_spare_voters": margin_of(report).spare_voters,
         "raft_members": len(report.members),
         "raft_term": report.term,
         "raft_last_log_index": report.last_index,

@@ -202,12 +202,11 @@ class AgentClient:
         now = time.monotonic()
         if self.connected and now - self._suspected_at >= SUSPICION_SECONDS:
             self._suspected_at = now
-            self._frames.append(protocol.frame(protocol.Suspect()))
-            self._work.set()
+            self.send(protocol.Suspect())
 
     def status(self, timeout: float = 2.0) -> dict[str, Any]:
         """The agent's report on the node and its peers (see :mod:`service.agent.report`)."""
-        answer: protocol.Status = self._ask(protocol.AskStatus, timeout)
+        answer: protocol.Status = self.ask(protocol.AskStatus, timeout)
         return answer.fields
 
     def members(self, operation: bytes, timeout: float = REQUEST_SECONDS_MAX) -> tuple[int, bytes]:
@@ -220,7 +219,7 @@ class AgentClient:
         if not self.connected:
             raise NoLeader
         try:
-            answer: protocol.Members = self._ask(
+            answer: protocol.Members = self.ask(
                 lambda number: protocol.AskMembers(number, operation), timeout
             )
         except NoLeader as error:
@@ -231,9 +230,7 @@ class AgentClient:
         """Return the digest of each member's state at a log index. If a member has no digest, the
         result contains the reason (see :mod:`service.agent.checks`).
         """
-        answer: protocol.Status = self._ask(
-            lambda number: protocol.AskCheck(number, index), timeout
-        )
+        answer: protocol.Status = self.ask(lambda number: protocol.AskCheck(number, index), timeout)
         return answer.fields
 
     def reload(self, timeout: float = REQUEST_SECONDS_MAX) -> list[str]:
@@ -247,7 +244,7 @@ class AgentClient:
         if not self.connected:
             raise RequestRejected(UNREACHABLE.reason)
         try:
-            answer: protocol.Reloaded = self._ask(protocol.AskReload, timeout)
+            answer: protocol.Reloaded = self.ask(protocol.AskReload, timeout)
         except NoLeader as error:
             raise OutcomeUnknown("the connection to the agent broke before the response") from error
         return answer.problems
@@ -259,7 +256,7 @@ class AgentClient:
         :returns: a log index. The agent announces every change with a higher index.
         """
         self._watching = on
-        answer: protocol.BarrierPassed = self._ask(
+        answer: protocol.BarrierPassed = self.ask(
             lambda number: protocol.Watch(number, on), timeout
         )
         return answer.index
@@ -274,8 +271,12 @@ class AgentClient:
         not sent. The level 0 ends the subscription. After a reconnection, the client renews it.
         """
         self._monitored = level
+        self.send(protocol.Monitor(level))
+
+    def send(self, message: protocol.FromWorker) -> None:
+        """Send a message without waiting. Without a connection, the message is dropped."""
         if self.connected:
-            self._frames.append(protocol.frame(protocol.Monitor(level)))
+            self._frames.append(protocol.frame(message))
             self._work.set()
 
     def _deadline(self, timeout: float) -> float:
@@ -283,14 +284,14 @@ class AgentClient:
             timeout if self.connected else min(timeout, UNREACHABLE_SECONDS_MAX)
         )
 
-    def _ask(self, make: Callable[[int], protocol.FromWorker], timeout: float) -> Any:
+    def ask(self, make: Callable[[int], protocol.FromWorker], timeout: float) -> Any:
+        """Send the message ``make(id)``, and wait up to ``timeout`` seconds for the response."""
         if not self.connected:
             raise NoLeader
         number = next(self._numbers)
         question = Question(time.monotonic() + timeout)
         self._asked[number] = question
-        self._frames.append(protocol.frame(make(number)))
-        self._work.set()
+        self.send(make(number))
         try:
             return question.waiter.get()
         finally:
@@ -317,7 +318,7 @@ class AgentClient:
         if self._watching:
             self._resume_watch()
         if self._monitored:
-            self._frames.append(protocol.frame(protocol.Monitor(self._monitored)))
+            self.send(protocol.Monitor(self._monitored))
         self._work.set()
         writer = gevent.spawn(self._write, sock)
         try:
@@ -333,7 +334,7 @@ class AgentClient:
     def _resume_watch(self) -> None:
         # The response wakes all blocking queries, because changes may have been missed.
         self._resuming = next(self._numbers)
-        self._frames.append(protocol.frame(protocol.Watch(self._resuming, on=True)))
+        self.send(protocol.Watch(self._resuming, on=True))
 
     def _write(self, sock: Any) -> None:
         try:
@@ -450,7 +451,6 @@ class AgentClient:
             self._work.set()
         elif number == self._resuming:
             self._resume_watch()
-            self._work.set()
         elif number in self._asked:
             wake(self._asked.pop(number).waiter, error)
 

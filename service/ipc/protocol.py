@@ -23,6 +23,7 @@ from service.errors import (
     RequestFailed,
     RequestRejected,
 )
+from service.ipc.survey import Traffic
 from service.summary import Discreet
 
 VERSION = 4
@@ -113,6 +114,26 @@ class Monitor(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=9):
     """
 
     level: int
+
+
+class AskNews(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=30):
+    """Worker to agent: asks for the Raft events and the state of all members. The response is a
+    :class:`Status` with the fields of :class:`service.ipc.survey.News`.
+
+    :param cursor: the cursor of the previous response; 0 for the first request.
+    :param steps: the number of traffic steps in the survey; 0 if no survey is needed.
+    """
+
+    id: int
+    cursor: int
+    steps: int
+
+
+class Served(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=31):
+    """Worker to agent: the requests that the worker has served in a step. There is no response."""
+
+    step: int
+    traffic: Traffic
 
 
 class Results(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=10):
@@ -282,6 +303,8 @@ FromWorker = (
     | Suspect
     | AskReload
     | Monitor
+    | AskNews
+    | Served
 )
 FromAgent = (
     Hello

@@ -150,6 +150,15 @@ class Settings:
         form="origins",
         live=True,
     )
+    browser_url: str = _row(
+        "",
+        "The address at which a browser reaches this node. The web UI links to it.",
+        form="site",
+        derived="`api_advertise`; with HTTPS, its host and the port of `api_tls_bind`",
+    )
+    start_command: str = _row(
+        "", "The command to suggest when a node is down. NODE stands for its name.", form="text"
+    )
     initial_cluster: str = _row(
         "",
         "All members of a new cluster. Use the same list on each of them.",

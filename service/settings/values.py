@@ -66,12 +66,14 @@ _FORMS = {
     "url": "redis://host:port/database, rediss://… or unix://…",
     "word": "letters, digits, '_' and '-' (64 at most)",
     "uuid": "a UUID in lower case",
+    "site": "https://host or http://host:port, with or without a path",
     "origins": "https://host or http://host:port, with commas between them",
 }
 _PATTERNS = {
     "name": NAME,
     "url": re.compile(r"((rediss?|unix)://\S+)?"),
     "word": re.compile(r"[A-Za-z0-9_-]{1,64}"),
+    "site": re.compile(r"https?://[^/?#\s][^?#\s]*"),
     "origins": re.compile(r"(https?://[^/,\s]+(,https?://[^/,\s]+)*)?"),
     "uuid": re.compile(r"([0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12})?"),
 }

@@ -325,7 +325,7 @@ ELSEWHERE = (
     "http://other/v1/kv/<P>a?raw",
     "/v1/kv/<P>a#x",
     "/v1/kv/<P>a?#x",
-    "/?x=%zz",
+    "/v?x=%zz",
 )
 HEADERS: tuple[tuple[tuple[str, str], ...], ...] = (
     (("X-Consul-Token", "anything"),),

@@ -27,7 +27,7 @@ from raft.core.model import Boundary, Configuration, Member
 from raft.errors import MessageRefused
 from raft.transport import codec
 from raft.transport.http_server import MESSAGES_PATH, SNAPSHOT_PATH
-from service.agent import checks, formation, locator, membership
+from service.agent import checks, formation, locator, membership, survey
 from tests.fuzz.by_type import maker_of
 from tests.fuzz.inputs import (
     CLUSTER_ID,
@@ -174,6 +174,7 @@ def _question(dice: Random) -> Input:
         (
             (formation.PATH, {}),
             (locator.PATH, _announcement(dice)),
+            (survey.PATH, _survey(dice)),
             (checks.PATH, {"cluster_id": CLUSTER_ID, "index": dice.choice(NUMBERS)}),
             (membership.PATH, {"operation": {"type": "members", "stale": chance(dice, 0.5)}}),
             (membership.PATH, {"operation": {"type": "health"}}),
@@ -188,6 +189,12 @@ def _question(dice: Random) -> Input:
     if chance(dice, 0.05):
         body = b"[" * dice.choice(DEPTHS)
     return _request(dice.choice((0, 1, 2, LEADER)), path, body)
+
+
+def _survey(dice: Random) -> dict[str, Any]:
+    """A request for events and traffic, from any position."""
+    numbers = {name: dice.choice(NUMBERS) for name in ("cursor", "first_step")}
+    return {"cluster_id": CLUSTER_ID, "name": odd_text(dice), **numbers}
 
 
 def _announcement(dice: Random) -> dict[str, Any]:

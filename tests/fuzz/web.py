@@ -18,6 +18,7 @@ from unittest.mock import MagicMock
 from urllib.parse import quote
 
 from service.api.app import create_app
+from service.api.ui.preview import EFFECTS
 from service.settings import load
 from tests.differential import generate, samples
 from tests.differential.operations import REFERENCE, Operation
@@ -46,7 +47,15 @@ RARE = (
     "/v1/snapshot",
 )
 """What costs all nodes so much, or changes the leader, that it is asked seldom."""
-ENDLESS = ("/v1/agent/monitor",)
+ENDLESS = ("/v1/agent/monitor", "/v1/cluster/events")
+_FILES = ("/", "/ui/keys/<key>", "/ui/static/<name>", "/ui/static/index.html")
+"""Paths of the web UI, which are served before the router runs."""
+_NEEDED = {
+    "/v1/ui/search": {"q": ("a", "F/", "%00", "%ff")},
+    "/v1/ui/access": {"key": ("a", "%ff"), "accessor": ("", "%ff", *SESSIONS)},
+    "/v1/cluster/preview": {"action": tuple(EFFECTS), "member": ("n1", "n2", "n9", "%ff", "")},
+}
+"""Parameters without which a route does little, with their values."""
 _NAMES = ("a", "n1", "n2", "consul", "passing", *SESSIONS)
 _PARAMETERS = (
     *("dc", "ns", "index", "wait", "stale", "consistent", "cached", "consistency", "max_stale"),
@@ -98,6 +107,7 @@ _BODIES: dict[str, Any] = {
     "/v1/internal/acl/authorize": [{"Resource": "key", "Access": "read", "Segment": "a"}],
     "/v1/operator/autopilot/configuration": _AUTOPILOT | {"MinQuorum": 3},
     "/v1/cluster/members": {"name": STRANGERS[0], "address": "127.0.0.1:1", "voter": False},
+    "/v1/ui/validate": {"format": "yaml", "text": "a: &a [1, *a]"},
     "/v1/session/create": {"Name": "a", "TTL": "10s", "LockDelay": "1ms", "Behavior": "delete"},
     "/v1/txn": [{"KV": {"Verb": "set", "Key": "f/a", "Value": "YQ==", "Flags": 1}}],
 }
@@ -116,7 +126,7 @@ def paths() -> tuple[Path, ...]:
     """Every path of the application, with its methods."""
     app = create_app(MagicMock(), MagicMock(), load({}))
     client = app.test_client()
-    found = []
+    found = [Path(rule, ("GET",)) for rule in _FILES]
     for rule in app.url_map.iter_rules():
         allowed = client.options(re.sub("<.*?>", "x", rule.rule)).headers.get("Allow", "GET")
         found.append(Path(rule.rule, tuple(allowed.removeprefix("OPTIONS,").split(","))))
@@ -177,9 +187,12 @@ def any_route(dice: Random) -> Request:
     names = STRANGERS if about_members else _NAMES
     target = re.sub("<.*?>", lambda _: quote(dice.choice(names)), path.rule)
     query = [_parameter(dice) for _ in range(dice.choice((0, 0, 1, 1, 2, 4)))]
+    query += [f"{name}={dice.choice(some)}" for name, some in _NEEDED.get(path.rule, {}).items()]
     if about_members:
         query.append(f"{dice.choice(('id', 'address'))}={dice.choice(STRANGERS)}")
     headers = tuple(dice.sample(_HEADERS, dice.choice((0, 0, 1, 2))))
+    if path.rule == "/v1/ui/validate":
+        headers = (("Content-Type", "application/json"),)
     body = _body(dice, path.rule) if method in {"PUT", "POST"} else None
     return Request(method, f"{target}?{'&'.join(query)}".encode(), body, headers)
 

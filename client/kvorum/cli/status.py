@@ -66,6 +66,7 @@ def status(address: str | None, token: str | None, output: str) -> None:
         click.echo(json.dumps(content, indent=2))
     else:
         _show(node, content.get("peers") or [], warnings)
+        _show_remedies(content.get("problems") or [])
     if not node.get("leader") or node.get("waits_for"):
         leave(UNAVAILABLE)
     if warnings:
@@ -83,8 +84,13 @@ def _show(node: Mapping[str, Any], peers: list[Mapping[str, Any]], warnings: lis
         )
     for warning in warnings:
         click.echo(f"warning: {printable(warning)}")
-    if warnings and not node.get("leader"):
-        click.echo("Start the missing nodes. If their data are lost, follow docs/recovery.md.")
+
+
+def _show_remedies(problems: list[Mapping[str, Any]]) -> None:
+    for problem in problems:
+        click.echo(printable(f"{problem.get('title')}. {problem.get('remedy')}"))
+        if problem.get("command"):
+            click.echo(f"  {_shown(problem['command'])}")
 
 
 def _node_text(node: Mapping[str, Any]) -> str:

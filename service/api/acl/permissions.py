@@ -61,6 +61,7 @@ _ASKING_PREFIXES = (
     "/v1/catalog/",
     "/v1/health/",
     "/v1/coordinate/",
+    "/v1/ui/",
 )
 """Routes whose views check permissions themselves, because they filter results, or read the
 parameters first.

@@ -12,6 +12,7 @@ from service.api.errors import RequestRefused
 from service.domain.acl.authorizer import Authorizer
 from service.domain.acl.records import (
     ANONYMOUS_SECRET,
+    TOKENS,
     NodeIdentity,
     Policy,
     Role,
@@ -34,7 +35,7 @@ _ROOTS = frozenset({"allow", "deny", "manage"})
 _KNOWN_MAX = 10_000
 
 
-class _Found(NamedTuple):
+class TokenRecords(NamedTuple):
     """A token, its policies and its roles. When these records were read, the last change of the ACL
     had the index ``index``.
     """
@@ -43,6 +44,17 @@ class _Found(NamedTuple):
     roles: list[Role]
     policies: list[Policy]
     index: int  # type: ignore[assignment]  # hides the method tuple.index, which is not needed here
+
+
+class Grants(NamedTuple):
+    """The rules that a token gets from its policies and from the policies of its roles.
+
+    :ivar token: None if the token does not exist or has expired.
+    :ivar rules: the rules by the name of their policy.
+    """
+
+    token: Token | None
+    rules: dict[str, tuple[Rule, ...]]
 
 
 class Resolver:
@@ -108,6 +120,15 @@ class Resolver:
             return None
         return known[0], self._version[1]
 
+    def grants(self, found: TokenRecords) -> Grants:
+        """Return the rules of a token that apply in this datacenter."""
+        if found.token is None or is_expired(found.token):
+            return Grants(None, {})
+        return Grants(found.token, {one.name: _rules_of(one) for one in self._policies(found)})
+
+    def _policies(self, found: TokenRecords) -> list[Policy]:
+        return [policy for policy in found.policies if self._holds_here(policy.datacenters)]
+
     def _resolve(self, secret: str) -> tuple[Authorizer, int]:
         if secret in _ROOTS:
             raise RequestRefused(500, "Cannot resolve root ACL")
@@ -119,12 +140,7 @@ class Resolver:
             return Authorizer([], default_allows=self.default_allows), 0
         if is_expired(token):
             raise RequestRefused(FORBIDDEN, NOT_FOUND)
-        rules = [
-            rule
-            for policy in found.policies
-            if self._holds_here(policy.datacenters)
-            for rule in _rules_of(policy)
-        ]
+        rules = [rule for policy in self._policies(found) for rule in _rules_of(policy)]
         holders: list[Token | Role] = [token, *found.roles]
         for holder in holders:
             rules += self._identity_rules(holder.service_identities, holder.node_identities)
@@ -179,11 +195,20 @@ def _rules_of(policy: Policy) -> tuple[Rule, ...]:
         return ()
 
 
-def _find(wanted: bytes, connection: Connection) -> _Found:
-    token = acl_rows.find_token(connection, wanted)
+def _find(wanted: bytes, connection: Connection) -> TokenRecords:
+    return _with_links(acl_rows.find_token(connection, wanted), connection)
+
+
+def find_by_accessor(accessor: str, connection: Connection) -> TokenRecords:
+    """Read the token with this accessor id, and its roles and policies."""
+    token = acl_rows.find(connection, row_id(TOKENS, accessor))
+    return _with_links(token if isinstance(token, Token) else None, connection)
+
+
+def _with_links(token: Token | None, connection: Connection) -> TokenRecords:
     index = acl_rows.indexes(connection).get(acl_rows.TABLE, 0)
     if token is None:
-        return _Found(None, [], [], index)
+        return TokenRecords(None, [], [], index)
     roles = [
         role
         for id_ in token.roles
@@ -195,4 +220,4 @@ def _find(wanted: bytes, connection: Connection) -> _Found:
         for id_ in ids
         if isinstance(policy := acl_rows.find(connection, row_id(KIND_POLICIES, id_)), Policy)
     ]
-    return _Found(token, roles, policies, index)
+    return TokenRecords(token, roles, policies, index)

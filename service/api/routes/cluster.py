@@ -14,6 +14,7 @@ from service.api.access import Access, read_body
 from service.api.errors import OUTCOME, READ_METHODS, RequestRefused
 from service.api.http import Answer, Environ
 from service.api.params import parse
+from service.api.problems import margin_of, outages
 from service.api.responses import json, json_answer, pretty
 from service.api.routes.node import Node
 from service.api.routing import READ_ONLY, Route
@@ -147,6 +148,7 @@ def _status(node: Node) -> dict[str, Any]:
             "waits_for": report.waits_for,
         },
         "warnings": report.warnings,
+        "problems": outages(report.unreachable, margin_of(report), node.settings.start_command),
         "peers": [
             {
                 "id": peer.id,

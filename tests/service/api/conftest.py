@@ -29,12 +29,15 @@ from service.ipc import protocol
 from service.ipc.client import AgentClient
 from service.ipc.page import LeasePage
 from service.ipc.report import MemberReport, NodeReport
+from service.ipc.survey import News, Survey, Surveyed, Vitals
 from service.settings import load
 from service.store.machine import KvMachine
 from service.store.reader import Reader
 
 LEADER = "127.0.0.1:8300"
 NUMBERS = {"raft_log_bytes": 4.0, "raft_disk_entries_total": 7.0}
+VITALS = Vitals(9, 0, "1.0", "http://127.0.0.1:8500", 10**9, role="leader", term=2, leader="1")
+NEWS = News(1, [], Survey(VITALS, [Surveyed("1", "n1", LEADER, True, True, 9, VITALS)]))
 LEADING = protocol.NodeState(
     leader_known=True, leading=True, contact=0.0, applied=3, generation=1, quitting=False, reason=""
 )
@@ -199,11 +202,10 @@ class FakeAgent:
                 sock.sendall(protocol.frame(protocol.Members(message.id, *self.members)))
             case protocol.AskReload():
                 sock.sendall(protocol.frame(protocol.Reloaded(message.id, self.problems)))
-            case protocol.AskStatus():
-                sock.sendall(
-                    protocol.frame(protocol.Status(message.id, msgspec.to_builtins(self.report())))
-                )
-            case protocol.Monitor() | protocol.Suspect():
+            case protocol.AskStatus() | protocol.AskNews():
+                told = self.report() if isinstance(message, protocol.AskStatus) else NEWS
+                sock.sendall(protocol.frame(protocol.Status(message.id, msgspec.to_builtins(told))))
+            case protocol.Monitor() | protocol.Suspect() | protocol.Served():
                 pass
             case _:
                 raise AssertionError(message)
@@ -312,9 +314,9 @@ class Worker:
         finally:
             getattr(sent, "close", lambda: None)()
 
-    def open(self, method: str, uri: str) -> Iterator[bytes]:
+    def open(self, method: str, uri: str, **headers: str) -> Iterator[bytes]:
         """A request whose answer goes on: the pieces of its body as they come."""
-        sent = self._start([], method, uri, None)
+        sent = self._start([], method, uri, None, **headers)
         try:
             yield from sent
         finally:

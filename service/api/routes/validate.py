@@ -1,0 +1,56 @@
+"""``POST /v1/ui/validate``: checks the syntax of a text, and stores nothing."""
+
+from typing import Any, Literal
+
+import msgspec
+from gevent.lock import BoundedSemaphore
+from gevent.threadpool import ThreadPool
+
+from service.api.access import read_body
+from service.api.acl.permissions import Permissions
+from service.api.acl.resolver import DENIED, FORBIDDEN
+from service.api.errors import RequestRefused
+from service.api.http import Environ
+from service.api.native import query_route
+from service.api.params import Params
+from service.api.routing import Route
+
+BODY_BYTES_MAX = 2 * 1024 * 1024
+WAITING_MAX = 8
+
+
+class _Body(msgspec.Struct, forbid_unknown_fields=True):
+    format: Literal["json", "yaml", "toml"]
+    text: str
+
+
+def routes(permissions: Permissions) -> list[Route]:
+    """The routes of this module."""
+    # The checks have their own thread, so reads and transactions never wait in line behind them.
+    thread, places = ThreadPool(1), BoundedSemaphore(WAITING_MAX)
+
+    def validate(environ: Environ, _params: Params) -> dict[str, Any]:
+        from service.api.ui import syntax  # noqa: PLC0415 - PyYAML would slow down each start
+
+        if not permissions.local(environ).ranges(b""):  # the token has no access to any key
+            raise RequestRefused(FORBIDDEN, DENIED)
+        body = _read(environ)
+        if places.locked():
+            text = f"Too many texts wait for a check; the limit is {WAITING_MAX}."
+            raise RequestRefused(429, text, (("Retry-After", "1"),))
+        with places:
+            verdict: syntax.Verdict = thread.apply(syntax.check, (body.text, body.format))
+        return verdict._asdict()
+
+    return [query_route("/v1/ui/validate", validate, ("OPTIONS", "POST"))]
+
+
+def _read(environ: Environ) -> _Body:
+    try:
+        return msgspec.json.decode(read_body(environ, BODY_BYTES_MAX), type=_Body)
+    except ValueError as error:
+        raise RequestRefused(400, f"the body can't be used: {error}") from None
+    except RequestRefused as refused:
+        if refused.status == 413:  # the usual text names a setting that does not apply here
+            raise RequestRefused(413, f"The body is longer than {BODY_BYTES_MAX} bytes.") from None
+        raise

@@ -1,0 +1,95 @@
+"""Checks the syntax of JSON, YAML and TOML for the editor of the web UI.
+
+The text can be hostile. So its size is limited, YAML is only parsed (no object is constructed, and
+no alias is expanded), and a text that would need much time or memory is reported as not checked.
+"""
+
+import json
+import re
+import time
+import tomllib
+from typing import Any, NamedTuple
+
+import yaml
+
+CHARACTERS_MAX = {"json": 512 * 1024, "yaml": 64 * 1024, "toml": 64 * 1024}
+YAML_SECONDS_MAX = 1.0
+"""A limit of processor time. PyYAML is slow for deeply nested brackets."""
+TOML_DOTS_MAX = 64
+"""The most dots in a line. The memory of tomllib grows with the square of the dots in a key."""
+
+_TOML_PLACE = re.compile(r" \(at line (\d+), column (\d+)\)\Z")
+_MESSAGE_CHARACTERS_MAX = 300
+
+
+class Verdict(NamedTuple):
+    """The result of a check. ``valid`` is None if the text was not checked. Lines and columns
+    begin at 1.
+    """
+
+    valid: bool | None
+    message: str = ""
+    line: int | None = None
+    column: int | None = None
+
+
+def check(text: str, language: str) -> Verdict:
+    """Check a text. This can take a second, so don't call it on the event loop.
+
+    :param language: ``json``, ``yaml`` or ``toml``.
+    """
+    if len(text) > (limit := CHARACTERS_MAX[language]):
+        return Verdict(None, f"the text has {len(text):,} characters; the limit is {limit:,}")
+    try:
+        verdict = {"json": _json, "yaml": _yaml, "toml": _toml}[language](text)
+    except (RecursionError, TimeoutError):
+        return Verdict(None, "the text is too complex to check")
+    except (ValueError, OverflowError, yaml.YAMLError) as error:
+        verdict = Verdict(False, str(error).partition("\n")[0])
+    return verdict._replace(message=verdict.message[:_MESSAGE_CHARACTERS_MAX])
+
+
+def _json(text: str) -> Verdict:
+    def refuse(constant: str) -> None:
+        raise ValueError(f"{constant} is not a JSON value")
+
+    try:
+        json.loads(text, parse_int=len, parse_float=len, parse_constant=refuse)
+    except json.JSONDecodeError as error:
+        message = error.msg.removesuffix(" at").removesuffix(" starting")
+        return Verdict(False, message, error.lineno, error.colno)
+    return Verdict(True)
+
+
+class _TimedLoader(yaml.BaseLoader):
+    def __init__(self, text: str) -> None:
+        super().__init__(text)
+        self._deadline = time.thread_time() + YAML_SECONDS_MAX
+
+    def fetch_more_tokens(self) -> Any:
+        if time.thread_time() > self._deadline:
+            raise TimeoutError
+        return super().fetch_more_tokens()
+
+
+def _yaml(text: str) -> Verdict:
+    try:
+        for _document in yaml.compose_all(text, _TimedLoader):
+            pass
+    except yaml.MarkedYAMLError as error:
+        message, mark = ", ".join(filter(None, (error.context, error.problem))), error.problem_mark
+        return Verdict(False, message, *((mark.line + 1, mark.column + 1) if mark else ()))
+    return Verdict(True)
+
+
+def _toml(text: str) -> Verdict:
+    for number, line in enumerate(text.split("\n"), 1):
+        if (dots := line.count(".")) > TOML_DOTS_MAX:
+            return Verdict(None, f"the line has {dots} dots; the limit is {TOML_DOTS_MAX}", number)
+    try:
+        tomllib.loads(text)
+    except tomllib.TOMLDecodeError as error:
+        if place := _TOML_PLACE.search(str(error)):
+            return Verdict(False, str(error)[: place.start()], int(place[1]), int(place[2]))
+        return Verdict(False, str(error), text.count("\n") + 1)
+    return Verdict(True)

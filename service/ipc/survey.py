@@ -1,0 +1,118 @@
+"""The data behind the overview of the cluster and its live events. Agents send these data to each
+other and to their web workers; see :mod:`service.agent.survey`.
+
+A field that ends with ``at_ms`` or ``since_ms`` is a time in milliseconds since 1970.
+"""
+
+import time
+from typing import Annotated, NamedTuple
+
+import msgspec
+
+STEP_MS = 5_000
+"""Requests are counted in steps of this length. The steps are numbered since 1970."""
+STEPS_KEPT = 180
+
+
+def now_ms() -> int:
+    """The time in milliseconds since 1970."""
+    return time.time_ns() // 1_000_000
+
+
+class Traffic(NamedTuple):
+    """The numbers of requests in one step, and the sums of their durations."""
+
+    reads: int = 0
+    read_seconds: float = 0.0
+    writes: int = 0
+    write_seconds: float = 0.0
+
+    def plus(self, other: "Traffic") -> "Traffic":
+        """The sum of both."""
+        return Traffic._make(mine + its for mine, its in zip(self, other, strict=True))
+
+
+class Event(msgspec.Struct, frozen=True):
+    """A Raft message, or a change of a node's Raft state. ``docs/ui-api.md`` lists the kinds.
+
+    :param node: the name of the sender, or of the node that has changed.
+    :param details: further fields. A message has the name of its recipient in ``to``.
+    """
+
+    at_ms: int
+    kind: str
+    node: str
+    term: int
+    details: dict[str, str | int | bool | None]
+
+
+class Vitals(msgspec.Struct, frozen=True):
+    """What a node reports about itself.
+
+    :param url: the address at which a browser reaches the node.
+    :param waits_for: the reason why the node is not ready; empty if it is ready.
+    :param role: None while the node does not take part in a cluster.
+    :param leader: the id of the leader that the node knows.
+    :param silence_ms: the time since the last Raft message from a member, by the member's id. A
+        leader reports its followers, and a follower reports its leader.
+    :param matched: on the leader, the index of each follower's last confirmed entry, by id.
+    """
+
+    at_ms: int
+    started_at_ms: int
+    version: str
+    url: Annotated[str, msgspec.Meta(pattern="^https?://")]
+    disk_free_bytes: int
+    waits_for: str = ""
+    role: str | None = None
+    term: int = 0
+    leader: str | None = None
+    leader_since_ms: int | None = None
+    last_index: int = 0
+    commit_index: int = 0
+    applied_index: int = 0
+    silence_ms: dict[str, int] = {}
+    matched: dict[str, int] = {}
+
+
+class Surveyed(msgspec.Struct, frozen=True):
+    """A member, as the surveying node sees it.
+
+    :param responds: whether the member has responded to the latest request.
+    :param responded_at_ms: the time of the last response; None if there was none.
+    :param vitals: the last known values. None if the member has never responded, or runs a version
+        without surveys.
+    """
+
+    id: str
+    name: str
+    address: str
+    voter: bool
+    responds: bool
+    responded_at_ms: int | None
+    vitals: Vitals | None
+
+
+class Survey(msgspec.Struct, frozen=True):
+    """All members at one moment.
+
+    :param own: the values of the surveying node.
+    :param traffic: the requests to all members, by the number of the step.
+    :param warnings: one sentence for each member that has a wrong address.
+    """
+
+    own: Vitals
+    members: list[Surveyed]
+    traffic: dict[int, Traffic] = {}
+    warnings: list[str] = []
+
+
+class News(msgspec.Struct, frozen=True):
+    """The response to :class:`service.ipc.protocol.AskNews`.
+
+    :param cursor: send this number with the next request to get only newer events.
+    """
+
+    cursor: int
+    events: list[Event]
+    survey: Survey | None

@@ -1,0 +1,87 @@
+"""The overview and the event stream of real nodes, from a healthy cluster to a lost quorum."""
+
+import json
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+import requests
+from cluster import PATIENCE_SECONDS, Cluster, Node, wait_until
+
+from kvorum.cli.main import run
+
+pytestmark = [pytest.mark.processes, pytest.mark.slow]
+
+
+class Watcher:
+    """Reads the event stream of a node."""
+
+    def __init__(self, response: requests.Response) -> None:
+        self.events: list[dict[str, Any]] = []
+        self._lines = response.iter_lines(chunk_size=None)
+
+    def until(self, condition: Callable[[dict[str, Any]], object]) -> dict[str, Any]:
+        """Return the next overview for which a condition holds."""
+        deadline = time.monotonic() + PATIENCE_SECONDS
+        while True:
+            line = json.loads(next(self._lines))
+            self.events += line.get("events", [])
+            if line["type"] == "overview" and condition(line):
+                return line
+            assert time.monotonic() < deadline, (line, self.events[-20:])
+
+    def saw(self, **fields: object) -> bool:
+        """Whether an event with these fields has arrived."""
+        return any(fields.items() <= event.items() for event in self.events)
+
+
+def is_watched(node: Node) -> bool:
+    """Whether a node records events or asks other nodes."""
+    return "ui_watched 1.0" in requests.get(f"{node.url}/metrics", timeout=30).text
+
+
+def test_watching_a_cluster(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    """One node shows the state, the traffic and the messages of all nodes, also without a quorum.
+    The work ends when the client disconnects.
+    """
+    cluster = Cluster(tmp_path, settings={"KVORUM_START_COMMAND": "start NODE"})
+    try:
+        cluster.start_all()
+        assert not any(map(is_watched, cluster.nodes))
+        leader = cluster.leader()
+        seen, other = (node for node in cluster.nodes if node is not leader)
+        wait_until(lambda: other.put("a", b"v").ok, "a write succeeds")
+        url = f"{seen.url}/v1/cluster/events"
+        with requests.get(url, stream=True, timeout=PATIENCE_SECONDS) as response:
+            watcher = Watcher(response)
+            urls = [node.url for node in cluster.nodes]
+            watcher.until(lambda view: [node["url"] for node in view["nodes"]] == urls)
+            watcher.until(lambda view: {node["health"] for node in view["nodes"]} == {"healthy"})
+            watcher.until(lambda _: is_watched(other) and watcher.saw(kind="heartbeat"))
+
+            leader.kill()
+            view = watcher.until(lambda view: view["summary"] == f"{leader.name} is down.")
+            assert view["problems"][0]["command"] == f"start {leader.name}"
+            assert [node["url"] for node in view["nodes"]] == urls
+
+            overview = f"{seen.url}/v1/cluster/overview"
+            watcher.until(
+                lambda _: any(
+                    point["writes"] and point["write_ms"]
+                    for point in requests.get(overview, timeout=30).json()["traffic"]["points"]
+                )
+            )
+            other.kill()
+            watcher.until(lambda view: view["state"] == "no-quorum")
+            watcher.until(lambda _: watcher.saw(kind="pre-vote-request", node=seen.name))
+
+        assert requests.get(f"{seen.url}/v1/ui/tree", timeout=30).json()["stale"]
+        wait_until(lambda: len(seen.status()["problems"]) == 3, "the status has the problems")
+        run(["status", "--http-addr", seen.url])
+        assert f"Start {other.name}.\n  start {other.name}\n" in capsys.readouterr().out
+        wait_until(lambda: not is_watched(seen), "the node stops watching")
+        assert "Traceback" not in seen.log()
+    finally:
+        cluster.stop_all()

@@ -1,0 +1,92 @@
+"""The conclusions that the overview and the preview draw from a survey."""
+
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from service.api.ui.overview import Overview
+from service.api.ui.preview import preview
+from service.ipc.survey import Survey, Surveyed, Vitals
+from service.settings import load
+
+FOLLOWER = Vitals(9, 0, "1.0", "http://x", 10**10, "", "follower", 7, "a", last_index=5_000)
+LEADER = replace(FOLLOWER, role="leader", matched={"b": 5_000, "c": 5_000})
+
+
+def seen_by_b(silent: str = "", **changes: dict[str, Any]) -> Overview:
+    """The overview of the nodes a, b and c, of which a leads.
+
+    :param silent: the names of the nodes that don't respond to b.
+    :param changes: other values for the nodes with these names.
+    """
+    vitals = {
+        name: replace(LEADER if name == "a" else FOLLOWER, **changes.get(name, {}))
+        for name in "cba"
+    }
+    members = [
+        Surveyed(name, name, "x:1", True, name not in silent, 1, one) for name, one in vitals.items()
+    ]
+    return Overview(Survey(vitals["b"], members), load({}))
+
+
+@pytest.mark.parametrize(
+    ("silent", "changes", "summary", "kinds"),
+    [
+        ("", {}, "All three nodes agree.", ""),
+        ("c", {}, "c is down.", "down"),
+        ("a", {}, "The nodes are choosing a leader.", "down election"),
+        ("ac", {}, "Nothing can be saved: two of three nodes are down.", "no-quorum down down"),
+        # Only the link between the followers is broken.
+        ("c", {"a": {"silence_ms": {"c": 20}}}, "All three nodes agree.", ""),
+        # A new leader has not heard from c at all.
+        ("c", {"a": {"silence_ms": {"c": 20}, "matched": {"c": 0}}}, "c is down.", "down"),
+        ("", {"a": {"silence_ms": {"c": 9_000}}}, "c has no contact with the leader.", "behind"),
+        ("", {"a": {"matched": {"c": 1}}}, "c is behind by 4,999 entries.", "behind"),
+        # Under load, c was only asked earlier than the leader.
+        ("", {"c": {"last_index": 1}}, "All three nodes agree.", ""),
+        ("", {"c": {"term": 8, "leader": None}}, "The nodes are choosing a leader.", "election"),
+        ("", {"c": {"waits_for": "an upgrade"}}, "c is not ready.", "waiting"),
+        ("", {"c": {"disk_free_bytes": 1}}, "The disk of c is nearly full.", "disk"),
+        ("", {"c": {"version": "2.0"}}, "The nodes run different versions.", "versions"),
+    ],
+)
+def test_situations(silent: str, changes: dict[str, Any], summary: str, kinds: str) -> None:
+    """Each situation has its sentence and its problems, worst first."""
+    document = seen_by_b(silent, **changes).document()
+    assert document["summary"] == summary
+    assert [problem.kind for problem in document["problems"]] == kinds.split()
+    assert [node["name"] for node in document["nodes"]] == ["a", "b", "c"]
+
+
+@pytest.mark.parametrize(
+    ("silent", "change", "spare", "words"),
+    [
+        ("", "add d", 1, "Four voters survive no more failures than three"),
+        ("", "remove a", 0, "a leads now"),
+        ("c", "remove c", 0, "if one more voter fails"),
+        ("c", "replace c", 1, "takes the place of c"),
+        ("", "transfer b", 1, "b becomes the leader"),
+        ("c", "demote b", None, "Too few working voters"),
+        ("c", "transfer c", None, "c is down"),
+        ("ac", "remove c", None, "no working leader"),
+        ("", "add a", None, "already a member"),
+        ("", "promote b", None, "already has a vote"),
+        ("", "remove z", None, "No member has"),
+    ],
+)
+def test_previews(silent: str, change: str, spare: int | None, words: str) -> None:
+    """A preview says how many voters may fail afterwards, or why the change is not possible."""
+    told = preview(seen_by_b(silent), *change.split(), voter=True)
+    assert (told["after"].spare_voters if told["possible"] else None) == spare
+    assert words in " ".join([told["summary"], *told["warnings"]])
+
+
+def test_only_requests_of_clients_are_traffic(worker: Any) -> None:
+    """Health checks, blocking queries and the UI itself don't appear in the charts."""
+    worker.put("a")
+    for path in ("/v1/kv/a", "/v1/kv/%61", "/v1/kv/a?index=1", "/readyz", "/v1/ui/tree", "/ui/"):
+        worker.call("GET", path)
+    requests = worker.app.extensions["kvorum"].requests
+    assert requests.take_traffic()[::2] == (2, 1)
+    assert not any(requests.take_traffic())

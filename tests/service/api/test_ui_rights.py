@@ -1,0 +1,79 @@
+"""Which token may use the routes of the web UI, and how its rights are explained."""
+
+import json
+from contextlib import ExitStack, closing
+from itertools import islice
+from typing import Any
+
+import pytest
+
+from service.api.routes import overview
+
+OF_CLUSTER = ("overview", "preview?action=add&member=n9")
+OF_KEYS = ("context", "access?key=a", "tree", "search?q=a", "locks")
+EVENTS = "/v1/cluster/events"
+
+
+def test_each_route_checks_the_token(acl: Any) -> None:
+    """The cluster needs operator:read. No route accepts an unknown token."""
+    operator = acl.token('operator = "read"', "o")["SecretID"]
+    reader = acl.token('key "a" { policy = "read" }', "r")["SecretID"]
+    for route in (*OF_CLUSTER, "events"):
+        for token in ("", "unknown", reader):
+            assert acl.get(f"/v1/cluster/{route}", token)[0] == 403
+    for route in OF_CLUSTER:
+        assert acl.get(f"/v1/cluster/{route}", operator)[0] == 200
+    for route in OF_KEYS:
+        assert [acl.get(f"/v1/ui/{route}", token)[0] for token in ("", "unknown")] == [200, 403]
+    for token, status in (("", 403), ("unknown", 403), (reader, 200)):
+        body = {"format": "json", "text": "1"}
+        assert acl.call("POST", "/v1/ui/validate", body, token).status == status
+    context = json.loads(acl.get("/v1/ui/context", operator)[1])
+    assert [name for name, may in context["may"].items() if may] == ["operator_read"]
+    assert context["token"]["policies"] == ["o"]
+
+
+def test_a_stream_ends_with_its_token(acl: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A deleted token gets no further overview."""
+    monkeypatch.setattr(overview, "EVENTS_SECONDS", 0)
+    token = acl.token('operator = "read"')
+    with closing(acl.worker.open("GET", EVENTS, X_Consul_Token=token["SecretID"])) as lines:
+        assert json.loads(next(lines))["type"] == "overview"
+        acl.call("DELETE", f"/v1/acl/token/{token['AccessorID']}")
+        assert list(islice(lines, 1)) == []
+
+
+def test_streams_are_limited(worker: Any) -> None:
+    """A closed stream makes room for another one."""
+    for _ in range(2):
+        with ExitStack() as streams:
+            first = [
+                next(streams.enter_context(closing(worker.open("GET", EVENTS))))
+                for _ in range(overview.STREAMS_MAX + 1)
+            ]
+        assert [b"Too many" in line for line in first] == [False] * overview.STREAMS_MAX + [True]
+
+
+def test_the_explanation_agrees_with_the_store(acl: Any) -> None:
+    """The named rule is the one that decides real requests, also if it comes from a role."""
+    acl.token('key_prefix "a" { policy = "write" } key_prefix "ab" { policy = "read" }', "one")
+    acl.token('key "abc" { policy = "write" } key_prefix "ab" { policy = "deny" }', "two")
+    acl.put("/v1/acl/role", {"Name": "r", "Policies": [{"Name": "two"}]})
+    links = {"Policies": [{"Name": "one"}], "Roles": [{"Name": "r"}]}
+    token = json.loads(acl.put("/v1/acl/token", links)[1])
+    secret = token["SecretID"]
+    for key, reason in (
+        ("a", 'key_prefix "a" of the policy one says write'),
+        ("abcd", 'key_prefix "ab" of the policy two says deny'),
+        ("abc", 'key "abc" of the policy two says write'),
+        ("z", "the default policy applies: deny"),
+    ):
+        uri = f"/v1/ui/access?key={key}"
+        told = json.loads(acl.get(uri, secret)[1])
+        assert reason in told["explanation"]
+        assert told["read"] == (acl.get(f"/v1/kv/{key}", secret)[0] != 403)
+        assert told["write"] == (acl.put(f"/v1/kv/{key}", token=secret)[0] == 200)
+        assert json.loads(acl.get(f"{uri}&accessor={token['AccessorID']}")[1]) == told
+    for other in (acl.first["AccessorID"], "none"):
+        assert acl.get(f"/v1/ui/access?key=a&accessor={other}", secret)[0] == 403
+    assert acl.get("/v1/ui/access?key=a&accessor=none")[0] == 400

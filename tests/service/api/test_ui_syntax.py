@@ -1,0 +1,49 @@
+"""The syntax check for the editor, with honest and with hostile texts."""
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from service.api.ui import syntax
+
+ALIASES = "a0: &a0 x\n" + "".join(f"a{n + 1}: &a{n + 1} [*a{n}, *a{n}]\n" for n in range(60))
+CASES = (
+    ("json", '{"a": ' + "9" * 9_000 + "}", True, None),
+    ("json", '{\n"a" 1}', False, 2),
+    ("json", "NaN", False, None),
+    ("json", "[" * 400_000, None, None),
+    ("yaml", "a: !Ref b\n---\nc: 2025-99-99", True, None),
+    ("yaml", ALIASES, True, None),
+    ("yaml", "a: 1\nb: c: d", False, 2),
+    ("yaml", "a: *nowhere", False, 1),
+    ("yaml", "\0", False, None),
+    ("yaml", '"\\UFFFFFFFF"', False, None),
+    ("yaml", "- " * 30_000, None, None),
+    ("yaml", "x" * 70_000, None, None),
+    ("toml", "[a]\nb.c = 1.5", True, None),
+    ("toml", "a = 1\na = 2\n", False, 2),
+    ("toml", "a = 1\nb = [", False, 2),
+    ("toml", "a." * 500 + "a = 1", None, 1),
+    ("toml", "a = " + "[" * 30_000, None, None),
+)
+
+
+def test_verdicts(worker: Any) -> None:
+    """Each text gets a verdict, and an error has a message and, if possible, a line."""
+    for language, text, valid, line in CASES:
+        body = json.dumps({"format": language, "text": text}).encode()
+        told = json.loads(worker.call("POST", "/v1/ui/validate", body).body)
+        assert (told["valid"], told["line"]) == (valid, line), text[:40]
+        assert bool(told["message"]) == (not valid)
+    for body in (b"", b"[" * 99_999, b'{"format":"xml","text":""}', b'{"text":"\xff"}'):
+        assert worker.call("POST", "/v1/ui/validate", body).status == 400
+
+
+def test_yaml_runs_no_code_and_ends(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Tags have no effect, and the check gives up at its time limit."""
+    assert syntax.check(f"!!python/object/apply:os.mkdir ['{tmp_path}/made']", "yaml").valid
+    assert not (tmp_path / "made").exists()
+    monkeypatch.setattr(syntax, "YAML_SECONDS_MAX", -1)
+    assert syntax.check("a: 1", "yaml").valid is None
