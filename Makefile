@@ -28,7 +28,7 @@ UPGRADED_FROM = 83f514ae66236c458c66711ad346e6dc9943f092 $(LAST_RELEASE)
 
 .POSIX:
 .SUFFIXES:
-.PHONY: help setup consul run test test-quick test-image raft-wheel-test sim sim-twice scenarios coverage explore sim-record explore-record crash-images differential mutants mutants-service session-faults watch-faults fuzz-http fuzz-cluster write-faults leader-changes older-copies renewals greedy-client upgrade-test verify format up upgrade down logs chaos-quick bench bench-quick bench-acl bench-redis bench-micro bench-cpu bench-million bench-growth bench-failover bench-waiters bench-wiped build lock docs clean clean-data
+.PHONY: help setup consul run test test-quick test-image raft-wheel-test sim sim-twice scenarios coverage explore sim-record explore-record crash-images differential mutants mutants-service session-faults watch-faults fuzz-http fuzz-cluster write-faults leader-changes older-copies renewals greedy-client upgrade-test verify format up upgrade down logs chaos-quick bench bench-quick bench-acl bench-redis bench-micro bench-cpu bench-million bench-ui bench-growth bench-failover bench-waiters bench-wiped build lock docs clean clean-data
 
 help: ## list every target
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' Makefile
@@ -175,6 +175,9 @@ bench-cpu: $(STAMP) ## microseconds of processor time a request, by process
 
 bench-million: $(STAMP) ## a million keys here and in Consul: load, memory, disk, listing, restart (KEYS=1000000 PAIRS=1)
 	@$(BIN)/python -m benchmarks.million --keys $(KEYS) --pairs $(PAIRS)
+
+bench-ui: $(STAMP) ## what the web UI costs: processor time when open and closed, the tree of a million keys
+	@$(BIN)/python -m benchmarks.ui --keys $(KEYS)
 
 bench-growth: $(STAMP) ## how cost grows with nodes, values, keys and connections (half an hour; GROWTH=--quick: two minutes)
 	@$(BIN)/python -m benchmarks.growth $(GROWTH)

@@ -42,6 +42,14 @@ def is_watched(node: Node) -> bool:
     return "ui_watched 1.0" in requests.get(f"{node.url}/metrics", timeout=30).text
 
 
+def shows_election(watcher: Watcher, other: Node) -> bool:
+    """Whether a vote has arrived, and an event that only ``other`` knows. If not, cause them."""
+    if watcher.saw(kind="vote", granted=True) and watcher.saw(kind="leader", node=other.name):
+        return True
+    requests.post(f"{other.url}/v1/cluster/transfer", timeout=PATIENCE_SECONDS)
+    return False
+
+
 def test_watching_a_cluster(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """One node shows the state, the traffic and the messages of all nodes, also without a quorum.
     The work ends when the client disconnects.
@@ -50,8 +58,7 @@ def test_watching_a_cluster(tmp_path: Path, capsys: pytest.CaptureFixture[str]) 
     try:
         cluster.start_all()
         assert not any(map(is_watched, cluster.nodes))
-        leader = cluster.leader()
-        seen, other = (node for node in cluster.nodes if node is not leader)
+        seen, other, third = cluster.nodes
         wait_until(lambda: other.put("a", b"v").ok, "a write succeeds")
         url = f"{seen.url}/v1/cluster/events"
         with requests.get(url, stream=True, timeout=PATIENCE_SECONDS) as response:
@@ -60,10 +67,11 @@ def test_watching_a_cluster(tmp_path: Path, capsys: pytest.CaptureFixture[str]) 
             watcher.until(lambda view: [node["url"] for node in view["nodes"]] == urls)
             watcher.until(lambda view: {node["health"] for node in view["nodes"]} == {"healthy"})
             watcher.until(lambda _: is_watched(other) and watcher.saw(kind="heartbeat"))
+            watcher.until(lambda _: shows_election(watcher, other))
 
-            leader.kill()
-            view = watcher.until(lambda view: view["summary"] == f"{leader.name} is down.")
-            assert view["problems"][0]["command"] == f"start {leader.name}"
+            third.kill()
+            view = watcher.until(lambda view: view["summary"] == f"{third.name} is down.")
+            assert view["problems"][0]["command"] == f"start {third.name}"
             assert [node["url"] for node in view["nodes"]] == urls
 
             overview = f"{seen.url}/v1/cluster/overview"
@@ -77,7 +85,8 @@ def test_watching_a_cluster(tmp_path: Path, capsys: pytest.CaptureFixture[str]) 
             watcher.until(lambda view: view["state"] == "no-quorum")
             watcher.until(lambda _: watcher.saw(kind="pre-vote-request", node=seen.name))
 
-        assert requests.get(f"{seen.url}/v1/ui/tree", timeout=30).json()["stale"]
+        tree = f"{seen.url}/v1/ui/tree"
+        wait_until(lambda: requests.get(tree, timeout=30).json()["stale"], "the tree is stale")
         wait_until(lambda: len(seen.status()["problems"]) == 3, "the status has the problems")
         run(["status", "--http-addr", seen.url])
         assert f"Start {other.name}.\n  start {other.name}\n" in capsys.readouterr().out

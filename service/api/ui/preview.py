@@ -28,7 +28,8 @@ def preview(cluster: Overview, action: str, wanted: str, *, voter: bool) -> dict
     """The response of ``/v1/cluster/preview``.
 
     :param action: a key of :data:`EFFECTS`.
-    :param wanted: the name or id of a member; for ``add``, the name of the new node.
+    :param wanted: the name or id of a member; for ``add``, the name of the new node. For
+        ``transfer`` it can be empty, and the leader then chooses.
     :param voter: for ``add``, whether the new node gets a vote.
     """
     matches = [one for one in cluster.members if wanted in (one.id, one.name)]
@@ -40,7 +41,7 @@ def preview(cluster: Overview, action: str, wanted: str, *, voter: bool) -> dict
     gains_vote = {"add": voter, "promote": True, "replace": had_vote}.get(action, False)
     after = margin([*votes.values(), *[True] * gains_vote])
     obstacle = next(_obstacles(cluster, action, wanted, matches, after), "")
-    effect = EFFECTS[action].format(name=member.name if member else wanted)
+    effect = EFFECTS[action].format(name=member.name if member else wanted or "Another voter")
     arguments = _ARGUMENTS.get(action, "") + (" --learner" if action == "add" and not voter else "")
     return {
         "possible": not obstacle,
@@ -48,7 +49,7 @@ def preview(cluster: Overview, action: str, wanted: str, *, voter: bool) -> dict
         "warnings": [] if obstacle else list(_warnings(cluster, action, member, after)),
         "before": cluster.margin,
         "after": cluster.margin if obstacle else after,
-        "command": f"kvorum member {action} {shlex.quote(wanted)}{arguments}",
+        "command": f"kvorum member {action} {wanted and shlex.quote(wanted)}{arguments}".rstrip(),
     }
 
 
@@ -62,6 +63,9 @@ def _obstacles(
             yield f"{wanted} is already a member. Choose another name, or replace it."
         if not NAME.fullmatch(wanted):
             yield f"{wanted!r} is not a valid name. A name is {NAME_RULE}."
+    elif action == "transfer" and not wanted:
+        if all(any(_obstacles_of_member(cluster, action, one)) for one in cluster.members):
+            yield "No other voter is up to date."
     elif not matches:
         yield f"No member has the name or id {wanted!r}."
     elif len(matches) > 1:

@@ -25,7 +25,8 @@ def seen_by_b(silent: str = "", **changes: dict[str, Any]) -> Overview:
         for name in "cba"
     }
     members = [
-        Surveyed(name, name, "x:1", True, name not in silent, 1, one) for name, one in vitals.items()
+        Surveyed(name, name, "x:1", True, name not in silent, 1, one)
+        for name, one in vitals.items()
     ]
     return Overview(Survey(vitals["b"], members), load({}))
 
@@ -67,6 +68,7 @@ def test_situations(silent: str, changes: dict[str, Any], summary: str, kinds: s
         ("c", "remove c", 0, "if one more voter fails"),
         ("c", "replace c", 1, "takes the place of c"),
         ("", "transfer b", 1, "b becomes the leader"),
+        ("c", "transfer ", 0, "Another voter becomes the leader"),
         ("c", "demote b", None, "Too few working voters"),
         ("c", "transfer c", None, "c is down"),
         ("ac", "remove c", None, "no working leader"),
@@ -77,7 +79,7 @@ def test_situations(silent: str, changes: dict[str, Any], summary: str, kinds: s
 )
 def test_previews(silent: str, change: str, spare: int | None, words: str) -> None:
     """A preview says how many voters may fail afterwards, or why the change is not possible."""
-    told = preview(seen_by_b(silent), *change.split(), voter=True)
+    told = preview(seen_by_b(silent), *change.split(" "), voter=True)
     assert (told["after"].spare_voters if told["possible"] else None) == spare
     assert words in " ".join([told["summary"], *told["warnings"]])
 
