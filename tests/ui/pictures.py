@@ -22,6 +22,7 @@ from many_keys import add_many_keys
 from shop import DATABASE, KEYS, MANAGEMENT, WITH_ACL, Api
 from tab import Tab, chromium
 
+SETTINGS = WITH_ACL | {"KVORUM_START_COMMAND": "docker compose start {name}"}
 KEY = "shop/prod/database"
 PAGES = {
     "keys": "keys/shop/prod/",
@@ -55,7 +56,7 @@ class Camera:
             self.tab.open(address)
         self.tab.wait_loaded()
         page.get_by_text("Connecting to the cluster").wait_for(state="detached")
-        page.mouse.move(0, 0)
+        page.mouse.click(0, 0)
         for width, theme in itertools.product((390, 1440), ("dark", "light")):
             page.set_viewport_size({"width": width, "height": 720})
             page.emulate_media(color_scheme=theme)
@@ -177,7 +178,7 @@ def main() -> int:
     parser.add_argument("--out", type=Path, required=True, help="the directory for the pictures")
     arguments = parser.parse_args()
     with tempfile.TemporaryDirectory() as directory, chromium() as browser:
-        cluster = Cluster(Path(directory), settings=WITH_ACL, prefix="node")
+        cluster = Cluster(Path(directory), settings=SETTINGS, prefix="node")
         tab = Tab(browser, cluster.nodes[-1].url)
         try:
             cluster.start_all()

@@ -1,8 +1,13 @@
 """A tab of a real Chromium that notices errors of scripts and requests to other origins."""
 
+import logging
+import os
 import shutil
+import subprocess
+import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
+from pathlib import Path
 from typing import Any
 
 from axe_playwright_python.sync_playwright import Axe
@@ -16,7 +21,11 @@ from playwright.sync_api import (
     sync_playwright,
 )
 
+LOG = logging.getLogger(__name__)
+LOG.setLevel(logging.INFO)  # pytest shows the failed requests of a failed test
 CHROMIUM = shutil.which("chromium")
+# Chromium blocks the port 10080, which a node of the tests can get.
+ARGUMENTS = ["--disable-gpu", "--no-proxy-server", "--explicitly-allowed-ports=10080"]
 SCRIPT = "<img src=x onerror=alert(1)>"
 """Text that would run a script if a page treated it as markup."""
 # axe needs a page that does not change, so it examines a copy.
@@ -31,14 +40,20 @@ FREEZE = """() => {
 def chromium() -> Iterator[Browser]:
     """Start the system's Chromium without a window."""
     expect.set_options(timeout=PATIENCE_SECONDS * 1000)
-    with sync_playwright() as driver:
-        yield driver.chromium.launch(
-            executable_path=CHROMIUM, args=["--disable-gpu", "--no-proxy-server"]
-        )
+    with sync_playwright() as driver, tempfile.TemporaryDirectory() as directory:
+        environ = dict(os.environ)
+        if shutil.which("gcc"):
+            library = environ["LD_PRELOAD"] = f"{directory}/steady_network.so"
+            source = Path(__file__).with_name("steady_network.c")
+            subprocess.run(["gcc", "-shared", "-fPIC", "-o", library, source], check=True)
+        with closing(
+            driver.chromium.launch(executable_path=CHROMIUM, args=ARGUMENTS, env=environ)
+        ) as browser:
+            yield browser
 
 
 class Tab:
-    """A tab with its own storage.
+    """A tab with its own storage. It is operated with the keyboard.
 
     :param url: the address of a node. The tab may only send requests below this address.
     :param options: for Playwright's ``new_context``.
@@ -55,6 +70,7 @@ class Tab:
         self.page.on("pageerror", lambda error: self.faults.append(error.stack or error.message))
         self.page.on("console", self._note_message)
         self.page.on("request", self._note_request)
+        self.page.on("requestfailed", lambda one: LOG.info("%s: %s", one.url, one.failure))
         self.page.on("dialog", lambda dialog: dialog.accept())
 
     def _note_message(self, message: ConsoleMessage) -> None:
@@ -77,8 +93,8 @@ class Tab:
         expect(self.page.locator("[aria-busy=true]")).to_have_count(0)
 
     def follow(self, name: str) -> None:
-        """Click the first link with this name."""
-        self.page.get_by_role("link", name=name, exact=True).first.click()
+        """Follow the first link with this name."""
+        self.page.get_by_role("link", name=name, exact=True).first.press("Enter")
         self.wait_loaded()
 
     def button(self, name: str) -> Locator:
@@ -86,8 +102,8 @@ class Tab:
         return self.page.get_by_role("button", name=name, exact=True)
 
     def press(self, name: str) -> None:
-        """Click the button with this name."""
-        self.button(name).click()
+        """Press the button with this name."""
+        self.button(name).press("Enter")
 
     def type(self, label: str, text: str) -> None:
         """Replace the text in the field whose label contains ``label``."""

@@ -57,7 +57,7 @@ def test_managing_policies_and_tokens(tab: Tab, api: Api) -> None:
 
     tab.follow("Access")
     tab.follow("New token")
-    tab.page.get_by_label("billing").check()
+    tab.page.get_by_label("billing").press("Space")
     tab.type("Description", "invoices")
     tab.audit()
     tab.press("Save the token")

@@ -15,13 +15,25 @@ from tab import SCRIPT, Tab
 pytestmark = pytest.mark.processes
 
 FLAGS_MAX = 2**64 - 1
+# Tries all pairs of texts with up to four characters, and returns those that break a rule.
+BROKEN_PAIRS = r"""async () => {
+  const diff = await import(new URL("static/values/diff.js", document.baseURI));
+  const texts = [""];
+  for (const text of texts) if (text.length < 4) for (const c of "ab\r\n") texts.push(text + c);
+  const inField = (text) => text.replace(/\r\n?/g, "\n");
+  const holds = (old, edited) =>
+    diff.merge(old, edited, old) === edited
+    && diff.restoreLineEnds(old, inField(old)) === old
+    && inField(diff.restoreLineEnds(old, inField(edited))) === inField(edited);
+  return texts.flatMap((a) => texts.filter((b) => !holds(a, b)).map((b) => [a, b])).slice(0, 5);
+}"""
 
 
 def save(tab: Tab, text: str) -> None:
     """Enter a value, review it, and press the button that saves it."""
     tab.type("Value", text)
     tab.press("Review the change")
-    tab.page.locator("form:has(.diff) .primary").click()
+    tab.page.locator("form:has(.diff) .primary").press("Enter")
 
 
 def test_browse_and_search(tab: Tab, api: Api) -> None:
@@ -85,6 +97,12 @@ def test_saving_changes_only_what_was_edited(tab: Tab, api: Api, key: str) -> No
     after = api.entry(key)
     changes = {"Value": b"\xef\xbb\xbfa\r\nb\nC\r\nd\re", "ModifyIndex": after["ModifyIndex"]}
     assert after == before | changes
+
+
+def test_differences_lose_nothing(tab: Tab) -> None:
+    """Merging and restoring line ends reproduce the edited text, for all short texts."""
+    tab.open("search")
+    assert tab.page.evaluate(BROKEN_PAIRS) == []
 
 
 def test_conflicts(tab: Tab, api: Api) -> None:

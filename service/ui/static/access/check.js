@@ -26,10 +26,11 @@ export async function accessCheck(query, tokens) {
 function verdict({ key, read, write, explanation, rules }) {
   const row = ({ policy, rule, level, decides }) =>
     [h("code", rule), policy, level, decides ? h("strong", "decides") : quiet("is overruled")];
+  const why = explanation.replace(/^The token may [^.]*\. /, ""); // The title says this.
   return [
-    write && notice("good", `It may read and change ${key}`, explanation),
-    !write && read && notice("warning", `It may read ${key}, but not change it`, explanation),
-    !write && !read && notice("bad", `It may neither read nor change ${key}`, explanation),
+    write && notice("good", `It may read and change ${key}`, why),
+    !write && read && notice("warning", `It may read ${key}, but not change it`, why),
+    !write && !read && notice("bad", `It may neither read nor change ${key}`, why),
     rules.length > 0 && table("rules", ["Rule", "Policy", "Level", "Effect"], rules.map(row)),
   ];
 }

@@ -1,6 +1,6 @@
 // Reads the tab's one event stream, and reconnects when the stream ends.
 
-import { open } from "../lib/api.js";
+import { get, open } from "../lib/api.js";
 import { Recording } from "./recording.js";
 
 const SILENCE_MS = 6000; // The node sends a line each second.
@@ -79,6 +79,11 @@ async function readStream(stopped) {
   let timer = startTimer();
   try {
     const signal = AbortSignal.any([stopped, attempt.signal]);
+    if (cluster.refusal?.status === 403) {
+      // Ask first, so that an open tab does not cause one denied request after the other.
+      const { may } = await get("ui/context", { signal });
+      if (!may.operator_read) throw cluster.refusal;
+    }
     for await (const line of linesOf(await open("GET", "cluster/events", { signal }))) {
       signal.throwIfAborted();
       clearTimeout(timer);

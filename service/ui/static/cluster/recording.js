@@ -1,6 +1,6 @@
 // Remembers the last minutes of the event stream. All times are on the clock of the page's node.
 
-export const KEPT_MS = 15 * 60_000;
+const KEPT_MS = 15 * 60_000;
 
 const ROUTINE = new Set(["heartbeat", "append", "append-accepted", "append-rejected"]);
 const TIE_MS = 0.001;
@@ -25,6 +25,7 @@ export class Recording {
   addOverview(overview) {
     this.#clockOffsetMs = overview.at_ms - performance.now();
     this.addEvents(overview.nodes.flatMap((node) => this.#changeOfHealth(node, overview.at_ms)));
+    this.addEvents(this.#missedVictory(overview));
     this.overviews.push(overview);
     const points = [...this.traffic, ...overview.traffic.points];
     this.traffic = [...new Map(points.map((point) => [point.at_ms, point])).values()].sort(byTime);
@@ -42,13 +43,21 @@ export class Recording {
         this.routine.push(event);
       } else {
         while (this.events.some((other) => other.at_ms === event.at_ms)) event.at_ms += TIE_MS;
-        this.events = [...this.events, event].sort(byTime);
+        const isReplaced = (other) => isVictory(event, other.term) && isVictory(other, event.term);
+        this.events = [...this.events.filter((other) => !isReplaced(other)), event].sort(byTime);
       }
     }
   }
 
   overviewAt(timeMs) {
     return this.overviews.findLast((overview) => overview.at_ms <= timeMs) ?? this.overviews[0];
+  }
+
+  /** A tab that was hidden or disconnected learns of an election only from the next overview. */
+  #missedVictory({ leader, term, at_ms }) {
+    const isNew = leader && this.overviews.findLast((earlier) => earlier.leader)?.term < term;
+    if (!isNew || this.events.some((event) => isVictory(event, term))) return [];
+    return [{ kind: "role", role: "leader", node: leader, term, at_ms }];
   }
 
   #changeOfHealth({ name, health, last_contact_ms }, nowMs) {
@@ -63,5 +72,7 @@ export class Recording {
     return [event];
   }
 }
+
+const isVictory = (event, term) => event.role === "leader" && event.term === term;
 
 const byTime = (one, other) => one.at_ms - other.at_ms;

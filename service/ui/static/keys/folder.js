@@ -1,5 +1,6 @@
 // One page of a folder, beside the tree that leads to it.
 
+import { signInPage } from "../access/sign-in.js";
 import { fill, h } from "../lib/dom.js";
 import { go } from "../lib/router.js";
 import { token } from "../lib/token.js";
@@ -15,8 +16,11 @@ const TREE_LEVELS_MAX = 8;
 
 /** `from` is the part of a path after the folder. The page begins there. */
 export async function folderPage(path, from) {
+  const trail = ["", ...trailOf(path)].slice(-TREE_LEVELS_MAX);
+  const above = trail.slice(0, -1).map(listForTree);
   const page = await listFolder(path, path + from, PAGE_ROWS);
   const isEmpty = page.entries.length === 0 && !from && !page.next;
+  if (isEmpty && page.filtered && !page.writable && !token()) return signInPage();
   const mayDelete = path && page.writable && !isEmpty;
   return [
     pathHead(path, describe(page),
@@ -25,7 +29,7 @@ export async function folderPage(path, from) {
     page.stale && staleNotice(),
     isEmpty
       ? emptyFolder(path, page)
-      : h("div.browser", listing(path, from, page), tree(path, page)),
+      : h("div.browser", listing(path, from, page), tree(trail, [...above, page])),
   ];
 }
 
@@ -58,13 +62,13 @@ function listing(path, from, { entries, next }) {
       next && pageLink(`Next, from ${nameOf(inside(next))}`, inside(next))));
 }
 
-/** The tree loads after the listing, and the page works without it. */
-function tree(path, page) {
+const listForTree = (path) => listFolder(path, path, TREE_ROWS).catch(() => ({ entries: [] }));
+
+/** `pages` has a page, or its promise, for each folder of `trail`. The listing does not wait. */
+function tree(trail, pages) {
   const element = h("nav.tree", { "aria-label": "Folders", "aria-busy": "true" });
-  const trail = ["", ...trailOf(path)].slice(-TREE_LEVELS_MAX);
-  const load = (folder) => listFolder(folder, folder, TREE_ROWS).catch(() => ({ entries: [] }));
-  Promise.all(trail.slice(0, -1).map(load)).then((above) => {
-    fill(element, h("ul", branch(trail, [...above, page])));
+  Promise.all(pages).then((loaded) => {
+    fill(element, h("ul", branch(trail, loaded)));
     element.ariaBusy = "false";
   });
   return element;

@@ -53,11 +53,12 @@ function valueView(entry, text, format) {
   const indent = h("input", { type: "checkbox" });
   indent.onchange = () =>
     fill(view, indent.checked ? codeView(indentJson(text), format) : asStored());
+  const canIndent = format === "json" && indentJson(text) !== text.trimEnd();
   return h("div",
     view,
     actions(
       button("Download", () => download(entry), "plain"),
-      format === "json" && h("label.choice", indent, "Indent for reading")));
+      canIndent && h("label.choice", indent, "Indent for reading")));
 }
 
 function download({ path, value }) {

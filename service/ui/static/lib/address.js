@@ -3,6 +3,9 @@
 /** The URL that ends with "/ui/". */
 export const ROOT = new URL(document.baseURI);
 
+// The server's base is relative, and must not move when the router changes the address.
+document.querySelector("base").href = ROOT.href;
+
 /** Add a query to a path. Parameters without a value are left out. */
 export function withQuery(path, parameters) {
   const given = Object.entries(parameters).filter(([, value]) => value);

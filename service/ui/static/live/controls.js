@@ -24,7 +24,7 @@ export function controls(player, recording) {
     const max = Math.floor(recording.nowMs / 500) * 500;
     const min = Math.min(max - 500, Math.ceil(recording.overviews[0].at_ms / 500) * 500);
     Object.assign(slider, { min, max, value: timeMs, ariaValueText: clock(timeMs) });
-    patch(time, mode === "live" ? clock(timeMs) : exactClock(timeMs));
+    patch(time, h("strong", mode), " ", mode === "paused" ? exactClock(timeMs) : clock(timeMs));
     patch(buttons, playerButtons(player));
     patch(milestones, milestoneButtons(player, storyOf(recording)));
   }

@@ -23,11 +23,10 @@ export function livePage({ signal }) {
   const { recording } = cluster;
   const player = new Player(recording);
   const bar = controls(player, recording);
-  const [drawing, steps, strips] = [h("div"), h("div"), h("div")];
+  const [drawing, steps, strips] = [h("div"), h("div.steps"), h("div.logs")];
   const telling = h("div.telling", { role: "status" });
   const stage = h("div.following", { hidden: true },
-    h("div.stage", h("div", drawing, ringLegend()), h("div", telling, steps)),
-    bar.element,
+    h("div.stage", h("div.drawing", drawing, ringLegend()), telling, bar.element, steps),
     strips);
 
   let textAgeMs = Infinity;
@@ -35,10 +34,12 @@ export function livePage({ signal }) {
     stage.hidden = !cluster.overview;
     if (stage.hidden) return;
     player.advance(elapsedMs);
+    textAgeMs += elapsedMs;
+    const isStill = player.mode === "paused" || reducedMotion.matches;
+    if (isStill && textAgeMs < TEXT_EVERY_MS) return;
     const scene = sceneAt(recording, player.timeMs);
     const mayDrawFlights = player.mode === "paused" || !reducedMotion.matches;
     patch(drawing, ring(scene, mayDrawFlights ? player.flights : []));
-    textAgeMs += elapsedMs;
     if (textAgeMs < TEXT_EVERY_MS) return;
     textAgeMs = 0;
     const past = storyOf(recording).filter((step) => step.at_ms <= player.timeMs);

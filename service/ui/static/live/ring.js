@@ -85,13 +85,13 @@ function message(flight, places) {
   const [from, to] = [places.get(flight.node), places.get(flight.to)];
   if (!from || !to || from === to) return null;
   const [dx, dy] = [to.x - from.x, to.y - from.y];
-  const aside = LANE / Math.hypot(dx, dy);
+  const shape = MESSAGES[flight.kind]?.(flight);
+  const isSpeech = shape?.matches(".speech");
+  const aside = isSpeech ? 0 : LANE / Math.hypot(dx, dy);
   const x = from.x + dx * flight.progress - dy * aside;
   const y = from.y + dy * flight.progress + dx * aside;
   const turn = `rotate(${(Math.atan2(dy, dx) * 180) / Math.PI})`;
-  const shape = MESSAGES[flight.kind]?.(flight);
-  const arrow = shape?.matches(".speech")
-    && svg("path.arrow", { d: "M-62 0H62m-7-5l7 5l-7 5", transform: turn });
+  const arrow = isSpeech && svg("path.arrow", { d: "M-62 0H62m-7-5l7 5l-7 5", transform: turn });
   return svg("g", { transform: `translate(${x} ${y})` }, arrow, shape);
 }
 

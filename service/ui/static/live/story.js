@@ -7,7 +7,7 @@ const REPEAT_MS = 5000;
 const TELLERS = {
   down: ({ node }) => [
     `${node} stops answering.`,
-    "The others can't tell a crash from a broken network. They only notice the silence.",
+    "It has stopped, or the network has failed. The cluster works as long as a majority is left.",
     `${node} stops`,
   ],
   behind: ({ node, before }) => [

@@ -8,8 +8,8 @@ import { command } from "../parts/command.js";
 import {
   actions, confirmByName, field, form, input, linkButton, submitButton,
 } from "../parts/form.js";
-import { pageHead, table } from "../parts/layout.js";
-import { notice } from "../parts/notice.js";
+import { pageHead, section, table } from "../parts/layout.js";
+import { mark, notice } from "../parts/notice.js";
 
 const MEMBERS = "cluster/members";
 const pathOf = (member) => `${MEMBERS}/${encodeURIComponent(member)}`;
@@ -110,7 +110,7 @@ async function preview(action, member, newcomer) {
     [label, ...[effect.before, effect.after].map((at) => Math.max(0, at[name]))];
   return [
     h("p", effect.summary),
-    effect.warnings.map((warning) => notice("warning", warning)),
+    h("ul", effect.warnings.map((warning) => h("li.marked", mark("warning"), warning))),
     table("effect", ["Effect", "Now", "Afterwards"], [
       row("Nodes with a vote", "voters"),
       row("Votes that a change needs", "quorum"),
@@ -119,6 +119,6 @@ async function preview(action, member, newcomer) {
     isDestructive
       ? confirmByName({ name: member, label: title(member), back: "members", submit })
       : form(submit, actions(submitButton(title(member)), linkButton("Cancel", "members"))),
-    !newcomer && [h("p.quiet", "The same on the command line:"), command(effect.command)],
+    !newcomer && section("The same on the command line", null, command(effect.command)),
   ];
 }

@@ -1,11 +1,10 @@
 // A line chart of the last minutes. Its scale begins at zero.
 
-import { KEPT_MS } from "../cluster/recording.js";
 import { h, svg } from "../lib/dom.js";
 import { UNKNOWN, clock } from "../lib/words.js";
 import { section } from "../parts/layout.js";
 
-const SPANS_MS = [60_000, 120_000, 300_000, 600_000];
+const SPAN_MS_MIN = 60_000;
 
 /**
  * @param lines For the name of each line, the field of a point that has its values.
@@ -14,7 +13,7 @@ const SPANS_MS = [60_000, 120_000, 300_000, 600_000];
 export function chart(title, lines, show, { points, stepMs, nowMs, milestones }) {
   const fields = Object.entries(lines);
   const top = roundUp(Math.max(1, ...points.flatMap((one) => fields.map(([, key]) => one[key]))));
-  const spanMs = SPANS_MS.find((span) => nowMs - span <= (points[0]?.at_ms ?? nowMs)) ?? KEPT_MS;
+  const spanMs = Math.max(SPAN_MS_MIN, nowMs - (points[0]?.at_ms ?? nowMs));
   const x = (timeMs) => (100 - (100 * (nowMs - timeMs)) / spanMs).toFixed(2);
   const y = (value) => (100 - (100 * value) / top).toFixed(2);
 
@@ -37,7 +36,7 @@ export function chart(title, lines, show, { points, stepMs, nowMs, milestones })
         svg("path.grid", { d: "M0 0h100M0 50h100M0 100h100" }),
         svg("path.milestone", { d: marked.map((step) => `M${x(step.at_ms)} 0v100`).join("") }),
         fields.map(([name, key]) => svg(`path.${name}`, { d: path(key) }))),
-      h("div.times", h("span", `${spanMs / 60_000} min ago`), h("span", clock(nowMs)))));
+      h("div.times", h("span", clock(nowMs - spanMs)), h("span", clock(nowMs)))));
 }
 
 function roundUp(value) {

@@ -5,7 +5,7 @@ import { h, svg } from "../lib/dom.js";
 import { UNKNOWN, counted, duration, number, size } from "../lib/words.js";
 import { table } from "../parts/layout.js";
 
-const SCALE_ENTRIES_MIN = 1000;
+const SCALE_ENTRIES_MIN = 100;
 
 export function nodeTable({ nodes, node: own }) {
   const worstLag = Math.max(SCALE_ENTRIES_MIN, ...nodes.map((node) => node.lag ?? 0));

@@ -4,7 +4,7 @@ import { cluster } from "../cluster/connection.js";
 import { following, toneOf } from "../cluster/nodes.js";
 import { withQuery } from "../lib/address.js";
 import { h } from "../lib/dom.js";
-import { clock, duration, number } from "../lib/words.js";
+import { clock, duration, moment, number } from "../lib/words.js";
 import { storyOf } from "../live/story.js";
 import { command } from "../parts/command.js";
 import { pageHead, section } from "../parts/layout.js";
@@ -27,8 +27,9 @@ function draw(overview) {
   ];
 }
 
-function headline({ summary, detail, at_ms }) {
-  if (!cluster.lost) return pageHead(summary, detail);
+function headline({ state, summary, detail, leader, leader_since_ms: sinceMs, at_ms }) {
+  const tenure = state === "healthy" && sinceMs && `${leader} has led since ${moment(sinceMs)}.`;
+  if (!cluster.lost) return pageHead(summary, tenure || detail);
   return pageHead("The state of the cluster is not known.", `The numbers are from ${clock(at_ms)}.`);
 }
 

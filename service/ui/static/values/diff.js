@@ -37,7 +37,7 @@ export function merge(base, mine, theirs) {
     const lacksEnd = /[^\r\n]$/.test(change.added.join(""));
     return next && (next.start < change.end || next.start === change.start || lacksEnd);
   };
-  return all.some(collides) ? null : apply(lines, all);
+  return all.some(collides) ? null : apply(lines, all).join("");
 }
 
 /**
@@ -53,16 +53,20 @@ export function restoreLineEnds(original, edited) {
     change.added = change.added.map((line, place) =>
       line.replace("\n", ends[change.start + place] ?? ends.at(-1)));
   }
-  return apply(lines, found);
+  // A CR before an empty line with LF would read as one line end, so it becomes CRLF.
+  const keepApart = (line, place, all) =>
+    line.endsWith("\r") && all[place + 1] === "\n" ? `${line}\n` : line;
+  return apply(lines, found).map(keepApart).join("");
 }
 
 function apply(lines, sortedChanges) {
-  let [text, next] = ["", 0];
+  const parts = [];
+  let next = 0;
   for (const { start, end, added } of sortedChanges) {
-    text += lines.slice(next, start).join("") + added.join("");
+    parts.push(lines.slice(next, start), added);
     next = end;
   }
-  return text + lines.slice(next).join("");
+  return [...parts, lines.slice(next)].flat();
 }
 
 /** Yield, in order, the pairs of places at which the two lists have the same item. */

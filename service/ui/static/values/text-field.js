@@ -70,7 +70,7 @@ export class TextField {
     if (valid) return [mark("good"), `Valid ${format}`];
     if (valid === null) return [mark("warning"), `Not checked: ${message}`];
     const jump = line && button(`Go to line ${line}`, () => this.#moveTo(line, column), "plain");
-    return [mark("bad"), h("span", `Not valid ${format}: ${message} `, jump)];
+    return [mark("bad"), h("span", `Not valid ${format}: ${message}`), jump];
   }
 
   #moveTo(line, column) {
