@@ -14,6 +14,7 @@ KILLS = 20
 FAULTS = 36
 REQUESTS = 100000
 ROUNDS = 20
+FAILOVERS = 10
 MINUTES = 10
 INPUTS = 100000
 OPERATIONS = 20000
@@ -27,7 +28,7 @@ UPGRADED_FROM = 83f514ae66236c458c66711ad346e6dc9943f092
 
 .POSIX:
 .SUFFIXES:
-.PHONY: help setup consul run test test-quick test-image raft-wheel-test sim sim-twice scenarios coverage explore sim-record explore-record crash-images differential mutants mutants-service session-faults watch-faults fuzz-http fuzz-cluster write-faults leader-changes older-copies renewals greedy-client upgrade-test verify format up upgrade down logs chaos-quick bench bench-quick bench-acl bench-redis bench-micro bench-cpu bench-million bench-growth bench-failover bench-waiters bench-wiped build lock docs clean clean-data
+.PHONY: help setup consul run test test-quick test-image raft-wheel-test sim sim-twice scenarios coverage explore sim-record explore-record crash-images differential mutants mutants-service session-faults watch-faults fuzz-http fuzz-cluster write-faults leader-changes older-copies renewals greedy-client patroni patroni-quick upgrade-test verify format up upgrade down logs chaos-quick bench bench-quick bench-acl bench-redis bench-micro bench-cpu bench-million bench-growth bench-failover bench-waiters bench-wiped build lock docs clean clean-data
 
 help: ## list every target
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' Makefile
@@ -117,6 +118,12 @@ renewals: $(STAMP) ## certificates and their authority are replaced under load (
 
 greedy-client: $(STAMP) ## one client opens 18,000 connections: another client sees no error
 	@$(BIN)/python -m tests.processes.greedy_client
+
+patroni: $(STAMP) ## Patroni's failovers here and on Consul, then nodes fail behind HAProxy (FAILOVERS=10; make consul)
+	@$(BIN)/python -u -m tests.patroni --failovers $(FAILOVERS)
+
+patroni-quick: $(STAMP) ## each node is killed behind HAProxy: Patroni's primary stays; then one failover
+	@$(BIN)/python -u -m tests.patroni --quick
 
 upgrade-test: $(STAMP) ## a cluster of an earlier version (UPGRADED_FROM) is upgraded node by node, under load
 	@old=$$(tests/get-release.sh $(UPGRADED_FROM) .released $(VENV)) && $(BIN)/python -m tests.processes.upgrade $$old

@@ -197,7 +197,7 @@ MUTANTS = (
         "M32 wall clock",
         "the time of sessions is that of the wall clock, which may be set",
         "service/agent/session_expiry.py",
-        "self.tick(loop.time(), has_leader",
+        "self.tick(self._now(), has_leader",
         'self.tick(__import__("time").time(), has_leader',
         (f"{EXPIRY}::test_sl_02_the_wall_clock_does_not_count",),
     ),

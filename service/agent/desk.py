@@ -47,7 +47,7 @@ class Desk:
         valid, workers serve reads without asking the agent.
     :ivar reload: reads the settings again; see :class:`service.agent.reloading.Reloading`.
     :ivar acl_may_differ: called when access control may have been turned on or off.
-    :ivar warnings: returns one sentence for each member that is unreachable or has a wrong address.
+    :ivar warnings: returns one sentence for each member that has a problem.
     """
 
     def __init__(

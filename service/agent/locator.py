@@ -15,7 +15,7 @@ import asyncio
 import logging
 import time
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
+from typing import Annotated
 from uuid import uuid4
 
 import msgspec
@@ -27,6 +27,7 @@ from raft.errors import RaftError
 from raft.runtime.server import RaftServer
 from raft.transport.http_answer import PLAIN, Origin
 from raft.transport.resolver import Resolver
+from service.agent import diagnosis
 from service.agent.formation import ASK_SECONDS, Call
 
 log = logging.getLogger(__name__)
@@ -55,6 +56,7 @@ class Announcement(msgspec.Struct, frozen=True):
         that run on copies of the same data directory.
     :param address: the sender's setting ``peer_advertise``.
     :param reached: maps the id of each other member to the address at which the sender reached it.
+    :param clock_seconds: in a response, the sender's time in seconds since 1970.
     """
 
     cluster_id: str
@@ -62,6 +64,7 @@ class Announcement(msgspec.Struct, frozen=True):
     process: str
     address: str
     reached: dict[NodeId, str] = {}
+    clock_seconds: Annotated[float, msgspec.Meta(ge=0, le=1e12)] | None = None
 
 
 Responses = dict[str, Announcement | None]
@@ -80,6 +83,7 @@ class Locator:
     :param clock: returns the time in seconds since 1970.
     :ivar warnings: one sentence for each member that has a problem.
     :ivar unreachable: the names of the members that don't respond.
+    :ivar waits_for: returns the reason why this node is not ready, such as a full disk.
     """
 
     def __init__(
@@ -94,6 +98,7 @@ class Locator:
     ) -> None:
         self.warnings: list[str] = []
         self.unreachable: list[str] = []
+        self.waits_for: Callable[[], str] = str
         self._server = server
         self._seeds = seeds
         self._call = call
@@ -104,10 +109,15 @@ class Locator:
         self._announced: dict[NodeId, Announcement] = {}
         self._duplicates: set[str] = set()
         self._silent_since: dict[NodeId, float] = {}
+        self._failures: dict[str, str] = {}
+        self._clocks = diagnosis.Clocks()
         self._is_urgent = False
+        self._has_stopped = False
 
     async def answer_peer(self, body: bytes, origin: Origin = PLAIN) -> tuple[int, bytes]:
         """Store the announcement of another member, and respond with this node's announcement."""
+        if self._has_stopped:
+            return 503, (self.waits_for() or "the node has stopped").encode()
         try:
             received = _decode(body)
             member = next((one for one in self._others() if one.id == received.id), None)
@@ -123,7 +133,8 @@ class Locator:
             earlier = self._announced.get(member.id)
             self._is_urgent |= earlier is None or earlier.process != received.process
             self._announced[member.id] = received
-        return 200, msgspec.json.encode(self._own)
+        response = msgspec.structs.replace(self._own, clock_seconds=self._clock())
+        return 200, msgspec.json.encode(response)
 
     async def run(self) -> None:
         """Call :meth:`look` regularly, until the task is cancelled."""
@@ -140,6 +151,7 @@ class Locator:
                     await asyncio.sleep(SHORT_PAUSE_SECONDS)
                     waited += SHORT_PAUSE_SECONDS
         finally:
+            self._has_stopped = True
             await self._resolver.stop()
 
     async def look(self) -> None:
@@ -150,9 +162,13 @@ class Locator:
         others, announced = self._others(), dict(self._announced)
         candidates = {one: self._candidates(one, announced.get(one.id)) for one in others}
         addresses = {address for some in candidates.values() for address in some}
+        self._failures.clear()
         responses = await self._announce(addresses)
         warnings = [
             self._locate(one, announced.get(one.id), candidates[one], responses) for one in others
+        ]
+        warnings += [
+            self._clocks.warning(one) for one in others if one.id not in self._silent_since
         ]
         for former in self._reached.keys() - {one.id for one in others}:
             del self._reached[former]
@@ -232,7 +248,8 @@ class Locator:
         if not self._is_unreachable(member):
             return ""
         moment = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(since))
-        return f"{member.name} at {address} has been unreachable since {moment}"
+        cause = self._failures.get(address, diagnosis.OTHER_NODE)
+        return f"{member.name} at {address} has been unreachable since {moment} ({cause})"
 
     def _is_unreachable(self, member: Member) -> bool:
         now = self._clock()
@@ -279,11 +296,19 @@ class Locator:
         async def send(address: str) -> None:
             # Without this step, each round would start another request to a name server that hangs.
             if not await self._resolve(address):
+                self._failures[address] = diagnosis.UNKNOWN_HOST
                 return
-            with suppress(OSError, ValueError):
+            sent = self._clock()
+            try:
                 status, body = await self._call(address, PATH, request, ASK_SECONDS)
                 if status in {200, 404}:
                     responses[address] = _decode(body) if status == 200 else None
+                else:
+                    self._failures[address] = diagnosis.of_refusal(body)
+            except (OSError, ValueError) as error:
+                self._failures[address] = diagnosis.of_error(error)
+            if (one := responses.get(address)) and one.clock_seconds is not None:
+                self._clocks.note(one.id, one.clock_seconds, sent=sent, received=self._clock())
 
         await asyncio.gather(*map(send, addresses))
         return responses

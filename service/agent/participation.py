@@ -242,6 +242,7 @@ class Participation:
         reporter.locator = Locator(
             server, reporter.cluster_id, settings.peer_advertise, seeds=seeds, call=self._call
         )
+        reporter.locator.waits_for = lambda: reporter.waits_for
         self._http.add_route(locator.PATH, reporter.locator.answer_peer)
         return reporter.locator
 

@@ -56,7 +56,7 @@ class Reporter:
         return self.upgrade or self.formation.waiting_for
 
     def warnings(self) -> list[str]:
-        """One sentence for each other member that is unreachable or has a wrong address."""
+        """One sentence for each other member that has a problem."""
         return self.locator.warnings if self.locator else []
 
     def measure(self, kind: Measured, seconds: float) -> None:

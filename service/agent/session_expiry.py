@@ -15,8 +15,10 @@ the time. If the client renews the session before the command is applied, the co
 import asyncio
 import heapq
 import logging
+import math
+import time
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from itertools import count, islice
 
 from raft.errors import RaftError
@@ -28,6 +30,7 @@ from service.store.machine import KvMachine
 log = logging.getLogger(__name__)
 
 TICK_SECONDS = 0.1
+TICK_SECONDS_MIN = 0.001
 TICK_SECONDS_MAX = 0.5
 """If more time than this passes between two ticks, the process was paused. Then only this much time
 counts.
@@ -78,6 +81,15 @@ class Deadlines:
         """Set the deadline of a timer."""
         heapq.heappush(self._heap, (deadline, next(self._numbers), timer))
 
+    def earliest(self) -> float:
+        """The next deadline; infinite if there is no timer."""
+        while self._heap:
+            deadline, _, timer = self._heap[0]
+            if self._current.get(timer.name) == timer.index:
+                return deadline
+            heapq.heappop(self._heap)
+        return math.inf
+
     def due(self, now: float) -> list[Timer]:
         """Remove and return the timers whose deadline has passed."""
         taken: list[Timer] = []
@@ -94,12 +106,15 @@ class SessionExpiry:
 
     :param machine: the open state machine. The timers of its sessions start when this object is
         created.
+    :param now: a monotonic clock, in seconds.
     """
 
-    def __init__(self, machine: KvMachine) -> None:
+    def __init__(self, machine: KvMachine, now: Callable[[], float] = time.monotonic) -> None:
+        self._now = now
         self._machine = machine
         self._generation = machine.generation
-        self._news: deque[tuple[bool, Iterable[Timer]]] = deque([(True, machine.timers())])
+        self._news: deque[tuple[bool, Iterable[Timer], float]] = deque()
+        self._news.append((True, machine.timers(), now()))
         self._deadlines = Deadlines()
         self._clock = 0.0
         self._ticked: float | None = None
@@ -110,37 +125,44 @@ class SessionExpiry:
         """
         if self._machine.generation != self._generation:
             self._generation = self._machine.generation
-            self._news.append((True, self._machine.timers()))
+            self._news.append((True, self._machine.timers(), self._now()))
         elif changes.timers:
-            self._news.append((False, changes.timers))
+            self._news.append((False, changes.timers, self._now()))
 
     async def run(self, server: RaftServer) -> None:
         """While this node leads, propose to end expired sessions. Runs until the task is
         cancelled.
         """
-        loop = asyncio.get_running_loop()
         while True:
-            self.tick(loop.time(), has_leader=server.leader is not None)
+            self.tick(self._now(), has_leader=server.leader is not None)
             if server.leads and (due := self.due()):
                 await self._end(server, due)
-            await asyncio.sleep(TICK_SECONDS)
+            await asyncio.sleep(self.pause_seconds() if server.leads else TICK_SECONDS)
+
+    def pause_seconds(self) -> float:
+        """The time until the leader's next tick. The leader wakes up at the next deadline, because
+        other clients may be waiting for the locks of this session.
+        """
+        return min(max(self._deadlines.earliest() - self._clock, TICK_SECONDS_MIN), TICK_SECONDS)
 
     def tick(self, now: float, *, has_leader: bool) -> None:
         """Advance the clock that measures the time of sessions, and process the queued timers.
 
         :param now: the time of a monotonic clock, in seconds.
         """
+        before = self._clock
         if has_leader and self._ticked is not None:
             self._clock += min(now - self._ticked, TICK_SECONDS_MAX)
         self._ticked = now
         while self._news:
-            complete, timers = self._news.popleft()
+            complete, timers, applied = self._news.popleft()
+            start = max(before, self._clock - (now - applied))
             sessions = [timer for timer in timers if isinstance(timer.name, str)]
             if complete:
-                self._deadlines.replace(sessions, self._clock)
+                self._deadlines.replace(sessions, start)
             else:
                 for timer in sessions:
-                    self._deadlines.note(timer, self._clock)
+                    self._deadlines.note(timer, start)
 
     def due(self) -> list[Timer]:
         """Remove and return the timers of expired sessions."""

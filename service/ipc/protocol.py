@@ -192,7 +192,7 @@ class NodeState(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=15):
         ready.
     :param level: the feature level of the cluster. Workers do not propose commands that need a
         higher level.
-    :param warnings: one sentence for each other member that is unreachable or has a wrong address.
+    :param warnings: one sentence for each other member that has a problem.
     """
 
     leader_known: bool

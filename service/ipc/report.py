@@ -83,7 +83,7 @@ class NodeReport(msgspec.Struct, frozen=True):
     :param waits_for: the reason why the node is not ready; empty if it is ready.
     :param numbers: further values for ``/metrics``; :mod:`service.api.metric_names` explains them.
     :param durations: histograms for ``/metrics``.
-    :param warnings: one sentence for each other member that is unreachable or has a wrong address.
+    :param warnings: one sentence for each other member that has a problem.
     :param unreachable: the names of the members that don't respond to this node.
     """
 

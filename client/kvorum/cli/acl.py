@@ -14,6 +14,7 @@ import click
 from kvorum import Client
 from kvorum.cli.commands import Command, Group
 from kvorum.cli.console import columns, node_options, output_option, print_result, printable, say
+from kvorum.errors import ClientError
 
 _UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _KINDS = {
@@ -88,7 +89,16 @@ def disable(*, address: str | None, token: str | None, output: str) -> None:
 def bootstrap(*, output: str, address: str | None, token: str | None) -> None:
     """Create the first management token. This works only once."""
     with Client(address, token) as client:
-        _show("token", client.call("PUT", "/v1/acl/bootstrap"), output)
+        try:
+            _show("token", client.call("PUT", "/v1/acl/bootstrap"), output)
+        except ClientError as error:
+            if not (found := re.search(r"reset index: ([1-9]\d*)", str(error))):
+                raise
+            raise ClientError(
+                f"{error}. If all management tokens are lost, write {found[1]} into the file"
+                " acl-bootstrap-reset in this node's data directory, and run this command again",
+                status=error.status,
+            ) from error
 
 
 @acl.group(examples=["list", "create app --rules @app.hcl"])

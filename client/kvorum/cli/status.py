@@ -84,7 +84,7 @@ def _show(node: Mapping[str, Any], peers: list[Mapping[str, Any]], warnings: lis
     for warning in warnings:
         click.echo(f"warning: {printable(warning)}")
     if warnings and not node.get("leader"):
-        click.echo("Start the missing nodes. If their data are lost, follow docs/recovery.md.")
+        click.echo('Start or reconnect the missing nodes; see "No leader" in docs/operations.md.')
 
 
 def _node_text(node: Mapping[str, Any]) -> str:

@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import ssl
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
@@ -27,6 +28,9 @@ class World:
         self.old_versions: set[str] = set()
         self.used: dict[str, dict[str, str]] = {}
         self.now = 0.0
+        self.ahead_seconds: dict[str, float] = {}
+        self.delay_seconds = 0.0
+        self.errors: dict[str, OSError] = {}
         for name in "abc":
             self.start(name, f"{name}:1")
 
@@ -46,7 +50,7 @@ class World:
             advertised or address,
             seeds=seed.split(),
             call=self._call,
-            clock=lambda: self.now,
+            clock=lambda: self.now + self.ahead_seconds.get(name, 0),
         )
 
     def settle(self) -> list[str]:
@@ -61,6 +65,9 @@ class World:
         return [(one, port) for one in hosts]
 
     async def _call(self, address: str, _path: str, body: bytes, _: float) -> tuple[int, bytes]:
+        self.now += self.delay_seconds
+        if address in self.errors:
+            raise self.errors[address]
         if address in self.old_versions:
             return 404, b""
         if address not in self.at:
@@ -128,9 +135,65 @@ def test_an_unreachable_member_is_named(world: World, caplog: pytest.LogCaptureF
     world.settle()
     assert world.at["a:1"].warnings == []
     assert caplog.messages == [
-        "b at b:1 has been unreachable since 1970-01-01 00:00:00 UTC",
+        "b at b:1 has been unreachable since 1970-01-01 00:00:00 UTC (connection refused; check"
+        " that it runs)",
         "the node b is reachable again",
     ]
+
+
+def refused_certificate() -> OSError:
+    """The error of a node whose clock is far behind."""
+    error = ConnectionError("the TLS handshake failed")
+    error.__cause__ = cause = ssl.SSLCertVerificationError()
+    cause.verify_message = "certificate is not yet valid"
+    return error
+
+
+@pytest.mark.parametrize(
+    ("error", "cause"),
+    [
+        (TimeoutError(), "the firewall"),
+        (ConnectionResetError(), "closes the connection"),
+        (refused_certificate(), "not yet valid; check clocks"),
+    ],
+)
+def test_the_warning_has_the_cause(world: World, error: OSError, cause: str) -> None:
+    """An operator can tell a firewall from a refused certificate."""
+    world.errors["b:1"], world.delay_seconds = error, SILENT_SECONDS
+    world.settle()
+    [warning] = world.at["a:1"].warnings
+    assert cause in warning
+
+
+def test_a_waiting_member_says_why(world: World) -> None:
+    """The other members report a member that has stopped taking part, with its reason."""
+    waiting = world.at["b:1"]
+    waiting.waits_for = lambda: "disk full:\n/data"
+
+    async def stop() -> None:
+        task = asyncio.create_task(waiting.run())
+        await asyncio.sleep(0)
+        task.cancel()
+        await asyncio.wait([task])
+
+    asyncio.run(stop())
+    world.delay_seconds = SILENT_SECONDS
+    world.settle()
+    assert world.at["a:1"].warnings[0].endswith("(it reports: disk full:?/data)")
+
+
+def test_a_wrong_clock_is_named(world: World) -> None:
+    """Both sides report the difference, in a text that stays the same while the clock drifts. Slow
+    responses cause no warning.
+    """
+    for seconds in (3600, 3601):
+        world.ahead_seconds["b"] = seconds
+        world.settle()
+    assert world.at["a:1"].warnings == ["the clock of b is 3,600 s ahead of the clock of this node"]
+    assert ["3,600 s behind" in text for text in world.at["b:1"].warnings] == [True, True]
+    world.ahead_seconds["b"], world.delay_seconds = 0, 60
+    world.settle()
+    assert [one.warnings for one in world.at.values()] == [[], [], []]
 
 
 @pytest.mark.parametrize(

@@ -50,8 +50,8 @@ class Node:
 
     def __init__(self, directory: Path) -> None:
         self.machine = KvMachine(directory)
-        self.expiry = SessionExpiry(self.machine)
         self.now = 100.0
+        self.expiry = SessionExpiry(self.machine, lambda: self.now)
         self.expiry.tick(self.now, has_leader=True)
 
     def apply(self, *log: Command) -> None:
@@ -94,6 +94,18 @@ def test_a_session_ends_after_twice_its_ttl(node: Node) -> None:
     assert node.due() == [Timer(ONE, 1, int(TTL * SECOND))]
 
 
+@pytest.mark.parametrize("phase_seconds", [0.01, 0.05, 0.09])
+def test_the_ticks_do_not_delay_the_end(node: Node, phase_seconds: float) -> None:
+    """A session that begins between two ticks ends within 2 ms of its deadline, and not before."""
+    node.now += phase_seconds
+    deadline = node.now + 2 * TTL
+    node.apply(SessionCreate(session()))
+    node.pass_time(0.1 - phase_seconds)
+    while not node.due():
+        node.pass_time(node.expiry.pause_seconds())
+    assert 0 <= round(node.now - deadline, 6) < 0.002
+
+
 def test_a_renewal_begins_anew(node: Node) -> None:
     """The time counts from the last renewal that was applied."""
     node.apply(SessionCreate(session()))
@@ -133,7 +145,7 @@ def test_a_restart_counts_from_the_start(node: Node) -> None:
     """
     node.apply(SessionCreate(session()))
     node.pass_time(1.9 * TTL)
-    node.expiry = SessionExpiry(node.machine)
+    node.expiry = SessionExpiry(node.machine, lambda: node.now)
     node.expiry.tick(node.now, has_leader=True)
     node.pass_time(1.9 * TTL)
     assert node.due() == []
@@ -224,8 +236,6 @@ def run(node: Node, server: Server, monkeypatch: pytest.MonkeyPatch, steps: Any)
     real_sleep = asyncio.sleep
 
     async def drive() -> None:
-        loop = asyncio.get_running_loop()
-        monkeypatch.setattr(loop, "time", lambda: node.now)
         task = asyncio.ensure_future(node.expiry.run(server))  # type: ignore[arg-type]  # all of a server that it looks at
         for _ in steps:
             for _ in range(5):

@@ -1,0 +1,60 @@
+"""Explains why another member is unreachable, and notices when its clock differs.
+
+``docs/operations.md`` lists the texts with their remedies. A text stays the same while its cause
+lasts, because the node logs every new text.
+"""
+
+import re
+
+from kvorum.errors import causes
+from raft.core.model import Member, NodeId
+
+CLOCK_SECONDS_MAX = 10.0
+"""A larger difference between two clocks is reported."""
+REFUSAL_BYTES_MAX = 300
+UNKNOWN_HOST = "its host name can't be resolved"
+OTHER_NODE = "another node responds at this address"
+
+
+def of_error(error: Exception) -> str:
+    """The likely cause of a request to a member that got no valid response."""
+    for cause in causes(error):
+        if message := getattr(cause, "verify_message", ""):
+            return f"this node refuses its certificate: {message}; check clocks and certificates"
+    if isinstance(error, ConnectionRefusedError):
+        return "connection refused; check that it runs"
+    if isinstance(error, ConnectionError):
+        return "it closes the connection; check clocks and certificates"
+    return "no response; check its machine, the network and the firewall"
+
+
+def of_refusal(body: bytes) -> str:
+    """The reason that a member has sent, in a form that is safe for logs and HTTP headers."""
+    return "it reports: " + re.sub(rb"[^ -~]", b"?", body[:REFUSAL_BYTES_MAX]).decode()
+
+
+class Clocks:
+    """Stores how far the clock of each member is ahead of this node's clock."""
+
+    def __init__(self) -> None:
+        self._ahead_seconds: dict[NodeId, float] = {}
+
+    def note(self, node: NodeId, reported: float, *, sent: float, received: float) -> None:
+        """Compare the time in a response with this node's clock. All times are seconds since 1970.
+
+        The member has read its clock between ``sent`` and ``received``. Only the distance from this
+        interval counts, so a slow network or a paused process causes no warning.
+        """
+        ahead = reported - min(max(reported, sent), received)
+        if abs(ahead) <= CLOCK_SECONDS_MAX:
+            self._ahead_seconds.pop(node, None)
+        elif abs(ahead - self._ahead_seconds.get(node, 0.0)) > CLOCK_SECONDS_MAX:
+            self._ahead_seconds[node] = ahead
+
+    def warning(self, member: Member) -> str:
+        """A sentence about the clock of a member; empty if the clocks agree."""
+        ahead = self._ahead_seconds.get(member.id)
+        if ahead is None:
+            return ""
+        side = "ahead of" if ahead > 0 else "behind"
+        return f"the clock of {member.name} is {abs(ahead):,.0f} s {side} the clock of this node"
