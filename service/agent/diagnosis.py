@@ -22,7 +22,7 @@ def of_error(error: Exception) -> str:
         if message := getattr(cause, "verify_message", ""):
             return f"this node refuses its certificate: {message}; check clocks and certificates"
     if isinstance(error, ConnectionRefusedError):
-        return "connection refused; check that it runs"
+        return "connection refused; check that it runs and has disk space"
     if isinstance(error, ConnectionError):
         return "it closes the connection; check clocks and certificates"
     return "no response; check its machine, the network and the firewall"

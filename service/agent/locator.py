@@ -83,7 +83,6 @@ class Locator:
     :param clock: returns the time in seconds since 1970.
     :ivar warnings: one sentence for each member that has a problem.
     :ivar unreachable: the names of the members that don't respond.
-    :ivar waits_for: returns the reason why this node is not ready, such as a full disk.
     """
 
     def __init__(
@@ -98,7 +97,6 @@ class Locator:
     ) -> None:
         self.warnings: list[str] = []
         self.unreachable: list[str] = []
-        self.waits_for: Callable[[], str] = str
         self._server = server
         self._seeds = seeds
         self._call = call
@@ -112,12 +110,9 @@ class Locator:
         self._failures: dict[str, str] = {}
         self._clocks = diagnosis.Clocks()
         self._is_urgent = False
-        self._has_stopped = False
 
     async def answer_peer(self, body: bytes, origin: Origin = PLAIN) -> tuple[int, bytes]:
         """Store the announcement of another member, and respond with this node's announcement."""
-        if self._has_stopped:
-            return 503, (self.waits_for() or "the node has stopped").encode()
         try:
             received = _decode(body)
             member = next((one for one in self._others() if one.id == received.id), None)
@@ -151,7 +146,6 @@ class Locator:
                     await asyncio.sleep(SHORT_PAUSE_SECONDS)
                     waited += SHORT_PAUSE_SECONDS
         finally:
-            self._has_stopped = True
             await self._resolver.stop()
 
     async def look(self) -> None:

@@ -136,7 +136,7 @@ def test_an_unreachable_member_is_named(world: World, caplog: pytest.LogCaptureF
     assert world.at["a:1"].warnings == []
     assert caplog.messages == [
         "b at b:1 has been unreachable since 1970-01-01 00:00:00 UTC (connection refused; check"
-        " that it runs)",
+        " that it runs and has disk space)",
         "the node b is reachable again",
     ]
 
@@ -165,21 +165,16 @@ def test_the_warning_has_the_cause(world: World, error: OSError, cause: str) -> 
     assert cause in warning
 
 
-def test_a_waiting_member_says_why(world: World) -> None:
-    """The other members report a member that has stopped taking part, with its reason."""
-    waiting = world.at["b:1"]
-    waiting.waits_for = lambda: "disk full:\n/data"
+def test_a_refusal_is_quoted(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The warning repeats the member's reason, without characters that could split a header."""
 
-    async def stop() -> None:
-        task = asyncio.create_task(waiting.run())
-        await asyncio.sleep(0)
-        task.cancel()
-        await asyncio.wait([task])
+    async def refuse(_body: bytes) -> tuple[int, bytes]:
+        return 409, b"another\r\ncluster"
 
-    asyncio.run(stop())
+    monkeypatch.setattr(world.at["b:1"], "answer_peer", refuse)
     world.delay_seconds = SILENT_SECONDS
     world.settle()
-    assert world.at["a:1"].warnings[0].endswith("(it reports: disk full:?/data)")
+    assert world.at["a:1"].warnings[0].endswith("(it reports: another??cluster)")
 
 
 def test_a_wrong_clock_is_named(world: World) -> None:
