@@ -82,6 +82,7 @@ class Locator:
     :param call: sends one request to a peer.
     :param clock: returns the time in seconds since 1970.
     :ivar warnings: one sentence for each member that has a problem.
+    :ivar address_warnings: the warnings about the addresses of members that do respond.
     :ivar unreachable: the names of the members that don't respond.
     """
 
@@ -96,6 +97,7 @@ class Locator:
         clock: Callable[[], float] = time.time,
     ) -> None:
         self.warnings: list[str] = []
+        self.address_warnings: list[str] = []
         self.unreachable: list[str] = []
         self._server = server
         self._seeds = seeds
@@ -161,6 +163,11 @@ class Locator:
         warnings = [
             self._locate(one, announced.get(one.id), candidates[one], responses) for one in others
         ]
+        self.address_warnings = [
+            text
+            for one, text in zip(others, warnings, strict=True)
+            if text and one.id not in self._silent_since
+        ]
         warnings += [
             self._clocks.warning(one) for one in others if one.id not in self._silent_since
         ]
@@ -174,6 +181,12 @@ class Locator:
             self._is_urgent = True  # this node may be the leader soon
         elif self._server.leads:
             await self._update_configuration(responses)
+
+    def located(self) -> list[Member]:
+        """The other members, each with the address at which it has responded last."""
+        return [
+            one._replace(address=self._reached.get(one.id, one.address)) for one in self._others()
+        ]
 
     def _pause_seconds(self) -> float:
         if self._is_urgent or self._server.leader is None:
@@ -324,6 +337,13 @@ class Locator:
         for member in self._server.status().configuration.members:
             if confirmed.get(member.id, member.address) != member.address:
                 await self._server.change(Relocate(member.id, confirmed[member.id]))
+
+
+async def answer_without_data(_body: bytes, _origin: Origin = PLAIN) -> tuple[int, bytes]:
+    """Refuse an announcement before this node has joined a cluster. After status 404, the sender
+    would mistake this node for a healthy member with an earlier version.
+    """
+    return 503, b"its disk is empty, and it waits to join"
 
 
 def _decode(body: bytes) -> Announcement:

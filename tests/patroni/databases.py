@@ -26,7 +26,7 @@ AWAIT_PROMOTION = (
     "DO $$BEGIN WHILE pg_is_in_recovery() LOOP PERFORM pg_sleep(.002); END LOOP; END$$"
 )
 PAUSE_SECONDS = 0.2
-"""The pause after a failed query. Each query starts two processes, which would disturb the times."""
+"""The pause after a failed query. Frequent queries would disturb the measured times."""
 
 
 class Database:

@@ -135,8 +135,10 @@ def test_an_unreachable_member_is_named(world: World, caplog: pytest.LogCaptureF
     world.settle()
     assert world.at["a:1"].warnings == []
     assert caplog.messages == [
-        "b at b:1 has been unreachable since 1970-01-01 00:00:00 UTC (connection refused; check"
-        " that it runs and has disk space)",
+        (
+            "b at b:1 has been unreachable since 1970-01-01 00:00:00 UTC (connection refused; check"
+            " that it runs and has disk space)"
+        ),
         "the node b is reachable again",
     ]
 
