@@ -1,6 +1,7 @@
 """The overview and the event stream of real nodes, from a healthy cluster to a lost quorum."""
 
 import json
+import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -10,7 +11,11 @@ import pytest
 import requests
 from cluster import PATIENCE_SECONDS, Cluster, Node, wait_until
 
+sys.path.insert(0, str(Path(__file__).parents[2]))
+
 from kvorum.cli.main import run
+from service.api.openapi_schemas import ref
+from tests.schemas import mismatches
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow]
 
@@ -27,6 +32,7 @@ class Watcher:
         deadline = time.monotonic() + PATIENCE_SECONDS
         while True:
             line = json.loads(next(self._lines))
+            assert list(mismatches(line, ref("StreamLine"))) == []
             self.events += line.get("events", [])
             if line["type"] == "overview" and condition(line):
                 return line
@@ -60,6 +66,10 @@ def test_watching_a_cluster(tmp_path: Path, capsys: pytest.CaptureFixture[str]) 
         assert not any(map(is_watched, cluster.nodes))
         seen, other, third = cluster.nodes
         wait_until(lambda: other.put("a", b"v").ok, "a write succeeds")
+        for node in cluster.nodes:
+            members = requests.get(f"{node.url}/v1/cluster/members?stale", timeout=30).json()
+            assert list(mismatches(members, ref("Members"))) == []
+            assert list(mismatches(node.status(), ref("Status"))) == []
         url = f"{seen.url}/v1/cluster/events"
         with requests.get(url, stream=True, timeout=PATIENCE_SECONDS) as response:
             watcher = Watcher(response)

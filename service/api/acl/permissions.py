@@ -42,6 +42,7 @@ OPEN = frozenset(
         "/livez",
         "/readyz",
         "/metrics",
+        "/v1/openapi.json",
         "/v1/status/leader",
         "/v1/status/peers",
         "/v1/agent/members",

@@ -1,0 +1,79 @@
+"""Which Raft events a node records, and which of them it gives to other nodes."""
+
+import asyncio
+from types import SimpleNamespace
+from unittest.mock import MagicMock
+
+import msgspec
+import pytest
+
+from raft.core.messages import Heartbeat, ProposeRequest, VoteResponse
+from raft.core.model import Configuration, Member
+from service.agent import raft_events, survey
+from service.agent.raft_events import EventLog, Recorder
+from service.ipc.protocol import Served
+from service.ipc.survey import STEPS_KEPT, Event, Traffic, Vitals
+from service.settings import load
+
+
+@pytest.fixture
+def server() -> MagicMock:
+    """A server of the members a, b and c, whose ids are A, B and C."""
+    made = MagicMock(node_id="A")
+    members = tuple(Member(name.upper(), name, f"{name}:1") for name in "abc")
+    made.driver.node.configuration = Configuration(members)
+    return made
+
+
+def test_only_routine_is_sampled(server: MagicMock, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Every vote is recorded, but only some heartbeats, and never a command."""
+    now, events = [1.0], []
+    monkeypatch.setattr(raft_events, "time", SimpleNamespace(monotonic=lambda: now[0]))
+    recorder = Recorder(server, events.append)
+    beats = (Heartbeat("A", "B", 1, 1, 1), Heartbeat("A", "C", 1, 1, 1))
+    others = (VoteResponse("B", "A", 1, granted=True), ProposeRequest("B", "A", 1, 1, (b"x",)))
+    for _ in range(2):
+        server.driver.tap((*beats, *others) * 3)
+        now[0] += raft_events.SAMPLE_SECONDS
+    assert [event.kind for event in events] == (["heartbeat"] * 2 + ["vote"] * 3) * 2
+    assert (events[-1].node, events[-1].details) == ("b", {"to": "a", "granted": True})
+    recorder.stop()
+    assert server.driver.tap is None
+
+
+def test_the_log_accepts_any_cursor() -> None:
+    """A slow reader gets the newest events, and a new reader gets none."""
+    log = EventLog()
+    for term in range(raft_events.EVENTS_KEPT + 5):
+        log.add(Event(0, "role", "a", term, {}))
+    assert log.after(log.cursor - 2) == log.after(1)[-2:]
+    assert log.after(-(2**80))[0].term == 5
+    assert log.after(0) == log.after(log.cursor) == log.after(2**80) == []
+
+
+def test_a_peer_gets_what_it_does_not_see_itself(server: MagicMock) -> None:
+    """Each message reaches a stream once. The traffic of all workers is added up, and limited."""
+    reporter = MagicMock(running=server, cluster_id="c1")
+    reporter.identity = SimpleNamespace(name="a", incarnation="A")
+    reporter.vitals.return_value = Vitals(0, 0, "1", "http://a", 0)
+    surveyor = survey.Surveyor(reporter, "http://a", None)
+
+    async def ask(cluster_id: str) -> tuple[int, bytes]:
+        return surveyor.answer_peer(msgspec.json.encode(survey.Request(cluster_id, "b", 1, 0)))
+
+    assert asyncio.run(ask("another"))[0] == 409
+    asyncio.run(ask("c1"))
+    server.driver.tap(tuple(VoteResponse(*pair, 1, granted=True) for pair in ("AB", "AC", "CA")))
+    for twice in range(4 * STEPS_KEPT):
+        surveyor.count(Served(twice // 2, Traffic(reads=1)))
+    response = msgspec.json.decode(asyncio.run(ask("c1"))[1], type=survey.Response)
+    assert [(event.node, event.details["to"]) for event in response.events] == [("a", "c")]
+    assert list(response.traffic.values()) == [Traffic(reads=2)] * (STEPS_KEPT + 1)
+
+
+def test_the_address_for_browsers() -> None:
+    """The setting wins over the address for clients, which a browser may not reach."""
+    given = {"KVORUM_API_ADVERTISE": "node1:8500"}
+    assert survey.browser_url(load(given)) == "http://node1:8500"
+    given["KVORUM_BROWSER_URL"] = "https://proxy/one/"
+    assert survey.browser_url(load(given)) == "https://proxy/one"

@@ -1,0 +1,55 @@
+"""``/v1/openapi.json`` agrees with the routes and with their responses."""
+
+import json
+import re
+import sys
+from pathlib import Path
+from typing import Any
+
+sys.path.insert(0, str(Path(__file__).parents[3]))
+
+from service.api.openapi_schemas import ref
+from service.api.routes.openapi import document
+from tests.compatibility import endpoints
+from tests.schemas import mismatches
+
+
+def test_every_native_route_is_described(acl: Any) -> None:
+    """A route is native if Consul has nothing in its section, such as ``/v1/cluster``."""
+    consul = tuple({"/".join(one.path.split("/")[:3]) for one in endpoints()} | {"/v1/internal"})
+    routes = {}
+    for rule in acl.worker.app.url_map.iter_rules():
+        if not rule.rule.startswith(consul):
+            path = re.sub("<(.*?)>", r"{\1}", rule.rule)
+            allowed = acl.call("OPTIONS", path).headers["Allow"].lower().split(",")
+            routes[path] = set(allowed) - {"options", "head"}
+    text = acl.get("/v1/openapi.json", token="")[1]
+    described = json.loads(text)
+    assert {path: set(methods) for path, methods in described["paths"].items()} == routes
+    used = set(re.findall(r"#/components/schemas/(\w+)", text))
+    assert used == set(described["components"]["schemas"])
+
+
+def test_responses_fit_their_schemas(acl: Any) -> None:
+    """The test of the overview does the same for responses that need real nodes."""
+    acl.put("/v1/kv/a", b"v")
+    acl.put("/v1/kv/b/a")
+    paths = document()["paths"]
+    for uri, body in {
+        "/v1/scan": b"",
+        "/v1/ui/tree": b"",
+        "/v1/ui/search?q=a&limit=1": b"",
+        "/v1/ui/locks": b"",
+        "/v1/ui/context": b"",
+        "/v1/ui/access?key=a": b"",
+        "/v1/ui/validate": {"format": "json", "text": "{"},
+        "/v1/cluster/status": b"",
+        "/v1/cluster/overview": b"",
+        "/v1/cluster/acl": b"",
+        "/v1/cluster/preview?action=add&member=n2": b"",
+    }.items():
+        method = "POST" if body else "GET"
+        response = paths[uri.partition("?")[0]][method.lower()]["responses"]["200"]
+        schema = response["content"]["application/json"]["schema"]
+        assert list(mismatches(json.loads(acl.call(method, uri, body).body), schema, uri)) == []
+    assert list(mismatches(json.loads(acl.get("/v1/ui/search")[1]), ref("Error"))) == []
