@@ -26,8 +26,8 @@ class Entry(NamedTuple):
     """A key with its value.
 
     :ivar flags: a number that a client has stored with the value.
-    :ivar create_index: the log index of the write that created the key.
-    :ivar modify_index: the log index of the last write to the key. Pass this index as ``cas`` to
+    :ivar create_index: the index of the write that created the key.
+    :ivar modify_index: the index of the last write to the key. Pass this index as ``cas`` to
         write only if the key has not changed in the meantime.
     :ivar lock_index: how many times sessions have locked the key.
     """
@@ -51,7 +51,7 @@ class Page(NamedTuple):
 
 
 def index(response: requests.Response) -> int:
-    """Return the log index of a write; 0 if the response does not contain an index."""
+    """Return the index of a write; 0 if the response does not contain an index."""
     told = response.headers.get(INDEX_HEADER, "")
     return int(told) if told.isdecimal() else 0
 

@@ -112,7 +112,7 @@ class Client:
 
     @property
     def index(self) -> int:
-        """The highest log index in the responses to this client's writes; 0 before the first write.
+        """The highest index in the responses to this client's writes; 0 before the first write.
         With Consul, the index is always 0, because Consul's responses do not contain it.
         """
         return self._node.index

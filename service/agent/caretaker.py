@@ -23,11 +23,10 @@ from service.domain.commands import (
     AutopilotConfiguration,
     Command,
     RecordServers,
-    ServerRecord,
     SetAutopilot,
     encode,
 )
-from service.domain.servers import Server
+from service.domain.servers import Server, ServerRecord
 from service.errors import StateUnreadable
 from service.store import autopilot_rows, server_rows
 from service.store.reader import Reader

@@ -29,7 +29,7 @@ from service.domain.results import WriteResult, encode
 from service.errors import CommandInvalid, CommandUnknown
 from service.ipc.page import LeasePage
 
-AclSeen = Callable[[], tuple[int, int]]
+Seen = Callable[[], tuple[int, int]]
 
 
 class Foresight:
@@ -37,11 +37,14 @@ class Foresight:
 
     :param page: the shared memory in which this object records which key each entry changes.
     :param acl_seen: returns :attr:`service.store.machine.KvMachine.acl_seen`.
+    :param offset_seen: returns :attr:`service.store.machine.KvMachine.offset_seen`.
     """
 
-    def __init__(self, page: LeasePage, acl_seen: AclSeen) -> None:
+    def __init__(self, page: LeasePage, acl_seen: Seen, offset_seen: Seen) -> None:
         self._page = page
         self._acl_seen = acl_seen
+        self._offset_seen = offset_seen
+        self._offset_unknown_until = 0
         self._last = 0
         self._acl_unknown_until = 0
 
@@ -51,21 +54,30 @@ class Foresight:
 
         A predicted result does not contain the key's new ModifyIndex. This index can't be
         predicted, because a put does not change it if the key already has the same value.
+
+        A result contains a data index. So nothing is predicted while a restore, which can change
+        the index offset, may be among the entries that are not applied yet.
         """
         results: list[bytes | None] = []
+        applied, offset = self._offset_seen()
         for index, _, kind, data in entries:
             command = _command(data) if kind is EntryKind.COMMAND else None
             if index != self._last + 1:
                 self._acl_unknown_until = index - 1  # another node has led in the meantime
+                self._offset_unknown_until = index - 1
             self._last = index
             if isinstance(command, AclChange | ReapTokens | RestoreCommit) or (
                 command is None and kind is EntryKind.COMMAND
             ):
                 self._acl_unknown_until = index
+                if not isinstance(command, AclChange | ReapTokens):
+                    self._offset_unknown_until = index
             self._page.note(index, None if command is None else _only_key(command))
             results.append(
-                encode(WriteResult(ok=True, index=index))
-                if command is not None and self._succeeds(command)
+                encode(WriteResult(ok=True, index=index + offset))
+                if command is not None
+                and applied >= self._offset_unknown_until
+                and self._succeeds(command)
                 else None
             )
         return results

@@ -154,7 +154,11 @@ class Participation:
             precede=self._delays.ends_before,
             on_applied=desk.publish,
             on_lease=desk.lease.publish,
-            foresee=Foresight(desk.lease, lambda: reporter.machine.store.acl_seen),
+            foresee=Foresight(
+                desk.lease,
+                lambda: reporter.machine.store.acl_seen,
+                lambda: reporter.machine.store.offset_seen,
+            ),
             measure=reporter.measure,
             on_unknown=partial(_await_upgrade, reporter, desk),
         )
@@ -228,7 +232,7 @@ class Participation:
             self._acl.run(server, self._call),
             keep_acl.run(),
             self._levels.run(server),
-            reaper.run(server),
+            reaper.run(server, lambda: reporter.machine.store.data_index),
             reporter.machine.failures.run(server, desk.check, scrubber.suspect),
         ]
         if self._settings.redis_url:

@@ -8,6 +8,7 @@ after a deletion. Like Consul, kvorum keeps tombstones for about 15 minutes.
 import asyncio
 import contextlib
 from collections import deque
+from collections.abc import Callable
 
 from raft.errors import RaftError
 from raft.runtime.server import RaftServer
@@ -17,14 +18,16 @@ INTERVAL_SECONDS = 60.0
 KEEP_INTERVALS = 15
 
 
-async def run(server: RaftServer) -> None:
-    """Record the applied index every minute. While this node leads, propose to remove all
+async def run(server: RaftServer, data_index: Callable[[], int]) -> None:
+    """Record the data index every minute. While this node leads, propose to remove all
     tombstones up to the index that was recorded 15 minutes ago. Runs until the task is cancelled.
+
+    :param data_index: returns the data index of the last applied entry.
     """
     notes: deque[int] = deque()
     while True:
         await asyncio.sleep(INTERVAL_SECONDS)
-        notes.append(server.status().applied_index)
+        notes.append(data_index())
         if len(notes) <= KEEP_INTERVALS:
             continue
         up_to = notes.popleft()

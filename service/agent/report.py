@@ -72,6 +72,7 @@ class Reporter:
             cluster_id=self.cluster_id,
             version=version("kvorum-server"),
             applied=store.applied_index,
+            data_index=store.data_index,
             generation=store.generation,
             uptime_seconds=round(time.monotonic() - self._started, 3),
             level=store.level,

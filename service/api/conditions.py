@@ -178,7 +178,7 @@ def _tags(text: str) -> list[tuple[bool, str]] | None:
 
 def written(result: WriteResult, params: Params, more: Headers) -> Answer:
     """The response to a write: ``true``, or ``false`` if a condition such as ``?cas`` did not hold.
-    The headers contain the log index of the write, and the new entity tag of the key.
+    The headers contain the index of the write, and the new entity tag of the key.
 
     :param more: additional headers.
     """

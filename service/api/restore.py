@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import IO
 
 import gevent
+from msgspec import structs
 
 from kvorum.archive import state_bin
 from kvorum.archive.container import Reader
@@ -36,18 +37,20 @@ from service.domain.commands import (
     Origin,
     RestoreAbandon,
     RestoreBegin,
-    RestoreCommand,
     RestoreCommit,
     RestorePart,
     encode,
 )
 from service.domain.entries import Row
+from service.domain.levels import needed
 from service.domain.results import decode
 from service.domain.sessions import SessionIdRefused, canonical_id
-from service.errors import BackendError, OutcomeUnknown, RequestFailed, RequestRejected
+from service.errors import BackendError, LevelTooLow, OutcomeUnknown, RequestFailed, RequestRejected
+from service.ipc import report
 from service.ipc.client import AgentClient
 from service.reloading import Live
 from service.store import restored
+from service.store.index_offset import JUMP_INDEX_MAX
 
 log = logging.getLogger(__name__)
 
@@ -71,6 +74,10 @@ STEP_SECONDS_MAX = 30.0
 """How long the worker keeps repeating a command whose outcome is unknown."""
 COMMIT_SECONDS_MAX = 600.0
 RETRY_SECONDS = 0.25
+LEVEL_SECONDS_MAX = 10.0
+"""How long a restore waits for the feature level that it needs. A new cluster reaches its level
+shortly after the first election.
+"""
 SKIPPED = "X-Kvorum-Skipped"
 _FAILED = 500
 _LENGTH_BYTES = 4
@@ -101,9 +108,10 @@ class Restoring:
             )
             try:
                 pause = partial(gevent.sleep, TURN_SECONDS)
-                Reader(body_reader(environ), pause, room(now.data_dir) // COPIES).read_all(
+                meta = Reader(body_reader(environ), pause, room(now.data_dir) // COPIES).read_all(
                     parts.take
                 )
+                parts.last_index = max(parts.last_index, meta.index)
                 parts.flush()
             except ArchiveInvalid as error:
                 raise RequestRefused(_FAILED, str(error)) from error
@@ -155,6 +163,7 @@ class Parts:
     :param value_bytes_max: the maximum size of a value.
     :param keep_secrets: keep the secrets of tokens in addition to their hashes.
     :ivar skipped: how many records of each type were skipped because kvorum can't store them.
+    :ivar last_index: the highest index in the archive.
     """
 
     def __init__(
@@ -163,6 +172,7 @@ class Parts:
         self.id = id
         self.skipped: Counter[tuple[int, str]] = Counter()
         self.count = 0
+        self.last_index = 0
         self.kv_index = 0
         self.sessions_index = 1
         self._spool = spool
@@ -200,10 +210,14 @@ class Parts:
             bytes.
         :raises ArchiveInvalid: when ``state.bin`` contains something that can't be restored.
         """
-        _, found = state_bin.read(Unpacker(read, self._value_bytes_max + RECORD_OVERHEAD_BYTES_MAX))
+        header, found = state_bin.read(
+            Unpacker(read, self._value_bytes_max + RECORD_OVERHEAD_BYTES_MAX)
+        )
+        self.last_index = header.last_index
         for record in found:
             if taker := self._takers.get(record.number):
                 taker(record)
+                self.last_index = max(self.last_index, records.highest_index(record))
             else:
                 self.skipped[record.number, state_bin.NAMES[record.number]] += 1
         if self._acl.count:
@@ -312,6 +326,7 @@ class _Restore:
             the outcome of the last command is unknown.
         """
         parts = self._parts
+        commit = self._prepare_commit(origin)
         try:
             self._step(encode(RestoreBegin(parts.id)), STEP_SECONDS_MAX)
             for part in parts.written():
@@ -324,10 +339,35 @@ class _Restore:
         except (BackendError, RequestRefused):
             self._abandon()
             raise
-        commit: RestoreCommand = RestoreCommit(
-            parts.id, parts.count, parts.kv_index, parts.sessions_index, origin
-        )
         self._step(encode(commit), COMMIT_SECONDS_MAX)
+
+    def _prepare_commit(self, origin: Origin) -> RestoreCommit:
+        """Create the last command, or refuse the restore before any part is sent.
+
+        :raises RequestRefused: when the archive would leave too few indexes for later writes.
+        :raises LevelTooLow: when the indexes must jump, but not all members support this.
+        """
+        parts = self._parts
+        self._backend.barrier()  # the node's index and its list of members must be up to date
+        node = report.read(self._backend.status())
+        jumps = parts.last_index > node.data_index
+        if jumps and parts.last_index > JUMP_INDEX_MAX:
+            raise RequestRefused(
+                _FAILED,
+                f"the archive contains the index {parts.last_index}; the limit is {JUMP_INDEX_MAX}",
+            )
+        plain = RestoreCommit(parts.id, parts.count, parts.kv_index, parts.sessions_index, origin)
+        commit = structs.replace(
+            plain, last_index=parts.last_index, members=[one.name for one in node.members]
+        )
+        deadline = time.monotonic() + LEVEL_SECONDS_MAX
+        while (level := self._backend.node_state.level) < needed(commit):
+            if not jumps:
+                return plain  # a cluster must be able to restore its own backup during an upgrade
+            if time.monotonic() > deadline:
+                raise LevelTooLow(needed(commit), level)
+            gevent.sleep(RETRY_SECONDS)
+        return commit
 
     def _step(self, command: bytes, timeout: float) -> None:
         """Propose a command, and repeat the proposal while the outcome is unknown."""

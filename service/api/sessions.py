@@ -196,7 +196,7 @@ class Sessions:
 
 
 def _applied(index: int, answer: Answer, more: Headers) -> Answer:
-    """Add headers to the response to a write: the log index of the write, and the headers in
+    """Add headers to the response to a write: the index of the write, and the headers in
     ``more``.
     """
     status, headers, body = answer

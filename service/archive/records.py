@@ -71,7 +71,7 @@ def pack_key(row: Row, number: int = KEY) -> bytes:
 
 
 def pack_tombstone(key: bytes, index: int) -> bytes:
-    """Encode a tombstone: the record of a key that was deleted at the log index ``index``."""
+    """Encode a tombstone: the record of a key that was deleted at the index ``index``."""
     return pack_key(Row(key, b"", 0, 0, None, 0, index), TOMBSTONE)
 
 
@@ -191,3 +191,9 @@ def index_of(record: Record) -> tuple[bytes, int]:
     """Decode the name of a table, and the index of the table's last change."""
     given = Given(record)
     return given.data(b"Key"), given.number(b"Value")
+
+
+def highest_index(record: Record) -> int:
+    """Return the highest index in a record of any type that a restore uses."""
+    names = (b"Value",) if record.number == INDEX else (b"CreateIndex", b"ModifyIndex")
+    return max(map(Given(record).number, names))

@@ -19,6 +19,7 @@ from service.domain.acl.records import Record
 from service.domain.conditions import Condition
 from service.domain.entries import Row, Session
 from service.domain.levels import FEATURE_LEVEL, FIRST, may_need_more, needed
+from service.domain.servers import ServerRecord
 from service.errors import CommandInvalid, CommandUnknown
 from service.summary import Discreet
 
@@ -120,10 +121,7 @@ class Txn(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=6):
 
 
 EventId = Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}\Z")]
-ServerAddress = Annotated[str, msgspec.Meta(pattern=r":[0-9]{1,5}\Z")]
-"""The code that reads events and servers relies on these formats. A command with an id or an
-address in another format is invalid.
-"""
+"""The code that reads events relies on this format. A command with another format is invalid."""
 
 
 class FireEvent(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=20):
@@ -141,16 +139,6 @@ class FireEvent(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=20):
     service_filter: str = ""
     tag_filter: str = ""
     origin: Origin = NOBODY
-
-
-class ServerRecord(Discreet, msgspec.Struct, array_like=True, frozen=True):
-    """A member of the cluster as the leader sees it; see :class:`service.domain.servers.Server`."""
-
-    id: str
-    name: str
-    address: ServerAddress
-    voter: bool
-    alive: bool
 
 
 class RecordServers(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=21):
@@ -338,6 +326,8 @@ class RestoreCommit(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=
     :param kv_index: the highest index at which any key was changed. Reads of missing keys return
         this index.
     :param sessions_index: the highest index at which any session was created or destroyed.
+    :param last_index: the highest index in the archive. This entry gets a higher data index.
+    :param members: the names of the members. If there are any, sessions of other nodes end.
     """
 
     id: str
@@ -345,6 +335,8 @@ class RestoreCommit(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=
     kv_index: int
     sessions_index: int
     origin: Origin = NOBODY
+    last_index: int = 0
+    members: list[str] = []
 
 
 class RestoreAbandon(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=63):

@@ -20,7 +20,7 @@ COMMANDS = {"RaiseLevel": 2, "SwitchAcl": 2, "KeepNote": 2}
 added the class.
 """
 
-FIELDS: dict[str, int] = {}
+FIELDS = {"RestoreCommit.last_index": 2, "RestoreCommit.members": 2}
 """Maps a field that was added to an existing class, as ``Class.field``, to the level that added it.
 
 A command in which the field has its default value does not need this level, because a node without

@@ -13,7 +13,7 @@ class WriteResult(Discreet, msgspec.Struct, array_like=True, frozen=True):
 
     :param ok: False if a condition did not hold, or if the request is impossible (see ``error``).
         In both cases, the command has changed nothing.
-    :param index: the log index of the command.
+    :param index: the data index of the command.
     :param error: Consul's error text for an impossible request. Empty if the command was applied,
         or if only a condition did not hold.
     :param modify_index: the key's ModifyIndex after the command; 0 if the key does not exist, if

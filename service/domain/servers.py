@@ -2,7 +2,11 @@
 log. So all nodes return the same list, and blocking queries return when the list changes.
 """
 
-from typing import NamedTuple
+from typing import Annotated, NamedTuple
+
+import msgspec
+
+from service.summary import Discreet
 
 
 class Server(NamedTuple):
@@ -25,3 +29,17 @@ class Server(NamedTuple):
     create_index: int = 0
     modify_index: int = 0
     check_index: int = 0
+
+
+ServerAddress = Annotated[str, msgspec.Meta(pattern=r":[0-9]{1,5}\Z")]
+"""The code that reads servers relies on this format. A command with another format is invalid."""
+
+
+class ServerRecord(Discreet, msgspec.Struct, array_like=True, frozen=True):
+    """A member of the cluster as the leader sees it; see :class:`Server`."""
+
+    id: str
+    name: str
+    address: ServerAddress
+    voter: bool
+    alive: bool

@@ -95,6 +95,7 @@ class NodeReport(msgspec.Struct, frozen=True):
     term: int = 0
     commit: int = 0
     applied: int = 0
+    data_index: int = 0
     last_index: int = 0
     last_term: int = 0
     snapshot_index: int = 0

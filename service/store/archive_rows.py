@@ -5,7 +5,7 @@ from sqlite3 import Connection
 from typing import NamedTuple
 
 from service.domain.entries import Row
-from service.store import session_rows, statements
+from service.store import index_offset, session_rows, statements
 from service.store.schema import to_unsigned
 
 PAGE_ROWS = 512
@@ -16,7 +16,7 @@ _TOMBSTONES = "SELECT key, modify_index FROM tombstones ORDER BY key"
 
 
 class Heads(NamedTuple):
-    """The index and the term of the last applied entry. The other three fields are the indexes at
+    """The data index and the term of the last applied entry. The other fields are the indexes at
     which the keys, the tombstones and the sessions last changed.
     """
 
@@ -33,6 +33,7 @@ def heads(connection: Connection) -> Heads:
     buried = connection.execute("SELECT coalesce(max(modify_index), 0) FROM tombstones").fetchone()[
         0
     ]
+    index += index_offset.read(connection)
     return Heads(index, term, kv_index, buried, session_rows.table_index(connection))
 
 

@@ -52,7 +52,7 @@ def carry_out(
             results.append(None)
             continue
         stamp_ms, command = item
-        results.append(dispatch.apply(transaction, index, stamp_ms, command))
+        results.append(dispatch.apply(transaction, index + transaction.offset, stamp_ms, command))
     return results
 
 

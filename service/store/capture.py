@@ -11,7 +11,7 @@ from typing import cast
 from pysqlite3 import dbapi2
 
 from service.errors import StateUnreadable
-from service.store import engine, files, statements
+from service.store import engine, files, index_offset, statements
 
 PIECE_BYTES = 1024 * 1024
 
@@ -132,7 +132,7 @@ def verify(path: Path, index: int, term: int) -> None:
             if problems != ["ok"]:
                 raise StateUnreadable(f"the snapshot is damaged: {'; '.join(problems)}")
             level = engine.level(connection)
-            if engine.schema_text(connection) != engine.schema_text_of(level):
+            if not _has_schema_of(connection, level):
                 raise StateUnreadable(
                     f"the tables of the snapshot differ from those of feature level {level}"
                 )
@@ -150,3 +150,12 @@ def verify(path: Path, index: int, term: int) -> None:
         raise StateUnreadable(
             f"the snapshot is outdated: generation {found[3]} had already replaced its state"
         )
+
+
+def _has_schema_of(connection: Connection, level: int) -> bool:
+    """Whether a file has exactly the tables of a feature level, and the triggers for its offset."""
+    found = engine.schema_text(connection)
+    # The offset can be read safely only if its table is as expected.
+    if any(one not in found for one in engine.schema_text_of(level) if one[0] == "table"):
+        return False
+    return found == engine.schema_text_of(level, index_offset.read(connection))

@@ -19,6 +19,7 @@ from sqlalchemy.schema import CreateIndex, CreateTable
 
 from service.domain.levels import FIRST, TABLES
 from service.errors import StateDamaged, StateUnreadable
+from service.store import index_offset
 from service.store.schema import APPLICATION_ID, check_version, format_of, level_of, meta, metadata
 from service.store.wal import PAGE_BYTES
 
@@ -164,12 +165,13 @@ def schema_text(connection: Connection) -> list[tuple[str, ...]]:
     ).fetchall()
 
 
-def schema_text_of(at: int) -> list[tuple[str, ...]]:
-    """Return the SQL schema that a valid state database has at a feature level."""
+def schema_text_of(at: int, offset: int = 0) -> list[tuple[str, ...]]:
+    """Return the SQL schema of a valid state database with a feature level and an index offset."""
     with create_engine("sqlite://", module=dbapi2, poolclass=NullPool).connect() as connection:
         metadata.create_all(connection, _tables(FIRST))
         made = cast("Connection", connection.connection.driver_connection)
         complete(made, at)
+        index_offset.store(made, offset)
         return schema_text(made)
 
 

@@ -27,6 +27,7 @@ from service.store import (
     engine,
     failures,
     files,
+    index_offset,
     session_rows,
     statements,
     sums,
@@ -67,6 +68,8 @@ class KvMachine(StateMachine):
     :ivar on_failed: called when a command has failed, on the thread that applies entries.
     :ivar acl_seen: the index of a recently applied entry, and the index of the newest ACL change up
         to this entry. Both indexes are updated when a command that depends on the ACL is applied.
+    :ivar offset_seen: the applied index, and the index offset after this entry
+        (:mod:`service.store.index_offset`). Any thread may read this pair.
     :raises StateDamaged: when any page of the state file differs from its checksum. All pages are
         compared before the state is used.
     :raises StateUnreadable: when this version of kvorum can't read the state file, or when the file
@@ -83,6 +86,7 @@ class KvMachine(StateMachine):
         self._received: tuple[int, int] | None = None  # index and term of a verified snapshot
         self.level = FIRST
         self.acl_seen = (0, 0)
+        self.offset_seen = (0, 0)
         self.on_failed: Callable[[CommandFailed], None] = lambda _: None
         with files.explained(f"the state in {data_dir} can't be prepared"):
             self._generation = find_or_create(data_dir, generation)
@@ -101,6 +105,11 @@ class KvMachine(StateMachine):
     def applied_index(self) -> int:
         """The index of the last applied entry. Any thread may read this property at any time."""
         return self._index
+
+    @property
+    def data_index(self) -> int:
+        """The data index of the last applied entry. Any thread may read this property."""
+        return sum(self.offset_seen)
 
     def applied(self) -> tuple[int, int]:
         """The index and the term of the last applied entry."""
@@ -178,7 +187,12 @@ class KvMachine(StateMachine):
     ) -> tuple[list[Result | None], Mapping[int, int]]:
         """Apply the commands. Return their results and :attr:`Transaction.unmoved`."""
         transaction = Transaction(
-            self._connection, self._term, entries[-1][:2], self.level, answering=awaited
+            self._connection,
+            self._term,
+            entries[-1][:2],
+            self.level,
+            offset=self.offset_seen[1],
+            answering=awaited,
         )
         try:
             results = batches.carry_out(transaction, entries, commands)
@@ -198,6 +212,7 @@ class KvMachine(StateMachine):
         if transaction.timers or transaction.sessions:
             self._changes.add_sessions(transaction.sessions, transaction.timers)
         self._index, self._term, self.level = last_index, last_term, transaction.level
+        self.offset_seen = (last_index, transaction.offset)
         if transaction.acl_found is not None:
             self.acl_seen = (last_index, transaction.acl_found)
         self._changed = self._connection.total_changes
@@ -424,6 +439,7 @@ class KvMachine(StateMachine):
                 upgrade.finish(self._connection)
                 self.level = engine.level(self._connection)
                 engine.complete(self._connection, self.level)
+                self.offset_seen = (position[0], index_offset.read(self._connection))
             except engine.DATABASE_ERRORS as error:
                 raise engine.failure(f"{path} can't be read", error) from error
             opened.pop_all()

@@ -81,6 +81,15 @@ def forget(connection: Connection, before: int, bytes_max: int) -> None:
         connection.execute(_CUT, (TABLE, last))
 
 
+def shift(connection: Connection, count: int) -> None:
+    """Add ``count`` to the index of each request, because a restore skips so many indexes.
+    Otherwise the requests would seem old, and would be removed too early.
+    """
+    # The negative numbers prevent two rows from having the same primary key in between.
+    connection.execute("UPDATE requests SET first_index = -first_index")
+    connection.execute("UPDATE requests SET first_index = ? - first_index", (count,))
+
+
 def forgotten_up_to(connection: Connection) -> int:
     """Return the index of the newest removed request; 0 if none was removed."""
     found = connection.execute(

@@ -37,8 +37,9 @@ bootstrapped. Every archive with ACL records contains these indexes.
 class Now(NamedTuple):
     """The log entry that completes a restore.
 
-    :param index: the index of the log entry. Higher indexes in the archive are reduced to this
-        index, because otherwise later writes would get lower indexes than the restored records.
+    :param index: the data index of the entry. It is normally above all indexes in the archive. If
+        the command has not announced a higher index, such an index is reduced to this one, because
+        later writes must get higher indexes than the restored records.
     :param stamp_ms: the time at which the leader appended the entry, in milliseconds since 1970.
     """
 

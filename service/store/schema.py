@@ -24,7 +24,7 @@ then takes half a millisecond longer.
 Triggers update the applied index with each change of a key. So a batch of plain puts needs only one
 statement and no explicit transaction: the statement changes the keys and the applied index
 together, and the thread releases the interpreter lock once instead of four times. The triggers can
-use the ModifyIndex of the changed row as the applied index, because both are the index of the log
+compute the applied index from the ModifyIndex of the changed row, because both belong to the same
 entry. If the last entries of a batch change nothing, no trigger runs for these entries, so a second
 statement sets the applied index. A crash between the two statements is harmless: the node applies
 these entries again, and again they change nothing.
@@ -257,16 +257,23 @@ notes = Table(
 )
 """Values that only the nodes use. No client can read them."""
 
-for _event in ("INSERT", "UPDATE OF modify_index"):
-    event.listen(
-        metadata,
-        "after_create",
-        DDL(  # type: ignore[no-untyped-call]  # DDL has no type hints
-            f"CREATE TRIGGER kv_{_event.split()[0].lower()} AFTER {_event} ON kv BEGIN"  # noqa: S608  # no user input
-            " UPDATE meta SET applied_index = NEW.modify_index, kv_index = NEW.modify_index WHERE"
-            " id = 1; END"
-        ),
-    )
+
+def triggers(offset: int) -> dict[str, str]:
+    """Return the name and the SQL text of each trigger.
+
+    :param offset: see :mod:`service.store.index_offset`. It is a constant in the text, so that a
+        write does not have to read it.
+    """
+    applied = f"NEW.modify_index - {offset:d}" if offset else "NEW.modify_index"
+    return {
+        name: f"CREATE TRIGGER {name} AFTER {change} ON kv BEGIN UPDATE meta"  # noqa: S608  # no user input
+        f" SET applied_index = {applied}, kv_index = NEW.modify_index WHERE id = 1; END"
+        for name, change in (("kv_insert", "INSERT"), ("kv_update", "UPDATE OF modify_index"))
+    }
+
+
+for _statement in triggers(0).values():
+    event.listen(metadata, "after_create", DDL(_statement))  # type: ignore[no-untyped-call]  # DDL has no type hints
 
 INTEGER_MODULUS = 1 << 64
 INTEGER_SIGNED_MAX = (1 << 63) - 1

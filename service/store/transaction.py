@@ -23,7 +23,7 @@ import msgspec
 from service.domain.commands import TxnOperation
 from service.domain.entries import Row, Session
 from service.domain.keys import upper_bound
-from service.store import acl_rows, engine, session_rows, statements
+from service.store import acl_rows, engine, index_offset, once_rows, session_rows, statements
 from service.store.changes import Timer
 from service.store.schema import to_signed, to_unsigned
 
@@ -51,10 +51,12 @@ class Transaction:
     :param term: the term of the last applied entry before this batch.
     :param last: the index and term of the last entry in the batch.
     :param level: the feature level of the state.
+    :param offset: the index offset of the state. ``last`` and :meth:`commit` use log indexes. All
+        other indexes are data indexes (:mod:`service.store.index_offset`).
     :param answering: True if a caller waits for the results.
     :ivar acl_found: the result of :meth:`acl_index`; None if the method was not called, or if the
         ACL may have changed since the call.
-    :ivar unmoved: the puts that have changed nothing: for each log index, the ModifyIndex of the
+    :ivar unmoved: the puts that have changed nothing: for each data index, the ModifyIndex of the
         key. If a later put in the batch has changed the same key, the earlier put is also included,
         with 0 as the ModifyIndex, because the ModifyIndex between the two puts is unknown. The
         mapping is complete after the commit.
@@ -67,6 +69,7 @@ class Transaction:
         last: tuple[int, int],
         level: int,
         *,
+        offset: int = 0,
         answering: bool = True,
     ) -> None:
         self.keys: list[bytes] = []
@@ -76,6 +79,7 @@ class Transaction:
         self.timers: list[Timer] = []
         self.replaced = False
         self.level = level
+        self.offset = offset
         self._connection = connection
         self._term = term
         self._last = last
@@ -222,7 +226,7 @@ class Transaction:
         for operation in operations:
             self.put(index, operation.key, operation.value, operation.flags)
         before = len(self.keys)
-        if (index, self._term) == self._last:
+        if (index - self.offset, self._term) == self._last:
             # This is the last entry of the batch, so the upsert needs no explicit transaction.
             self._flush()
         else:
@@ -381,6 +385,13 @@ class Transaction:
             engine.raise_level(self.open(), level)
             self.level = level
 
+    def skip_indexes(self, count: int) -> None:
+        """Add ``count`` to the data indexes of all later entries."""
+        connection = self.open()
+        self.offset += count
+        index_offset.store(connection, self.offset)
+        once_rows.shift(connection, count)
+
     def changed(self, table: str) -> None:
         """Record that a table has changed, so that blocking queries on this table return."""
         self.tables.append(table)
@@ -407,7 +418,7 @@ class Transaction:
             self._begun = False
             return
         self._flush()
-        if self._moved != index:
+        if self._moved != index + self.offset:
             self._connection.execute(statements.SET_APPLIED_INDEX, (index,))
 
     def roll_back(self) -> None:

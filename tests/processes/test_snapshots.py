@@ -2,15 +2,22 @@
 the new one, whole.
 """
 
+import io
 import os
 import random
 import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 import pytest
 import requests
 from cluster import Cluster, Node, wait_until
+
+from kvorum import Client
+from kvorum.archive.container import Writer
+from kvorum.cli import import_command
+from service.archive import records
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -123,3 +130,26 @@ def test_killed_while_restoring(cluster: Cluster, whom: str) -> None:
     )
     for node in cluster.nodes:
         wait_until(lambda node=node: state(node) == ("new", KEYS), f"{node.name} has the new state")
+
+
+def test_indexes_continue_above_an_archive(cluster: Cluster) -> None:
+    """After the restore of another cluster's archive, every node serves higher indexes. An import
+    starts from such an index, a killed node keeps the offset, and the states can be compared.
+    """
+    high, writer, first = 10**12, Writer(io.BytesIO()), cluster.nodes[0]
+    writer.write(records.pack_header(high))
+    archive = b"".join(writer.finish(high, 1, 0))
+    wait_until(lambda: send(first, archive), "the archive is restored")
+    first.kill()
+    first.start()
+    cluster.wait_ready()
+    for node in cluster.nodes:
+        written = wait_until(partial(node.put, "a", node.name.encode()), "the key is written")
+        read = wait_until(partial(first.get, "a", f"raw&index={high}"), "the key is read")
+        assert read.text == node.name
+        assert high < int(read.headers["X-Consul-Index"]) <= int(written.headers["X-Kvorum-Index"])
+    assert import_command._index(partial(Client, first.url)) > high
+    url = f"{first.url}/v1/cluster/check"
+    begun = wait_until(partial(requests.post, url, json={}, timeout=30), "a check begins")
+    look = partial(requests.get, url, {"at": begun.json()["index"]}, timeout=30)
+    wait_until(lambda: look().json().get("verdict") == "equal", "the states are equal")

@@ -126,10 +126,12 @@ def _stored(connect: Callable[[], Client], prefix: str) -> dict[str, Digest]:
 
 
 def _index(connect: Callable[[], Client]) -> int:
-    """The current log index of the node; 0 if the server is not kvorum."""
+    """The current data index of the node; 0 if the server is not kvorum."""
     with connect() as client:
         try:
-            return int(client.status()["node"]["applied_index"])
+            node = client.status()["node"]
+            # Earlier versions have no data index, and use the log index instead.
+            return int(node["data_index" if "data_index" in node else "applied_index"])
         except (ClientError, KeyError, TypeError, ValueError):
             return 0
 

@@ -141,6 +141,7 @@ def _status(node: Node) -> dict[str, Any]:
             "last_index": report.last_index,
             "commit_index": report.commit,
             "applied_index": report.applied,
+            "data_index": report.data_index,
             "snapshot_index": report.snapshot_index,
             "generation": report.generation,
             "uptime_seconds": report.uptime_seconds,

@@ -9,11 +9,19 @@ sends the same command again. This is harmless, because a repeated command has n
 from collections.abc import Sequence
 from typing import Protocol
 
-from service.domain.commands import RestoreAbandon, RestoreBegin, RestoreCommit, RestorePart
+from service.domain.commands import (
+    RestoreAbandon,
+    RestoreBegin,
+    RestoreCommit,
+    RestorePart,
+    SessionDestroy,
+)
 from service.domain.results import WriteResult
 from service.store import restoring_rows, session_rows
+from service.store.apply import sessions
 from service.store.apply.tables import Tables
 from service.store.changes import Timer
+from service.store.index_offset import JUMP_INDEX_MAX
 from service.store.restored import Now
 from service.store.restoring_rows import Position
 
@@ -22,8 +30,12 @@ FORGOTTEN_AFTER_MS = 60 * 60 * 1000
 OVERTAKEN = "another restore has replaced this one, or this one took too long; nothing was changed"
 
 
-class View(Tables, Protocol):
+class View(sessions.View, Tables, Protocol):
     """The methods of the state that this module uses."""
+
+    def skip_indexes(self, count: int) -> None:
+        """Add ``count`` to the data indexes of all later entries."""
+        ...
 
     def replace_all(self, timers: Sequence[Timer]) -> None:
         """Record that the whole state was replaced.
@@ -65,6 +77,9 @@ def commit(view: View, index: int, stamp_ms: int, command: RestoreCommit) -> Wri
         return WriteResult(ok=True, index=index)
     if (found.restore, found.parts) != (command.id, command.parts):
         return WriteResult(ok=False, index=index, error=OVERTAKEN)
+    if (skipped := min(command.last_index, JUMP_INDEX_MAX) + 1 - index) > 0:
+        view.skip_indexes(skipped)
+        index += skipped
     ended = [Timer(timer.name, index, 0) for timer in session_rows.timers(connection)]
     restoring_rows.take_place(
         connection, Now(index, stamp_ms), command.kv_index, command.sessions_index
@@ -72,6 +87,11 @@ def commit(view: View, index: int, stamp_ms: int, command: RestoreCommit) -> Wri
     restoring_rows.forget(connection)
     restoring_rows.note(connection, Position("", 0, stamp_ms, command.id))
     view.replace_all(ended + session_rows.timers(connection))
+    if command.members:
+        members = {name.lower() for name in command.members}
+        for session in session_rows.find_all(connection, None):
+            if session.node.lower() not in members:
+                sessions.destroy(view, index, stamp_ms, SessionDestroy(session.id))
     return WriteResult(ok=True, index=index)
 
 

@@ -53,8 +53,10 @@ from service.store.apply import (
 from service.store.apply.tables import Tables
 
 
-class View(sessions.View, archive.View, acl.View, levels.View, Tables, Protocol):
+class View(archive.View, acl.View, levels.View, Tables, Protocol):
     """All methods of the state that the commands need."""
+
+    offset: int
 
 
 def _reap(view: View, index: int, stamp_ms: int, command: ReapTombstones) -> bool:
@@ -63,6 +65,13 @@ def _reap(view: View, index: int, stamp_ms: int, command: ReapTombstones) -> boo
     """
     archive.forget_old(view, stamp_ms)
     return kv.reap_tombstones(view, index, stamp_ms, command)
+
+
+def _check_state(view: View, index: int, _stamp_ms: int, _command: CheckState) -> WriteResult:
+    """Change nothing. After this entry, the caller computes the digest of the state. The result
+    contains the log index, because the nodes store their digests under this index.
+    """
+    return WriteResult(ok=True, index=index - view.offset)
 
 
 def _refuse(_view: View, _index: int, _stamp_ms: int, problem: CommandInvalid) -> bool:
@@ -78,7 +87,7 @@ _HANDLERS: dict[type[Command | CommandInvalid], Callable[[Any, int, int, Any], b
     KvDeleteTree: kv.delete_tree,
     KvConditional: conditions.carry_out,
     ReapTombstones: _reap,
-    CheckState: kv.check_state,
+    CheckState: _check_state,
     Txn: txn.carry_out,
     KvLock: sessions.lock,
     SessionCreate: sessions.create,
@@ -111,7 +120,7 @@ _HANDLERS: dict[type[Command | CommandInvalid], Callable[[Any, int, int, Any], b
 def apply(view: View, index: int, stamp_ms: int, command: Command | CommandInvalid) -> Result:
     """Apply a command.
 
-    :param index: the index of the command's log entry.
+    :param index: the data index of the command's entry (:mod:`service.store.index_offset`).
     :param stamp_ms: the time at which the leader appended the entry, in milliseconds since 1970.
     :param command: the command. If the entry contains no valid command, ``command`` is the error
         that was found when the entry was decoded. This function then raises the error.

@@ -6,7 +6,6 @@ from collections.abc import Iterable
 from typing import Protocol, TypeGuard
 
 from service.domain.commands import (
-    CheckState,
     KvConditional,
     KvDelete,
     KvDeleteTree,
@@ -86,11 +85,6 @@ def reap_tombstones(view: View, _index: int, _stamp_ms: int, command: ReapTombst
     keys nor tombstones returns the index at which any key was last changed.
     """
     view.reap(command.up_to)
-    return True
-
-
-def check_state(_view: View, _index: int, _stamp_ms: int, _command: CheckState) -> bool:
-    """Change nothing. After this entry, the caller computes the digest of the state."""
     return True
 
 

@@ -152,7 +152,9 @@ class Leader:
         self.machine, self.reader = KvMachine(directory), Reader(directory)
         self.page = LeasePage()
         self.view = LeaseView(self.page.path)
-        self.foresight = Foresight(self.page, lambda: self.machine.acl_seen)
+        self.foresight = Foresight(
+            self.page, lambda: self.machine.acl_seen, lambda: self.machine.offset_seen
+        )
 
     def commit(self, log: Sequence[Command | None]) -> list[tuple[bytes | None, bytes]]:
         """Entries are committed, told of, and then applied together.
@@ -357,9 +359,23 @@ PUT = commands.encode(KvPut(b"a", b"1"))
 def test_what_is_no_command_is_not_judged(entry: Entry) -> None:
     """Nothing is told of it, and every reader must have seen it."""
     page = LeasePage()
-    assert Foresight(page, lambda: (0, 0))([entry]) == [None]
+    assert Foresight(page, lambda: (0, 0), lambda: (0, 0))([entry]) == [None]
     page.publish(FAR, 1)
     view = LeaseView(page.path)
     assert [view.index(place_of(key)) for key in KEYS] == [1] * len(KEYS)
     view.close()
     page.close()
+
+
+def test_predictions_after_a_restore(tmp_path: Path) -> None:
+    """A write is not predicted before an earlier restore is applied, even if another leader has
+    committed the restore. Afterwards, the prediction has the data index.
+    """
+    leader, put = Leader(tmp_path), KvPut(b"a", b"1")
+    restore = [commands.RestoreBegin("r"), commands.RestoreCommit("r", 0, 1, 1, last_index=500)]
+    told, answer = leader.commit([*restore, put])[-1]
+    assert (told, results.decode(answer).index) == (None, 502)
+    ((told, answer),) = leader.commit([put])
+    assert results.decode(told or b"").index == results.decode(answer).index == 503
+    assert leader.foresight([written(7, commands.encode(put))]) == [None]
+    leader.close()

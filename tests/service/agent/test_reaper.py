@@ -1,7 +1,6 @@
 """Old deletions are forgotten after a while, on the leader's word."""
 
 import asyncio
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -20,10 +19,10 @@ class Server:
         self.proposed: list[Any] = []
         self.fail = False
 
-    def status(self) -> Any:
-        """See :class:`raft.runtime.server.RaftServer`."""
+    def data_index(self) -> int:
+        """The data index of the last applied entry."""
         self.looks += 1
-        return SimpleNamespace(applied_index=10 * self.looks)
+        return 10 * self.looks
 
     async def propose(self, commands: list[bytes]) -> list[bytes]:
         """See :class:`raft.runtime.server.RaftServer`."""
@@ -42,7 +41,7 @@ def run(server: Server, looks: int) -> None:
     """Let it go on until it has looked so often."""
 
     async def main() -> None:
-        task = asyncio.create_task(reaper.run(server))  # type: ignore[arg-type]  # stands in for it
+        task = asyncio.create_task(reaper.run(server, server.data_index))  # type: ignore[arg-type]  # stands in for it
         while server.looks < looks:  # noqa: ASYNC110 - the reaper runs meanwhile
             await asyncio.sleep(0)
         task.cancel()

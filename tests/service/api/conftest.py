@@ -242,6 +242,7 @@ class FakeAgent:
             term=2,
             commit=index,
             applied=index,
+            data_index=self.machine.data_index,
             last_index=index,
             members=[member],
             numbers=NUMBERS,

@@ -28,7 +28,7 @@ class Behind:
     def __init__(self, worker: Any, page: LeasePage) -> None:
         self._agent = worker.agent
         self._agent.mute = True
-        self._foresight, self._page = Foresight(page, lambda: (0, 0)), page
+        self._foresight, self._page = Foresight(page, lambda: (0, 0), lambda: (0, 0)), page
         self._waiting: list[bytes] = []
         self._answered = len(self.barriers)
 

@@ -122,6 +122,7 @@ def test_an_archive_is_restored_or_refused(worker: Any, seed: int) -> None:
     """Whatever it holds, no command of a restore fails, and a refusal changes nothing."""
     drawn = Drawn(Random(seed))
     failed: list[Any] = []
+    worker.agent.tell(level=2)
     worker.agent.machine.on_failed = failed.append
     statuses = Counter[int]()
     for _ in range(150):

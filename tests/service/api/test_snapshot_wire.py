@@ -340,3 +340,77 @@ def test_numbers_of_64_bits(worker: Any) -> None:
     assert worker.call("PUT", SNAPSHOT, worker.call("GET", SNAPSHOT).body).status == 200
     told = json.loads(worker.call("GET", path).body)
     assert (told["MaxTrailingLogs"], told["MinQuorum"]) == ((1 << 64) - 1, 1 << 63)
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        archive(index=280),
+        archive(records.pack_key(Row(b"app/a", b"", 0, 0, None, 280, 2))),
+        archive(records.pack_tombstone(b"app/gone", 280)),
+        archive(records.pack_index(b"nodes", 280)),
+    ],
+    ids=["header", "key", "tombstone", "table"],
+)
+def test_a_client_of_the_old_cluster_sees_the_next_write(worker: Any, body: bytes) -> None:
+    """New indexes are above every index of the archive, wherever the archive contains it."""
+    worker.agent.tell(level=2)
+    assert worker.call("PUT", SNAPSHOT, body).status == 200
+    waiting = gevent.spawn(worker.index, "/v1/kv/app/?recurse&index=280&wait=5m")
+    worker.until(lambda: worker.blocking.waiting)
+    assert worker.call("PUT", "/v1/kv/app/b", b"1").headers["X-Kvorum-Index"] == "282"
+    assert waiting.get(timeout=60) == worker.index(SNAPSHOT) == 282
+
+
+def test_a_query_with_an_unreached_index_waits(worker: Any) -> None:
+    """The query ends only at the first write with a higher index, as in Consul."""
+    waiting = gevent.spawn(worker.index, "/v1/kv/a?index=8&wait=5m")
+    worker.until(lambda: worker.blocking.waiting)
+    assert [worker.put("a", b"%d" % number) for number in range(6)][-1] == 9
+    assert waiting.get(timeout=60) == 9
+
+
+def test_sessions_of_other_nodes_end(worker: Any) -> None:
+    """A restore ends the sessions of nodes that are not members, as a destroy request would."""
+    packed = []
+    owners = [("N1", "release"), ("gone", "release"), ("gone", "delete")]
+    ids = [f"{number}1111111-aaaa-4aaa-8aaa-111111111111" for number in range(3)]
+    for id_, (node, behavior) in zip(ids, owners, strict=True):
+        session = Session(id_, "", node, 10**9, behavior, "", 0, None, None, 2, 2)
+        row = Row(id_[0].encode(), b"held", 0, 1, id_, 3, 3)
+        packed += [records.pack_session(session), records.pack_key(row)]
+    worker.agent.tell(level=2)
+    assert worker.call("PUT", SNAPSHOT, archive(*packed, index=280)).status == 200
+    rows, sessions = state(worker)
+    assert [one.id for one in sessions] == ids[:1]
+    assert [(row.session, row.modify_index) for row in rows] == [(ids[0], 3), (None, 281)]
+    assert worker.index("/v1/kv/2?recurse") == worker.index("/v1/session/list") == 281
+    assert {timer.name for timer in worker.agent.machine.timers()} == {b"1", b"2"}
+
+
+def test_idempotency_keys_survive_the_jump(worker: Any) -> None:
+    """Skipped indexes do not count towards the age of an idempotency key."""
+    worker.agent.tell(level=2)
+    worker.call("PUT", "/v1/kv/a", b"1", Idempotency_Key="k")
+    assert worker.call("PUT", SNAPSHOT, archive(index=10**12)).status == 200
+    again = worker.call("PUT", "/v1/kv/a", b"1", Idempotency_Key="k")
+    assert again.headers["Idempotency-Replayed"] == "true"
+
+
+def test_the_highest_index(worker: Any) -> None:
+    """An archive above the limit is refused, unless the cluster has reached its index."""
+    worker.agent.tell(level=2)
+    reply = worker.call("PUT", SNAPSHOT, archive(index=2**62 + 1))
+    assert reply.body == b"the archive contains the index %d; the limit is %d" % (2**62 + 1, 2**62)
+    assert worker.agent.machine.applied_index == 3
+    assert worker.call("PUT", SNAPSHOT, archive(index=2**62)).status == 200
+    index = worker.put("a")
+    assert worker.call("PUT", SNAPSHOT, worker.call("GET", SNAPSHOT).body).status == 200
+    assert worker.call("PUT", "/v1/kv/a", b"2", If_Match=f'"{index}"').body == b"true"
+
+
+def test_a_jump_needs_level_2(worker: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    """While a member may not support the jump, the restore sends no command."""
+    monkeypatch.setattr(restore, "LEVEL_SECONDS_MAX", 0)
+    assert worker.call("PUT", SNAPSHOT, archive(index=280)).status == 501
+    assert worker.agent.machine.applied_index == 3

@@ -1,0 +1,33 @@
+"""The difference between the indexes that clients see and the indexes of the log (decision 18).
+
+The *data index* of an entry is its log index plus the offset. All rows and results contain data
+indexes. Only the applied index is a log index. The offset is 0 until a restore raises it, and it
+never decreases.
+"""
+
+from sqlite3 import Connection
+
+from service.store.schema import triggers
+
+JUMP_INDEX_MAX = 1 << 62
+"""The highest index that a restore jumps to. SQLite's numbers end at 2**63 - 1, so half of them
+remain for later writes.
+"""
+
+_NAME = "index-offset"
+
+
+def read(connection: Connection) -> int:
+    """Read the offset."""
+    found = connection.execute(
+        "SELECT modify_index FROM table_indexes WHERE name = ?", (_NAME,)
+    ).fetchone()
+    return found[0] if found else 0
+
+
+def store(connection: Connection, offset: int) -> None:
+    """Store a new offset, and replace the triggers, because they contain the offset."""
+    connection.execute("INSERT OR REPLACE INTO table_indexes VALUES (?, ?)", (_NAME, offset))
+    for name, statement in triggers(offset).items():
+        connection.execute(f"DROP TRIGGER {name}")
+        connection.execute(statement)

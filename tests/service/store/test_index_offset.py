@@ -1,0 +1,87 @@
+"""After a restore, data indexes continue above the archive, while log indexes do not jump."""
+
+import io
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from service.domain.commands import (
+    KvDelete,
+    KvPut,
+    RestoreBegin,
+    RestoreCommit,
+    RestorePart,
+    Txn,
+    TxnOperation,
+    encode,
+    stamp,
+)
+from service.domain.entries import Row
+from service.store.index_offset import JUMP_INDEX_MAX
+
+ROW = Row(b"old", b"1", 0, 0, None, 400, 500)
+
+
+def restore(name: str, last_index: int, *records: tuple[str, bytes]) -> list[Any]:
+    """The three commands that restore an archive with one key."""
+    return [
+        RestoreBegin(name),
+        RestorePart(name, 0, [ROW], list(records)),
+        RestoreCommit(name, 1, 500, 1, last_index=last_index),
+    ]
+
+
+@pytest.mark.parametrize("step", [1, 2, 3, 5])
+def test_batches_do_not_matter(make_node: Callable[[str], Any], step: int) -> None:
+    """All nodes reach the same state, and readers see the log index as the applied index. A second
+    restore of a lower archive does not lower the indexes.
+    """
+    writes = [
+        KvPut(b"a", b"1"),
+        KvPut(b"a", b"1"),
+        KvDelete(b"old"),
+        Txn([TxnOperation("set", b"b", b"1")]),
+    ]
+    log = [*writes, *restore("one", 900), *writes, *restore("two", 500), *writes]
+    whole, stepwise = make_node("whole"), make_node("stepwise")
+    _apply(whole, log)
+    for start in range(0, len(log), step):
+        _apply(stepwise, log[start : start + step])
+        assert stepwise.reader.applied() == min(start + step, len(log))
+    assert stepwise.machine.digest() == whole.machine.digest()
+    assert [row.modify_index for row in whole.reader.list(b"").rows] == [909, 912]
+
+
+def _apply(node: Any, batch: list[Any]) -> None:
+    numbered = enumerate(batch, node.machine.applied_index + 1)
+    node.machine.apply([(index, 1, stamp(encode(one), 1)) for index, one in numbered])
+
+
+def test_a_snapshot_contains_the_offset(make_node: Callable[[str], Any]) -> None:
+    """A node that installs a snapshot continues with the same indexes as its source."""
+    source, target, file = make_node("source"), make_node("target"), io.BytesIO()
+    source.apply(*restore("one", 900))
+    captured = source.machine.capture()
+    captured.write(file.write)
+    captured.close()
+    file.seek(0)
+    target.machine.restore(3, 1, file.read)
+    for one in (source, target):
+        one.apply(KvPut(b"a", b"1"))
+        assert one.reader.get(b"a")[1:] == (902, 4)
+    assert target.machine.digest() == source.machine.digest()
+
+
+def test_a_failed_restore_skips_no_indexes(node: Any) -> None:
+    """The offset and the triggers are rolled back with the command."""
+    _apply(node, restore("one", 900, ("unknown", b"")))
+    node.apply(KvPut(b"a", b"1"))
+    assert node.reader.get(b"a")[1:] == (4, 4)
+
+
+def test_no_command_exhausts_the_indexes(node: Any) -> None:
+    """Writes still work after commands that announce the highest possible index."""
+    node.apply(*restore("one", 2**64 - 1), *restore("two", 2**63 - 1))
+    assert node.apply(KvPut(b"a", b"1")) == [True]
+    assert node.reader.get(b"a")[1:] == (JUMP_INDEX_MAX + 5, 7)
