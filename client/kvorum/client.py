@@ -21,6 +21,7 @@ KEY_CHARACTERS_MAX = 255
 SKIPPED_HEADER = "X-Kvorum-Skipped"
 _MEMBERS = "/v1/cluster/members"
 _TRANSFER = "/v1/cluster/transfer"
+_EXACT = {"exact-keys": ""}
 _SNAPSHOT = "/v1/snapshot"
 
 
@@ -76,7 +77,7 @@ class Client:
 
     Every method that sends a request raises a :class:`ClientError` if the request fails. The client
     never repeats a write automatically. Keys are text. If a key contains bytes that are not UTF-8,
-    these bytes appear as surrogates, as in :func:`os.fsdecode`. Listings show each such byte as
+    these bytes appear as surrogates, as in :func:`os.fsdecode`. Consul lists each such byte as
     U+FFFD. If a URL path can't carry a key, such as ``a//b``, the client uses a transaction.
 
     :param address: ``host:port`` or ``http(s)://host:port``. If this is None, the client uses the
@@ -231,7 +232,9 @@ class Client:
         """
         if (path := key_path(prefix)) is None:
             return [entry.key for entry in self.entries(prefix, consistency)]
-        response = self._node.request("GET", path, {"keys": ""} | _consistency(consistency))
+        response = self._node.request(
+            "GET", path, {"keys": ""} | _EXACT | _consistency(consistency)
+        )
         if response.status_code == 404:
             return []
         return [str(name) for name in self._node.json(response, list)]
@@ -248,7 +251,7 @@ class Client:
             yield from transactions.get_tree(self._node, prefix, _consistency(consistency))
             return
         response = self._node.request(
-            "GET", path, {"recurse": ""} | _consistency(consistency), stream=True
+            "GET", path, {"recurse": ""} | _EXACT | _consistency(consistency), stream=True
         )
         with response:
             if response.status_code == 404:
@@ -291,7 +294,7 @@ class Client:
         :attr:`Page.next` is the key with which the next page begins.
         """
         given: dict[str, str | int | bytes] = {"prefix": prefix.encode("utf-8", "surrogateescape")}
-        given |= _consistency(consistency)
+        given |= _EXACT | _consistency(consistency)
         following: str | None = start
         while following is not None:
             wanted = page if limit is None else min(page, limit)

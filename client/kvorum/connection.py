@@ -162,7 +162,8 @@ class Connection:
             reason = f"a redirect to {response.headers['Location']}; the client follows no redirect"
         text = reason or problem.get("detail") or answers.text(response) or response.reason
         if details := response.headers.get(answers.REASON_HEADER):
-            text = f"{text} ({details})"
+            # For status 413, the header replaces the body, which names a setting of Consul.
+            text = details if status == 413 else f"{text} ({details})"
         return ClientError(f"{self.url} answered {status}: {text}", told, status, problem)
 
     def verdict(self, response: requests.Response) -> bool:

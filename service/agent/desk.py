@@ -164,8 +164,8 @@ class Desk:
                 self._keep(self._answer_members(worker, id_, operation))
             case protocol.AskCheck(id_, index):
                 self._check(worker, id_, index)
-            case protocol.Monitor(level):
-                self._monitors.want(worker, level)
+            case protocol.Monitor() | protocol.Logged():
+                self._monitor(worker, message)
             case protocol.Suspect():
                 self.suspect()
             case protocol.AskReload(id_):
@@ -202,6 +202,13 @@ class Desk:
         state = self._state()
         for worker in self._workers:
             worker.send(state)
+
+    def _monitor(self, worker: WorkerLink, message: protocol.Monitor | protocol.Logged) -> None:
+        if isinstance(message, protocol.Logged):
+            self._monitors.send(message)
+        else:
+            self._monitors.want(worker, message.level)
+            self.tell_state()
 
     def _propose(self, worker: WorkerLink, ids: list[int], commands: list[bytes]) -> None:
         def settle(outcome: Sequence[bytes] | RaftError) -> None:
@@ -301,6 +308,7 @@ class Desk:
             self._reason(),
             store.level,
             self.warnings(),
+            self._monitors.debugging,
         )
 
 

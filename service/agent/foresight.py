@@ -70,7 +70,7 @@ class Foresight:
                 command is None and kind is EntryKind.COMMAND
             ):
                 self._acl_unknown_until = index
-                if not isinstance(command, AclChange | ReapTokens):
+                if command is None or (isinstance(command, RestoreCommit) and command.last_index):
                     self._offset_unknown_until = index
             self._page.note(index, None if command is None else _only_key(command))
             results.append(

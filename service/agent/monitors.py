@@ -20,6 +20,11 @@ class Monitors:
         self._loop = asyncio.get_running_loop()
         self._listener = Listener(self._hear)
 
+    @property
+    def debugging(self) -> bool:
+        """Whether any worker has subscribed to the level debug."""
+        return any(level <= logging.DEBUG for level in self._levels.values())
+
     def want(self, worker: WorkerLink, level: int) -> None:
         """Subscribe a worker to log lines.
 
@@ -42,9 +47,10 @@ class Monitors:
         line = protocol.Logged(
             record.levelno, int(record.created * 1000), record.name, record.getMessage()
         )
-        self._loop.call_soon_threadsafe(self._send, line)
+        self._loop.call_soon_threadsafe(self.send, line)
 
-    def _send(self, line: protocol.Logged) -> None:
+    def send(self, line: protocol.Logged) -> None:
+        """Send a line to the workers that have subscribed to its level."""
         for worker, level in self._levels.items():
             if line.level >= level:
                 worker.send(line)

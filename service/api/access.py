@@ -12,7 +12,7 @@ from service.api.acl.permissions import Permissions
 from service.api.acl.resolver import Resolver
 from service.api.blocking import Blocking
 from service.api.consistency import Freshness, contact, effective, evaluate
-from service.api.errors import RequestRefused
+from service.api.errors import REASON, RequestRefused
 from service.api.http import Environ, Headers
 from service.api.params import Params
 from service.api.reads import Query, Result, StateReads
@@ -97,17 +97,18 @@ class Access:
         return [first, ("X-Consul-Knownleader", known), ("X-Consul-Lastcontact", str(milliseconds))]
 
 
-def read_body(environ: Environ, bytes_max: int, setting: str = "kv_max_value_size") -> bytes:
+def read_body(environ: Environ, bytes_max: int, setting: str = "", in_consul: str = "") -> bytes:
     """The whole body of a request, unchanged.
 
-    :param setting: Consul's name for the limit.
+    :param setting: the setting that contains ``bytes_max``; empty if the limit is fixed.
+    :param in_consul: Consul's name for the limit; empty if Consul has no limit for this request.
     :raises RequestRefused: when the body is too long or incomplete.
     """
     stream = environ["wsgi.input"]
     if length := environ.get("CONTENT_LENGTH"):
         expected = int(length)
         if expected > bytes_max:
-            raise RequestRefused(413, _too_large(f"({expected} bytes)", bytes_max, setting))
+            raise _too_large(f"({expected} bytes)", bytes_max, setting, in_consul)
         body = _read(stream, expected)
         if len(body) < expected:
             raise RequestRefused(
@@ -118,7 +119,7 @@ def read_body(environ: Environ, bytes_max: int, setting: str = "kv_max_value_siz
         return b""
     body = _read(stream, bytes_max + 1)
     if len(body) > bytes_max:
-        raise RequestRefused(413, _too_large("", bytes_max, setting))
+        raise _too_large("", bytes_max, setting, in_consul)
     return body
 
 
@@ -133,6 +134,15 @@ def _read(stream: Any, count: int) -> bytes:
     return found
 
 
-def _too_large(found: str, bytes_max: int, setting: str) -> str:
-    see = f"https://www.consul.io/docs/agent/options.html#{setting}"
-    return f"Request body{found} too large, max size: {bytes_max} bytes. See {see}."
+def _too_large(found: str, bytes_max: int, setting: str, in_consul: str) -> RequestRefused:
+    """Create the error for a long body. If Consul has the same error, the body is exactly Consul's
+    (decision 19), and only the header contains kvorum's advice.
+    """
+    problem = f"Request body{found} too large, max size: {bytes_max} bytes."
+    ours = (
+        f"{problem} To allow more, increase KVORUM_{setting.upper()}; see docs/settings.md."
+        if setting
+        else f"{problem} This limit is fixed."
+    )
+    consuls = f"{problem} See https://www.consul.io/docs/agent/options.html#{in_consul}."
+    return RequestRefused(413, consuls if in_consul else ours, ((REASON, ours),))

@@ -19,6 +19,7 @@ from kvorum.errors import UNKNOWN
 from service.api import browsers, paths
 from service.api.access import Access
 from service.api.audit import Audit
+from service.api.compression import Compression
 from service.api.errors import OUTCOME, READ_METHODS, TEXT, RequestRefused, backend_failure
 from service.api.events import Events
 from service.api.http import Answer
@@ -26,6 +27,7 @@ from service.api.kv import KeyValue
 from service.api.metrics import Requests
 from service.api.monitoring import Monitoring
 from service.api.params import request_id
+from service.api.request_log import RequestLog
 from service.api.responses import REQUEST_ID, respond
 from service.api.restore import Restoring
 from service.api.routes import (
@@ -55,7 +57,7 @@ from service.api.sessions import Sessions
 from service.api.txn import Transactions
 from service.errors import BackendError
 from service.ipc.client import AgentClient
-from service.ipc.protocol import Configured
+from service.ipc.protocol import Configured, NodeState
 from service.ipc.report import read
 from service.reloading import Live
 from service.settings import Settings
@@ -94,7 +96,14 @@ class Services:
         self.monitoring = Monitoring(backend)
         self.saving = Saving(backend, self.access, settings)
         self.restoring = Restoring(backend, self.access, self.live)
+        self.compression = Compression()
+        self.request_log = RequestLog(backend)
         backend.on_configured = self._configure
+        backend.on_state = self._state_changed
+
+    def _state_changed(self, state: NodeState) -> None:
+        self.request_log.on = state.log_requests
+        self.access.blocking.state_changed(state)
 
     def _configure(self, configured: Configured) -> None:
         """Use the settings that the agent has sent."""
@@ -165,22 +174,22 @@ def create_app(backend: AgentClient, state: Reader, settings: Settings) -> Flask
         *health.routes(about, services.requests, services.access.blocking),
         *acl.routes(backend, services.access, settings),
     ]:
-        _add(app, services.access.permissions.guard(route), services.audit)
+        _add(app, services.access.permissions.guard(route), services)
     app.after_request(_echo_request_id)
     app.register_error_handler(404, lambda _: PlainResponse(status=404))
     app.register_error_handler(Exception, _unexpected)
-    app.wsgi_app = PathGuard(app.wsgi_app, services.requests, services.live)  # type: ignore[method-assign]  # the documented way to put a layer around Flask
+    app.wsgi_app = PathGuard(app.wsgi_app, services)  # type: ignore[method-assign]  # the documented way to put a layer around Flask
     return app
 
 
-def _add(app: Flask, route: Route, audit: Audit) -> None:
+def _add(app: Flask, route: Route, services: Services) -> None:
     # Let Flask pass every HTTP method to the view, because Consul's response to a wrong method
     # differs from Flask's.
     app.url_map.add(Rule(route.path, endpoint=route.path, methods=None))
-    app.view_functions[route.path] = _flask_view(route, audit)
+    app.view_functions[route.path] = _flask_view(route, services.audit, services.compression)
 
 
-def _flask_view(route: Route, audit: Audit) -> Callable[[], Response]:
+def _flask_view(route: Route, audit: Audit, compression: Compression) -> Callable[[], Response]:
     def view(**_variables: str) -> Response:
         environ = request.environ
         was_open = not audit.permissions.enabled
@@ -190,6 +199,7 @@ def _flask_view(route: Route, audit: Audit) -> Callable[[], Response]:
         path = environ["PATH_INFO"] + environ.get(paths.KEY, b"").decode("latin-1")
         if isinstance(answer[2], bytes):
             answer = audit.complete(environ, environ["REQUEST_METHOD"], path, answer)
+            answer = compression.apply(environ, answer)
         else:  # a stream, such as a snapshot, is only logged
             audit.complete(environ, environ["REQUEST_METHOD"], path, (answer[0], [], b""))
         status, headers, body = answer
@@ -229,15 +239,17 @@ class PathGuard:
     from the path, and stored in the WSGI environment under :data:`service.api.paths.KEY`.
     """
 
-    def __init__(self, app: WSGIApplication, requests: Requests, live: Live) -> None:
+    def __init__(self, app: WSGIApplication, services: Services) -> None:
         self._app = app
-        self._live = live
-        self._requests = requests
+        self._live = services.live
+        self._requests = services.requests
+        self._log = services.request_log
 
     def __call__(self, environ: dict[str, Any], start_response: StartResponse) -> Any:
         """Handle a request through WSGI."""
         began = perf_counter()
         method = environ["REQUEST_METHOD"]
+        target = paths.raw_uri(environ)
         seen: list[int] = []
 
         def start(status: str, headers: list[tuple[str, str]], *rest: Any) -> Any:
@@ -249,10 +261,13 @@ class PathGuard:
         except RequestRefused as refused:
             answer = refused.answer(method)
         body = self._app(environ, start) if answer is None else respond(environ, start, answer)
+        status, seconds = seen[-1] if seen else 500, perf_counter() - began
+        if self._log.on:
+            self._log.note(method, target, status, seconds)
         self._requests.count(
             method,
-            seen[-1] if seen else 500,
-            perf_counter() - began,
+            status,
+            seconds,
             waited="index=" in environ.get("QUERY_STRING", ""),
         )
         return body

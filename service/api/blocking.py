@@ -120,7 +120,6 @@ class Blocking:
         self._generation = 0
         self._quitting = False
         backend.on_changed = self.changed
-        backend.on_state = self.state_changed
 
     @property
     def waiting(self) -> int:

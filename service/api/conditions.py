@@ -142,7 +142,7 @@ def _index(opaque: str) -> int:
         opaque.isascii()
         and opaque.isdecimal()
         and not opaque.startswith("0")
-        and len(opaque) < _INDEX_DIGITS_MAX
+        and len(opaque) <= _INDEX_DIGITS_MAX
     )
     return int(opaque) if plain else 0
 

@@ -17,6 +17,7 @@ from flask import Flask
 
 from service.api.app import EXTENSION, Services, failure
 from service.api.audit import REFUSALS
+from service.api.compression import BYTES_MIN
 from service.api.errors import RequestRefused
 from service.api.http import Answer
 from service.api.params import NO_PARAMS, Params, parse
@@ -46,6 +47,8 @@ class FastPath:
         self._permissions = services.access.permissions
         self._txn = services.txn
         self._audit = services.audit
+        self._compress = services.compression.apply
+        self._log = services.request_log
         self._backend = services.backend
         self._count = services.requests.count
         self._cache = ResponseCache(services.access.reads.require, self._count)
@@ -72,7 +75,15 @@ class FastPath:
         if not head.startswith(b"GET "):
             return None
         # Both numbers only rise, so their sum changes whenever one of them changes.
-        return self._cache.find(head, self._backend.connection + self._permissions.epoch)
+        epoch = self._backend.connection + self._permissions.epoch
+        if not self._log.on:
+            return self._cache.find(head, epoch)
+        began = perf_counter()
+        found = self._cache.find(head, epoch)
+        if isinstance(found, Complete):
+            target = head.split(b" ", 2)[1].decode("latin-1")
+            self._log.note("GET", target, int(found.status[:3]), perf_counter() - began)
+        return found
 
     def fast(
         self,
@@ -146,6 +157,10 @@ class FastPath:
             answer = failure(error, method)
         if answer[0] in REFUSALS:
             answer = self._audit.complete(environ, method, path, answer)
+        if len(answer[2]) >= BYTES_MIN:  # saves the call for most responses
+            answer = self._compress(environ, answer)
+        if self._log.on:
+            self._log.note(method, target, answer[0], perf_counter() - began)
         self._count(method, answer[0], perf_counter() - began, waited="index=" in query)
         return answer
 

@@ -109,8 +109,9 @@ class KeyValue:
         try:
             parameters.check_headers(environ, params)
             self._access.check_datacenter(params)
+            token = self._access.permissions.token(environ)
             result = self._access.read(
-                Query(kind, prefix, separator, token=self._access.permissions.token(environ)),
+                Query(kind, prefix, separator, token=token, exact=params.exact_keys),
                 params,
                 basis,
             )
@@ -133,7 +134,12 @@ class KeyValue:
             parameters.check_headers(environ, params)
             _require(key)
             options = parameters.parse_put(params)
-            value = read_body(environ, self._live.now.kv_value_bytes_max)
+            value = read_body(
+                environ,
+                self._live.now.kv_value_bytes_max,
+                "kv_value_bytes_max",
+                "kv_max_value_size",
+            )
             self._access.check_datacenter(params)
             make = _lock if options.acquire is not None or options.release is not None else _put
             result, headers = self._write(

@@ -75,6 +75,11 @@ class Params:
     available: bool = False
     max_stale_ms: float = 0.0
 
+    @property
+    def exact_keys(self) -> bool:
+        """Whether a listing must keep the bytes of keys that are not UTF-8."""
+        return "exact-keys" in self.query
+
 
 @dataclass(frozen=True, slots=True)
 class PutParams:

@@ -87,6 +87,7 @@ class Query(NamedTuple):
     :ivar node: for a query of events: the name of the node that receives the request.
     :ivar token: the client's secret, if the result depends on the client's permissions; otherwise
         None. Each evaluation of the query checks the token again.
+    :ivar exact: whether a listing keeps the bytes of keys that are not UTF-8.
     """
 
     kind: Kind
@@ -94,6 +95,7 @@ class Query(NamedTuple):
     separator: bytes = b""
     node: str = ""
     token: str | None = None
+    exact: bool = False
 
     def __repr__(self) -> str:
         return summary(self)
@@ -430,7 +432,8 @@ class StateReads:
                 if may_see is None
                 else [row for row in listing.rows if may_see(row.key)]
             )
-            return Result(listing.index, listing.applied, None, entries(rows) if rows else None)
+            body = entries(rows, exact=query.exact) if rows else None
+            return Result(listing.index, listing.applied, None, body)
         if query.kind is not Kind.NAMES:
             return self._sessions(query, may)
         may_see = may.keys(query.key)
@@ -438,9 +441,8 @@ class StateReads:
         names = self._state.keys(query.key, query.separator if may_see is None else b"")
         seen = names.keys if may_see is None else _folded(names.keys, may_see, query)
         # A listing of all keys is never "not found", even if there are no keys.
-        return Result(
-            names.index, names.applied, None, texts(seen) if seen or not query.key else None
-        )
+        body = texts(seen, exact=query.exact) if seen or not query.key else None
+        return Result(names.index, names.applied, None, body)
 
     def _read_table(self, query: Query, may: Authorizer) -> Result:
         match query.kind:

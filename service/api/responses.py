@@ -43,18 +43,18 @@ def entry(row: Row) -> bytes:
     return _entry(row, text(row.key))
 
 
-def entries(rows: Sequence[Row]) -> bytes:
-    """Keys as a JSON array of objects."""
-    return b"[%b]" % b",".join(each_entry(rows))
+def entries(rows: Sequence[Row], *, exact: bool = False) -> bytes:
+    """Keys as a JSON array of objects. For ``exact`` see :func:`text`."""
+    return b"[%b]" % b",".join(each_entry(rows, exact=exact))
 
 
-def each_entry(rows: Sequence[Row]) -> Iterable[bytes]:
+def each_entry(rows: Sequence[Row], *, exact: bool = False) -> Iterable[bytes]:
     """Convert keys to JSON objects. To save time, first search all keys at once for characters that
     must be escaped. If there are none, the keys are not escaped one by one.
     """
     if _PLAIN.fullmatch(b"".join([row[0] for row in rows])):
         return [_entry(row, b'"%b"' % row[0]) for row in rows]
-    return map(entry, rows)
+    return (_entry(row, text(row.key, exact=exact)) for row in rows)
 
 
 def _entry(row: Row, quoted_key: bytes) -> bytes:
@@ -104,27 +104,31 @@ def _session(session: Session) -> bytes:
     )
 
 
-def texts(items: Iterable[bytes]) -> bytes:
-    """Strings as a JSON array."""
-    return b"[%b]" % b",".join(map(text, items))
+def texts(items: Iterable[bytes], *, exact: bool = False) -> bytes:
+    """Strings as a JSON array. For ``exact`` see :func:`text`."""
+    return b"[%b]" % b",".join([text(item, exact=exact) for item in items])
 
 
-def text(data: bytes) -> bytes:
+def text(data: bytes, *, exact: bool = False) -> bytes:
     """A JSON string as Go writes it: HTML characters are escaped, and invalid bytes become an
     escaped U+FFFD.
+
+    :param exact: write an invalid byte 0xNN as an escaped U+DCNN instead, as in PEP 383.
     """
     if _PLAIN.fullmatch(data):
         return b'"%b"' % data
-    escaped = _SPECIAL.sub(_escape, data.decode("utf-8", "surrogateescape"))
+    escaped = _SPECIAL.sub(
+        _escape_exactly if exact else _escape, data.decode("utf-8", "surrogateescape")
+    )
     return b'"%b"' % escaped.encode()
 
 
 def _escape(match: re.Match[str]) -> str:
-    character = match[0]
-    if character in _SHORT:
-        return _SHORT[character]
-    code = ord(character)
-    return "\\ufffd" if 0xDC80 <= code <= 0xDCFF else f"\\u{code:04x}"
+    return "\\ufffd" if "\udc80" <= match[0] <= "\udcff" else _escape_exactly(match)
+
+
+def _escape_exactly(match: re.Match[str]) -> str:
+    return _SHORT.get(match[0]) or f"\\u{ord(match[0]):04x}"
 
 
 def json(value: Any) -> bytes:
@@ -145,7 +149,10 @@ def json(value: Any) -> bytes:
 
 def pretty(data: bytes) -> bytes:
     """Format compact JSON for ``?pretty``."""
-    return msgspec.json.format(data, indent=INDENT) + b"\n"
+    try:
+        return msgspec.json.format(data, indent=INDENT) + b"\n"
+    except msgspec.DecodeError:  # the formatter refuses the surrogates of ``?exact-keys``
+        return data + b"\n"
 
 
 def json_answer(data: bytes, *, indent: bool) -> Answer:

@@ -126,7 +126,7 @@ class Sessions:
     def _create(self, environ: Environ, params: Params, _name: str) -> Answer:
         self._access.permissions.local(environ)  # refuse an unknown token before any work is done
         found, lock_delay_ns = session_body.parse(
-            read_body(environ, self._live.now.kv_value_bytes_max), self._node
+            read_body(environ, self._live.now.kv_value_bytes_max, "kv_value_bytes_max"), self._node
         )
         self._access.check_datacenter(params)
         actor = (

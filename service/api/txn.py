@@ -56,7 +56,10 @@ class Transactions:
             # Refuse an unknown token before any work is done.
             self._access.permissions.local(environ)
             body = read_body(
-                environ, max(settings.txn_bytes_max, settings.kv_value_bytes_max), "txn_max_req_len"
+                environ,
+                max(settings.txn_bytes_max, settings.kv_value_bytes_max),
+                "txn_bytes_max",
+                "txn_max_req_len",
             )
             operations = txn_body.parse(body, settings.txn_operations_max)
             _check_values(operations, settings.kv_value_bytes_max)

@@ -202,8 +202,7 @@ class AgentClient:
         now = time.monotonic()
         if self.connected and now - self._suspected_at >= SUSPICION_SECONDS:
             self._suspected_at = now
-            self._frames.append(protocol.frame(protocol.Suspect()))
-            self._work.set()
+            self.notify(protocol.Suspect())
 
     def status(self, timeout: float = 2.0) -> dict[str, Any]:
         """The agent's report on the node and its peers (see :mod:`service.agent.report`)."""
@@ -270,12 +269,14 @@ class AgentClient:
             raise RequestRejected("the worker is stopping")
 
     def monitor(self, level: int) -> None:
-        """Subscribe to the agent's log lines. Lines below ``level`` (a level of :mod:`logging`) are
-        not sent. The level 0 ends the subscription. After a reconnection, the client renews it.
-        """
+        """Send a :class:`~service.ipc.protocol.Monitor` now and after each reconnection."""
         self._monitored = level
+        self.notify(protocol.Monitor(level))
+
+    def notify(self, message: protocol.FromWorker) -> None:
+        """Send a message that has no response. Without a connection, the message is dropped."""
         if self.connected:
-            self._frames.append(protocol.frame(protocol.Monitor(level)))
+            self._frames.append(protocol.frame(message))
             self._work.set()
 
     def _deadline(self, timeout: float) -> float:

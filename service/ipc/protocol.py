@@ -193,6 +193,7 @@ class NodeState(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=15):
     :param level: the feature level of the cluster. Workers do not propose commands that need a
         higher level.
     :param warnings: one sentence for each other member that is unreachable or has a wrong address.
+    :param log_requests: whether workers must send a :class:`Logged` for each request.
     """
 
     leader_known: bool
@@ -204,6 +205,7 @@ class NodeState(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=15):
     reason: str
     level: int = FIRST
     warnings: list[str] = []
+    log_requests: bool = False
 
 
 class Members(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=16):
@@ -215,7 +217,7 @@ class Members(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=16):
 
 
 class Logged(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=17):
-    """Agent to worker: one line of the agent's log.
+    """Agent to worker: one line of the node's log. Worker to agent: a line about a request.
 
     :param level: the level of the line, as in :mod:`logging`.
     :param milliseconds: the time of the line, in milliseconds since 1970.
@@ -282,6 +284,7 @@ FromWorker = (
     | Suspect
     | AskReload
     | Monitor
+    | Logged
 )
 FromAgent = (
     Hello

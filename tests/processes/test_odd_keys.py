@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from cluster import Cluster
 
-from kvorum import Client, Once
+from kvorum import Client, ClientError, Once
 from kvorum.cli.main import run
 
 pytestmark = pytest.mark.processes
@@ -118,12 +118,38 @@ def test_every_operation(client: Client, key: str, tmp_path: Path) -> None:
     assert client.keys() == ["b"]
 
 
-def test_a_key_that_is_not_utf8(client: Client, capsysbinary: Capture) -> None:
-    """An export reports a key whose name the node can't list, instead of renaming the key."""
+@pytest.mark.parametrize("form", ["consul", "json", "yaml", "dir"])
+def test_keys_that_are_not_utf8(client: Client, form: str, tmp_path: Path) -> None:
+    """Listings, export and import keep keys apart that Consul's JSON shows with the same name."""
+    keys = ["a\udcff", "a\udcfe", "a\ufffd", "a\\udcff", "\udced\udcb3\udcbf", "ä\udcc3/😀\udc80"]
+    wanted, path = {key: (ascii(key).encode(), 0) for key in keys}, str(tmp_path / "export")
+    for key, (value, _flags) in wanted.items():
+        client.put(key, value)
+    assert run(["kv", "export", "--format", form, "--to", path]) == 0
+    client.delete_tree("")
+    assert run(["kv", "import", "--format", form, path]) == 0
+    assert stored(client) == wanted
+    assert client.keys() == [one.key for one in client.scan()] == sorted(keys, key=os.fsencode)
+    for command in ("list", "scan"):
+        assert run(["kv", command]) == run(["kv", command, "-o", "json"]) == 0
+
+
+def test_a_server_without_exact_keys(
+    client: Client, capsysbinary: Capture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """An export reports a key whose name the server can't list, instead of renaming the key."""
+    monkeypatch.setattr("kvorum.client._EXACT", {})
     client.put("a\udcff", b"bytes")
     client.put("a\ufffd", b"text")
     assert run(["kv", "export"]) == 1
     out, err = capsysbinary.readouterr()
     assert json.loads(out) == [{"key": "a\ufffd", "flags": 0, "value": "dGV4dA=="}]
     assert b"is not UTF-8" in err
-    assert client.get("a\udcff")[:2] == ("a\udcff", b"bytes")
+
+
+@pytest.mark.parametrize(("key", "setting"), [("a", "KV_VALUE"), ("a//b", "TXN")])
+def test_a_value_over_the_limit(client: Client, key: str, setting: str) -> None:
+    """The error names kvorum's setting and page instead of Consul's."""
+    with pytest.raises(ClientError, match=f"KVORUM_{setting}_BYTES_MAX; see docs/") as refused:
+        client.put(key, bytes(524_289))
+    assert "consul.io" not in str(refused.value)

@@ -106,7 +106,10 @@ def test_logs_and_errors_hold_no_secret(tmp_path: Path) -> None:
                 refusals.append(f"{path} {answer.status_code}: {answer.text} {answer.headers}")
                 assert answer.status_code >= 400, refusals[-1]
         requests.get(f"{node.url}/v1/kv/app/a?token={UNKNOWN}", timeout=30)
-        wait_until(lambda: follower.lines, "the follower has seen the reload")
+        wait_until(
+            lambda: any(b"GET /v1/kv/app/a?token=<hidden> from" in one for one in follower.lines),
+            "the follower has seen the last request",
+        )
     finally:
         cluster.stop_all()
     follower.join(30)

@@ -86,8 +86,9 @@ def export_command(
         else:
             with _output(target) as stream:
                 count = write_stream(entries, form, prefix, stream)
+    advice = "" if form == "consul" else "; --format consul is exact"
     for lost, key in losses.items():
-        say(f"warning: {lost}, for example {key!r}; --format consul is exact")
+        say(f"warning: {lost}, for example {key!r}" + advice)
     for key in left_out:
         complain(f"left out: {key!r} is not UTF-8; only kvorum snapshot save can save such a key")
     say(f"exported: {count} keys" + (f" to {target}" if target else ""))
@@ -97,8 +98,8 @@ def export_command(
 
 
 def _has_real_name(client: Client, entry: Entry, consistency: str) -> bool:
-    """Whether a listing shows the real name of a key. A listing replaces each byte that is not
-    UTF-8 with U+FFFD, but a real name can contain this character, too.
+    """Whether a listing shows the real name of a key. Consul's listings and all transactions
+    replace each byte that is not UTF-8 with U+FFFD, but a real name can contain this character.
     """
     if "\ufffd" not in entry.key:
         return True

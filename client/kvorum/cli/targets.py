@@ -14,9 +14,13 @@ from kvorum.cli.directory_source import is_internal
 from kvorum.cli.env_file import quoted
 from kvorum.cli.errors import ExportInvalid
 from kvorum.cli.sources import DEPTH_MAX, as_folder
+from kvorum.text import is_utf8
+from kvorum.transactions import key_path
 
 FORMATS = ("consul", "json", "yaml", "env", "dir")
 _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
+_AS_JSON_ESCAPE = "backslashreplace"
+"""A byte of a key that is not UTF-8 is a surrogate. Python and JSON have the same escape for it."""
 
 
 class _Dumper(yaml.SafeDumper):
@@ -33,6 +37,8 @@ _Dumper.add_representer(str, _Dumper.represent_str)
 
 def loss(entry: Entry, form: str, prefix: str) -> str:
     """Describe what an import with the same prefix would not restore; empty if nothing is lost."""
+    if not is_utf8(entry.key) and key_path(entry.key) is None:
+        return "only kvorum snapshot restore can write some keys that are not UTF-8"
     if form == "consul":
         return ""
     name = _below(entry.key, prefix)
@@ -72,7 +78,7 @@ def write_stream(entries: Iterable[Entry], form: str, prefix: str, stream: Binar
             allow_unicode=True,
             sort_keys=False,
         )
-    stream.write(text.encode("utf-8"))
+    stream.write(text.encode("utf-8", _AS_JSON_ESCAPE))
     return len(found)
 
 
@@ -123,7 +129,7 @@ def _consul(entries: Iterable[Entry], stream: BinaryIO) -> int:
         }
         lines = (
             json.dumps(item, indent="\t", ensure_ascii=False)
-            .encode("utf-8", "surrogatepass")
+            .encode("utf-8", _AS_JSON_ESCAPE)
             .replace(b"\n", b"\n\t")
         )
         stream.write((b",\n\t" if count else b"\n\t") + lines)

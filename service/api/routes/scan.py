@@ -44,7 +44,9 @@ def routes(backend: AgentClient, access: Access) -> list[Route]:
             _refuse_waiting(params)
         except RequestRefused as refused:
             return _refusal(refused)
-        read = partial(_read, _bytes(params, "prefix"), _bytes(params, "start"), limit)
+        read = partial(
+            _read, _bytes(params, "prefix"), _bytes(params, "start"), limit, exact=params.exact_keys
+        )
         try:
             (page, body), local = evaluate(
                 backend,
@@ -80,11 +82,11 @@ def _refusal(refused: RequestRefused) -> Answer:
 
 
 def _read(
-    prefix: bytes, start: bytes, limit: int, who: Authorizer, connection: Connection
+    prefix: bytes, start: bytes, limit: int, who: Authorizer, connection: Connection, *, exact: bool
 ) -> tuple[scans.Page, bytes]:
     page = scans.read(connection, who.ranges(prefix), start, limit)
     following = b"null" if page.next is None else b'"%b"' % quote(page.next, safe="").encode()
-    return page, b'{"entries":%b,"next":%b}' % (entries(page.rows), following)
+    return page, b'{"entries":%b,"next":%b}' % (entries(page.rows, exact=exact), following)
 
 
 def _bytes(params: Params, name: str) -> bytes:

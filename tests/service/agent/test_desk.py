@@ -457,3 +457,19 @@ def test_the_machine_passes_on_what_changed(tmp_path: Path) -> None:
     ]
     assert list(machine.changes) == [changes for changes, _ in heard]
     machine.store.close()
+
+
+def test_requests_of_all_workers_reach_a_monitor() -> None:
+    """While one worker follows the log at the level debug, the other workers report requests."""
+
+    async def scenario(node: Node) -> None:
+        node.greet()
+        other: Any = node.greet(Worker())
+        for level, wanted in ((20, False), (1, True), (0, False), (10, True)):
+            node.ask(protocol.Monitor(level))
+            assert other.last().log_requests is wanted
+        line = protocol.Logged(10, 0, "http", "GET /")
+        node.desk.handle(other, line)
+        assert (node.worker.last(), line in other.sent) == (line, False)
+
+    run(scenario)

@@ -203,7 +203,7 @@ class FakeAgent:
                 sock.sendall(
                     protocol.frame(protocol.Status(message.id, msgspec.to_builtins(self.report())))
                 )
-            case protocol.Monitor() | protocol.Suspect():
+            case protocol.Monitor() | protocol.Logged() | protocol.Suspect():
                 pass
             case _:
                 raise AssertionError(message)

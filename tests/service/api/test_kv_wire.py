@@ -418,3 +418,17 @@ def test_restored_snapshot(call: Any, worker: Any) -> None:
     reply = call("GET", "/v1/kv/a?raw")
     assert (reply.body, reply.headers["X-Consul-Index"]) == (b"old", str(index))
     assert call("GET", "/v1/kv/?recurse").headers["X-Consul-Index"] == str(index)
+
+
+@pytest.mark.parametrize("uri", ["/v1/kv/a?keys", "/v1/kv/?recurse&pretty", "/v1/scan?pretty"])
+def test_exact_keys(worker: Any, uri: str) -> None:
+    """A listing keeps a byte that is not UTF-8 only if the client asks for exact keys."""
+    worker.call("PUT", "/v1/kv/a%FF", b"")
+    assert rb'"a\ufffd"' in worker.call("GET", uri).body
+    assert rb'"a\udcff"' in worker.call("GET", uri + "&exact-keys").body
+
+
+def test_a_fixed_limit_names_no_setting(worker: Any) -> None:
+    """If no setting changes the limit of a body, the error says so."""
+    reply = worker.call("PUT", "/v1/operator/autopilot/configuration", b"", announced=10**9)
+    assert (reply.status, reply.body.endswith(b" bytes. This limit is fixed.")) == (413, True)

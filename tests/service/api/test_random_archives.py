@@ -23,7 +23,7 @@ from service.domain.entries import Row, ServiceCheck, Session
 
 SNAPSHOT = "/v1/snapshot"
 IDS = [f"{digit * 8}-aaaa-4aaa-8aaa-{digit * 12}" for digit in "1a"]
-NUMBERS = [0, 0, 1, 1, 2, 7, (1 << 63) - 1, (1 << 63) - 1, 1 << 63, (1 << 64) - 1]
+NUMBERS = [0, 0, 1, 1, 2, 7, 1 << 62, (1 << 63) - 1, 1 << 63, (1 << 64) - 1]
 TEXTS = ["", "a", "a", "é\x00", "release", "delete", "10s", "9999999999h", *IDS]
 KEYS = [b"a", b"a", b"a/b", b"\xff\x00", b""]
 

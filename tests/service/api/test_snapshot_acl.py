@@ -105,6 +105,7 @@ def test_of_a_consul(acl: Keeper) -> None:
     """Its tokens do here what they did there, the first one manages, and those of this cluster are
     gone. What has no place is counted in a header.
     """
+    acl.worker.agent.tell(level=2)
     reply = acl.call("PUT", SNAPSHOT, REAL.read_bytes())
     assert reply.status == 200
     assert (
@@ -135,6 +136,7 @@ def test_without_an_acl_in_it(acl: Keeper) -> None:
     """The keys of a cluster without an ACL do not lock everybody out of this one."""
     token = acl.token(KEY_RULES)["SecretID"]
     before = everything(acl)
+    acl.worker.agent.tell(level=2)
     assert acl.put(SNAPSHOT, archive(records.pack_index(b"acl-tokens", 9)))[0] == 200
     assert everything(acl) == before
     assert acl.put("/v1/kv/a/1", b"v", token) == (200, "true")
@@ -175,6 +177,7 @@ def test_hashed_secrets_of_an_archive(make_worker: Callable[..., Any]) -> None:
     acl = Keeper(make_worker(**ON, acl_secrets="hashed"))
     proposed: list[bytes] = []
     acl.worker.agent.on_command = lambda command: proposed.append(commands.encode(command))
+    acl.worker.agent.tell(level=2)
     assert acl.put(SNAPSHOT, REAL.read_bytes())[0] == 200
     written = b"".join(proposed)
     assert secret_hash(REAL_FULL) in written
@@ -237,6 +240,7 @@ def test_the_archive_of_a_worker_without_an_acl(worker: Any) -> None:
     saved = worker.call("GET", SNAPSHOT)
     assert "X-Kvorum-Left-Out" not in saved.headers
     assert numbers(saved.body).isdisjoint(state_bin.RESTORED_ACL)
+    worker.agent.tell(level=2)
     assert worker.call("PUT", SNAPSHOT, REAL.read_bytes()).status == 200
     assert len(stored(worker).tokens) == 6
     assert numbers(worker.call("GET", SNAPSHOT).body) >= state_bin.RESTORED_ACL

@@ -1,0 +1,82 @@
+"""Reports each request to the clients that follow the node's log at the level debug.
+
+Such a client is connected to one worker, but needs the requests of all workers. So each worker
+sends its lines to the agent, which distributes them. The lines are never written to a file.
+"""
+
+import logging
+import re
+import time
+from urllib.parse import quote, unquote
+
+import gevent
+
+from service.ipc.client import AgentClient
+from service.ipc.protocol import Logged
+
+LINES_A_SECOND_MAX = 500
+"""The limit for each worker. It keeps a busy node's agent free for consensus."""
+TARGET_CHARACTERS_MAX = 500
+
+_HIDDEN = "<hidden>"
+_SHOWN = re.compile(
+    r"(cas|flags|index|limit|wait|max_stale)=[0-9.hmnsu]{0,24}|consistency=[a-z]{0,10}"
+    r"|(cached|consistent|exact-keys|keys|pretty|raw|recurse|stale)=?"
+)
+_NAME = re.compile(r"[a-z_-]{1,20}=")
+_ID = re.compile(r"(/(?:acl|session)/+[^/]+/)(?!self\Z).+", re.DOTALL)
+_MISPLACED_TOKEN = re.compile(r"(?<=token%3D).+")
+_AUTHORITY = re.compile(r"\A[^/]*://[^/]*")
+
+
+class RequestLog:
+    """The request log of a worker.
+
+    :ivar on: whether any client follows the log at the level debug. Callers check this variable
+        before they call :meth:`note`.
+    """
+
+    def __init__(self, backend: AgentClient) -> None:
+        self.on = False
+        self._backend = backend
+        self._lines = 0
+
+    def note(self, method: str, target: str, status: int, seconds: float) -> None:
+        """Report a finished request. Never blocks.
+
+        :param target: the path and the query as they arrived, decoded as Latin-1.
+        """
+        if not self._lines:
+            gevent.spawn_later(1, self._end_second)
+        self._lines += 1
+        if self._lines <= LINES_A_SECOND_MAX:
+            client = getattr(gevent.getcurrent(), "client", "") or "a client"
+            self._send(
+                f"{method:.20} {_without_secrets(target)} from {client}: status {status} in"
+                f" {seconds * 1000:.1f} ms"
+            )
+
+    def _end_second(self) -> None:
+        missing, self._lines = self._lines - LINES_A_SECOND_MAX, 0
+        if missing > 0:
+            self._send(f"{missing} more requests in the last second are not shown")
+
+    def _send(self, text: str) -> None:
+        self._backend.notify(Logged(logging.DEBUG, time.time_ns() // 1_000_000, "http", text))
+
+
+def _without_secrets(target: str) -> str:
+    """Hide the ids of tokens and sessions, and each parameter that is not known to be harmless."""
+    path, mark, query = target[:TARGET_CHARACTERS_MAX].partition("?")
+    path = quote(unquote(_AUTHORITY.sub("", path), "latin-1"), encoding="latin-1")
+    path = _MISPLACED_TOKEN.sub(_HIDDEN, path)
+    if not path.startswith("/v1/kv/"):
+        path = _ID.sub(rf"\1{_HIDDEN}", path)
+    return path + mark + "&".join(_parameter(one) for one in query.split("&") if one)
+
+
+def _parameter(text: str) -> str:
+    if _SHOWN.fullmatch(text):
+        return text
+    name = _NAME.match(text)
+    return name[0] + _HIDDEN if name else _HIDDEN

@@ -1,0 +1,66 @@
+"""Responses are compressed if the client accepts gzip, it pays, and the budget allows it."""
+
+import gzip
+import random
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from service.api import compression
+from service.worker.response import Complete
+
+TEXT = b"level = info\n" * 3_000
+GZIP = {"HTTP_ACCEPT_ENCODING": "gzip"}
+
+
+@pytest.mark.parametrize("uri", ["/v1/kv/a?raw", "/v1/kv/%61", "/v1/kv/?recurse", "/v1/scan"])
+@pytest.mark.parametrize("copies", [1, 10])
+def test_long_text_is_compressed(worker: Any, uri: str, copies: int) -> None:
+    """The fast path and Flask both compress, on the event loop and in a thread."""
+    worker.put("a", TEXT * copies)
+    plain, packed = worker.call("GET", uri), worker.call("GET", uri, Accept_Encoding="gzip")
+    assert gzip.decompress(packed.body) == plain.body
+    assert packed.headers == plain.headers | {
+        "Content-Encoding": "gzip",
+        "Vary": "Accept-Encoding",
+        "Content-Length": str(len(packed.body)),
+    }
+
+
+def test_the_cache_keeps_both_forms(worker: Any) -> None:
+    """A client without gzip never gets the cached response of a client with gzip."""
+    worker.put("a", TEXT)
+    for variables, decode in ((GZIP, gzip.decompress), ({}, bytes)):
+        head = b"GET /v1/kv/a?raw HTTP/1.1" + b"\r\nAccept-Encoding: gzip" * len(variables)
+        for _ in range(2):
+            worker.fast.fast("GET", "/v1/kv/a?raw", variables, b"", worker.fast.recall(head))
+        cached = worker.fast.recall(head)
+        assert isinstance(cached, Complete)
+        assert decode(cached.body) == TEXT
+
+
+def is_compressed(body: bytes, **environ: str) -> bool:
+    """Whether a worker with its full budget compresses a body."""
+    return compression.Compression().apply(GZIP | environ, (200, [], body))[2] != body
+
+
+def test_what_is_not_compressed() -> None:
+    """Short bodies, random bytes and the ACL stay as they are. A client can refuse gzip."""
+    for accepts in ("br, GZip", "gzip, deflate", "gzip;q=0.05", "br;q=0, gzip ; q=1.0"):
+        assert is_compressed(TEXT, HTTP_ACCEPT_ENCODING=accepts), accepts
+    for refuses in ("", "identity", "gzip;q=0", "gzip; q=0.000, br", "notgzip", "gzipped"):
+        assert not is_compressed(TEXT, HTTP_ACCEPT_ENCODING=refuses), refuses
+    assert not is_compressed(TEXT[:1_000])
+    assert not is_compressed(random.Random(1).randbytes(5_000))
+    assert not is_compressed(TEXT, PATH_INFO="/v1/acl/tokens")
+
+
+def test_the_budget(monkeypatch: pytest.MonkeyPatch) -> None:
+    """In each second, a worker compresses a limited number of bytes. Idle time is not saved up."""
+    one, clock = compression.Compression(), SimpleNamespace()
+    monkeypatch.setattr(compression, "time", clock)
+    for now in (100.0, 101.0, 900.0):
+        clock.monotonic = now.__float__
+        count = sum(one.apply(GZIP, (200, [], TEXT))[2] != TEXT for _ in range(300))
+        assert abs(count - compression.BYTES_A_SECOND / len(TEXT)) <= 1

@@ -1,0 +1,68 @@
+"""While a client follows the log at the level debug, a worker reports requests to its agent."""
+
+import re
+from typing import Any
+
+import pytest
+
+from service.api.request_log import LINES_A_SECOND_MAX
+from service.ipc import protocol
+
+
+def switch(worker: Any, *, on: bool) -> None:
+    """Let the agent turn the request log on or off."""
+    worker.agent.tell(log_requests=on)
+    worker.until(lambda: worker.client.node_state.log_requests is on)
+
+
+def lines(worker: Any) -> list[str]:
+    """All lines that the worker has sent, without the client and the duration."""
+    worker.client.status(60)  # the response comes after the agent has read all earlier frames
+    found = worker.agent.received(protocol.Logged)
+    return [re.sub(r" from .*: status (\d+) in [\d.]+ ms", r" \1", one.message) for one in found]
+
+
+def test_requests_are_reported_only_while_followed(worker: Any) -> None:
+    """The fast path, the cache and Flask each report a request once."""
+    head, variables = b"GET /v1/kv/a HTTP/1.1", {"HTTP_HOST": "x"}
+    worker.put("a")
+    for _ in range(2):
+        worker.fast.fast("GET", "/v1/kv/a", variables, b"", worker.fast.recall(head))
+    switch(worker, on=True)
+    worker.fast.recall(head)
+    worker.agent.failing = "no-leader"
+    worker.call("PUT", "/v1/kv/a?cas=4", b"value")
+    worker.call("GET", "/no%0Athing")
+    switch(worker, on=False)
+    worker.call("GET", "/livez")
+    assert lines(worker) == ["GET /v1/kv/a 200", "PUT /v1/kv/a?cas=4 500", "GET /no%0Athing 400"]
+
+
+@pytest.mark.parametrize(
+    "target",
+    [
+        "/v1/kv/a?token=secret&%74oken=secret&secret&raw=1;token=secret&acquire=secret",
+        "/v1/kv/a%3Ftoken=secret",
+        "/v1/kv/a&token=secret",
+        "/v1/acl/info/secret",
+        "//v1/%61cl//token/secret/clone",
+        "/v1/session/renew/secret",
+        "http://user:secret@host/v1/kv/a",
+    ],
+)
+def test_no_secrets(worker: Any, target: str) -> None:
+    """A line contains no token and no session id, even if the request is malformed."""
+    switch(worker, on=True)
+    worker.call("PUT", target, b"secret", X_Consul_Token="secret")
+    (line,) = lines(worker)
+    assert "secret" not in line
+
+
+def test_a_flood_is_counted(worker: Any) -> None:
+    """Above the limit, the agent gets only the number of requests."""
+    for _ in range(LINES_A_SECOND_MAX + 7):
+        worker.app.extensions["kvorum"].request_log.note("GET", "/", 200, 0.0)
+    worker.until(lambda: len(worker.agent.received(protocol.Logged)) > LINES_A_SECOND_MAX, 60)
+    assert lines(worker)[LINES_A_SECOND_MAX:] == [
+        "7 more requests in the last second are not shown"
+    ]
