@@ -338,7 +338,7 @@ MUTANTS = (
         "keys that a transaction loads in the midst of a batch can be seen before the batch is"
         " whole",
         "service/store/transaction.py",
-        "if (index, self._term) == self._last:",
+        "if (index - self.offset, self._term) == self._last:",
         "if index:",
         ("tests/service/store/test_txn.py",),
     ),

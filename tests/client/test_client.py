@@ -58,7 +58,7 @@ def test_consistency_and_conditions_are_sent(node: Any) -> None:
             client.get("k", "eventual")
     assert [path for _method, path in node.requests[:3]] == [
         "/v1/kv/k?stale",
-        "/v1/kv/p?keys&consistent",
+        "/v1/kv/p?keys&exact-keys&consistent",
         "/v1/kv/k?cas=0",
     ]
 

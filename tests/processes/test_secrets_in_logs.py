@@ -92,12 +92,12 @@ def test_logs_and_errors_hold_no_secret(tmp_path: Path) -> None:
     refusals: list[str] = []
     try:
         cluster.start_all()
-        follower = Follower(node)
-        follower.start()
         wait_until(
             lambda: ask(node, "PUT", "kv/ready", "yes", MANAGEMENT).text == "true",
             "keys can be written",
         )
+        follower = Follower(node)
+        follower.start()
         for method, path, body in GOOD:
             assert ask(node, method, path, body, MANAGEMENT).status_code in {200, 409}, path
         for token in (MANAGEMENT, UNKNOWN):
