@@ -39,6 +39,7 @@ class Compression:
             len(body) < BYTES_MIN
             or status != 200
             or not _ACCEPTS.search(environ.get("HTTP_ACCEPT_ENCODING", ""))
+            or _HEADERS[0] in headers  # already compressed
             # The compressed length could reveal a secret that stands beside an attacker's text.
             or environ.get("PATH_INFO", "").startswith("/v1/acl/")
         ):

@@ -62,7 +62,7 @@ class RequestLog:
             self._send(f"{missing} more requests in the last second are not shown")
 
     def _send(self, text: str) -> None:
-        self._backend.notify(Logged(logging.DEBUG, time.time_ns() // 1_000_000, "http", text))
+        self._backend.send(Logged(logging.DEBUG, time.time_ns() // 1_000_000, "http", text))
 
 
 def _without_secrets(target: str) -> str:

@@ -202,11 +202,11 @@ class AgentClient:
         now = time.monotonic()
         if self.connected and now - self._suspected_at >= SUSPICION_SECONDS:
             self._suspected_at = now
-            self.notify(protocol.Suspect())
+            self.send(protocol.Suspect())
 
     def status(self, timeout: float = 2.0) -> dict[str, Any]:
         """The agent's report on the node and its peers (see :mod:`service.agent.report`)."""
-        answer: protocol.Status = self._ask(protocol.AskStatus, timeout)
+        answer: protocol.Status = self.ask(protocol.AskStatus, timeout)
         return answer.fields
 
     def members(self, operation: bytes, timeout: float = REQUEST_SECONDS_MAX) -> tuple[int, bytes]:
@@ -219,7 +219,7 @@ class AgentClient:
         if not self.connected:
             raise NoLeader
         try:
-            answer: protocol.Members = self._ask(
+            answer: protocol.Members = self.ask(
                 lambda number: protocol.AskMembers(number, operation), timeout
             )
         except NoLeader as error:
@@ -230,9 +230,7 @@ class AgentClient:
         """Return the digest of each member's state at a log index. If a member has no digest, the
         result contains the reason (see :mod:`service.agent.checks`).
         """
-        answer: protocol.Status = self._ask(
-            lambda number: protocol.AskCheck(number, index), timeout
-        )
+        answer: protocol.Status = self.ask(lambda number: protocol.AskCheck(number, index), timeout)
         return answer.fields
 
     def reload(self, timeout: float = REQUEST_SECONDS_MAX) -> list[str]:
@@ -246,7 +244,7 @@ class AgentClient:
         if not self.connected:
             raise RequestRejected(UNREACHABLE.reason)
         try:
-            answer: protocol.Reloaded = self._ask(protocol.AskReload, timeout)
+            answer: protocol.Reloaded = self.ask(protocol.AskReload, timeout)
         except NoLeader as error:
             raise OutcomeUnknown("the connection to the agent broke before the response") from error
         return answer.problems
@@ -258,7 +256,7 @@ class AgentClient:
         :returns: a log index. The agent announces every change with a higher index.
         """
         self._watching = on
-        answer: protocol.BarrierPassed = self._ask(
+        answer: protocol.BarrierPassed = self.ask(
             lambda number: protocol.Watch(number, on), timeout
         )
         return answer.index
@@ -269,12 +267,14 @@ class AgentClient:
             raise RequestRejected("the worker is stopping")
 
     def monitor(self, level: int) -> None:
-        """Send a :class:`~service.ipc.protocol.Monitor` now and after each reconnection."""
+        """Subscribe to the agent's log lines. Lines below ``level`` (a level of :mod:`logging`) are
+        not sent. The level 0 ends the subscription. After a reconnection, the client renews it.
+        """
         self._monitored = level
-        self.notify(protocol.Monitor(level))
+        self.send(protocol.Monitor(level))
 
-    def notify(self, message: protocol.FromWorker) -> None:
-        """Send a message that has no response. Without a connection, the message is dropped."""
+    def send(self, message: protocol.FromWorker) -> None:
+        """Send a message without waiting. Without a connection, the message is dropped."""
         if self.connected:
             self._frames.append(protocol.frame(message))
             self._work.set()
@@ -284,14 +284,14 @@ class AgentClient:
             timeout if self.connected else min(timeout, UNREACHABLE_SECONDS_MAX)
         )
 
-    def _ask(self, make: Callable[[int], protocol.FromWorker], timeout: float) -> Any:
+    def ask(self, make: Callable[[int], protocol.FromWorker], timeout: float) -> Any:
+        """Send the message ``make(id)``, and wait up to ``timeout`` seconds for the response."""
         if not self.connected:
             raise NoLeader
         number = next(self._numbers)
         question = Question(time.monotonic() + timeout)
         self._asked[number] = question
-        self._frames.append(protocol.frame(make(number)))
-        self._work.set()
+        self.send(make(number))
         try:
             return question.waiter.get()
         finally:
@@ -318,7 +318,7 @@ class AgentClient:
         if self._watching:
             self._resume_watch()
         if self._monitored:
-            self._frames.append(protocol.frame(protocol.Monitor(self._monitored)))
+            self.send(protocol.Monitor(self._monitored))
         self._work.set()
         writer = gevent.spawn(self._write, sock)
         try:
@@ -334,7 +334,7 @@ class AgentClient:
     def _resume_watch(self) -> None:
         # The response wakes all blocking queries, because changes may have been missed.
         self._resuming = next(self._numbers)
-        self._frames.append(protocol.frame(protocol.Watch(self._resuming, on=True)))
+        self.send(protocol.Watch(self._resuming, on=True))
 
     def _write(self, sock: Any) -> None:
         try:
@@ -451,7 +451,6 @@ class AgentClient:
             self._work.set()
         elif number == self._resuming:
             self._resume_watch()
-            self._work.set()
         elif number in self._asked:
             wake(self._asked.pop(number).waiter, error)
 
