@@ -117,6 +117,7 @@ class Reporter:
             cluster_id=self.cluster_id,
             version=self._version,
             applied=store.applied_index,
+            data_index=store.data_index,
             generation=store.generation,
             uptime_seconds=round(time.monotonic() - self._started, 3),
             level=store.level,

@@ -58,7 +58,7 @@ SCHEMAS: dict[str, Schema] = {
     "Status": _object(
         node=_object(
             **_each("name id cluster_id version role vote leader leader_name waits_for", TEXT),
-            **_each("feature_level feature_level_known term generation", INTEGER),
+            **_each("feature_level feature_level_known term generation data_index", INTEGER),
             **_each("first_index last_index commit_index applied_index snapshot_index", INTEGER),
             feature_level_held_by=_list(TEXT),
             lease=BOOLEAN,
