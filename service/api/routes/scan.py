@@ -37,7 +37,13 @@ def routes(backend: AgentClient, access: Access) -> list[Route]:
         access.check_datacenter(params)
         limit = limit_of(params, LIMIT_DEFAULT, 0, LIMIT_MAX)
         _refuse_waiting(params)
-        read = partial(_read, bytes_of(params, "prefix"), bytes_of(params, "start"), limit)
+        read = partial(
+            _read,
+            bytes_of(params, "prefix"),
+            bytes_of(params, "start"),
+            limit,
+            exact=params.exact_keys,
+        )
         token = access.permissions.token(environ)
         (page, body), local = evaluate(backend, params, partial(access.reads.look_as, token, read))
         headers = [JSON, *access.index_headers(page.index, local), *effective(local)]
@@ -55,8 +61,8 @@ def _refuse_waiting(params: Params) -> None:
 
 
 def _read(
-    prefix: bytes, start: bytes, limit: int, who: Authorizer, connection: Connection
+    prefix: bytes, start: bytes, limit: int, who: Authorizer, connection: Connection, *, exact: bool
 ) -> tuple[scans.Page, bytes]:
     page = scans.read(connection, who.ranges(prefix), start, limit)
     following = b"null" if page.next is None else b'"%b"' % quote(page.next, safe="").encode()
-    return page, b'{"entries":%b,"next":%b}' % (entries(page.rows), following)
+    return page, b'{"entries":%b,"next":%b}' % (entries(page.rows, exact=exact), following)
