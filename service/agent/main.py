@@ -33,7 +33,7 @@ from raft.transport.http_client import call
 from raft.transport.http_server import HttpServer, not_attached
 from raft.transport.limits import HttpLimits
 from service import logs
-from service.agent import aside, formation, identity, membership, survey
+from service.agent import aside, formation, identity, locator, membership, survey
 from service.agent.acl_switch import AclSwitch
 from service.agent.certificates import Certificates
 from service.agent.desk import Desk
@@ -303,6 +303,8 @@ class Agent:
     ) -> int:
         """Join or form a cluster if necessary. Then run the Raft server until it stops."""
         http.add_route(formation.PATH, reporter.formation.answer)
+        if reporter.formation.cluster is None:
+            http.add_route(locator.PATH, locator.answer_without_data)
         if not await self._join(store, reporter.formation):
             return 0
         if identity.was_removed(store):

@@ -101,7 +101,7 @@ class Reporter:
         )
 
     def warnings(self) -> list[str]:
-        """One sentence for each other member that is unreachable or has a wrong address."""
+        """One sentence for each other member that has a problem."""
         return self.locator.warnings if self.locator else []
 
     def measure(self, kind: Measured, seconds: float) -> None:
@@ -117,6 +117,7 @@ class Reporter:
             cluster_id=self.cluster_id,
             version=self._version,
             applied=store.applied_index,
+            data_index=store.data_index,
             generation=store.generation,
             uptime_seconds=round(time.monotonic() - self._started, 3),
             level=store.level,

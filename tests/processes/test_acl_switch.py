@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -33,6 +34,15 @@ def status(node: Node, token: str = "") -> int:
     ).status_code
 
 
+def replace_lost_token(node: Node) -> str:
+    """Follow the advice of a refused bootstrap, and return the secret of the new token."""
+    with pytest.raises(AssertionError) as refused:
+        run(node, "bootstrap")
+    index, name = re.findall(r"write (\d+) into the file (\S+)", str(refused.value))[0]
+    (node.data_dir / name).write_text(f"{index}\n")
+    return run(node, "bootstrap", "-o", "json")["SecretID"]
+
+
 def test_the_switch_belongs_to_the_cluster(tmp_path: Path) -> None:
     """An operator turns access control on with one command. A node follows the cluster, also one
     that starts with another setting.
@@ -47,7 +57,8 @@ def test_the_switch_belongs_to_the_cluster(tmp_path: Path) -> None:
         run(two, "enable", "--default-policy", "deny")
         for node in cluster.nodes:
             wait_until(lambda node=node: status(node) == 403, f"{node.name} needs a token")
-        secret = run(three, "bootstrap", "-o", "json")["SecretID"]
+        run(three, "bootstrap")
+        secret = replace_lost_token(three)
         rules = 'key_prefix "app/" { policy = "read" }'
         run(one, "policy", "create", "app", "--rules", rules, token=secret)
         made = run(two, "token", "create", "--policy", "app", "-o", "json", token=secret)

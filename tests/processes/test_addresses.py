@@ -99,3 +99,7 @@ def test_missing_nodes_are_named(cluster: Cluster) -> None:
         code, output = kvorum(leader, *command.split())
         assert code == expected, output
         assert all(text in output for text in missing), output
+
+    second.wipe()
+    second.start()
+    wait_until(lambda: "its disk is empty" in leader.unready(), "an empty node is still missing")

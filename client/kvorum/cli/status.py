@@ -67,6 +67,8 @@ def status(address: str | None, token: str | None, output: str) -> None:
     else:
         _show(node, content.get("peers") or [], warnings)
         _show_remedies(content.get("problems") or [])
+        if warnings:
+            click.echo("docs/operations.md explains each warning, also for nodes that still run.")
     if not node.get("leader") or node.get("waits_for"):
         leave(UNAVAILABLE)
     if warnings:

@@ -205,7 +205,7 @@ class FakeAgent:
             case protocol.AskStatus() | protocol.AskNews():
                 told = self.report() if isinstance(message, protocol.AskStatus) else NEWS
                 sock.sendall(protocol.frame(protocol.Status(message.id, msgspec.to_builtins(told))))
-            case protocol.Monitor() | protocol.Suspect() | protocol.Served():
+            case protocol.Monitor() | protocol.Logged() | protocol.Suspect() | protocol.Served():
                 pass
             case _:
                 raise AssertionError(message)
@@ -244,6 +244,7 @@ class FakeAgent:
             term=2,
             commit=index,
             applied=index,
+            data_index=self.machine.data_index,
             last_index=index,
             members=[member],
             numbers=NUMBERS,
