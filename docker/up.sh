@@ -4,12 +4,16 @@
 # If the cluster already runs, containers with an outdated image or outdated settings are replaced one at a time, so
 # that the cluster stays available. With --replace, all three nodes are replaced.
 #
+# Each call of docker-compose 1.29 costs a second of CPU time, so this script asks the engine directly where it can.
+#
 # A base image that is missing is pulled; where no registry answers, docker/base-image.sh makes it. With the
 # profile `cache` (COMPOSE_PROFILES=cache, in the environment or in .env) Redis is started as well, and the nodes use it.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 readonly pull_seconds_max=300
+readonly election_seconds_max=10
+readonly nodes=(node1 node2 node3)
 readonly healthy_seconds_max=${HEALTHY_SECONDS_MAX:-120}
 
 say() { printf 'up: %s\n' "$*" >&2; }
@@ -34,29 +38,47 @@ need_image() {
   docker/base-image.sh "$2"
 }
 
-# Names of the containers that are not healthy, each with what the engine says of it.
+# Names of the containers that are not healthy, each with what the engine says of it. An upgrade does not wait for the
+# engine's first health check of a new container, because this script has just made a stricter check.
 unhealthy() {
   docker inspect --format '{{.Name}} {{.State.Status}}/{{if .State.Health}}{{.State.Health.Status}}{{end}}' "${containers[@]}" |
-    awk '$2 != "running/healthy" { sub("^/", "", $1); print $1 " is " $2 }'
+    awk -v also="${replace_all:+running/starting}" '$2 != "running/healthy" && $2 != also { sub("^/", "", $1); print $1 " is " $2 }'
 }
 
-container_of() { docker/compose.sh ps -q "$1"; }
-is_ready() { docker exec "$1" kvorum healthcheck --ready --timeout 10 >/dev/null 2>&1; }
+# The name that Compose has given to this project; empty if there are no containers.
+find_project() {
+  local any
+  any=$(docker/compose.sh ps --all -q | tail -n 1) || return
+  [[ -z $any ]] || docker inspect --format '{{index .Config.Labels "com.docker.compose.project"}}' "$any"
+}
+
+# container_of SERVICE [OPTION OF docker ps...]
+container_of() {
+  [[ -z $project ]] || docker ps --all --quiet --filter "label=com.docker.compose.project=$project" \
+    --filter "label=com.docker.compose.service=$1" --filter label=com.docker.compose.oneoff=False "${@:2}"
+}
+
+# is_ready CONTAINER. The script comes from this checkout, because the image of an earlier version may lack it.
+is_ready() { docker exec "$1" bash -c "$(<docker/healthcheck.sh)" healthcheck --ready >/dev/null 2>&1; }
 
 # is_current SERVICE: whether the container of SERVICE has the present image and the present settings.
 is_current() {
   local hash image expected
   read -r hash image expected < <(docker inspect "$(container_of "$1")" 2>/dev/null \
     --format '{{index .Config.Labels "com.docker.compose.config-hash"}} {{.Image}} {{.Config.Image}}') || return 1
-  [[ "$1 $hash" == "$(docker/compose.sh config --hash "$1")" ]] &&
+  grep -qxF "$1 $hash" <<<"$hashes" &&
     [[ $image == "$(docker image inspect --format '{{.Id}}' "$expected")" ]]
 }
 
 # Remove the container of a service if it must be replaced; its volumes stay. A leader transfers its leadership before
 # it stops. This script removes containers itself, because docker-compose 1.29 fails to recreate them on new engines.
 remove_outdated() {
-  if [[ -n $replace_all && $1 == node* ]] || ! is_current "$1"; then
-    docker/compose.sh rm --stop --force "$1" >/dev/null
+  local container
+  container=$(container_of "$1")
+  if [[ -n $container ]] && { [[ -n $replace_all && $1 == node* ]] || ! is_current "$1"; }; then
+    say "replacing $1"
+    docker stop "$container" >/dev/null
+    docker rm "$container" >/dev/null
   fi
 }
 
@@ -68,20 +90,53 @@ await_ready() {
       docker/compose.sh logs --tail=20 "$1" >&2 || true
       fail "$1 is not ready after $healthy_seconds_max s, so no further node is replaced"
     fi
-    sleep 1
+    sleep 0.5
   done
-  say "$1 is ready"
 }
 
-# roll SERVICE...: bring the services up to date, each after the previous one is ready.
+await_all() {
+  local node
+  for node in "${nodes[@]}"; do await_ready "$node"; done
+}
+
+# Divide the services into the nodes that are `ready` and the `others`. If nodes run but none is ready, ask again for a
+# while: an election must not be mistaken for a stopped cluster, whose nodes are all replaced at once.
+survey() {
+  local service container running deadline=$((SECONDS + election_seconds_max))
+  while true; do
+    ready=() others=(authority) running=0
+    for service in "${services[@]}"; do
+      container=
+      if [[ $service == node* ]]; then container=$(container_of "$service" --filter status=running); fi
+      if [[ -n $container ]]; then running=$((running + 1)); fi
+      if [[ -n $container ]] && is_ready "$container"; then ready+=("$service"); else others+=("$service"); fi
+    done
+    if ((${#ready[@]} > 0 || running < 2 || SECONDS >= deadline)); then return; fi
+    sleep 1
+  done
+}
+
+update() {
+  remove_outdated "$1"
+  if [[ -z $(container_of "$1" --filter status=running) ]]; then
+    docker/compose.sh up --detach --no-deps --no-build --no-recreate "$1"
+  fi
+  if [[ $1 == node* ]]; then
+    await_ready "$1"
+    say "$1 is ready"
+  fi
+}
+
+# Bring the services up to date, one at a time. The quorum depends on the nodes that are ready. So they come last, and
+# each of them stops only while all nodes are ready.
 roll() {
   local service
   docker/compose.sh run --rm --no-deps -T node1 server --print-config >/dev/null </dev/null ||
     fail "the new settings are invalid, so no node is replaced"
-  for service in "$@"; do
-    remove_outdated "$service"
-    docker/compose.sh up --detach --no-deps --no-build --no-recreate "$service"
-    if [[ $service == node* ]]; then await_ready "$service"; fi
+  for service in "${others[@]}"; do update "$service"; done
+  for service in "${ready[@]}"; do
+    await_all
+    update "$service"
   done
 }
 
@@ -89,7 +144,7 @@ docker version >/dev/null 2>&1 || fail "no Docker engine answers (docker version
 BASE_IMAGE=$(setting BASE_IMAGE python:3.13-slim-trixie)
 REDIS_IMAGE=$(setting REDIS_IMAGE redis:8.0)
 export BASE_IMAGE REDIS_IMAGE
-services=(node1 node2 node3)
+services=("${nodes[@]}")
 need_image "$BASE_IMAGE" python
 if [[ ,$(setting COMPOSE_PROFILES ''), == *,cache,* ]]; then
   need_image "$REDIS_IMAGE" redis
@@ -97,18 +152,18 @@ if [[ ,$(setting COMPOSE_PROFILES ''), == *,cache,* ]]; then
 fi
 
 docker/compose.sh build authority
-ready=() others=(authority)
-for service in "${services[@]}"; do
-  if [[ $service == node* ]] && is_ready "$(container_of "$service")"; then ready+=("$service"); else others+=("$service"); fi
-done
+project=$(find_project)
+hashes=
+if [[ -n $project ]]; then hashes=$(docker/compose.sh config --hash '*'); fi
+survey
 if ((${#ready[@]} > 0)); then
-  # The nodes that are ready come last, because the quorum depends on them.
-  roll "${others[@]}" "${ready[@]}"
+  roll
 else
   for service in "${others[@]}"; do remove_outdated "$service"; done
   docker/compose.sh up --detach --no-build --no-recreate
-  for service in node1 node2 node3; do await_ready "$service"; done
+  project=${project:-$(find_project)}
 fi
+await_all
 containers=()
 for service in "${services[@]}"; do containers+=("$(container_of "$service")"); done
 deadline=$((SECONDS + healthy_seconds_max))
@@ -120,12 +175,12 @@ while waiting=$(unhealthy) && [[ -n $waiting ]]; do
   sleep 0.5
 done
 
-port=$(docker/compose.sh port node1 8500)
+port=$(docker port "$(container_of node1)" 8500)
 say "healthy: ${services[*]}"
 cat <<END
 The cluster answers at
 END
-for service in node1 node2 node3; do printf '  http://%s   %s\n' "$(docker/compose.sh port "$service" 8500)" "$service"; done
+for service in "${nodes[@]}"; do printf '  http://%s   %s\n' "$(docker port "$(container_of "$service")" 8500)" "$service"; done
 cat <<END
 Try:
   curl -X PUT --data 'hello' http://$port/v1/kv/greeting
