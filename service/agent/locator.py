@@ -5,7 +5,7 @@ configuration. If most members have new addresses, they can't elect a leader. So
 exchange their addresses outside of Raft (decision 40):
 
 1. Each node regularly sends an :class:`Announcement` with its own address to all members. If a
-   member does not respond, the node also tries the addresses in its settings.
+   member does not respond or there is no leader, the node also tries the addresses in its settings.
 2. The recipient checks that the sender responds at the announced address. From then on, the
    recipient sends its Raft messages to this address.
 3. The leader writes the new address into the configuration.
@@ -20,7 +20,7 @@ from uuid import uuid4
 
 import msgspec
 
-from kvorum.addresses import Address, parse_address
+from kvorum.addresses import parse_address
 from raft.core.membership import Relocate
 from raft.core.model import Member, NodeId
 from raft.errors import RaftError
@@ -28,6 +28,7 @@ from raft.runtime.server import RaftServer
 from raft.transport.http_answer import PLAIN, Origin
 from raft.transport.resolver import Resolver
 from service.agent.formation import ASK_SECONDS, Call
+from service.agent.shared_names import addresses_of
 
 log = logging.getLogger(__name__)
 
@@ -105,6 +106,7 @@ class Locator:
         self._duplicates: set[str] = set()
         self._silent_since: dict[NodeId, float] = {}
         self._is_urgent = False
+        self._member_moved = asyncio.Event()
 
     async def answer_peer(self, body: bytes, origin: Origin = PLAIN) -> tuple[int, bytes]:
         """Store the announcement of another member, and respond with this node's announcement."""
@@ -121,26 +123,41 @@ class Locator:
             if origin.names is not None and member.name not in origin.names:
                 return 403, f"only {member.name} may announce the address of {member.name}".encode()
             earlier = self._announced.get(member.id)
-            self._is_urgent |= earlier is None or earlier.process != received.process
+            if earlier is None or earlier.process != received.process:
+                self._is_urgent = True
+                if received.address != self._reached.get(member.id, member.address):
+                    self._member_moved.set()
             self._announced[member.id] = received
         return 200, msgspec.json.encode(self._own)
 
     async def run(self) -> None:
-        """Call :meth:`look` regularly, until the task is cancelled."""
+        """Call :meth:`look` regularly, until the task is cancelled.
+
+        A member that announces a new address starts a new round at once, because the present round
+        may still wait for a response from the old address.
+        """
         try:
             while True:
-                self._is_urgent = False
-                try:
-                    await self.look()
-                except RaftError as error:
-                    log.debug("updating the addresses failed; this node tries again: %s", error)
-                    self._is_urgent = True
-                waited = 0.0
-                while waited < self._pause_seconds():
-                    await asyncio.sleep(SHORT_PAUSE_SECONDS)
-                    waited += SHORT_PAUSE_SECONDS
+                self._member_moved.clear()
+                async with asyncio.TaskGroup() as group:
+                    looking = group.create_task(self._look_regularly())
+                    await self._member_moved.wait()
+                    looking.cancel()
         finally:
             await self._resolver.stop()
+
+    async def _look_regularly(self) -> None:
+        while True:
+            self._is_urgent = False
+            try:
+                await self.look()
+            except RaftError as error:
+                log.debug("updating the addresses failed; this node tries again: %s", error)
+                self._is_urgent = True
+            waited = 0.0
+            while waited < self._pause_seconds():
+                await asyncio.sleep(SHORT_PAUSE_SECONDS)
+                waited += SHORT_PAUSE_SECONDS
 
     async def look(self) -> None:
         """Send one round of announcements, and update the addresses and the warnings.
@@ -150,7 +167,9 @@ class Locator:
         others, announced = self._others(), dict(self._announced)
         candidates = {one: self._candidates(one, announced.get(one.id)) for one in others}
         addresses = {address for some in candidates.values() for address in some}
-        responses = await self._announce(addresses)
+        responses, _ = await asyncio.gather(
+            self._announce(addresses), self._try_seeds(others, tried=addresses)
+        )
         warnings = [
             self._locate(one, announced.get(one.id), candidates[one], responses) for one in others
         ]
@@ -249,28 +268,33 @@ class Locator:
                 log.info("the node %s is reachable again", one.name)
         self.warnings, self.unreachable = warnings, unreachable
 
-    async def _search(self, responses: Responses, tried: set[str]) -> None:
-        """Announce this node at the seeds, and at the addresses that other members use. A member
-        that receives the announcement then announces its own address to this node.
+    async def _try_seeds(self, others: list[Member], tried: set[str]) -> None:
+        """Announce this node at the seeds, if a member may have moved. A member that receives the
+        announcement then announces its own address to this node.
         """
+
+        async def send(seed: str) -> None:
+            await self._announce(set(await self._resolve(seed)) - tried - {self._own.address})
+
+        if self._server.leader is None or any(one.id in self._silent_since for one in others):
+            await asyncio.gather(*map(send, self._seeds))
+
+    async def _search(self, responses: Responses, tried: set[str]) -> None:
+        """Announce this node at the addresses at which other members reach the silent members."""
         addresses = {
             address
             for response in filter(None, responses.values())
             for node, address in response.reached.items()
             if node in self._silent_since
         }
-        for resolved in await asyncio.gather(*map(self._resolve, self._seeds)):
-            addresses.update(resolved)
         await self._announce(addresses - tried)
 
     async def _resolve(self, address: str) -> list[str]:
         """One address for each IP address of a host; empty if the host name is unknown."""
         try:
-            async with asyncio.timeout(ASK_SECONDS):
-                endpoints = await self._resolver.resolve(*parse_address(address))
-        except (OSError, ValueError):
+            return await addresses_of(self._resolver, address, ASK_SECONDS)
+        except OSError:
             return []
-        return [str(Address(*one)) for one in endpoints] if len(endpoints) > 1 else [address]
 
     async def _announce(self, addresses: Iterable[str]) -> Responses:
         request = msgspec.json.encode(self._own)

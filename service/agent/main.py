@@ -45,6 +45,7 @@ from service.agent.reloading import Reloading
 from service.agent.removal import MemberView, check_disk
 from service.agent.repair import Repair, RepairRefused
 from service.agent.report import Reporter
+from service.agent.shared_names import call_any
 from service.agent.space import MIB, ROOM_BYTES, Space
 from service.agent.stores import Stores, open_stores
 from service.errors import SettingsInvalid
@@ -123,7 +124,7 @@ class Agent:
         self._certificates = Certificates(settings)
         self._call: formation.Call = partial(call, security=self._certificates.security)
         self._space = Space(settings.data_dir)
-        self._repair = Repair(settings, self._call)
+        self._repair = Repair(settings, partial(call_any, self._call))
         self._reloading = Reloading(
             sources, settings, config, _report_descriptor(), self._stop.is_set
         )
@@ -384,7 +385,7 @@ class Agent:
             settings.peer_advertise,
             formed.addresses,
             settings.join_as,
-            self._call,
+            partial(call_any, self._call),
             returning=not settings.join,
             ticket=settings.join_ticket,
         )

@@ -25,16 +25,25 @@ class World:
         self.configuration = Configuration(tuple(Member(one, one, f"{one}:1") for one in "abc"))
         self.at: dict[str, Locator] = {}
         self.old_versions: set[str] = set()
+        self.hanging: set[str] = set()
+        self.called: asyncio.Queue[str] = asyncio.Queue()
         self.used: dict[str, dict[str, str]] = {}
         self.now = 0.0
         for name in "abc":
             self.start(name, f"{name}:1")
 
-    def start(self, name: str, address: str, advertised: str = "", seed: str = "") -> None:
+    def start(
+        self,
+        name: str,
+        address: str,
+        advertised: str = "",
+        seed: str = "",
+        leader: str | None = "a",
+    ) -> None:
         """Run a member at an address."""
         server: Any = SimpleNamespace(
             node_id=name,
-            leader="a",
+            leader=leader,
             leads=name == "a",
             status=lambda: self,
             know=lambda addresses, **_: self.used.update({name: dict(addresses)}),
@@ -61,6 +70,9 @@ class World:
         return [(one, port) for one in hosts]
 
     async def _call(self, address: str, _path: str, body: bytes, _: float) -> tuple[int, bytes]:
+        self.called.put_nowait(address)
+        if address in self.hanging:
+            await asyncio.Event().wait()
         if address in self.old_versions:
             return 404, b""
         if address not in self.at:
@@ -92,6 +104,24 @@ def test_all_members_move(world: World, seed: str) -> None:
         world.start(name, f"new-{name}:1", seed=seed)
     assert world.settle() == ["new-a:1", "new-b:1", "new-c:1"]
     assert world.used["c"] == {"a": "new-a:1", "b": "new-b:1"}
+
+
+def test_old_addresses_do_not_delay_the_search(world: World) -> None:
+    """While requests to old addresses hang, a node tries its seeds, and the recipient replies."""
+    world.hanging = set(world.at)
+    world.at.clear()
+    world.start("b", "new-b:1", leader=None)
+    world.start("c", "new-c:1", leader=None, seed="new-b:1")
+
+    async def scenario() -> None:
+        tasks = [asyncio.create_task(locator.run()) for locator in world.at.values()]
+        async with asyncio.timeout(30):
+            while await world.called.get() != "new-c:1":
+                pass
+        for task in tasks:
+            task.cancel()
+
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize("name", ["a", "b"])

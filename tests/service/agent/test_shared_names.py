@@ -1,0 +1,36 @@
+"""A node reaches a member through a host name that also resolves to the node itself."""
+
+import asyncio
+
+import pytest
+
+from raft.transport.resolver import Resolver
+from service.agent.shared_names import call_any
+
+STATUSES = {"joining:1": 404, "repairing:1": 503, "member:1": 200, "refusing:1": 409}
+
+
+async def resolve(_: Resolver, host: str, port: int) -> list[tuple[str, int]]:
+    """A name server for which ``a.b`` is the shared name of the hosts ``a`` and ``b``."""
+    return [(one, port) for one in host.split(".")]
+
+
+async def call(address: str, _path: str, _body: bytes, _seconds: float) -> tuple[int, bytes]:
+    """Respond with the status of the node at an address."""
+    if address not in STATUSES:
+        raise ConnectionRefusedError(address)
+    return STATUSES[address], b""
+
+
+def test_all_addresses_are_tried(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The first response of a member counts. Any response says more than a failed connection."""
+    monkeypatch.setattr(Resolver, "resolve", resolve)
+
+    def status(name: str) -> int:
+        return asyncio.run(call_any(call, f"{name}:1", "/", b"", 60))[0]
+
+    assert status("joining.dead.repairing.member") == 200
+    assert status("refusing.member") == 409
+    assert status("repairing.dead") == 503
+    with pytest.raises(ConnectionRefusedError):
+        status("dead.gone")
