@@ -14,6 +14,9 @@ KILLS = 20
 FAULTS = 36
 REQUESTS = 100000
 ROUNDS = 20
+ROLLS = 10
+MOVES = 1
+ROLLED_FROM = ad4eb3d
 MINUTES = 10
 INPUTS = 100000
 OPERATIONS = 20000
@@ -27,7 +30,7 @@ UPGRADED_FROM = 83f514ae66236c458c66711ad346e6dc9943f092
 
 .POSIX:
 .SUFFIXES:
-.PHONY: help setup consul run test test-quick test-image raft-wheel-test sim sim-twice scenarios coverage explore sim-record explore-record crash-images differential mutants mutants-service session-faults watch-faults fuzz-http fuzz-cluster write-faults leader-changes older-copies renewals greedy-client upgrade-test verify format up upgrade down logs chaos-quick bench bench-quick bench-acl bench-redis bench-micro bench-cpu bench-million bench-growth bench-failover bench-waiters bench-wiped build lock docs clean clean-data
+.PHONY: help setup consul run test test-quick test-image raft-wheel-test sim sim-twice scenarios coverage explore sim-record explore-record crash-images differential mutants mutants-service session-faults watch-faults fuzz-http fuzz-cluster write-faults leader-changes older-copies renewals greedy-client upgrade-test rolling-changes address-changes three-machines healthcheck-cpu verify format up upgrade down logs chaos-quick bench bench-quick bench-acl bench-redis bench-micro bench-cpu bench-million bench-growth bench-failover bench-waiters bench-wiped build lock docs clean clean-data
 
 help: ## list every target
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' Makefile
@@ -120,6 +123,18 @@ greedy-client: $(STAMP) ## one client opens 18,000 connections: another client s
 
 upgrade-test: $(STAMP) ## a cluster of an earlier version (UPGRADED_FROM) is upgraded node by node, under load
 	@old=$$(tests/get-release.sh $(UPGRADED_FROM) .released $(VENV)) && $(BIN)/python -m tests.processes.upgrade $$old
+
+rolling-changes: $(STAMP) ## `make upgrade` from the commit ROLLED_FROM, and with a changed setting, under load: no request fails twice (ROLLS=10)
+	@$(BIN)/python -m tests.docker.rolling_changes $(ROLLED_FROM) --rounds $(ROLLS)
+
+address-changes: $(STAMP) ## processes and containers return with new addresses: a leader within 5 s, nothing lost (MOVES=1)
+	@$(BIN)/python -m tests.docker.address_changes --rounds $(MOVES)
+
+three-machines: $(STAMP) ## run the commands of docs/three-machines.md and docs/lost-machine.md, with a Compose project for each machine
+	@$(BIN)/python -m tests.docker.three_machines
+
+healthcheck-cpu: $(STAMP) ## the share of a core that the health check of a container uses: less than 1 %
+	@$(BIN)/python -m tests.docker.healthcheck_cpu
 
 verify: $(STAMP) ## linters, types, import direction, shell scripts: what CI runs
 	$(BIN)/ruff check .

@@ -44,7 +44,7 @@ class Ticket(msgspec.Struct, frozen=True):
 class Invitation(msgspec.Struct, frozen=True):
     """See the module's docstring.
 
-    :param join: the addresses of the members, as in the setting ``join``.
+    :param join: the addresses of the members, as in the setting ``join``; empty for the first node.
     :param certificate: the certificate of the new node, as PEM.
     :param key: the key of this certificate, as PEM.
     :param authorities: the certificates of the authorities, as PEM.
@@ -114,12 +114,13 @@ def invite(
 
 
 def read(text: str) -> Invitation:
-    """Decode an invitation.
+    """Decode an invitation, or the whole command that ``kvorum member invite`` has printed.
 
     :raises InvitationInvalid: when the text is not a complete invitation.
     """
+    text = text.strip().removeprefix("KVORUM_INVITATION=").removesuffix(" kvorum server")
     try:
-        data = zlib.decompressobj().decompress(_bytes(text.strip()), _BYTES_MAX)
+        data = zlib.decompressobj().decompress(_bytes(text), _BYTES_MAX)
         return msgspec.json.decode(data, type=Invitation)
     except (ValueError, zlib.error) as error:
         raise InvitationInvalid(

@@ -21,6 +21,9 @@ from service.cli.tls import directory_option, host_option
     metavar="HOST:PORT,...",
     help="The peer addresses of some members. Default: all members, from the addressed node.",
 )
+@click.option(
+    "--first", is_flag=True, help="The node starts a new cluster, instead of joining a cluster."
+)
 @host_option
 @output_option
 @node_options
@@ -29,6 +32,7 @@ def invite(
     *,
     directory: Path,
     join: str | None,
+    first: bool,
     hosts: tuple[str, ...],
     address: str | None,
     token: str | None,
@@ -37,12 +41,19 @@ def invite(
     """Invite a new machine to become the member NAME.
 
     Run this command where the authority's key is. It prints the command to run on the new machine.
-    The invitation can be used once, within an hour.
+    The invitation can be used once, within an hour. With --first, there is no cluster yet that
+    could enforce these limits.
     """
     if not NAME.fullmatch(name):
         raise click.UsageError(f"{name!r} is not a valid name; a name is {NAME_RULE}")
+    if first and join is not None:
+        raise click.UsageError(
+            f"--first can't be given with --join {join}; a node forms a cluster or joins one"
+        )
     authority = Authority.load(directory)
-    if join is None:
+    if first:
+        join = ""
+    elif not join:
         with Client(address, token) as client:
             join = ",".join(one["address"] for one in client.members()["members"])
     text = create(authority, name, directory / name, join, hosts=hosts)

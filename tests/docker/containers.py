@@ -6,6 +6,7 @@ finds it, and the environment variable COMPOSE chooses one.
 """
 
 import json
+import os
 import subprocess
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -19,6 +20,8 @@ import requests
 
 TOP = Path(__file__).resolve().parent.parent.parent
 SERVICES = ("node1", "node2", "node3")
+PROJECT_LABEL = "com.docker.compose.project"
+BUILD_SECONDS_MAX = 900
 STOP_GRACE_SECONDS = 15
 """As in docker-compose.yml: what the engine waits after SIGTERM before it kills."""
 CONNECT_AND_READ_SECONDS = (2.0, 15.0)
@@ -59,6 +62,31 @@ def run(argv: Sequence[str], timeout_seconds: float = 120) -> str:
 def compose(*arguments: str, timeout_seconds: float = 120) -> str:
     """Run this machine's Compose on the project of this folder."""
     return run([str(TOP / "docker" / "compose.sh"), *arguments], timeout_seconds)
+
+
+@contextmanager
+def built_image(purpose: str, source: Path = TOP) -> Iterator[str]:
+    """Build the image of a checkout under a name that no other process uses, and yield the name.
+    The name also suits a Compose project or a network. The build cache stays for the next run.
+    """
+    name = f"kvorum-{purpose}-{os.getpid()}"
+    file = str(source / "docker" / "Dockerfile")
+    run(["docker", "build", "--tag", name, "--file", file, str(source)], BUILD_SECONDS_MAX)
+    try:
+        yield name
+    finally:
+        subprocess.run(["docker", "rmi", "--no-prune", name], capture_output=True, check=False)
+
+
+def remove_all(label: str) -> None:
+    """Remove the containers, volumes and networks that have a label, given as ``name=value``."""
+    for kind, listing, removal in (
+        ("container", ["--all"], ["--force", "--volumes"]),
+        ("volume", [], []),
+        ("network", [], []),
+    ):
+        if found := run(["docker", kind, "ls", *listing, "--quiet", "--filter", f"label={label}"]):
+            run(["docker", kind, "rm", *removal, *found.split()])
 
 
 def wait_until(what: str, condition: Callable[[], bool], timeout_seconds: float) -> float:

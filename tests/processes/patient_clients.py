@@ -31,11 +31,18 @@ class Client(threading.Thread):
 
     :param ports: of the nodes' APIs on loopback.
     :param attempts: how often it makes a request, if that fails.
+    :param pause_seconds: the pause after each write and its read.
     :ivar requests: how many it has made; ``repeated`` of them failed once or more.
     :ivar violations: requests that failed each time, and answers that contradict earlier ones.
     """
 
-    def __init__(self, number: int, ports: Sequence[int], attempts: int = 2) -> None:
+    def __init__(
+        self,
+        number: int,
+        ports: Sequence[int],
+        attempts: int = 2,
+        pause_seconds: float = PAUSE_SECONDS,
+    ) -> None:
         super().__init__(daemon=True, name=f"patient client {number}")
         self.requests = self.repeated = 0
         self.violations: list[str] = []
@@ -44,6 +51,7 @@ class Client(threading.Thread):
         self._links = [Connection([port], 0) for port in ports]
         self._turn = number
         self._attempts = attempts
+        self._pause_seconds = pause_seconds
         self._written: dict[str, bytes] = {}
         self._unknown: set[str] = set()  # keys of writes that may or may not have been carried out
 
@@ -59,7 +67,7 @@ class Client(threading.Thread):
             if number % RENEWED_EVERY == 0:
                 self._ask("PUT", f"/v1/session/renew/{session}")
                 self._expect(session in self._ask("GET", f"/v1/kv/{lock}").body.decode(), lock)
-            if self.stopping.wait(PAUSE_SECONDS):
+            if self.stopping.wait(self._pause_seconds):
                 break
         for _ in self._links:
             listed = rows(self._ask("GET", f"/v1/kv/{self._prefix}?recurse"))

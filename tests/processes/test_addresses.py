@@ -21,16 +21,11 @@ def new_addresses(*nodes: Node) -> dict[Node, str]:
 
 
 def move(cluster: Cluster, addresses: dict[Node, str]) -> None:
-    """Restart nodes at other addresses. Only the settings of these nodes change."""
+    """Restart nodes at other addresses. Check the configuration and the data."""
     key = "-".join(addresses.values())
     wait_until(lambda: cluster.leader().put(key, b"kept").text == "true", "a write succeeds")
-    for node, address in addresses.items():
-        node.kill()
-        node.peer = address
-    members = ",".join(f"{node.name}=https://{node.peer}" for node in cluster.nodes)
-    for node in addresses:
-        node.environ |= {"KVORUM_PEER_BIND": node.peer, "KVORUM_INITIAL_CLUSTER": members}
-    cluster.start_all()
+    cluster.move(addresses)
+    cluster.wait_ready()
     expected = {node.name: node.peer for node in cluster.nodes}
     wait_until(
         lambda: {one["name"]: one["address"] for one in cluster.nodes[0].members()} == expected,
