@@ -17,6 +17,7 @@ ROUNDS = 20
 ROLLS = 10
 MOVES = 1
 ROLLED_FROM = ad4eb3d
+FAILOVERS = 10
 MINUTES = 10
 INPUTS = 100000
 OPERATIONS = 20000
@@ -31,7 +32,7 @@ UPGRADED_FROM = 83f514ae66236c458c66711ad346e6dc9943f092 $(LAST_RELEASE)
 
 .POSIX:
 .SUFFIXES:
-.PHONY: help setup consul run test test-quick test-image raft-wheel-test sim sim-twice scenarios coverage explore sim-record explore-record crash-images differential mutants mutants-service session-faults watch-faults fuzz-http fuzz-cluster write-faults leader-changes older-copies renewals greedy-client upgrade-test rolling-changes address-changes three-machines healthcheck-cpu verify format up upgrade down logs chaos-quick bench bench-quick bench-acl bench-redis bench-micro bench-cpu bench-million bench-growth bench-failover bench-waiters bench-wiped build lock docs clean clean-data
+.PHONY: help setup consul run test test-quick test-image raft-wheel-test sim sim-twice scenarios coverage explore sim-record explore-record crash-images differential mutants mutants-service session-faults watch-faults fuzz-http fuzz-cluster write-faults leader-changes older-copies renewals greedy-client patroni patroni-quick upgrade-test rolling-changes address-changes three-machines healthcheck-cpu verify format up upgrade down logs chaos-quick bench bench-quick bench-acl bench-redis bench-micro bench-cpu bench-million bench-ui bench-growth bench-failover bench-waiters bench-wiped build lock docs clean clean-data
 
 help: ## list every target
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' Makefile
@@ -122,6 +123,12 @@ renewals: $(STAMP) ## certificates and their authority are replaced under load (
 greedy-client: $(STAMP) ## one client opens 18,000 connections: another client sees no error
 	@$(BIN)/python -m tests.processes.greedy_client
 
+patroni: $(STAMP) ## Patroni's failovers here and on Consul, then nodes fail behind HAProxy (FAILOVERS=10; make consul)
+	@$(BIN)/python -u -m tests.patroni --failovers $(FAILOVERS)
+
+patroni-quick: $(STAMP) ## each node is killed behind HAProxy: Patroni's primary stays; then one failover
+	@$(BIN)/python -u -m tests.patroni --quick
+
 upgrade-test: $(STAMP) ## clusters of 0.1.0 and of the last release (UPGRADED_FROM) are upgraded node by node, under load
 	@for commit in $(UPGRADED_FROM); do echo "upgrade from $$commit"; \
 	  old=$$(tests/get-release.sh $$commit .released $(VENV)) && $(BIN)/python -m tests.processes.upgrade $$old || exit 1; done
@@ -190,6 +197,9 @@ bench-cpu: $(STAMP) ## microseconds of processor time a request, by process
 
 bench-million: $(STAMP) ## a million keys here and in Consul: load, memory, disk, listing, restart (KEYS=1000000 PAIRS=1)
 	@$(BIN)/python -m benchmarks.million --keys $(KEYS) --pairs $(PAIRS)
+
+bench-ui: $(STAMP) ## what the web UI costs: processor time when open and closed, the tree of a million keys
+	@$(BIN)/python -m benchmarks.ui --keys $(KEYS)
 
 bench-growth: $(STAMP) ## how cost grows with nodes, values, keys and connections (half an hour; GROWTH=--quick: two minutes)
 	@$(BIN)/python -m benchmarks.growth $(GROWTH)

@@ -9,10 +9,13 @@ import time
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from typing import Any
 
+import msgspec
+
 from raft.errors import NotLeader, Outcome, RaftError
 from raft.runtime.server import RaftServer
 from service.agent.machine import ObservedMachine
 from service.agent.monitors import Monitors
+from service.agent.survey import Surveyor
 from service.domain.results import failure
 from service.ipc import membership, protocol
 from service.ipc.page import LeasePage
@@ -47,7 +50,8 @@ class Desk:
         valid, workers serve reads without asking the agent.
     :ivar reload: reads the settings again; see :class:`service.agent.reloading.Reloading`.
     :ivar acl_may_differ: called when access control may have been turned on or off.
-    :ivar warnings: returns one sentence for each member that is unreachable or has a wrong address.
+    :ivar surveyor: collects the state of all members for the web UI.
+    :ivar warnings: returns one sentence for each member that has a problem.
     """
 
     def __init__(
@@ -69,6 +73,7 @@ class Desk:
         self.reload: Reload = _no_reload
         self.acl_may_differ: Callable[[], None] = lambda: None
         self.warnings: Callable[[], list[str]] = list
+        self.surveyor: Surveyor | None = None
         self._values: dict[str, Plain] = {}
         self._started = asyncio.Event()
         self._waiting: set[asyncio.Task[None]] = set()
@@ -164,8 +169,8 @@ class Desk:
                 self._keep(self._answer_members(worker, id_, operation))
             case protocol.AskCheck(id_, index):
                 self._check(worker, id_, index)
-            case protocol.Monitor(level):
-                self._monitors.want(worker, level)
+            case protocol.Monitor() | protocol.Logged():
+                self._monitor(worker, message)
             case protocol.Suspect():
                 self.suspect()
             case protocol.AskReload(id_):
@@ -178,7 +183,17 @@ class Desk:
                     )
                 )
             case _:
-                pass
+                self._handle_survey(worker, message)
+
+    def _handle_survey(self, worker: WorkerLink, message: protocol.FromWorker) -> None:
+        async def answer(surveyor: Surveyor, asked: protocol.AskNews) -> None:
+            news = await surveyor.news(asked)
+            worker.send(protocol.Status(asked.id, msgspec.structs.asdict(news)))
+
+        if self.surveyor and isinstance(message, protocol.AskNews):
+            self._keep(answer(self.surveyor, message))
+        elif self.surveyor and isinstance(message, protocol.Served):
+            self.surveyor.count(message)
 
     def publish(self, _index: int) -> None:
         """Tell the workers what the applied entries have changed. Called when readers can already
@@ -202,6 +217,13 @@ class Desk:
         state = self._state()
         for worker in self._workers:
             worker.send(state)
+
+    def _monitor(self, worker: WorkerLink, message: protocol.Monitor | protocol.Logged) -> None:
+        if isinstance(message, protocol.Logged):
+            self._monitors.send(message)
+        else:
+            self._monitors.want(worker, message.level)
+            self.tell_state()
 
     def _propose(self, worker: WorkerLink, ids: list[int], commands: list[bytes]) -> None:
         def settle(outcome: Sequence[bytes] | RaftError) -> None:
@@ -301,6 +323,7 @@ class Desk:
             self._reason(),
             store.level,
             self.warnings(),
+            self._monitors.debugging,
         )
 
 

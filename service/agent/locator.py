@@ -15,7 +15,7 @@ import asyncio
 import logging
 import time
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
+from typing import Annotated
 from uuid import uuid4
 
 import msgspec
@@ -27,6 +27,7 @@ from raft.errors import RaftError
 from raft.runtime.server import RaftServer
 from raft.transport.http_answer import PLAIN, Origin
 from raft.transport.resolver import Resolver
+from service.agent import diagnosis
 from service.agent.formation import ASK_SECONDS, Call
 from service.agent.shared_names import addresses_of
 
@@ -56,6 +57,7 @@ class Announcement(msgspec.Struct, frozen=True):
         that run on copies of the same data directory.
     :param address: the sender's setting ``peer_advertise``.
     :param reached: maps the id of each other member to the address at which the sender reached it.
+    :param clock_seconds: in a response, the sender's time in seconds since 1970.
     """
 
     cluster_id: str
@@ -63,6 +65,7 @@ class Announcement(msgspec.Struct, frozen=True):
     process: str
     address: str
     reached: dict[NodeId, str] = {}
+    clock_seconds: Annotated[float, msgspec.Meta(ge=0, le=1e12)] | None = None
 
 
 Responses = dict[str, Announcement | None]
@@ -80,6 +83,7 @@ class Locator:
     :param call: sends one request to a peer.
     :param clock: returns the time in seconds since 1970.
     :ivar warnings: one sentence for each member that has a problem.
+    :ivar address_warnings: the warnings about the addresses of members that do respond.
     :ivar unreachable: the names of the members that don't respond.
     """
 
@@ -94,6 +98,7 @@ class Locator:
         clock: Callable[[], float] = time.time,
     ) -> None:
         self.warnings: list[str] = []
+        self.address_warnings: list[str] = []
         self.unreachable: list[str] = []
         self._server = server
         self._seeds = seeds
@@ -105,6 +110,8 @@ class Locator:
         self._announced: dict[NodeId, Announcement] = {}
         self._duplicates: set[str] = set()
         self._silent_since: dict[NodeId, float] = {}
+        self._failures: dict[str, str] = {}
+        self._clocks = diagnosis.Clocks()
         self._is_urgent = False
         self._member_moved = asyncio.Event()
 
@@ -128,7 +135,8 @@ class Locator:
                 if received.address != self._reached.get(member.id, member.address):
                     self._member_moved.set()
             self._announced[member.id] = received
-        return 200, msgspec.json.encode(self._own)
+        response = msgspec.structs.replace(self._own, clock_seconds=self._clock())
+        return 200, msgspec.json.encode(response)
 
     async def run(self) -> None:
         """Call :meth:`look` regularly, until the task is cancelled.
@@ -167,11 +175,20 @@ class Locator:
         others, announced = self._others(), dict(self._announced)
         candidates = {one: self._candidates(one, announced.get(one.id)) for one in others}
         addresses = {address for some in candidates.values() for address in some}
+        self._failures.clear()
         responses, _ = await asyncio.gather(
             self._announce(addresses), self._try_seeds(others, tried=addresses)
         )
         warnings = [
             self._locate(one, announced.get(one.id), candidates[one], responses) for one in others
+        ]
+        self.address_warnings = [
+            text
+            for one, text in zip(others, warnings, strict=True)
+            if text and one.id not in self._silent_since
+        ]
+        warnings += [
+            self._clocks.warning(one) for one in others if one.id not in self._silent_since
         ]
         for former in self._reached.keys() - {one.id for one in others}:
             del self._reached[former]
@@ -183,6 +200,12 @@ class Locator:
             self._is_urgent = True  # this node may be the leader soon
         elif self._server.leads:
             await self._update_configuration(responses)
+
+    def located(self) -> list[Member]:
+        """The other members, each with the address at which it has responded last."""
+        return [
+            one._replace(address=self._reached.get(one.id, one.address)) for one in self._others()
+        ]
 
     def _pause_seconds(self) -> float:
         if self._is_urgent or self._server.leader is None:
@@ -251,7 +274,8 @@ class Locator:
         if not self._is_unreachable(member):
             return ""
         moment = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(since))
-        return f"{member.name} at {address} has been unreachable since {moment}"
+        cause = self._failures.get(address, diagnosis.OTHER_NODE)
+        return f"{member.name} at {address} has been unreachable since {moment} ({cause})"
 
     def _is_unreachable(self, member: Member) -> bool:
         now = self._clock()
@@ -303,11 +327,19 @@ class Locator:
         async def send(address: str) -> None:
             # Without this step, each round would start another request to a name server that hangs.
             if not await self._resolve(address):
+                self._failures[address] = diagnosis.UNKNOWN_HOST
                 return
-            with suppress(OSError, ValueError):
+            sent = self._clock()
+            try:
                 status, body = await self._call(address, PATH, request, ASK_SECONDS)
                 if status in {200, 404}:
                     responses[address] = _decode(body) if status == 200 else None
+                else:
+                    self._failures[address] = diagnosis.of_refusal(body)
+            except (OSError, ValueError) as error:
+                self._failures[address] = diagnosis.of_error(error)
+            if (one := responses.get(address)) and one.clock_seconds is not None:
+                self._clocks.note(one.id, one.clock_seconds, sent=sent, received=self._clock())
 
         await asyncio.gather(*map(send, addresses))
         return responses
@@ -329,6 +361,13 @@ class Locator:
         for member in self._server.status().configuration.members:
             if confirmed.get(member.id, member.address) != member.address:
                 await self._server.change(Relocate(member.id, confirmed[member.id]))
+
+
+async def answer_without_data(_body: bytes, _origin: Origin = PLAIN) -> tuple[int, bytes]:
+    """Refuse an announcement before this node has joined a cluster. After status 404, the sender
+    would mistake this node for a healthy member with an earlier version.
+    """
+    return 503, b"its disk is empty, and it waits to join"
 
 
 def _decode(body: bytes) -> Announcement:

@@ -23,6 +23,7 @@ from service.errors import (
     RequestFailed,
     RequestRejected,
 )
+from service.ipc.survey import Traffic
 from service.summary import Discreet
 
 VERSION = 4
@@ -115,6 +116,26 @@ class Monitor(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=9):
     level: int
 
 
+class AskNews(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=30):
+    """Worker to agent: asks for the Raft events and the state of all members. The response is a
+    :class:`Status` with the fields of :class:`service.ipc.survey.News`.
+
+    :param cursor: the cursor of the previous response; 0 for the first request.
+    :param steps: the number of traffic steps in the survey; 0 if no survey is needed.
+    """
+
+    id: int
+    cursor: int
+    steps: int
+
+
+class Served(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=31):
+    """Worker to agent: the requests that the worker has served in a step. There is no response."""
+
+    step: int
+    traffic: Traffic
+
+
 class Results(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=10):
     """Agent to worker: the results of commands, encoded by :mod:`service.domain.results`. ``ids``
     contains the numbers of these commands, in the order of the results.
@@ -192,7 +213,8 @@ class NodeState(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=15):
         ready.
     :param level: the feature level of the cluster. Workers do not propose commands that need a
         higher level.
-    :param warnings: one sentence for each other member that is unreachable or has a wrong address.
+    :param warnings: one sentence for each other member that has a problem.
+    :param log_requests: whether workers must send a :class:`Logged` for each request.
     """
 
     leader_known: bool
@@ -204,6 +226,7 @@ class NodeState(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=15):
     reason: str
     level: int = FIRST
     warnings: list[str] = []
+    log_requests: bool = False
 
 
 class Members(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=16):
@@ -215,7 +238,7 @@ class Members(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=16):
 
 
 class Logged(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=17):
-    """Agent to worker: one line of the agent's log.
+    """Agent to worker: one line of the node's log. Worker to agent: a line about a request.
 
     :param level: the level of the line, as in :mod:`logging`.
     :param milliseconds: the time of the line, in milliseconds since 1970.
@@ -282,6 +305,9 @@ FromWorker = (
     | Suspect
     | AskReload
     | Monitor
+    | Logged
+    | AskNews
+    | Served
 )
 FromAgent = (
     Hello

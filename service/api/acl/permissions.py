@@ -42,6 +42,7 @@ OPEN = frozenset(
         "/livez",
         "/readyz",
         "/metrics",
+        "/v1/openapi.json",
         "/v1/status/leader",
         "/v1/status/peers",
         "/v1/agent/members",
@@ -61,6 +62,7 @@ _ASKING_PREFIXES = (
     "/v1/catalog/",
     "/v1/health/",
     "/v1/coordinate/",
+    "/v1/ui/",
 )
 """Routes whose views check permissions themselves, because they filter results, or read the
 parameters first.

@@ -14,6 +14,7 @@ from service.api.access import Access, read_body
 from service.api.errors import OUTCOME, READ_METHODS, RequestRefused
 from service.api.http import Answer, Environ
 from service.api.params import parse
+from service.api.problems import margin_of, outages
 from service.api.responses import json, json_answer, pretty
 from service.api.routes.node import Node
 from service.api.routing import READ_ONLY, Route
@@ -141,12 +142,14 @@ def _status(node: Node) -> dict[str, Any]:
             "last_index": report.last_index,
             "commit_index": report.commit,
             "applied_index": report.applied,
+            "data_index": report.data_index,
             "snapshot_index": report.snapshot_index,
             "generation": report.generation,
             "uptime_seconds": report.uptime_seconds,
             "waits_for": report.waits_for,
         },
         "warnings": report.warnings,
+        "problems": outages(report.unreachable, margin_of(report), node.settings.start_command),
         "peers": [
             {
                 "id": peer.id,

@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import ssl
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
@@ -29,6 +30,9 @@ class World:
         self.called: asyncio.Queue[str] = asyncio.Queue()
         self.used: dict[str, dict[str, str]] = {}
         self.now = 0.0
+        self.ahead_seconds: dict[str, float] = {}
+        self.delay_seconds = 0.0
+        self.errors: dict[str, OSError] = {}
         for name in "abc":
             self.start(name, f"{name}:1")
 
@@ -55,7 +59,7 @@ class World:
             advertised or address,
             seeds=seed.split(),
             call=self._call,
-            clock=lambda: self.now,
+            clock=lambda: self.now + self.ahead_seconds.get(name, 0),
         )
 
     def settle(self) -> list[str]:
@@ -73,6 +77,9 @@ class World:
         self.called.put_nowait(address)
         if address in self.hanging:
             await asyncio.Event().wait()
+        self.now += self.delay_seconds
+        if address in self.errors:
+            raise self.errors[address]
         if address in self.old_versions:
             return 404, b""
         if address not in self.at:
@@ -158,9 +165,62 @@ def test_an_unreachable_member_is_named(world: World, caplog: pytest.LogCaptureF
     world.settle()
     assert world.at["a:1"].warnings == []
     assert caplog.messages == [
-        "b at b:1 has been unreachable since 1970-01-01 00:00:00 UTC",
+        (
+            "b at b:1 has been unreachable since 1970-01-01 00:00:00 UTC (connection refused; check"
+            " that it runs and has disk space)"
+        ),
         "the node b is reachable again",
     ]
+
+
+def refused_certificate() -> OSError:
+    """The error of a node whose clock is far behind."""
+    error = ConnectionError("the TLS handshake failed")
+    error.__cause__ = cause = ssl.SSLCertVerificationError()
+    cause.verify_message = "certificate is not yet valid"
+    return error
+
+
+@pytest.mark.parametrize(
+    ("error", "cause"),
+    [
+        (TimeoutError(), "the firewall"),
+        (ConnectionResetError(), "closes the connection"),
+        (refused_certificate(), "not yet valid; check clocks"),
+    ],
+)
+def test_the_warning_has_the_cause(world: World, error: OSError, cause: str) -> None:
+    """An operator can tell a firewall from a refused certificate."""
+    world.errors["b:1"], world.delay_seconds = error, SILENT_SECONDS
+    world.settle()
+    [warning] = world.at["a:1"].warnings
+    assert cause in warning
+
+
+def test_a_refusal_is_quoted(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The warning repeats the member's reason, without characters that could split a header."""
+
+    async def refuse(_body: bytes) -> tuple[int, bytes]:
+        return 409, b"another\r\ncluster"
+
+    monkeypatch.setattr(world.at["b:1"], "answer_peer", refuse)
+    world.delay_seconds = SILENT_SECONDS
+    world.settle()
+    assert world.at["a:1"].warnings[0].endswith("(it reports: another??cluster)")
+
+
+def test_a_wrong_clock_is_named(world: World) -> None:
+    """Both sides report the difference, in a text that stays the same while the clock drifts. Slow
+    responses cause no warning.
+    """
+    for seconds in (3600, 3601):
+        world.ahead_seconds["b"] = seconds
+        world.settle()
+    assert world.at["a:1"].warnings == ["the clock of b is 3,600 s ahead of the clock of this node"]
+    assert ["3,600 s behind" in text for text in world.at["b:1"].warnings] == [True, True]
+    world.ahead_seconds["b"], world.delay_seconds = 0, 60
+    world.settle()
+    assert [one.warnings for one in world.at.values()] == [[], [], []]
 
 
 @pytest.mark.parametrize(
