@@ -22,7 +22,7 @@ from many_keys import add_many_keys
 from shop import DATABASE, KEYS, MANAGEMENT, WITH_ACL, Api
 from tab import Tab, chromium
 
-SETTINGS = WITH_ACL | {"KVORUM_START_COMMAND": "docker compose start {name}"}
+SETTINGS = WITH_ACL | {"KVORUM_START_COMMAND": "docker compose start NODE"}
 KEY = "shop/prod/database"
 PAGES = {
     "keys": "keys/shop/prod/",

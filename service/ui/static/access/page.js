@@ -21,6 +21,8 @@ export async function accessPage({ rest, query, context }) {
   const [tokens, policies] = mayRead
     ? await Promise.all([get("acl/tokens"), get("acl/policies")])
     : [[], []];
+  tokens.sort((one, other) => one.Description.localeCompare(other.Description));
+  policies.sort((one, other) => one.Name.localeCompare(other.Name));
   const hidden = h("p.empty", 'Your token may not see them. It needs the rule acl = "read".');
   return [
     identity(context),

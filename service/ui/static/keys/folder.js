@@ -34,7 +34,7 @@ export async function folderPage(path, from) {
 }
 
 function describe(page) {
-  if (!page.filtered) return `This folder holds ${keyCount(page)}.`;
+  if (!page.filtered) return page.count > 0 && `This folder holds ${keyCount(page)}.`;
   return token()
     ? `You see only what your token may read: ${keyCount(page)}.`
     : [`Without a token, you may read ${keyCount(page)}. `, h("a", { href: "sign-in" }, "Sign in")];

@@ -30,7 +30,7 @@ function draw(overview) {
 function headline({ state, summary, detail, leader, leader_since_ms: sinceMs, at_ms }) {
   const tenure = state === "healthy" && sinceMs && `${leader} has led since ${moment(sinceMs)}.`;
   if (!cluster.lost) return pageHead(summary, tenure || detail);
-  return pageHead("The state of the cluster is not known.", `The numbers are from ${clock(at_ms)}.`);
+  return pageHead("The state of the cluster is not known.", `Last update: ${clock(at_ms)}.`);
 }
 
 function problem({ kind, severity, node, title, detail, remedy, command: text }) {

@@ -10,7 +10,7 @@ import { FORMATS, guessFormat } from "./formats.js";
 const CHECK_AFTER_MS = 400;
 
 export class TextField {
-  area = h("textarea", { ...VERBATIM, "aria-label": "Value", rows: 12 });
+  area = h("textarea", { ...VERBATIM, "aria-label": "Value", placeholder: "Value", rows: 12 });
   #format = select(Object.entries(FORMATS));
   #status = h("p.marked", { role: "status" });
   #original;
