@@ -2,10 +2,12 @@
 
 import json
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 import pytest
+import requests
 from cluster import Cluster, wait_until
 from playwright.sync_api import expect
 from shop import Api
@@ -41,6 +43,18 @@ def fix_stream(tab: Tab, overview: dict[str, Any], events: list[dict[str, Any]])
     tab.page.add_init_script(FIXED_STREAM % json.dumps(text))
 
 
+def shows_a_vote(tab: Tab) -> bool:
+    """Whether the live page lists a vote. If not, cause another election.
+
+    Nodes record messages only while a stream is open, and a stalled machine interrupts the stream.
+    """
+    with suppress(AssertionError):
+        expect(tab.page.locator(".events")).to_contain_text(" votes for ", timeout=10_000)
+        return True
+    requests.post(f"{tab.url}/v1/cluster/transfer", timeout=20)
+    return False
+
+
 def test_the_leader_is_killed_and_returns(new_tab: Callable[..., Tab], cluster: Cluster) -> None:
     """The followers' pages show the election. The leader's page links to them, and reconnects."""
     tabs = {node: new_tab(node.url, reduced_motion="reduce") for node in cluster.nodes}
@@ -61,6 +75,7 @@ def test_the_leader_is_killed_and_returns(new_tab: Callable[..., Tab], cluster: 
     watcher = tabs[cluster.leader()]
     watcher.follow("Live")
     watcher.sees(" leads", ".milestones")
+    wait_until(lambda: shows_a_vote(watcher), "the page shows the messages of an election")
     watcher.follow("Overview")
     watcher.sees(f"{leader.name} is down", ".problems")
     orphan.audit()

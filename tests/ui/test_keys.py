@@ -127,22 +127,24 @@ def test_conflicts(tab: Tab, api: Api) -> None:
 
 
 def test_a_lost_response_is_no_failure(tab: Tab, api: Api) -> None:
-    """The page says that the outcome is unknown, and a second attempt finds it out."""
-    methods = []
+    """The page says that the outcome is unknown, until an attempt finds it out."""
 
-    def lose_first_response(route: Route) -> None:
-        methods.append(route.request.method)
-        response = route.fetch()
-        if len(methods) == 1:
-            route.abort()
-        else:
-            route.fulfill(response=response)
+    def lose_response(route: Route) -> None:
+        route.fetch()
+        route.abort()
 
-    tab.page.route(lambda url: "cas=0" in url, lose_first_response)
+    def reject(route: Route) -> None:
+        route.fulfill(status=500, headers={"X-Kvorum-Outcome": "rejected"}, body="No leader")
+
+    attempts = [lose_response, reject, Route.continue_]
+    tab.page.route(lambda url: "cas=0" in url, lambda route: attempts.pop(0)(route))
     tab.open("keys/lost?do=edit")
     save(tab, "once")
     tab.sees("It may or may not have been saved")
     first = api.entry("lost")
+    tab.press("Create lost")
+    tab.sees("No leader")
+    tab.sees("It may or may not have been saved")
     tab.press("Create lost")
     tab.sees("The key has your value")
     assert api.entry("lost") == first

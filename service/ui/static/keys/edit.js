@@ -38,6 +38,8 @@ class Edit {
   #path;
   #bytesMax;
   #reason = input({ maxlength: 200 });
+  /** Whether an attempt had an unknown outcome. A later failure says nothing about it. */
+  #mayBeSaved = false;
   #writing;
   #step = h("div");
 
@@ -109,7 +111,8 @@ class Edit {
     try {
       if (await writeKey(this.#base, toBytes(text), reason)) return finish(reason);
     } catch (error) {
-      if (!error.uncertain) return failure(error, "Not saved");
+      this.#mayBeSaved ||= error.uncertain;
+      if (!this.#mayBeSaved) return failure(error, "Not saved");
       return notice("warning", "It may or may not have been saved", error.message,
         "Save again to find out. This is safe: it can't overwrite a newer change.");
     }
@@ -124,14 +127,17 @@ class Edit {
     const merged = canMerge ? merge(shownText(this.#base), mine, shownText(theirs)) : null;
     const continueWith = (text) => () => {
       this.#base = theirs;
+      this.#mayBeSaved = false;
       this.field.text = text;
       this.#write();
       this.#writing.requestSubmit();
     };
     const advice = merged === null ? "Compare the versions." : "You changed different lines.";
+    const title = this.#mayBeSaved
+      ? "Your change may have been saved, but the key has another version now"
+      : `Not saved: ${conflictOf(this.#base, theirs)}`;
     this.#show(
-      notice("warning", `Not saved: ${conflictOf(this.#base, theirs)}`,
-        `Nothing is lost. ${advice}`),
+      notice("warning", title, `Nothing is lost. ${advice}`),
       diffView("Their version, stored now", shownText(theirs), "Your version", mine),
       actions(
         merged !== null && button("Combine both changes", continueWith(merged), "primary"),

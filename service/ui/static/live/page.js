@@ -43,7 +43,7 @@ export function livePage({ signal }) {
     if (textAgeMs < TEXT_EVERY_MS) return;
     textAgeMs = 0;
     const past = storyOf(recording).filter((step) => step.at_ms <= player.timeMs);
-    const { text, why } = headline(scene, past.at(-1), player);
+    const { text, why } = headline(scene, past, player);
     patch(telling, h("p.sentence", text), h("p.quiet", why));
     patch(steps, past.length > 0 ? stepList(past, player) : invitation(scene));
     patch(strips, logs(scene));
@@ -71,10 +71,15 @@ function introduction({ voters, quorum }) {
     + ` the others. A change is safe once ${spelled(quorum)} of the ${spelled(voters)} have it.`);
 }
 
-function headline(scene, step, player) {
+function headline(scene, past, player) {
   if (cluster.lost && player.mode === "live") {
     return { text: `${scene.node} sends no more events.`, why: "This is the last known state." };
   }
+  // A vote can arrive after the election is won. Then the result is still the news.
+  const last = past.at(-1);
+  const isResult = (one) => one.milestone === `${scene.leader} leads`;
+  const isLateVote = player.mode === "live" && last?.messages[0]?.kind === "vote";
+  const step = (isLateVote && past.findLast(isResult)) || last;
   if (step && player.timeMs - step.at_ms < HEADLINE_MS) return step;
   if (scene.state !== "healthy" || !scene.leader) return { text: scene.summary, why: scene.detail };
   return {

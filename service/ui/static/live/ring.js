@@ -34,7 +34,7 @@ export function ring(scene, flights) {
   return svg("svg.ring", { viewBox, role: "img", "aria-label": `Term ${term}. ${states}` },
     svg("g", pairs.map((pair) => link(pair, places, leader))),
     svg("text.term", { y: -14 }, `Term ${number(term)}`),
-    svg("text.caption", { y: 12 }, leader ? `${short(leader)} leads` : "no leader"),
+    svg("text.caption", { y: 12 }, leader ? `${leader} leads` : "no leader"),
     svg("g", flights.map((flight) => message(flight, places))),
     svg("g", nodes.map((node) => disc(node, places.get(node.name), scene))));
 }
@@ -53,9 +53,13 @@ function placeOf(index, count) {
   return { x: RING.width * Math.sin(angle), y: -RING.height * Math.cos(angle) };
 }
 
-/** Long names of nodes usually differ at their end. */
-const short = (name) =>
-  name.length > NAME_CHARACTERS_MAX ? `…${name.slice(1 - NAME_CHARACTERS_MAX)}` : name;
+/** Shorten "config-server-1.example.org" to "server-1", the part in which names differ. */
+function short(name) {
+  const [host] = name.split(/\.(?=[a-z])/);
+  if (host.length <= NAME_CHARACTERS_MAX) return host;
+  const lastWords = host.slice(-1 - NAME_CHARACTERS_MAX).match(/[-_](.+)/)?.[1];
+  return lastWords ?? `…${host.slice(1 - NAME_CHARACTERS_MAX)}`;
+}
 
 function link(pair, places, leader) {
   const [from, to] = pair.map((node) => places.get(node.name));

@@ -41,7 +41,7 @@ export function form(submit, ...children) {
     event.preventDefault();
     if (element.classList.contains("busy")) return;
     element.classList.add("busy");
-    fill(outcome);
+    fill(outcome, h("p.quiet.delayed", "Waiting for the cluster…"));
     try {
       fill(outcome, await submit());
     } catch (error) {
