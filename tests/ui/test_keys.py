@@ -137,7 +137,11 @@ def test_a_lost_response_is_no_failure(tab: Tab, api: Api) -> None:
         route.fulfill(status=500, headers={"X-Kvorum-Outcome": "rejected"}, body="No leader")
 
     attempts = [lose_response, reject, Route.continue_]
-    tab.page.route(lambda url: "cas=0" in url, lambda route: attempts.pop(0)(route))
+
+    def next_attempt(route: Route) -> None:
+        attempts.pop(0)(route)
+
+    tab.page.route(lambda url: "cas=0" in url, next_attempt)
     tab.open("keys/lost?do=edit")
     save(tab, "once")
     tab.sees("It may or may not have been saved")
