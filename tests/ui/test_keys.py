@@ -92,7 +92,7 @@ def test_saving_changes_only_what_was_edited(tab: Tab, api: Api, key: str) -> No
     before = api.entry(key)
     tab.page.route("**/editor.js", lambda route: route.abort())
     tab.open(f"keys/?key={key}&do=edit")
-    save(tab, "\ufeffa\nb\nC\nd\ne")
+    save(tab, tab.page.locator("textarea").input_value().replace("c", "C"))
     tab.sees("Saved")
     after = api.entry(key)
     changes = {"Value": b"\xef\xbb\xbfa\r\nb\nC\r\nd\re", "ModifyIndex": after["ModifyIndex"]}
