@@ -24,7 +24,7 @@ _SHOWN = re.compile(
     r"|(cached|consistent|exact-keys|keys|pretty|raw|recurse|stale)=?"
 )
 _NAME = re.compile(r"[a-z_-]{1,20}=")
-_ID = re.compile(r"(/(?:acl|session)/+[^/]+/)(?!self\Z).+", re.DOTALL)
+_ID = re.compile(r"(/(?:acl|session|ui/access)/+[^/]+/|/ui/locks/)(?!self\Z).+", re.DOTALL)
 _MISPLACED_TOKEN = re.compile(r"(?<=token%3D).+")
 _AUTHORITY = re.compile(r"\A[^/]*://[^/]*")
 
@@ -70,7 +70,7 @@ def _without_secrets(target: str) -> str:
     path, mark, query = target[:TARGET_CHARACTERS_MAX].partition("?")
     path = quote(unquote(_AUTHORITY.sub("", path), "latin-1"), encoding="latin-1")
     path = _MISPLACED_TOKEN.sub(_HIDDEN, path)
-    if not path.startswith("/v1/kv/"):
+    if not path.startswith("/v1/kv/") or "/../" in path:
         path = _ID.sub(rf"\1{_HIDDEN}", path)
     return path + mark + "&".join(_parameter(one) for one in query.split("&") if one)
 

@@ -47,6 +47,9 @@ def test_requests_are_reported_only_while_followed(worker: Any) -> None:
         "/v1/acl/info/secret",
         "//v1/%61cl//token/secret/clone",
         "/v1/session/renew/secret",
+        "/v1/kv/../session/renew/secret",
+        "/ui/locks/secret",
+        "/ui/access/tokens/secret",
         "http://user:secret@host/v1/kv/a",
     ],
 )
