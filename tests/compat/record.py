@@ -22,6 +22,7 @@ from service.domain.commands import (
     Command,
     EndLockDelay,
     FireEvent,
+    KeepNote,
     KvConditional,
     KvDelete,
     KvDeleteTree,
@@ -30,6 +31,7 @@ from service.domain.commands import (
     Once,
     Origin,
     Permitted,
+    RaiseLevel,
     ReapTokens,
     ReapTombstones,
     RecordServers,
@@ -43,6 +45,7 @@ from service.domain.commands import (
     SessionExpire,
     SessionRenew,
     SetAutopilot,
+    SwitchAcl,
     Txn,
     TxnOperation,
     encode,
@@ -111,6 +114,8 @@ class Author:
             (5, self._acl),
             (1, ReapTokens),
             (5, self._archive),
+            (1, lambda: SwitchAcl(*(self._choose([True, False]) for _ in range(3)))),
+            (1, lambda: KeepNote(self._choose(["one", "two", "three"]), self._value())),
         ]
 
     def command(self) -> Command | None:
@@ -208,7 +213,9 @@ class Author:
         alive = [self._choose([True, False]) for _ in range(3)]
         names = ["n0", "n1", "n2"]
         found = zip(names, alive, strict=True)
-        return RecordServers([ServerRecord(name, name, "h", name < "n2", up) for name, up in found])
+        return RecordServers(
+            [ServerRecord(name, name, "h:1", name < "n2", up) for name, up in found]
+        )
 
     def _acl(self) -> AclChange:
         name = self._choose(["one", "two"])
@@ -243,10 +250,11 @@ class Author:
             ]
             return RestorePart(id_, parts, [row], records if parts == 0 else [])
         self._restore = "", 0
-        return self._choose([RestoreCommit(id_, parts, 1, 1), RestoreAbandon(id_)])
+        jump = RestoreCommit(id_, parts, 1, 1, last_index=self._index() + 1_000, members=["n1"])
+        return self._choose([RestoreCommit(id_, parts, 1, 1), jump, RestoreAbandon(id_)])
 
 
-def record(seed: int) -> list[tuple[list[tuple[int, bytes | None]], str]]:
+def record(level: int, seed: int) -> list[tuple[list[tuple[int, bytes | None]], str]]:
     """Batches of (term, entry), and the digest of the state after each."""
     done = []
     with TemporaryDirectory() as folder:
@@ -254,6 +262,8 @@ def record(seed: int) -> list[tuple[list[tuple[int, bytes | None]], str]]:
         author = Author(reader, seed)
         for number in range(BATCHES):
             invented = [author.command() for _ in range(author.size())]
+            if number == 0:
+                invented.insert(0, RaiseLevel(level))
             stamp_ms = STAMP_MS + number * 20_000
             term = 1 + number // 50
             batch = [(term, command and stamp(encode(command), stamp_ms)) for command in invented]
@@ -267,5 +277,5 @@ def record(seed: int) -> list[tuple[list[tuple[int, bytes | None]], str]]:
 
 if __name__ == "__main__":
     path = Path(__file__).with_name(f"level-{int(sys.argv[1])}.log")
-    path.write_bytes(zlib.compress(msgspec.msgpack.encode(record(seed=1)), 9))
+    path.write_bytes(zlib.compress(msgspec.msgpack.encode(record(int(sys.argv[1]), seed=1)), 9))
     sys.stdout.write(f"{path}: {path.stat().st_size} bytes\n")

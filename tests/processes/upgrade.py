@@ -33,6 +33,8 @@ from upgrade_load import Load, Locks, Patience, Watches, Writes
 
 from kvorum import Client
 from raft.transport.versions import PROTOCOL_VERSION, VERSIONS_PATH, common_version
+from service.certificates import invitation
+from service.certificates.authority import Authority
 from service.domain.commands import Permitted
 
 ACL = {"KVORUM_ACL_ENABLED": "true", "KVORUM_ACL_DEFAULT_POLICY": "allow"}
@@ -161,6 +163,10 @@ class Upgrade:
         node.python = python
         if python != self._old.python:
             node.use_tls(self._tls)
+        if self._old.has_tls:  # with access control, such a version admits only invited nodes
+            place = self._cluster.directory / "tls"
+            text = invitation.invite(Authority.load(place), name, place / name, "")
+            node.environ["KVORUM_JOIN_TICKET"] = invitation.read(text).ticket
         node.start()
         wait_until(node.ready, f"{name} is ready")
         if not says(node, INSTALLED):

@@ -140,7 +140,7 @@ def test_version_names_the_product(kvorum: Run) -> None:
     """One line on standard output."""
     ran = kvorum("version")
     assert ran.code == 0
-    assert ran.out.startswith(b"kvorum 0.")
+    assert ran.out.startswith(b"kvorum 1.")
 
 
 @pytest.mark.parametrize(
