@@ -182,6 +182,7 @@ The cluster answers at
 END
 for service in "${nodes[@]}"; do printf '  http://%s   %s\n' "$(docker port "$(container_of "$service")" 8500)" "$service"; done
 cat <<END
+The web UI is at http://$port/ui/
 Try:
   curl -X PUT --data 'hello' http://$port/v1/kv/greeting
   curl http://$port/v1/kv/greeting?raw

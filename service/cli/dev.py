@@ -101,6 +101,7 @@ def _print_text(nodes: Sequence[dict[str, Any]]) -> None:
             f"  {node['name']}  clients {node['api']}   peers {node['peer']}   pid"
             f" {node['pids']['supervisor']}   {node['data_dir']}/node.log"
         )
+    click.echo(f"\nThe web UI is at {first}/ui/")
     click.echo(f"\nAfter you have killed a node, restart it with: {restart_command()}")
     click.echo(
         f"\nTry, in another terminal:\n\n  export KVORUM_HTTP_ADDR={first}\n  {command} kv put"

@@ -75,6 +75,7 @@ def test_edit_check_review_save(tab: Tab, api: Api) -> None:
     changed = DATABASE.replace(": 20,", ": 32,")
     tab.type("Value", changed)
     tab.sees("Valid JSON")
+    expect(tab.page.locator("main")).not_to_contain_text("The value is not valid")
     tab.press("Review the change")
     expect(tab.page.locator(".diff mark")).to_have_text(["20", "32"])
     tab.audit()

@@ -33,6 +33,9 @@ export function startFrame() {
 }
 
 export function showSection(name) {
+  const search = find("#search input");
+  // A page can reload by itself while the user types.
+  if (name !== "search" && document.activeElement !== search) search.value = "";
   for (const link of document.querySelectorAll("[data-section]")) {
     link.ariaCurrent = link.dataset.section === name ? "page" : null;
   }

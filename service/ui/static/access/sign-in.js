@@ -29,7 +29,9 @@ export function signInPage({ expired = false } = {}) {
     h("div.narrow",
       form(signIn,
         field("Token", typed, "Only this tab keeps the token, until you close it."),
-        actions(submitButton("Sign in"), expired && button("Sign out", signOut)))),
+        actions(submitButton("Sign in"), expired && button("Sign out", signOut))),
+      h("p.quiet", "On a new cluster, ", h("code", "kvorum acl bootstrap"),
+        " creates the first token.")),
   ];
 }
 

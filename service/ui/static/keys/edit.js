@@ -57,6 +57,8 @@ class Edit {
       nameField,
       this.field.element,
       actions(submitButton("Review the change"), linkButton("Cancel", cancelHref)));
+    // The result of the last check says nothing about another text or another format.
+    this.#writing.oninput = () => fill(this.#writing.querySelector(".outcome"));
     return [this.#writing, this.#step];
   }
 

@@ -17,6 +17,7 @@ export function keyPage(entry, access, context) {
   const { path, value, session } = entry;
   const text = textOf(value);
   const format = text === null ? null : guessFormat(path, text);
+  const toSession = { href: `locks/${session}` };
   const why = h("a", { href: withQuery("access", { key: nameOf(path) }) }, "Why?");
   return [
     pathHead(path, !access.write && ["Your token may read this key, but not change it. ", why],
@@ -32,7 +33,9 @@ export function keyPage(entry, access, context) {
           Changed: `in log entry ${number(entry.version)}`,
           Created: `in log entry ${number(entry.created)}`,
           Flags: entry.flags,
-          Lock: session ? h("a", { href: `locks/${session}` }, "held by a session") : "none",
+          Lock: session
+            ? [h("a", toSession, "held by a session"), " · ", h("a", toSession, "Release…")]
+            : "none",
         }),
         snippets(path, context))),
   ];

@@ -9,9 +9,11 @@ import { folderHref, keyHref, lastName, trailOf } from "./paths.js";
 /** The top of a page whose title is a path. Each folder in the path is a link. */
 export function pathHead(path, lead, ...controls) {
   const crumbs = ["", ...trailOf(path)].map((part) => {
-    const name = part ? lastName(part) : "keys/";
+    const name = part ? lastName(part) : "All keys";
     return part === path ? h("strong", name) : h("a", { href: folderHref(part) }, name);
   });
+  // The root has no slash, because it is not a part of the name.
+  if (path) crumbs.splice(1, 0, quiet("\u00a0›\u00a0"));
   return pageHead(h("span.path", crumbs), lead, ...controls);
 }
 

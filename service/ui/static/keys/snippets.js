@@ -16,7 +16,9 @@ export function snippets(path, context) {
     fill(shown, command(texts[chosen][1]));
   }
   choose(0);
-  return section("Copy as", h("div.actions", choices), shown);
+  const hint = context.acl.enabled
+    && h("p.quiet", "First set ", h("code", "KVORUM_HTTP_TOKEN"), " to your token's secret.");
+  return section("Copy as", h("div.actions", choices), shown, hint);
 }
 
 function snippetsFor(path, needsToken) {

@@ -64,7 +64,8 @@ function keyLinks(rows) {
 function sessionRow(session, rows) {
   if (!session) return [quiet("not visible"), keyLinks(rows), null, null];
   const link = h("a", { href: `locks/${session.ID}` }, sessionName(session));
-  return [link, keyLinks(rows), session.Node, expiry(session)];
+  const release = rows && [" · ", h("a", { href: `locks/${session.ID}` }, "Release…")];
+  return [link, h("span", keyLinks(rows), release), session.Node, expiry(session)];
 }
 
 function sessionPage(session, rows) {
@@ -85,6 +86,9 @@ function sessionPage(session, rows) {
         Expires: expiry(session),
         "Lock delay": duration(session.LockDelay / 1e6),
       }),
+      h("p.quiet",
+        "After the session ends, its keys can't be locked again until the lock delay has passed. ",
+        "This gives its program time to notice the loss and stop."),
       section("End this session", null,
         h("p", `Ending the session ${effect}. Its program may not notice this at once.`),
         confirmByName({ name, label: "End the session", back: "locks", submit }))),

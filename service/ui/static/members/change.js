@@ -41,13 +41,13 @@ export const CHANGES = {
     run: (member) => send("DELETE", pathOf(member)).then(() => `${member} was removed`),
   },
   promote: {
-    label: "Give a vote",
-    title: (member) => `Give ${member} a vote`,
+    label: "Make voter",
+    title: (member) => `Make ${member} a voter`,
     run: (member) => send("POST", `${pathOf(member)}/promote`).then(() => `${member} has a vote`),
   },
   demote: {
-    label: "Take the vote",
-    title: (member) => `Take the vote from ${member}`,
+    label: "Make non-voter",
+    title: (member) => `Make ${member} a non-voter`,
     isDestructive: true,
     run: (member) => send("POST", `${pathOf(member)}/demote`).then(() => `${member} has no vote`),
   },
@@ -103,7 +103,10 @@ async function preview(action, member, newcomer) {
   const { title, run, isDestructive, nextPage = "members" } = CHANGES[action];
   const voter = newcomer?.voter === false && "false";
   const effect = await get(withQuery("cluster/preview", { action, member, voter }));
-  if (!effect.possible) return notice("bad", "This is not possible now", effect.summary);
+  if (!effect.possible) {
+    const back = h("a", { href: "members" }, "Back to the members");
+    return notice("bad", "This is not possible now", effect.summary, back);
+  }
 
   const submit = async () => go(nextPage, notice("good", await run(member, newcomer)));
   const row = (label, name) =>
@@ -114,7 +117,7 @@ async function preview(action, member, newcomer) {
     table("effect", ["Effect", "Now", "Afterwards"], [
       row("Nodes with a vote", "voters"),
       row("Votes that a change needs", "quorum"),
-      row("Nodes that may fail", "spare_voters"),
+      row("Node losses it can survive", "spare_voters"),
     ]),
     isDestructive
       ? confirmByName({ name: member, label: title(member), back: "members", submit })

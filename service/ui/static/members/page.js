@@ -29,7 +29,9 @@ export function membersPage({ rest, query, signal, context }) {
 function tolerance({ voters, quorum, spare_voters: spare }) {
   const needs = `A change needs ${spelled(quorum)} of ${spelled(voters)} votes.`;
   if (spare < 0) return `${needs} Too few nodes answer.`;
-  return `${needs} Right now, ${spelled(spare)} ${spare > 1 ? "nodes" : "node"} may fail.`;
+  if (spare === 0) return `${needs} Right now, the cluster can't survive the loss of a voter.`;
+  const nodes = `${spelled(spare)} ${spare > 1 ? "nodes" : "node"}`;
+  return `${needs} Right now, the cluster can survive the loss of ${nodes}.`;
 }
 
 function changeLinks({ name, voter, health }, leader) {

@@ -23,6 +23,8 @@ export function chart(title, lines, show, { points, stepMs, nowMs, milestones })
       const continues = point.at_ms - measured[place - 1]?.at_ms < 2 * stepMs;
       return `${continues ? "L" : "M"}${x(point.at_ms)} ${y(point[key])}h0`;
     }).join("");
+  // An isolated point is a part of the path that begins and has no line after it.
+  const dots = (key) => (path(key).match(/M[^ML]+(?=M|$)/g) ?? []).join("");
   const latest = ([name, key]) => {
     const value = points.at(-1)?.[key] ?? null;
     return h(`span.${name}`, `${name} `, h("strong", value === null ? UNKNOWN : show(value)));
@@ -35,7 +37,8 @@ export function chart(title, lines, show, { points, stepMs, nowMs, milestones })
       svg("svg", { viewBox: "0 0 100 100", preserveAspectRatio: "none" },
         svg("path.grid", { d: "M0 0h100M0 50h100M0 100h100" }),
         svg("path.milestone", { d: marked.map((step) => `M${x(step.at_ms)} 0v100`).join("") }),
-        fields.map(([name, key]) => svg(`path.${name}`, { d: path(key) }))),
+        fields.map(([name, key]) => svg(`path.${name}`, { d: path(key) })),
+        fields.map(([name, key]) => svg(`path.dots.${name}`, { d: dots(key) }))),
       h("div.times", h("span", clock(nowMs - spanMs)), h("span", clock(nowMs)))));
 }
 

@@ -1,6 +1,6 @@
 // Forms and their fields.
 
-import { fill, h } from "../lib/dom.js";
+import { fill, h, patch } from "../lib/dom.js";
 import { failure } from "./notice.js";
 
 /** Attributes that stop the browser from correcting or remembering what the user types. */
@@ -57,10 +57,12 @@ export function form(submit, ...children) {
 export function confirmByName({ name, label, back, submit }) {
   const confirm = h("button.danger", { disabled: true }, label);
   const typed = input({ autofocus: true });
+  const hint = h("span", { "aria-live": "polite" });
   typed.oninput = () => {
     confirm.disabled = typed.value.trim() !== name.trim();
+    patch(hint, confirm.disabled && typed.value !== "" && "The name does not match yet.");
   };
   return form(() => !confirm.disabled && submit(),
-    field(["Type ", h("code", name), " to confirm"], typed),
+    field(["Type ", h("code", name), " to confirm"], typed, hint),
     actions(confirm, linkButton("Cancel", back)));
 }
