@@ -28,7 +28,7 @@ REFUSALS = frozenset({FORBIDDEN, 409})
 """The statuses that can mean a missing permission. A refused transaction has status 409."""
 
 _DETAILS = {
-    MISSING: "The request has no token.",
+    MISSING: "The request has no token. On the command line, set KVORUM_HTTP_TOKEN.",
     UNKNOWN: "The token of the request does not exist or has expired.",
     INSUFFICIENT: "The token of the request does not permit this.",
 }

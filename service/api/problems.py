@@ -80,9 +80,10 @@ def outages(down: Sequence[str], left: Margin, start_command: str) -> list[Probl
             "down",
             DOWN,
             name,
-            f"{name} is down",
+            f"{name} is down or unreachable",
             f"{name} does not respond. It has stopped, or the network does not reach it.",
-            f"Start {name}." + (" If it is lost for good, replace it." if has_quorum else ""),
+            f"If {name} runs, check its network, disk and clock. Otherwise start {name}."
+            + (" If it is lost for good, replace it." if has_quorum else ""),
             start_command.replace("NODE", shlex.quote(name)) or None,
         )
         for name in down
@@ -93,9 +94,10 @@ def outages(down: Sequence[str], left: Margin, start_command: str) -> list[Probl
         "no-quorum",
         DOWN,
         None,
-        "Nothing can be saved",
+        "This node can't save changes",
         f"A change needs {spell(left.quorum)} of {spell(left.voters)} voting nodes.",
-        "Start the missing nodes. If their data are lost, follow docs/recovery.md.",
+        "Start or reconnect the missing nodes. Follow docs/recovery.md only if most nodes have lost"
+        " their data.",
     )
     return [lost, *found]
 

@@ -13,7 +13,7 @@ from service.certificates.invitation import invite as create
 from service.cli.tls import directory_option, host_option
 
 
-@click.command(cls=Command, examples=["n4", "n4 --dir /etc/kvorum/tls --join 10.0.0.1:8300"])
+@click.command(cls=Command, examples=["n4", "n4 --dir /etc/kvorum-tls --join 10.0.0.1:8300"])
 @click.argument("name")
 @directory_option
 @click.option(

@@ -72,7 +72,7 @@ def tls() -> None:
 
 
 @directory_option
-@tls.command(examples=["", "--dir /etc/kvorum/tls"])
+@tls.command(examples=["", "--dir /etc/kvorum-tls"])
 @output_option
 def init(directory: Path, output: str) -> None:
     """Create the authority of a cluster."""
@@ -148,7 +148,7 @@ def client(name: str, directory: Path, days: float, output: str) -> None:
 
 
 @directory_option
-@tls.command(examples=["", "--dir /etc/kvorum/tls"])
+@tls.command(examples=["", "--dir /etc/kvorum-tls"])
 @output_option
 def show(directory: Path, output: str) -> None:
     """Show all certificates in a directory, with their expiry dates, authorities and hosts."""

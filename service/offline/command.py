@@ -190,7 +190,9 @@ def set_aside_command(directory: Path, output: str) -> None:
     No file is deleted.
     """
     if not directory.is_dir():
-        raise DataUnusable(f"{directory} is not a directory")
+        raise DataUnusable(
+            f"{directory} is not a directory; a node without data can start as it is"
+        )
     try:
         with DirectoryLock(directory):
             if not files_of(directory):

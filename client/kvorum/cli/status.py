@@ -62,14 +62,18 @@ def status(address: str | None, token: str | None, output: str) -> None:
     with Client(address, token) as client:
         content = client.status()
     node, warnings = content.get("node") or {}, content.get("warnings") or []
+    problems = content.get("problems") or []
+    is_cut_off = node.get("leader_name") in {one["node"] for one in problems if one.get("node")}
     if output == "json":
         click.echo(json.dumps(content, indent=2))
     else:
         _show(node, content.get("peers") or [], warnings)
-        _show_remedies(content.get("problems") or [])
+        _show_remedies(problems)
+        if is_cut_off:
+            click.echo("This node is not ready, because it can't connect to its leader.")
         if warnings:
             click.echo("docs/operations.md explains each warning, also for nodes that still run.")
-    if not node.get("leader") or node.get("waits_for"):
+    if not node.get("leader") or node.get("waits_for") or is_cut_off:
         leave(UNAVAILABLE)
     if warnings:
         leave(DEGRADED)

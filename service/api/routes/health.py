@@ -56,8 +56,8 @@ def _checks(node: Node) -> dict[str, str]:
     state = node.backend.node_state
     checks = {
         "agent": "" if node.backend.connected else "the agent of this node can't be reached",
+        "state": state.reason,  # a cause, such as a full disk, comes before its effects
         "leader": "" if state.leader_known else "no leader is known",
-        "state": state.reason,
         "stopping": "the node is stopping" if state.quitting else "",
     }
     return checks if any(checks.values()) else checks | {"read": _read_problem(node)}

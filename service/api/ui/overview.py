@@ -169,7 +169,8 @@ class Overview:
             summary = f"{self._settings.name} does not take part in a cluster."
             return "starting", summary, "It can't save changes."
         if spare < 0:
-            summary = f"Nothing can be saved: {spell(len(down))} of {spell(count)} nodes {are_down}"
+            missing = f"{spell(len(down))} of {spell(count)} nodes"
+            summary = f"No change can be saved: {missing} {are_down}"
             voters = [one.name for one in self.members if one.voter and not self.is_up(one)]
             some = f"{spell(-spare)} of " if -spare < len(voters) else ""
             return "no-quorum", summary, f"Start {some}{listed(voters)}."

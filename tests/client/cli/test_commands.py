@@ -104,6 +104,14 @@ def test_status_as_json_is_what_the_node_said(node: Any, kvorum: Run) -> None:
     assert json.loads(kvorum("status", "-o", "json").out) == STATUS
 
 
+def test_status_of_a_node_that_cannot_reach_its_leader(node: Any, kvorum: Run) -> None:
+    """A node that only hears its leader is not ready. A missing follower is only a warning."""
+    follower = {"name": "n1", "leader": "inc-2", "leader_name": "n2"}
+    for missing, code in (("n2", 11), ("n3", 10)):
+        node.status = {"node": follower, "warnings": ["…"], "problems": [{"node": missing}]}
+        assert kvorum("status").code == code
+
+
 def test_status_of_a_node_without_a_leader(node: Any, kvorum: Run) -> None:
     """Missing fields are no crash, and a missing leader is said in words."""
     node.status = {"node": {"name": "n1", "role": "follower", "leader": ""}, "peers": []}

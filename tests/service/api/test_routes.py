@@ -148,7 +148,7 @@ def test_liveness_and_readiness(worker: Any) -> None:
     assert worker.call("GET", "/readyz")[::2] == (200, b"ok\n")
     assert (
         worker.call("GET", "/readyz?verbose").body
-        == b"[+] agent\n[+] leader\n[+] state\n[+] stopping\n[+] read\nready\n"
+        == b"[+] agent\n[+] state\n[+] leader\n[+] stopping\n[+] read\nready\n"
     )
     for changes, problem in (
         ({"leader_known": False}, b"no leader is known"),

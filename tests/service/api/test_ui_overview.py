@@ -37,7 +37,7 @@ def seen_by_b(silent: str = "", **changes: dict[str, Any]) -> Overview:
         ("", {}, "All three nodes agree.", ""),
         ("c", {}, "c is down.", "down"),
         ("a", {}, "The nodes are choosing a leader.", "down election"),
-        ("ac", {}, "Nothing can be saved: two of three nodes are down.", "no-quorum down down"),
+        ("ac", {}, "No change can be saved: two of three nodes are down.", "no-quorum down down"),
         # Only the link between the followers is broken.
         ("c", {"a": {"silence_ms": {"c": 20}}}, "All three nodes agree.", ""),
         # A new leader has not heard from c at all.
