@@ -59,8 +59,8 @@ class Witness:
 
 
 def read_number(directory: Path) -> int:
-    """Read the number of the last acknowledged write without changing the file. The result is 0 if
-    the number is unknown. Call this function only while no node uses the directory.
+    """Read the number of the log store's last durable write from the witness file. The result is 0
+    if the number is unknown. Call this function only while no node uses the directory.
 
     :raises OSError: when the file exists and can't be read.
     """

@@ -128,7 +128,7 @@ def pack_autopilot(found: AutopilotConfiguration, create_index: int, modify_inde
 
 
 def pack_index(name: bytes, index: int) -> bytes:
-    """Encode the index of a table."""
+    """Encode the record that says at which data index the table ``name`` last changed."""
     return bytes((INDEX,)) + mapping([(b"Key", text(name)), (b"Value", integer(index))])
 
 

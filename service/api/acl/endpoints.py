@@ -448,6 +448,6 @@ def _reset_index(file: Path) -> int:
     except (OSError, UnicodeDecodeError):
         return 0
     if not (text.isascii() and text.isdigit() and len(text) < 20):
-        log.error("%s is ignored, because it contains no index", file)
+        log.error("ignoring %s: the file must contain only the ACL reset index, as a number", file)
         return 0
     return int(text)
