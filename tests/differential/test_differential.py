@@ -4,6 +4,7 @@ not.
 
 import json
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -68,10 +69,9 @@ def test_sessions_end_alike() -> None:
                     requests.put(f"{url}/kv/{key}?acquire={session}", data=b"held", timeout=15).text
                     == "true"
                 )
-        seen = [
-            _after_the_end(url, found, session)
-            for url, found, session in zip(urls, sessions, other, strict=True)
-        ]
+        # Both delays run at the same time, so both servers must be watched at the same time.
+        with ThreadPoolExecutor(len(urls)) as pool:
+            seen = list(pool.map(_after_the_end, urls, sessions, other))
     assert seen[0] == seen[1]
     assert seen[0]["refused at first"] == ["false", "false"]
     assert seen[0]["keys"] == [[["held", 1, False]], 404]
