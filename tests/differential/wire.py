@@ -157,7 +157,9 @@ class Connection:
         return body
 
     def _rest(self) -> bytes:
-        while self._more():
-            pass
+        # A server that closes without reading the whole request ends its response with a reset.
+        with suppress(ConnectionResetError):
+            while self._more():
+                pass
         found, self._buffer = self._buffer, b""
         return found
