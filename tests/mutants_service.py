@@ -24,6 +24,8 @@ from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
+from tests.mutants_gathering import GATHERING
+
 TOP = Path(__file__).resolve().parent.parent
 SECONDS_MAX = 900
 COPIED = ("client", "raft", "service", "tests", "pyproject.toml")
@@ -64,6 +66,7 @@ class Mutant(NamedTuple):
 
 
 MUTANTS = (
+    *map(Mutant._make, GATHERING),
     Mutant(
         "level of the newest",
         "the level rises although a member does not know it",

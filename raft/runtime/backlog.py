@@ -6,18 +6,28 @@ next. A follower can wait longer, because only reads on this follower need the n
 saves work: applying forty entries together costs little more than applying four. So after each
 batch, a follower collects new entries for :data:`DELAY_SECONDS` before it applies them. If this
 time is already over when the next entry arrives, the entry is applied at once.
+
+An application that knows which entries are urgent can choose other times: see :data:`Delay`.
 """
 
 import asyncio
+from collections.abc import Callable, Sequence
 from typing import Protocol
 
 from raft.core.model import Entry
 
 DELAY_SECONDS = 0.02
 """The shortest time between two batches that no caller waits for."""
-ENTRIES_MAX = 1_024
-"""When this many entries wait, they are applied at once. A larger batch would only delay later
-entries.
+ENTRIES_MAX = 4_096
+BYTES_MAX = 2 * 1024 * 1024
+"""When this many entries or bytes wait, they are applied at once. A larger batch would delay the
+next read for too long.
+"""
+
+Delay = Callable[[Sequence[Entry], float], float]
+"""A function that gets newly committed entries and their usual delay. It returns how many seconds
+after the previous batch these entries must be applied; 0 means at once. It must not raise. Whatever
+it returns, entries are applied at once when a proposal or a read waits for them.
 """
 
 
@@ -36,40 +46,49 @@ class Backlog:
     loop's thread.
 
     :param apply: called with the entries when they should be applied.
+    :ivar delay: see :data:`Delay`.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, apply: Apply) -> None:
         self._loop = loop
         self._apply = apply
         self._entries: list[Entry] = []
-        self._awaited = False
-        self._left = 0.0
+        self._bytes = 0
+        self._since = self._left = self._due = 0.0
         self._timer: asyncio.TimerHandle | None = None
+        self.delay: Delay = lambda _entries, usual: usual
 
-    def add(self, entries: tuple[Entry, ...], *, awaited: bool, at_once: bool = False) -> None:
+    @property
+    def age_seconds(self) -> float:
+        """How long the oldest collected entry has waited; 0 if there is none."""
+        return self._loop.time() - self._since if self._entries else 0.0
+
+    def add(self, entries: tuple[Entry, ...], *, awaited: bool, leads: bool = False) -> None:
         """Add committed entries.
 
         :param awaited: whether a caller waits for the result of one of these entries. If True, all
             collected entries are applied at once.
-        :param at_once: whether to apply the entries at once even if no caller waits. The leader
-            sets this to True, because a client may read the new data next.
+        :param leads: whether this node leads. A leader's usual delay is 0.
         """
+        if not self._entries:
+            self._since = self._loop.time()
         self._entries.extend(entries)
-        self._awaited |= awaited
-        if awaited or at_once or len(self._entries) >= ENTRIES_MAX:
-            self.flush()
-        elif self._timer is None:
-            self._timer = self._loop.call_at(
-                max(self._loop.time(), self._left + DELAY_SECONDS), self.flush
-            )
+        self._bytes += sum([len(entry.data) for entry in entries])
+        delay = 0.0 if awaited else self.delay(entries, 0.0 if leads else DELAY_SECONDS)
+        if not delay or len(self._entries) >= ENTRIES_MAX or self._bytes >= BYTES_MAX:
+            self.flush(awaited=awaited)
+        elif self._timer is None or self._left + delay < self._due:
+            if self._timer is not None:
+                self._timer.cancel()
+            self._due = self._left + delay
+            self._timer = self._loop.call_at(max(self._loop.time(), self._due), self.flush)
 
-    def flush(self) -> None:
-        """Apply all collected entries now."""
+    def flush(self, *, awaited: bool = False) -> None:
+        """Apply all collected entries now. See :meth:`add` for ``awaited``."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
         if self._entries:
             self._left = self._loop.time()
-            entries, self._entries = tuple(self._entries), []
-            awaited, self._awaited = self._awaited, False
+            entries, self._entries, self._bytes = tuple(self._entries), [], 0
             self._apply(entries, awaited=awaited)

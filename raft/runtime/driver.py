@@ -59,6 +59,7 @@ class Driver:
     :param on_lease: see :class:`raft.runtime.server.RaftServer`, which also explains ``precede``,
         ``foresee`` and ``measure``.
     :param fail: called with the error when the node can't continue.
+    :ivar backlog: the committed entries that wait to be applied.
     :ivar tap: None, or a function that watches the traffic. It is called with the messages that
         arrive, and with the messages that the core sends. It must be fast and must not raise.
     """
@@ -91,14 +92,14 @@ class Driver:
         self._pauses = Pauses(config.election_timeout_ms * 1_000_000)
         self._lease_answers = LeaseAnswers(node, lambda: self.holds_lease)
         self.applier = Applier(snapshotter.machine, self.loop, self._applied, fail, measure)
-        self._backlog = Backlog(self.loop, self.applier.apply)
+        self.backlog = Backlog(self.loop, self.applier.apply)
         self._persisting = Persisting(
             node,
             log_store,
             stable_store,
             snapshotter,
             send=self._send,
-            before_install=self._backlog.flush,
+            before_install=self.backlog.flush,
             installed=self._installed,
             schedule=self.schedule,
             fail=fail,
@@ -124,6 +125,7 @@ class Driver:
             precede=precede,
             transport=transport,
             holds_lease=lambda: self.holds_lease,
+            apply_now=self.backlog.flush,
             schedule=self.schedule,
             fail=fail,
         )
@@ -149,7 +151,7 @@ class Driver:
         """
         self._stopped = True
         self.requests.refuse(STOPPED)
-        self._backlog.flush()
+        self.backlog.flush()
         self._lease.publish(self.node.term, 0, self.node.commit_index)
         if self._tick_handle is not None:
             self._tick_handle.cancel()
@@ -356,12 +358,13 @@ class Driver:
             self.proposals.appended(appended, self._origin(appended))
         self.proposals.tell_foreseen()
         if ready.committed:
-            self._backlog.add(ready.committed, awaited=self.proposals.any_in_log, at_once=leads)
+            awaited = self.proposals.awaits(ready.committed[-1].index)
+            self.backlog.add(ready.committed, awaited=awaited, leads=leads)
             self.schedule()  # there may be more committed entries
         for state in ready.reads:
             self.reads.answered(state, self.node.applied_index)
         if self.reads.waits_for_machine:
-            self._backlog.flush()
+            self.backlog.flush()
         for observation in ready.observations:
             self._on_observation(observation)
 
@@ -418,6 +421,7 @@ class Driver:
 
     def _on_observation(self, observation: Observation) -> None:
         if isinstance(observation, LeaderChanged):
+            self.backlog.flush()  # no read can ask for these entries while there is no leader
             self.proposals.leadership_moved(self.loop.time())
             if observation.leader is not None:
                 if observation.leader != self.node.node_id:

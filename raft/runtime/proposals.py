@@ -129,12 +129,11 @@ class Proposals:
         """Whether any batch is held, because it was not possible to send it yet."""
         return bool(self._held)
 
-    @property
-    def any_in_log(self) -> bool:
-        """Whether callers wait for entries of this node's log. The node may have appended these
-        entries in an earlier term.
+    def awaits(self, index: int) -> bool:
+        """Whether a caller waits for the result of an entry up to ``index``. The node may have
+        appended this entry in an earlier term.
         """
-        return bool(self._in_log or self._submitted)
+        return bool(self._in_log) and self._in_log[0].first_index <= index
 
     @property
     def outside_bytes(self) -> int:

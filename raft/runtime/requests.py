@@ -50,6 +50,7 @@ class Requests:
     :param transport: the transport of the node. A batch that is too large for one message of this
         transport is refused.
     :param holds_lease: returns whether this node leads and no other node can lead at this moment.
+    :param apply_now: passes all collected committed entries to the state machine.
     :param schedule: schedules a turn of the driver.
     :param fail: called with an error that shows a bug in this library. The node then stops.
     :ivar lease_reads: the number of reads that this node has served under its own lease, without a
@@ -68,6 +69,7 @@ class Requests:
         precede: Precede,
         transport: Transport,
         holds_lease: Callable[[], bool],
+        apply_now: Callable[[], None],
         schedule: Callable[[], None],
         fail: Callable[[RaftError], None],
     ) -> None:
@@ -81,6 +83,7 @@ class Requests:
         self._precede = precede
         self._transport = transport
         self._holds_lease = holds_lease
+        self._apply_now = apply_now
         self._schedule = schedule
         self._fail = fail
         # Begin with the time, because the numbers of an earlier run must not be used again.
@@ -190,6 +193,8 @@ class Requests:
         except DeadlinePassed as error:
             self._refused(error, settle)
             return None
+        if self._node.role is Role.LEADER:
+            self._apply_now()
         # Check the lease before the commit index is read. If the index grows in between, the read
         # only sees newer data.
         if lease and self._holds_lease():

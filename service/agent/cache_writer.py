@@ -73,7 +73,7 @@ class CacheWriter:
         # started, or because a change was dropped.
         self._doubtful = True
         self._failing = False
-        self._met = False  # whether Redis has ever answered
+        self.met = False  # whether Redis has ever answered
         self._thread = threading.Thread(target=self._run, name="cache-writer", daemon=True)
 
     def start(self) -> None:
@@ -111,7 +111,7 @@ class CacheWriter:
     def _run(self) -> None:
         stopping = False
         while not stopping:
-            retry_seconds = RETRY_SECONDS if self._met else ABSENT_SECONDS
+            retry_seconds = RETRY_SECONDS if self.met else ABSENT_SECONDS
             self._due.wait(retry_seconds if self._doubtful else None)
             self._due.clear()
             stopping = self._stopping.wait(GATHER_SECONDS)
@@ -206,11 +206,11 @@ class CacheWriter:
         """Log one line when Redis fails, and one line when it works again."""
         if failing and not self._failing:
             log.log(
-                logging.WARNING if self._met else logging.INFO,
+                logging.WARNING if self.met else logging.INFO,
                 "the cache gets no updates: %s",
                 reason,
             )
         elif self._failing and not failing:
             log.info("the cache works again; values from before the failure are ignored")
         self._failing = failing
-        self._met = self._met or not failing
+        self.met = self.met or not failing

@@ -13,6 +13,7 @@ import msgspec
 
 from raft.errors import NotLeader, Outcome, RaftError
 from raft.runtime.server import RaftServer
+from service.agent.gathering import Gathering
 from service.agent.machine import ObservedMachine
 from service.agent.monitors import Monitors
 from service.agent.survey import Surveyor
@@ -48,6 +49,7 @@ class Desk:
         :class:`service.agent.checks.Checks`.
     :ivar lease: the shared memory through which workers see the leader's lease. While the lease is
         valid, workers serve reads without asking the agent.
+    :ivar gathering: decides how long committed entries may wait before they are applied.
     :ivar reload: reads the settings again; see :class:`service.agent.reloading.Reloading`.
     :ivar acl_may_differ: called when access control may have been turned on or off.
     :ivar surveyor: collects the state of all members for the web UI.
@@ -82,6 +84,7 @@ class Desk:
         self._timer: asyncio.TimerHandle | None = None
         self._monitors = Monitors()
         self.lease = LeasePage()
+        self.gathering = Gathering()
 
     def configure(self, settings: Settings) -> None:
         """Use new settings. Send them to all connected workers, and also to each worker that
@@ -152,6 +155,7 @@ class Desk:
     def leave(self, worker: WorkerLink) -> None:
         """See :class:`service.ipc.worker_links.Handler`."""
         self._workers.discard(worker)
+        self.gathering.forget(worker)
         self._monitors.want(worker, 0)
 
     def handle(self, worker: WorkerLink, message: protocol.FromWorker) -> None:
@@ -175,15 +179,17 @@ class Desk:
                 self.suspect()
             case protocol.AskReload(id_):
                 self._keep(self._reload(worker, id_))
-            case protocol.Watch(id_, on):
-                worker.watching = on
-                worker.send(
-                    protocol.BarrierPassed(
-                        id_, self._machine.store.applied_index, self._machine.store.generation
-                    )
-                )
+            case protocol.Watch() | protocol.Interest():
+                self._watch(worker, message)
             case _:
                 self._handle_survey(worker, message)
+
+    def _watch(self, worker: WorkerLink, message: protocol.Watch | protocol.Interest) -> None:
+        self.gathering.note(worker, message)
+        if isinstance(message, protocol.Watch):
+            worker.watching = message.on
+            store = self._machine.store
+            worker.send(protocol.BarrierPassed(message.id, store.applied_index, store.generation))
 
     def _handle_survey(self, worker: WorkerLink, message: protocol.FromWorker) -> None:
         async def answer(surveyor: Surveyor, asked: protocol.AskNews) -> None:
@@ -311,7 +317,9 @@ class Desk:
         leading = self._server is not None and self._server.leads
         known = self._server is not None and self._server.leader is not None
         if known and self._server is not None:
-            self._contact = time.clock_gettime(time.CLOCK_BOOTTIME) - self._server.silence_seconds
+            # ?max_stale relies on this time, so it must include the age of gathered entries.
+            age = max(self._server.silence_seconds, 0.0 if leading else self.gathering.age_seconds)
+            self._contact = time.clock_gettime(time.CLOCK_BOOTTIME) - age
         store = self._machine.store
         return protocol.NodeState(
             known,

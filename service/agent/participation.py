@@ -178,6 +178,7 @@ class Participation:
         writer = CacheWriter(self._reloading.settings, self._reporter.cluster_id)
         self._reloading.listeners.append(writer.configure)
         self._reporter.machine.listeners.append(writer.publish)
+        self._desk.gathering.feeds_cache = lambda: writer.met
         writer.start()
         return writer
 
@@ -196,6 +197,7 @@ class Participation:
         reporter.server, reporter.levels = server, self._levels
         comparing = Checks(reporter, self._call)
         self._http.add_route(checks.PATH, comparing.answer_peer)
+        desk.gathering.attach(server.driver.backlog)
         desk.check = comparing.gather
         caretaker = Caretaker(
             server,

@@ -28,6 +28,7 @@ from gevent.lock import BoundedSemaphore
 from service.api.acl.resolver import DENIED, FORBIDDEN
 from service.api.consistency import Freshness
 from service.api.errors import RequestRefused
+from service.api.interests import Interests
 from service.api.reads import TABLES, Kind, Query, Result, StateReads
 from service.domain.keys import Prefixes
 from service.errors import BackendError, StateUnreadable
@@ -116,6 +117,7 @@ class Blocking:
         self._waiters: dict[Any, _Waiter] = {}
         self._clients: dict[str, dict[_Waiter, None]] = {}  # the oldest request comes first
         self._watching = False
+        self._interests = Interests(backend)
         self._watch_lock = BoundedSemaphore()
         self._generation = 0
         self._quitting = False
@@ -243,6 +245,7 @@ class Blocking:
         """Handle the agent's message that the node uses another state file, or that the node stops.
         Never blocks.
         """
+        self._interests.renew()
         if state.generation != self._generation:
             first, self._generation = self._generation == 0, state.generation
             try:
@@ -312,6 +315,7 @@ class Blocking:
         group = self._groups.get(query)
         if group is None:
             group = self._groups[query] = _Group(query)
+            self._interests.count(query, 1)
             if query.kind is Kind.KEY:
                 self._keys.setdefault(query.key, set()).add(group)
             elif query.kind in _LISTINGS:
@@ -333,6 +337,7 @@ class Blocking:
     def _forget(self, group: _Group) -> None:
         query = group.query
         del self._groups[query]
+        self._interests.count(query, -1)
         if query.kind is Kind.KEY:
             self._keys[query.key].discard(group)
             if not self._keys[query.key]:

@@ -26,7 +26,7 @@ from service.errors import (
 from service.ipc.survey import Traffic
 from service.summary import Discreet
 
-VERSION = 4
+VERSION = 5
 FRAME_BYTES_MAX = 64 * 1024 * 1024
 HEADER_BYTES = 4
 
@@ -72,6 +72,16 @@ class Watch(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=5):
     """
 
     id: int
+    on: bool
+
+
+class Interest(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=32):
+    """Worker to agent: blocking queries now wait for a key or a prefix (``on`` is True), or no
+    longer wait for it. There is no response. See :mod:`service.agent.gathering`.
+    """
+
+    key: bytes
+    is_prefix: bool
     on: bool
 
 
@@ -204,7 +214,8 @@ class NodeState(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=15):
     :param leader_known: whether this node knows a leader.
     :param leading: whether this node is the leader.
     :param contact: the time of the last message from a leader, in seconds of
-        ``time.clock_gettime(CLOCK_BOOTTIME)``; 0.0 if no leader has sent a message.
+        ``time.clock_gettime(CLOCK_BOOTTIME)``; 0.0 if no leader has sent a message. While a
+        follower gathers entries, this is the time at which it gathered the oldest one.
     :param applied: the index of the last applied log entry.
     :param generation: the generation of the state file.
     :param quitting: whether the node is stopping. While it is stopping, the workers must respond to
@@ -300,6 +311,7 @@ FromWorker = (
     | Barrier
     | AskStatus
     | Watch
+    | Interest
     | AskMembers
     | AskCheck
     | Suspect

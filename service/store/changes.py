@@ -8,10 +8,13 @@ REPLACED = "*"
 state. After a restore, indexes can be lower than before.
 """
 
-KEYS_MAX = 1_000
+KEYS_MAX = 8_192
 """The maximum number of changed keys to report one by one. If more keys have changed, the batch
-only reports that any key may have changed.
+only reports that any key may have changed. Then every blocking query is evaluated again, so this
+limit must be above the size of a gathered batch (:data:`raft.runtime.backlog.ENTRIES_MAX`).
 """
+BYTES_MAX = 16 * 1024 * 1024
+"""The same limit for the total length of the keys, which must fit into one message to a worker."""
 
 
 class Timer(NamedTuple):
@@ -105,6 +108,8 @@ class ChangeLog:
 
         :param index: the index of the last applied entry.
         """
+        if sum(map(len, self._keys)) + sum(map(len, self._prefixes)) > BYTES_MAX:
+            self.add_everything()
         sessions, timers = tuple(self._sessions), tuple(self._timers)
         changes = Changes(
             index,

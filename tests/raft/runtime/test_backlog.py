@@ -154,3 +154,20 @@ def test_a_snapshot_comes_behind_what_waits(run: Run, monkeypatch: pytest.Monkey
             assert servers.machines[late].commands == servers.machines[leader].commands
 
     run(scenario())
+
+
+def test_a_long_delay_ends_early(run: Run) -> None:
+    """It ends when too many bytes wait, and when a later entry has a shorter delay."""
+
+    async def scenario() -> None:
+        left: list[tuple[Entry, ...]] = []
+        gathering = Backlog(asyncio.get_running_loop(), into(left))
+        gathering.delay = lambda found, usual: usual if found[0].index == 3 else NEVER
+        gathering.add((entries(1)[0]._replace(data=bytes(backlog.BYTES_MAX)),), awaited=False)
+        for index in (2, 3, 4):
+            gathering.add(entries(1, first=index), awaited=False)
+        assert len(left) == 1
+        await until(lambda: len(left) == 2, "the shorter delay has ended")
+        assert [entry.index for entry in left[1]] == [2, 3, 4]
+
+    run(scenario())

@@ -186,6 +186,37 @@ def test_a_barrier_waits_for_what_was_foreseen(run: Run) -> None:
     run(scenario())
 
 
+@pytest.mark.parametrize("need", ["lease", "quorum", "follower", "result", "election", "stop"])
+def test_gathered_entries_are_applied_when_needed(run: Run, need: str) -> None:
+    """The delay never ends here, so only the need itself can apply the entry."""
+
+    async def scenario() -> None:
+        async with Foreseeing("abc") as servers:
+            leader = await servers.led()
+            other = next(name for name in "abc" if name != leader)
+            for name in "abc":
+                await servers[name].barrier()
+                servers[name].driver.backlog.delay = lambda *_: 1e9
+            await ask(servers, leader, b"x")
+            await until(lambda: servers[leader].holds_lease, "the leader has its lease")
+            name = other if need == "follower" else leader
+            server, machine = servers[name], servers.machines[name]
+            assert machine.commands == []
+            if need == "result":
+                await ask(servers, name, b"?")
+            elif need == "election":
+                server.driver.node.step_down("the test wants another election")
+                await until(lambda: machine.commands, "the former leader has applied the entry")
+            elif need == "stop":
+                await server.stop()
+            else:
+                committed = servers[leader].status().commit_index
+                assert await server.barrier(lease=need == "lease") >= committed
+            assert machine.commands[0] == b"x"
+
+    run(scenario())
+
+
 def test_every_committed_entry_is_asked_about_once(run: Run) -> None:
     """Only a leader is asked, about each entry that is committed while it leads, in order, and
     before the lease tells that it is there to be read.
@@ -370,7 +401,7 @@ def test_known_and_unknown_in_any_order(known: tuple[bool, ...]) -> None:
     assert told == [
         [(b"x",) * count] if one else [] for one, count in zip(known, counts, strict=True)
     ]
-    assert proposals.any_in_log
+    assert proposals.awaits(9)
     applied(proposals, *[1] * 8, first=2)
     own = [
         tuple(b"%d" % index for index in range(first, first + count))
@@ -381,4 +412,4 @@ def test_known_and_unknown_in_any_order(known: tuple[bool, ...]) -> None:
         for one, count, results in zip(known, counts, own, strict=True)
     ]
     assert later == [(b"9",)]
-    assert not proposals.any_in_log
+    assert not proposals.awaits(9)

@@ -63,8 +63,8 @@ def test_whole_prefixes(state: Any, redis_server: Any) -> None:
     assert redis_server.ask(b"other") is None
     state.apply(KvPut(b"other", b"y"))
     until(lambda: redis_server.value(b"other") == b"y", "later values are served")
-    state.apply(*(KvPut(b"many/%d" % number, b"") for number in range(1_001)))
-    until(lambda: redis_server.ask(b"other") is None, "a thousand changes hide the rest")
+    state.apply(*(KvPut(b"many/%d" % number, b"") for number in range(8_193)))
+    until(lambda: redis_server.ask(b"other") is None, "too many changes hide the rest")
 
 
 def test_a_restored_snapshot_hides_everything(

@@ -205,7 +205,13 @@ class FakeAgent:
             case protocol.AskStatus() | protocol.AskNews():
                 told = self.report() if isinstance(message, protocol.AskStatus) else NEWS
                 sock.sendall(protocol.frame(protocol.Status(message.id, msgspec.to_builtins(told))))
-            case protocol.Monitor() | protocol.Logged() | protocol.Suspect() | protocol.Served():
+            case (
+                protocol.Monitor()
+                | protocol.Logged()
+                | protocol.Suspect()
+                | protocol.Served()
+                | protocol.Interest()
+            ):
                 pass
             case _:
                 raise AssertionError(message)

@@ -276,14 +276,14 @@ def test_nothing_to_apply(node: Node) -> None:
 
 
 def test_many_changes_are_not_named(node: Node) -> None:
-    """Up to 1,000 keys are named; with one more everything may have changed."""
-    node.apply(*(KvPut(b"%d" % number, b"v") for number in range(1_000)))
+    """Up to 8,192 keys are named; with one more everything may have changed."""
+    node.apply(*(KvPut(b"%d" % number, b"v") for number in range(8_192)))
     changes = node.machine.take_changes()
-    assert (len(changes.keys), changes.everything) == (1_000, False)
-    node.apply(*(KvPut(b"%d" % number, b"w") for number in range(1_001)))
-    assert node.machine.take_changes() == Changes(2_001, [], [], everything=True)
+    assert (len(changes.keys), changes.everything) == (8_192, False)
+    node.apply(*(KvPut(b"%d" % number, b"w") for number in range(8_193)))
+    assert node.machine.take_changes() == Changes(16_385, [], [], everything=True)
     node.apply(KvPut(b"k", b"v"))
-    assert node.machine.take_changes() == Changes(2_002, [b"k"], [], everything=False)
+    assert node.machine.take_changes() == Changes(16_386, [b"k"], [], everything=False)
 
 
 def test_only_effective_changes_of_a_mixed_batch(node: Node) -> None:

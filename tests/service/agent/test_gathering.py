@@ -1,0 +1,152 @@
+"""Which entries a node gathers. The long delay never ends in these tests."""
+
+import asyncio
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+sys.path.insert(0, str(Path(__file__).parent))
+
+from desk_world import Node, run
+
+from raft import Entry, EntryKind
+from raft.runtime.backlog import ENTRIES_MAX, Backlog
+from service.agent import gathering as module
+from service.agent.gathering import PREFIXES_MAX, STREAM_ENTRIES, Gathering
+from service.domain import commands
+from service.domain.commands import Command, KvPut, Permitted
+from service.ipc.protocol import Interest, Watch
+from service.store.changes import BYTES_MAX, ChangeLog
+
+NEVER, USUAL = 1e9, 0.02
+
+
+def entry(command: Command) -> Entry:
+    """A log entry with a command."""
+    return Entry(1, 1, EntryKind.COMMAND, commands.stamp(commands.encode(command), 1))
+
+
+PUT = entry(KvPut(b"a/b", b"v"))
+
+
+@pytest.fixture
+def streaming(monkeypatch: pytest.MonkeyPatch) -> Gathering:
+    """The rules of a node in the middle of a stream of puts."""
+    monkeypatch.setattr(module, "GATHER_SECONDS", NEVER)
+    gathering = Gathering(lambda: 0.0)
+    gathering.delay([PUT] * STREAM_ENTRIES, USUAL)
+    return gathering
+
+
+def test_only_a_stream_is_gathered() -> None:
+    """The first writes, and the writes after a pause, have the usual delay."""
+    times: Iterator[float] = iter([5.0, 5.01, 6.0])
+    gathering = Gathering(lambda: next(times))
+    delays = [gathering.delay([PUT] * count, USUAL) for count in (STREAM_ENTRIES, 1, 1)]
+    assert delays == [USUAL, module.GATHER_SECONDS, USUAL]
+
+
+@pytest.mark.parametrize(
+    "other",
+    [
+        entry(commands.AclChange(1, deletes=["token"])),
+        entry(commands.SwitchAcl(enabled=True)),
+        entry(commands.SessionExpire("id", 1)),
+        entry(commands.CheckState()),
+        entry(commands.KvDelete(b"k")),
+        entry(KvPut(b"k", b"v", cas=0)),
+        entry(Permitted(1, commands.Txn([]))),
+        PUT._replace(kind=EntryKind.CONFIGURATION),
+        PUT._replace(data=PUT.data[:-3]),
+    ],
+)
+def test_only_plain_puts_are_gathered(streaming: Gathering, other: Entry) -> None:
+    """Other entries have the usual delay, and no delay while any blocking query waits."""
+    assert streaming.delay([PUT, entry(Permitted(1, KvPut(b"k", b"v")))], USUAL) == NEVER
+    assert streaming.delay([PUT, other, PUT], USUAL) == USUAL
+    streaming.note("worker", Watch(1, on=True))
+    assert streaming.delay([other], USUAL) == 0
+    assert streaming.delay([PUT], USUAL) == NEVER
+    streaming.note("worker", Watch(2, on=False))
+    assert streaming.delay([other], USUAL) == USUAL
+
+
+@pytest.mark.parametrize(
+    ("key", "is_prefix", "delay"),
+    [
+        (b"a/b", False, 0),
+        (b"a/", True, 0),
+        (b"", True, 0),
+        (b"a/", False, NEVER),
+        (b"b", True, NEVER),
+    ],
+)
+def test_watched_keys_do_not_wait(
+    streaming: Gathering, key: bytes, is_prefix: bool, delay: float
+) -> None:
+    """A key is urgent until the last worker stops watching it."""
+    for worker in "xy":
+        streaming.note(worker, Interest(key, is_prefix, on=True))
+    streaming.note("x", Interest(key, is_prefix, on=False))
+    assert streaming.delay([entry(KvPut(b"z", b"")), PUT], USUAL) == delay
+    streaming.forget("y")
+    assert streaming.delay([PUT], USUAL) == NEVER
+
+
+def test_redis_and_many_prefixes_end_gathering(streaming: Gathering) -> None:
+    """Neither the cache nor the queries get a change later than without gathering."""
+    streaming.feeds_cache = lambda: True
+    assert streaming.delay([PUT], USUAL) == USUAL
+    for number in range(PREFIXES_MAX + 1):
+        streaming.note("worker", Interest(b"%d" % number, is_prefix=True, on=True))
+    assert streaming.delay([PUT], USUAL) == 0
+
+
+def gather(node: Node, gathering: Gathering, applied: list[Entry]) -> Backlog:
+    """Give a desk a backlog with one gathered put."""
+    backlog = Backlog(asyncio.get_running_loop(), lambda found, **_: applied.extend(found))
+    node.desk.gathering = gathering
+    gathering.attach(backlog)
+    backlog.add((PUT,), awaited=False, leads=True)
+    assert applied == []
+    return backlog
+
+
+@pytest.mark.parametrize("message", [Watch(1, on=True), Interest(b"a/b", is_prefix=False, on=True)])
+def test_a_new_query_gets_the_gathered_entries(streaming: Gathering, message: Any) -> None:
+    """A ``?stale`` blocking query has no barrier that would apply them."""
+
+    async def scenario(node: Node) -> None:
+        applied: list[Entry] = []
+        gather(node, streaming, applied)
+        node.ask(message)
+        assert applied == [PUT]
+
+    run(scenario)
+
+
+def test_gathered_entries_count_for_max_stale(streaming: Gathering) -> None:
+    """A follower reports an earlier contact with the leader while entries wait."""
+
+    async def scenario(node: Node) -> None:
+        node.serve()
+        node.server.leads = False
+        backlog = gather(node, streaming, [])
+        backlog._since -= 1_000
+        behind = node.greet().last().contact
+        backlog.flush()
+        assert node.greet().last().contact - behind >= 1_000
+
+    run(scenario)
+
+
+def test_a_large_batch_names_its_keys() -> None:
+    """Otherwise each batch would evaluate all blocking queries. But the keys must fit a frame."""
+    changes = ChangeLog()
+    changes.add([b"%d" % number for number in range(2 * ENTRIES_MAX)], [])
+    assert not changes.take(1).everything
+    changes.add([bytes(BYTES_MAX), b"k"], [])
+    assert changes.take(2).everything
