@@ -282,7 +282,7 @@ MUTANTS = (
     Mutant(
         "M40 late",
         "a proposal that was sent and not answered in time is called rejected",
-        "service/ipc/client.py",
+        "service/ipc/waiting.py",
         "OutcomeUnknown(LATE) if proposal.sent else",
         "RequestRejected(LATE) if proposal.sent else",
         (CLIENT,),
@@ -290,9 +290,9 @@ MUTANTS = (
     Mutant(
         "M40 broken",
         "a proposal whose connection broke before the answer is called rejected",
-        "service/ipc/client.py",
-        '                    OutcomeUnknown("the connection',
-        '                    RequestRejected("the connection',
+        "service/ipc/waiting.py",
+        "OutcomeUnknown(BROKEN)",
+        "RequestRejected(BROKEN)",
         (CLIENT,),
     ),
     Mutant(
@@ -323,9 +323,9 @@ MUTANTS = (
         "answers of others",
         "a cached response is sent again to requests with other headers",
         "service/api/response_cache.py",
-        "entry = self._by_head.get(head)",
+        "entry = self._by_head.get(head)\n        if entry is None:",
         "entry = next((one for known, one in self._by_head.items() if known.split()[1] =="
-        " head.split()[1]), None)",
+        " head.split()[1]), None)\n        if entry is None:",
         (CACHED,),
     ),
     Mutant(

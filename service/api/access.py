@@ -64,11 +64,11 @@ class Access:
             return structs.replace(result, local=local)
         if params.index:
             return self._read(query, params, Freshness(not params.stale, params.consistent))
-        if basis is None or params.stale:
+        if basis is None:
             return self.reads.read(query, fresh=not params.stale, consistent=params.consistent)
-        basis.freshness = Freshness(fresh=True, consistent=params.consistent)
+        basis.freshness = Freshness(not params.stale, params.consistent)
         result = self.reads.read(
-            query, fresh=True, consistent=params.consistent, required=basis.required
+            query, fresh=not params.stale, consistent=params.consistent, required=basis.required
         )
         basis.as_of = result.as_of
         if result.row is not None:

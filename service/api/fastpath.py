@@ -21,9 +21,11 @@ from service.api.compression import BYTES_MIN
 from service.api.errors import RequestRefused
 from service.api.http import Answer
 from service.api.params import NO_PARAMS, Params, parse
+from service.api.plain_writes import PlainWrites
 from service.api.response_cache import Basis, ResponseCache
 from service.api.responses import complete, respond
 from service.worker.response import Complete
+from service.worker.short_path import Caller
 
 _PREFIX = "/v1/kv/"
 _TXN = "/v1/txn"
@@ -51,7 +53,8 @@ class FastPath:
         self._log = services.request_log
         self._backend = services.backend
         self._count = services.requests.count
-        self._cache = ResponseCache(services.access.reads.require, self._count)
+        self._cache = ResponseCache(services.access.reads.required, self._backend, self._count)
+        self._plain_writes = PlainWrites(services)
 
     def __call__(self, environ: dict[str, Any], start_response: StartResponse) -> Iterable[bytes]:
         """Handle a request through WSGI."""
@@ -61,6 +64,16 @@ class FastPath:
             if answer is None
             else respond(environ, start_response, answer)
         )
+
+    def take(self, data: bytes, caller: Caller) -> object:
+        """Serve a plain write or a cached read without a greenlet, or decline; see
+        :mod:`service.worker.short_path`.
+        """
+        if self._log.on:
+            return None
+        if data.startswith(b"GET "):
+            return self._cache.take(data, self._epoch(), caller)
+        return self._plain_writes.take(data, caller)
 
     def recall(self, head: bytes) -> Complete | Basis | None:
         """Find the cached response to an identical earlier request. This does not require parsing
@@ -74,8 +87,7 @@ class FastPath:
         """
         if not head.startswith(b"GET "):
             return None
-        # Both numbers only rise, so their sum changes whenever one of them changes.
-        epoch = self._backend.connection + self._permissions.epoch
+        epoch = self._epoch()
         if not self._log.on:
             return self._cache.find(head, epoch)
         began = perf_counter()
@@ -84,6 +96,10 @@ class FastPath:
             target = head.split(b" ", 2)[1].decode("latin-1")
             self._log.note("GET", target, int(found.status[:3]), perf_counter() - began)
         return found
+
+    def _epoch(self) -> int:
+        # Both numbers only rise, so their sum changes whenever one of them changes.
+        return self._backend.connection + self._permissions.epoch
 
     def fast(
         self,

@@ -26,6 +26,7 @@ from msgspec import structs
 from service.api.acl.resolver import DENIED, FORBIDDEN, Resolver
 from service.api.consistency import Freshness
 from service.api.errors import RequestRefused
+from service.api.required_index import RequiredIndex, unreadable
 from service.api.responses import entries, sessions, texts
 from service.domain.acl.authorizer import EVERYTHING, Authorizer
 from service.domain.acl.rules import READ
@@ -34,7 +35,7 @@ from service.domain.entries import Row
 from service.domain.events import NO_EVENTS_INDEX, index_of, is_for
 from service.domain.keys import fold
 from service.domain.txn import Outcome
-from service.errors import BackendError, RequestRejected, StateDamaged, StateUnreadable
+from service.errors import BackendError, RequestRejected, StateUnreadable
 from service.ipc.client import REQUEST_SECONDS_MAX, AgentClient
 from service.ipc.page import place_of
 from service.store import acl_rows, autopilot_rows, event_rows, server_rows
@@ -173,6 +174,8 @@ class StateReads:
 
     A single key is read on the event loop, in microseconds. Listings are read and converted to JSON
     in a thread, in one transaction, because nothing may block the event loop for long.
+
+    :ivar required: finds the log entry that a read must include.
     """
 
     def __init__(
@@ -181,6 +184,7 @@ class StateReads:
         self._backend = backend
         self._state = state
         self._resolver = resolver
+        self.required = RequiredIndex(backend, state)
         self._threads = ThreadPool(LISTING_THREADS)
 
     def read(
@@ -199,8 +203,8 @@ class StateReads:
         :param consistent: if True, a quorum must confirm the barrier, even if the leader holds a
             lease.
         :param seconds: the maximum duration of the barrier.
-        :param required: the result of :meth:`require`, if the caller has already called this method
-            for the same read.
+        :param required: the result of :attr:`required`, if the caller has already asked it for the
+            same read.
         :raises BackendError: when the barrier failed, or the state can't be read.
         """
         freshness = Freshness(fresh, consistent, seconds)
@@ -226,39 +230,7 @@ class StateReads:
         try:
             return self._local(query)
         except (StateUnreadable, TimeoutError) as error:
-            raise self._unreadable(error) from error
-
-    def require(self, freshness: Freshness, place: int | None = None) -> int:
-        """Find the index of the log entry that a read must include. If this node holds the leader's
-        lease, no message is needed to find the index. Otherwise, this method executes a barrier.
-
-        :param freshness: the required consistency. Its variable ``fresh`` must be True.
-        :param place: for a single existing key: the key's place in the shared memory
-            (:func:`service.ipc.page.place_of`).
-        :raises BackendError: when the barrier failed.
-        """
-        required = self._leased(freshness, place)
-        try:
-            return self._confirmed(freshness) if required is None else required
-        except StateUnreadable as error:
-            raise self._unreadable(error) from error
-
-    def _leased(self, freshness: Freshness, place: int | None) -> int | None:
-        """Return the index of the log entry that a read must include. Return None if this node does
-        not hold the leader's lease, or if a quorum must confirm the read.
-        """
-        return None if freshness.consistent else self._backend.lease_index(place)
-
-    def _confirmed(self, freshness: Freshness) -> int:
-        """Execute a barrier, and return the index of the log entry that a read must include. When
-        this method returns, the agent has applied this entry.
-        """
-        index, generation = self._backend.barrier(
-            timeout=freshness.seconds, lease=not freshness.consistent
-        )
-        if generation != self._state.generation():
-            self._state.reopen()
-        return index
+            raise unreadable(self._backend, error) from error
 
     @property
     def leader_known(self) -> bool:
@@ -354,17 +326,17 @@ class StateReads:
             if not freshness.fresh:
                 return self._own(local, place)
             if required is None and place is not None:
-                required = self._leased(freshness, place)
+                required = self.required.known(freshness, place)
             if required is not None:
                 result = local()
                 if result.applied >= required:
                     return result
             # There is no lease, or this node has not applied the required entry yet.
-            index = self._confirmed(freshness)
+            index = self.required.confirmed(freshness)
             result = local()
             return result if result.applied >= index else self._catch_up(local, index)
         except (StateUnreadable, TimeoutError) as error:
-            raise self._unreadable(error) from error
+            raise unreadable(self._backend, error) from error
 
     def _own(self, local: Callable[[], Answered], place: int | None) -> Answered:
         """Read this node's own state, which may be stale. A leader can acknowledge a write before
@@ -379,11 +351,6 @@ class StateReads:
         with suppress(BackendError):
             self._backend.barrier(timeout=OWN_WRITES_SECONDS, lease=True)
         return local()
-
-    def _unreadable(self, error: Exception) -> RequestRejected:
-        if isinstance(error, StateDamaged):
-            self._backend.suspect()
-        return RequestRejected(str(error))
 
     def read_one(self, key: bytes) -> Found:
         """Read a key after a barrier. The result contains the applied index of the state.

@@ -2,23 +2,32 @@
 sent again, unless the request needs newer data.
 
 Each cached response has the index of the newest log entry that it includes. For each request,
-:meth:`service.api.reads.StateReads.require` returns the index of the log entry that the response
+:mod:`service.api.required_index` finds the index of the log entry that the response
 must include. The cached response is sent only if it includes this entry. Writes don't remove cached
 responses. An outdated response is replaced at the next request.
+
+The response to a ``?stale`` read also tells when this node last heard from the leader. The cache
+fills in the present values each time it sends such a response.
 
 The cache only saves time, and does not change the responses. Without the cache, the worker would
 parse every request, read the state and create the response again.
 """
 
+import re
 from collections.abc import Callable, Mapping
-from time import perf_counter
+from functools import partial
+from time import monotonic
 from typing import NamedTuple
 
-from service.api.consistency import Freshness
+from service.api.consistency import Freshness, contact
 from service.api.errors import backend_failure
+from service.api.required_index import RequiredIndex
 from service.api.responses import complete
 from service.errors import BackendError
+from service.ipc.client import AgentClient
+from service.ipc.protocol import BarrierPassed
 from service.worker.response import Complete
+from service.worker.short_path import PENDING, Caller
 
 BYTES_MAX = 16 * 1024 * 1024
 """The maximum total size of all cached responses."""
@@ -28,8 +37,8 @@ CLIENTS_MAX = 64
 if an earlier request had the same header lines.
 """
 
-Require = Callable[[Freshness, int | None], int]
-"""The type of :meth:`service.api.reads.StateReads.require`."""
+_CONTACT = b"X-Consul-Knownleader: %b\r\nX-Consul-Lastcontact: %d\r\n"
+_ANY_CONTACT = re.compile(rb"X-Consul-Knownleader: \w+\r\nX-Consul-Lastcontact: \d+\r\n")
 
 
 class Basis:
@@ -42,8 +51,7 @@ class Basis:
         is not known yet.
     :ivar as_of: the index of the newest log entry that the response includes; 0 if the response
         can't be cached, because it does not depend only on the state.
-    :ivar freshness: the consistency that the request asks for. When an identical request arrives,
-        the cache passes this value to ``require``.
+    :ivar freshness: the consistency that the request asks for.
     :ivar place: the place of the key, if the response shows a single existing key
         (:func:`service.ipc.page.place_of`).
     """
@@ -64,6 +72,7 @@ class Entry(NamedTuple):
 
     :ivar variables: the headers of the request. For identical header lines, the web server always
         provides the same object.
+    :ivar contact: for a ``?stale`` read: the header lines to replace; otherwise empty.
     """
 
     response: Complete
@@ -72,6 +81,7 @@ class Entry(NamedTuple):
     as_of: int
     freshness: Freshness
     place: int | None
+    contact: bytes
 
 
 class ResponseCache:
@@ -81,13 +91,19 @@ class ResponseCache:
     the agent ends, because a restarted agent may have replaced a damaged state. It also happens
     when access control is turned on or off.
 
-    :param require: returns the index of the log entry that the response to a request must include.
+    :param required: finds the index of the log entry that the response to a request must include.
     :param count: counts a request. Its arguments are the method, the status and the duration in
         seconds.
     """
 
-    def __init__(self, require: Require, count: Callable[[str, int, float], None]) -> None:
-        self._require = require
+    def __init__(
+        self,
+        required: RequiredIndex,
+        backend: AgentClient,
+        count: Callable[[str, int, float], None],
+    ) -> None:
+        self._required = required
+        self._backend = backend
         self._count = count
         self._epoch = 0
         self._by_head: dict[bytes, Entry] = {}
@@ -110,17 +126,65 @@ class ResponseCache:
         entry = self._by_head.get(head)
         if entry is None:
             return Basis(head, epoch)
-        began = perf_counter()
+        began = monotonic()
         try:
-            required = self._require(entry.freshness, entry.place)
+            required = self._required.known(entry.freshness, entry.place)
+            if required is None:
+                required = self._required.confirmed(entry.freshness)
         except BackendError as error:
-            failed = backend_failure(error, "GET")
-            self._count("GET", failed[0], perf_counter() - began)
-            return Complete(*complete(entry.variables, failed))
+            return self._failure(entry, error, began)
+        return self._reuse(entry, required, began) or Basis(head, epoch, required)
+
+    def take(self, data: bytes, epoch: int, caller: Caller) -> object:
+        """Like :meth:`find`, but never block; see :mod:`service.worker.short_path`.
+
+        :param data: all bytes that have arrived.
+        """
+        head = data[:-4]
+        entry = self._by_head.get(head)
+        if entry is None or epoch != self._epoch or not data.endswith(b"\r\n\r\n"):
+            return None
+        freshness = entry.freshness
+        try:
+            required = self._required.known(freshness, entry.place)
+            if required is None:
+                done = caller.later(partial(self._conclude, head, epoch, entry, caller.since))
+                self._backend.begin_barrier(done, freshness.seconds, lease=not freshness.consistent)
+                return PENDING
+        except BackendError as error:
+            return self._failure(entry, error, caller.since)
+        return self._reuse(entry, required, caller.since) or Basis(head, epoch, required)
+
+    def _conclude(
+        self,
+        head: bytes,
+        epoch: int,
+        entry: Entry,
+        began: float,
+        outcome: BarrierPassed | BackendError,
+    ) -> Complete | Basis:
+        if isinstance(outcome, BackendError):
+            return self._failure(entry, outcome, began)
+        try:
+            required = self._required.after_barrier(outcome.index, outcome.generation)
+        except BackendError as error:
+            return self._failure(entry, error, began)
+        return self._reuse(entry, required, began) or Basis(head, epoch, required)
+
+    def _reuse(self, entry: Entry, required: int, began: float) -> Complete | None:
+        """Return the cached response; None if it is outdated."""
         if required > entry.as_of:
-            return Basis(head, epoch, required)
-        self._count("GET", entry.status, perf_counter() - began)
-        return entry.response
+            return None
+        self._count("GET", entry.status, monotonic() - began)
+        if not entry.contact:
+            return entry.response
+        known, milliseconds = contact(self._backend)
+        return entry.response.replacing(entry.contact, _CONTACT % (known.encode(), milliseconds))
+
+    def _failure(self, entry: Entry, error: BackendError, began: float) -> Complete:
+        failed = backend_failure(error, "GET")
+        self._count("GET", failed[0], monotonic() - began)
+        return Complete(*complete(entry.variables, failed))
 
     def store(
         self, basis: Basis, response: Complete, status: int, variables: Mapping[str, str]
@@ -147,6 +211,13 @@ class ResponseCache:
         if self._bytes > BYTES_MAX:
             self._by_head.clear()
             self._bytes = size
+        found = None if basis.freshness.fresh else _ANY_CONTACT.search(response.lines)
         self._by_head[head] = Entry(
-            response, status, variables, basis.as_of, basis.freshness, basis.place
+            response,
+            status,
+            variables,
+            basis.as_of,
+            basis.freshness,
+            basis.place,
+            found[0] if found else b"",
         )

@@ -76,14 +76,15 @@ class Transactions:
         self._access.check_datacenter(params)
 
         def write(who: Authorizer, seen_index: int | None) -> Answer:
-            if objections := _objections(who, operations):
+            # With seen_index, carry_out has already checked these permissions.
+            if seen_index is None and (objections := _objections(who, operations)):
                 return _answer(objections, [], params, [], b"")
             command = Txn(operations, parameters.origin(environ, who.accessor))
             done = self._access.writes.propose(command, environ, seen_index=seen_index)
             result = decode_txn(done.result)
             return _answer(
                 result.failures,
-                _seen(who, result.rows),
+                _seen(who, operations, result.rows),
                 params,
                 [(INDEX, str(result.index)), *done.headers],
                 b"",
@@ -119,7 +120,9 @@ class Transactions:
             milliseconds * _NANOSECONDS_A_MILLISECOND,
             known.encode(),
         )
-        return _answer(outcome.failures, _seen(who, outcome.rows), params, headers, about)
+        return _answer(
+            outcome.failures, _seen(who, operations, outcome.rows), params, headers, about
+        )
 
 
 def _objections(who: Authorizer, operations: Sequence[TxnOperation]) -> list[tuple[int, str]]:
@@ -149,10 +152,15 @@ def _is_denied(who: Authorizer, operation: TxnOperation) -> bool:
     return not who.may(READ if operation.verb in _READING else WRITE, "key", operation.key)
 
 
-def _seen(who: Authorizer, rows: Sequence[Row]) -> list[Row]:
-    return (
-        list(rows) if who is EVERYTHING else [row for row in rows if who.may(READ, "key", row.key)]
-    )
+def _seen(
+    who: Authorizer, operations: Sequence[TxnOperation], rows: Sequence[Row]
+) -> Sequence[Row]:
+    """Remove the rows that the client may not read. Only ``get`` and ``get-tree`` can return such
+    rows, because the permission for any other verb includes reading.
+    """
+    if who is EVERYTHING or _FILTERED.isdisjoint([operation.verb for operation in operations]):
+        return rows
+    return [row for row in rows if who.may(READ, "key", row.key)]
 
 
 def _check_values(operations: Iterable[TxnOperation], bytes_max: int) -> None:

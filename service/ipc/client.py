@@ -14,6 +14,7 @@ own. One greenlet regularly looks for requests whose deadline has passed.
 """
 
 import logging
+import math
 import time
 from collections.abc import Callable
 from itertools import count
@@ -33,10 +34,10 @@ from service.errors import (
     RequestRejected,
 )
 from service.ipc import protocol
-from service.ipc.connecting import connect, receive, take_frame
+from service.ipc.connecting import connect, receive, send, take_frame
 from service.ipc.listeners import tell
 from service.ipc.page import LeaseView
-from service.ipc.waiting import LATE, Barriers, Proposal, Question, wake
+from service.ipc.waiting import BROKEN, LATE, Barriers, Done, Proposal, Proposals, Question, Waiter
 
 log = logging.getLogger(__name__)
 
@@ -47,8 +48,6 @@ RECONNECT_SECONDS_MIN = 0.02
 RECONNECT_SECONDS_MAX = 0.5
 SWEEP_SECONDS = 0.25
 SUSPICION_SECONDS = 10.0
-FRAME_TARGET_BYTES = 1024 * 1024
-IN_FLIGHT_BYTES_MAX = 128 * 1024 * 1024
 
 UNREACHABLE = protocol.NodeState(
     False, False, 0.0, 0, 0, False, "the agent of this node can't be reached"
@@ -84,13 +83,11 @@ class AgentClient:
         self._configured = gevent.event.Event()
         self._state = UNREACHABLE
         self._numbers = count(1)
-        self._proposals: dict[int, Proposal] = {}
-        self._unsent: list[int] = []
+        self._proposals = Proposals()
         self._barriers = Barriers()
         self._asked: dict[int, Question] = {}
         self._lease: LeaseView | None = None
         self._frames: list[bytes] = []
-        self._in_flight_bytes = 0
         self._watching = False
         self._monitored = 0
         self._resuming = 0
@@ -122,8 +119,7 @@ class AgentClient:
         self._closed = True
         gevent.killall(self._greenlets, block=True, timeout=1)
         self._lost()
-        for proposal in [self._proposals.pop(number) for number in list(self._proposals)]:
-            wake(proposal.waiter, RequestRejected("the worker is stopping"))
+        self._proposals.expire(math.inf, "the worker is stopping")
         self._barriers.abandon(OutcomeUnknown("the worker is stopping"))
 
     # -- called by requests --
@@ -139,25 +135,23 @@ class AgentClient:
         :raises RequestFailed: the command could not be applied and had no effect.
         :raises OutcomeUnknown: the command may have been applied.
         """
+        waiter = Waiter()
+        self.submit(command, waiter, timeout)
+        result: bytes = waiter.get()
+        return result
+
+    def submit(self, command: bytes, done: Done, timeout: float = REQUEST_SECONDS_MAX) -> None:
+        """Like :meth:`propose`, but return at once. ``done`` later gets the result or the error.
+
+        :raises BackendError: the command was not submitted, and ``done`` is never called.
+        """
         self._check_open()
         if command[0] > self._state.level:
             raise LevelTooLow(command[0], self._state.level)
-        size = len(command)
-        if self._in_flight_bytes + size > IN_FLIGHT_BYTES_MAX:
-            raise RequestRejected(
-                f"the writes in progress in this worker would exceed {IN_FLIGHT_BYTES_MAX} bytes"
-            )
-        number = next(self._numbers)
-        self._proposals[number] = proposal = Proposal(command, self._deadline(timeout), timeout)
-        self._unsent.append(number)
-        self._in_flight_bytes += size
+        self._proposals.add(
+            next(self._numbers), Proposal(command, self._deadline(timeout), timeout, done)
+        )
         self._work.set()
-        try:
-            result: bytes = proposal.waiter.get()
-            return result
-        finally:
-            self._in_flight_bytes -= size
-            self._proposals.pop(number, None)
 
     def barrier(
         self, timeout: float = REQUEST_SECONDS_MAX, *, lease: bool = False
@@ -172,12 +166,20 @@ class AgentClient:
             state file.
         :raises NoLeader: no leader was found in time.
         """
-        self._check_open()
-        question = Question(self._deadline(timeout), lease=lease)
-        self._barriers.join(question)
-        self._work.set()
-        passed: protocol.BarrierPassed = question.waiter.get()
+        waiter = Waiter()
+        self.begin_barrier(waiter, timeout, lease=lease)
+        passed: protocol.BarrierPassed = waiter.get()
         return passed.index, passed.generation
+
+    def begin_barrier(self, done: Done, timeout: float, *, lease: bool) -> None:
+        """Like :meth:`barrier`, but return at once. ``done`` later gets a
+        :class:`~service.ipc.protocol.BarrierPassed` or the error.
+
+        :raises RequestRejected: the worker is stopping, and ``done`` is never called.
+        """
+        self._check_open()
+        self._barriers.join(Question(self._deadline(timeout), done, lease))
+        self._work.set()
 
     def lease_index(self, place: int | None = None) -> int | None:
         """To see all acknowledged writes, a read that begins now must wait until the local state
@@ -223,7 +225,7 @@ class AgentClient:
                 lambda number: protocol.AskMembers(number, operation), timeout
             )
         except NoLeader as error:
-            raise OutcomeUnknown("the connection to the agent broke before the response") from error
+            raise OutcomeUnknown(BROKEN) from error
         return answer.status, answer.body
 
     def check(self, index: int, timeout: float = REQUEST_SECONDS_MAX) -> dict[str, Any]:
@@ -246,7 +248,7 @@ class AgentClient:
         try:
             answer: protocol.Reloaded = self.ask(protocol.AskReload, timeout)
         except NoLeader as error:
-            raise OutcomeUnknown("the connection to the agent broke before the response") from error
+            raise OutcomeUnknown(BROKEN) from error
         return answer.problems
 
     def watch(self, on: bool, timeout: float = REQUEST_SECONDS_MAX) -> int:
@@ -289,11 +291,11 @@ class AgentClient:
         if not self.connected:
             raise NoLeader
         number = next(self._numbers)
-        question = Question(time.monotonic() + timeout)
-        self._asked[number] = question
+        waiter = Waiter()
+        self._asked[number] = Question(time.monotonic() + timeout, waiter)
         self.send(make(number))
         try:
-            return question.waiter.get()
+            return waiter.get()
         finally:
             self._asked.pop(number, None)
 
@@ -342,7 +344,7 @@ class AgentClient:
                 self._work.wait()
                 self._work.clear()
                 while parts := self._collect():
-                    sock.sendall(b"".join(parts))
+                    send(sock, b"".join(parts))
         except OSError as error:
             log.debug("writing to the agent failed: %s", error)
             # Shut the socket down, so that the greenlet that reads from it ends, too.
@@ -359,29 +361,11 @@ class AgentClient:
         if self._barriers.due:
             number = next(self._numbers)
             parts.append(protocol.frame(protocol.Barrier(number, self._barriers.begin(number))))
-        if self._unsent and (ids := self._take_unsent()):
-            parts.append(
-                protocol.frame(
-                    protocol.Propose(ids, [self._proposals[number].command for number in ids])
-                )
-            )
+        if self._proposals.unsent:
+            numbers, commands = self._proposals.take_unsent(time.monotonic())
+            if numbers:
+                parts.append(protocol.frame(protocol.Propose(numbers, commands)))
         return parts
-
-    def _take_unsent(self) -> list[int]:
-        ids: list[int] = []
-        size = taken = 0
-        now = time.monotonic()
-        for number in self._unsent:
-            if size >= FRAME_TARGET_BYTES:
-                break
-            taken += 1
-            if proposal := self._proposals.get(number):
-                proposal.sent = True
-                proposal.deadline = now + proposal.timeout
-                ids.append(number)
-                size += len(proposal.command)
-        del self._unsent[:taken]
-        return ids
 
     # -- receiving --
 
@@ -411,7 +395,7 @@ class AgentClient:
                 self._see_lease(path)
             case protocol.Status() | protocol.Members() | protocol.Reloaded():
                 if message.id in self._asked:
-                    wake(self._asked.pop(message.id).waiter, message)
+                    self._asked.pop(message.id).done(message)
             case protocol.Hello():
                 log.warning("the agent sent a second handshake")
 
@@ -432,8 +416,7 @@ class AgentClient:
 
     def _settle(self, message: protocol.Results) -> None:
         for number, result in zip(message.ids, message.results, strict=True):
-            if number in self._proposals:
-                wake(self._proposals.pop(number).waiter, result)
+            self._proposals.settle(number, result)
 
     def _passed(self, message: protocol.BarrierPassed) -> None:
         if self._barriers.settle(message.id, message):
@@ -442,17 +425,17 @@ class AgentClient:
             self._resuming = 0
             tell(self.on_changed, protocol.Changed(message.index, [], [], everything=True))
         elif message.id in self._asked:
-            wake(self._asked.pop(message.id).waiter, message)
+            self._asked.pop(message.id).done(message)
 
     def _fail(self, number: int, error: BackendError) -> None:
-        if number in self._proposals:
-            wake(self._proposals.pop(number).waiter, error)
-        elif self._barriers.settle(number, error):
+        if self._proposals.settle(number, error):
+            return
+        if self._barriers.settle(number, error):
             self._work.set()
         elif number == self._resuming:
             self._resume_watch()
         elif number in self._asked:
-            wake(self._asked.pop(number).waiter, error)
+            self._asked.pop(number).done(error)
 
     def _lost(self) -> None:
         """The connection broke: raise errors for all sent writes, and queue the reads again."""
@@ -460,15 +443,9 @@ class AgentClient:
         self._lease = None
         self._frames.clear()
         self._resuming = 0
-        for number, proposal in list(self._proposals.items()):
-            if proposal.sent:
-                del self._proposals[number]
-                wake(
-                    proposal.waiter,
-                    OutcomeUnknown("the connection to the agent broke before the response"),
-                )
+        self._proposals.lost()
         for question in self._asked.values():
-            wake(question.waiter, NoLeader())
+            question.done(NoLeader())
         self._asked.clear()
         self._barriers.lost()
         self._state = msgspec.structs.replace(
@@ -484,15 +461,10 @@ class AgentClient:
             self._expire(time.monotonic())
 
     def _expire(self, now: float) -> None:
-        for number, proposal in [(n, p) for n, p in self._proposals.items() if p.deadline <= now]:
-            del self._proposals[number]
-            wake(
-                proposal.waiter,
-                OutcomeUnknown(LATE) if proposal.sent else RequestRejected(UNREACHABLE.reason),
-            )
+        self._proposals.expire(now, UNREACHABLE.reason)
         for number, question in [(n, q) for n, q in self._asked.items() if q.deadline <= now]:
             del self._asked[number]
-            wake(question.waiter, OutcomeUnknown(LATE))
+            question.done(OutcomeUnknown(LATE))
         self._barriers.expire(now)
         if self._barriers.due:
             self._work.set()

@@ -12,7 +12,7 @@ log = logging.getLogger(__name__)
 
 CONNECT_SECONDS = 1.0
 HANDSHAKE_SECONDS = 2.0
-RECEIVE_BYTES = 256 * 1024
+RECEIVE_BYTES = 64 * 1024
 
 
 def connect(path: str) -> tuple[Any, bytearray]:
@@ -68,6 +68,13 @@ def take_frame(buffer: bytearray) -> bytes | None:
     body = bytes(memoryview(buffer)[start:end])
     del buffer[:end]
     return body
+
+
+def send(sock: Any, data: bytes) -> None:
+    """Send all data. One ``send`` is usually enough, and is faster than gevent's ``sendall``."""
+    sent = sock.send(data)
+    if sent < len(data):
+        sock.sendall(memoryview(data)[sent:])
 
 
 def receive(sock: Any, buffer: bytearray) -> None:

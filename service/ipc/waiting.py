@@ -2,30 +2,48 @@
 gevent. :class:`service.ipc.client.AgentClient` uses this module, and manages the connection.
 """
 
-from dataclasses import dataclass, field
+from collections.abc import Callable
+from dataclasses import dataclass
 from itertools import chain
 from typing import Any
 
 import gevent.hub
 
-from service.errors import BackendError, OutcomeUnknown
+from service.errors import BackendError, OutcomeUnknown, RequestRejected
 
 LATE = "the agent did not answer in time"
+BROKEN = "the connection to the agent broke before the response"
+FRAME_TARGET_BYTES = 1024 * 1024
+IN_FLIGHT_BYTES_MAX = 128 * 1024 * 1024
 UNDER_WAY_MAX = 2
 """The largest number of barriers that are in progress at the same time. While the cluster confirms
 one barrier, the next one can already be sent. A third barrier would not make reads faster.
 """
 
 
-def wake(waiter: Any, value: Any) -> None:
-    """Resume a waiting request in the next iteration of the event loop. If ``value`` is an error,
-    the request raises this error. Otherwise ``value`` becomes the result of the request.
+Done = Callable[[Any], None]
+"""Receives the result of a request, or a :class:`~service.errors.BackendError`. It is called
+exactly once. It must not block, raise an exception, or begin another request.
+"""
+
+
+class Waiter:
+    """A :data:`Done` for a greenlet that waits.
+
+    :ivar get: waits, and then returns the result or raises the error.
     """
-    loop = gevent.hub.get_hub().loop
-    if isinstance(value, BackendError):
-        loop.run_callback(waiter.throw, value)
-    else:
-        loop.run_callback(waiter.switch, value)
+
+    __slots__ = ("_waiter", "get")
+
+    def __init__(self) -> None:
+        self._waiter: Any = gevent.hub.Waiter()
+        self.get: Callable[[], Any] = self._waiter.get
+
+    def __call__(self, outcome: Any) -> None:
+        """Resume the greenlet in the next iteration of the event loop."""
+        waiter = self._waiter
+        resume = waiter.throw if isinstance(outcome, BackendError) else waiter.switch
+        waiter.hub.loop.run_callback(resume, outcome)
 
 
 @dataclass(slots=True, eq=False)
@@ -40,7 +58,7 @@ class Proposal:
     command: bytes
     deadline: float
     timeout: float
-    waiter: Any = field(default_factory=gevent.hub.Waiter)
+    done: Done
     sent: bool = False
 
 
@@ -53,8 +71,79 @@ class Question:
     """
 
     deadline: float
-    waiter: Any = field(default_factory=gevent.hub.Waiter)
+    done: Done
     lease: bool = False
+
+
+class Proposals:
+    """The writes that wait to be sent, or wait for their results.
+
+    :ivar unsent: the numbers of the writes that have not been sent, in their order.
+    """
+
+    def __init__(self) -> None:
+        self.unsent: list[int] = []
+        self._by_number: dict[int, Proposal] = {}
+        self._bytes = 0
+
+    def add(self, number: int, proposal: Proposal) -> None:
+        """Queue a write.
+
+        :raises RequestRejected: when all writes together would be too large.
+        """
+        total = self._bytes + len(proposal.command)
+        if total > IN_FLIGHT_BYTES_MAX:
+            raise RequestRejected(
+                f"the writes in progress in this worker would exceed {IN_FLIGHT_BYTES_MAX} bytes"
+            )
+        self._bytes = total
+        self._by_number[number] = proposal
+        self.unsent.append(number)
+
+    def take_unsent(self, now: float) -> tuple[list[int], list[bytes]]:
+        """Mark the writes for one frame as sent, and return their numbers and commands."""
+        numbers, commands = [], []
+        size = taken = 0
+        for number in self.unsent:
+            if size >= FRAME_TARGET_BYTES:
+                break
+            taken += 1
+            if proposal := self._by_number.get(number):
+                proposal.sent = True
+                proposal.deadline = now + proposal.timeout
+                numbers.append(number)
+                commands.append(proposal.command)
+                size += len(proposal.command)
+        del self.unsent[:taken]
+        return numbers, commands
+
+    def settle(self, number: int, outcome: bytes | BackendError) -> bool:
+        """Complete a write.
+
+        :returns: whether a write with this number was waiting.
+        """
+        proposal = self._by_number.pop(number, None)
+        if proposal is None:
+            return False
+        self._bytes -= len(proposal.command)
+        proposal.done(outcome)
+        return True
+
+    def lost(self) -> None:
+        """After the connection has broken, fail the writes that were sent."""
+        for number, proposal in list(self._by_number.items()):
+            if proposal.sent:
+                self.settle(number, OutcomeUnknown(BROKEN))
+
+    def expire(self, now: float, why_unsent: str) -> None:
+        """Fail the writes whose deadline has passed.
+
+        :param why_unsent: the error text for a write that was never sent.
+        """
+        for number, proposal in [(n, p) for n, p in self._by_number.items() if p.deadline <= now]:
+            self.settle(
+                number, OutcomeUnknown(LATE) if proposal.sent else RequestRejected(why_unsent)
+            )
 
 
 class Barriers:
@@ -98,7 +187,7 @@ class Barriers:
         """
         questions = self._under_way.pop(number, None)
         for question in questions or ():
-            wake(question.waiter, outcome)
+            question.done(outcome)
         return questions is not None
 
     def lost(self) -> None:
@@ -114,7 +203,7 @@ class Barriers:
         """
         for question in chain(self._gathering, *self._under_way.values()):
             if question.deadline <= now:
-                wake(question.waiter, OutcomeUnknown(LATE))
+                question.done(OutcomeUnknown(LATE))
         self._gathering = [question for question in self._gathering if question.deadline > now]
         kept = {
             number: [question for question in questions if question.deadline > now]
@@ -126,5 +215,5 @@ class Barriers:
         """Fail all reads."""
         self.lost()
         for question in self._gathering:
-            wake(question.waiter, error)
+            question.done(error)
         self._gathering = []

@@ -5,8 +5,8 @@ Every result has three parts from the same moment: the rows, the index that Cons
 with them, and the applied index. The applied index shows the caller whether the state was new
 enough for the request.
 
-Only the thread of the worker's event loop calls :meth:`Reader.get`. This method uses one
-connection, and always reads the complete result of a statement. If it read only a part of the
+Only the thread of the worker's event loop calls :meth:`Reader.get` and :meth:`Reader.versions`.
+They use one connection, and always read the complete result of a statement. With only a part of the
 result, the read transaction would stay open, and later reads on the connection would miss
 acknowledged writes. Any thread may call the other methods, because they use other connections.
 """
@@ -26,7 +26,7 @@ from service.domain.entries import Row, Session
 from service.domain.keys import after_folded, fold, upper_bound
 from service.domain.txn import Outcome, evaluate
 from service.errors import StateUnreadable
-from service.store import engine, files, session_rows, statements
+from service.store import acl_rows, engine, files, session_rows, statements
 from service.store.schema import to_unsigned
 from service.store.txn_reads import Moment
 
@@ -169,6 +169,14 @@ class Reader:
             if row is not None and row[2] == 0:
                 return _found(row)
         return self._retry(connections, lambda opened: _point_read(opened, key))
+
+    def versions(self) -> tuple[int, int]:
+        """Return the applied index, and the index of the ACL's last change. This takes a few
+        microseconds.
+
+        :raises StateUnreadable: when the state can't be opened or read.
+        """
+        return self._retry(self._connections, _versions)
 
     def list(self, prefix: bytes, *, seconds_max: float = 30.0) -> Listing:
         """Read all keys with the prefix, and their values.
@@ -322,6 +330,14 @@ def _point_read(opened: _Connections, key: bytes) -> Found:
     if row is None or row[2] != 0:
         raise _Superseded(f"{opened.path} was replaced by a newer state file")
     return _found(row)
+
+
+def _versions(opened: _Connections) -> tuple[int, int]:
+    row: tuple[int, int] | None
+    row = opened.point.execute(statements.VERSIONS, (acl_rows.TABLE,)).fetchone()
+    if row is None:
+        raise _Superseded(f"{opened.path} was replaced by a newer state file")
+    return row
 
 
 def _found(columns: tuple[Any, ...]) -> Found:

@@ -190,6 +190,10 @@ statement reads them.
 """
 
 META = "SELECT applied_index, applied_term, kv_index, superseded_by FROM meta WHERE id = 1"
+VERSIONS = (
+    "SELECT applied_index, coalesce((SELECT modify_index FROM table_indexes WHERE name = ?), 0)"
+    " FROM meta WHERE id = 1 AND superseded_by = 0"
+)
 SET_APPLIED_INDEX = "UPDATE meta SET applied_index = ? WHERE id = 1"
 SET_META = (
     "UPDATE meta SET applied_index = ?, applied_term = ?, kv_index = max(kv_index, ?) WHERE id = 1"

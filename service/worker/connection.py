@@ -1,7 +1,7 @@
 """Serves one client connection: one request after another, in the order in which they arrive.
 
-Each connection has its own greenlet and I/O watchers, but no timers. :mod:`service.worker.watch`
-finds slow clients by the connection's state and the time of its last progress.
+:mod:`service.worker.channel` receives and sends the bytes. :mod:`service.worker.short_path` serves
+the simplest requests. This module serves all other requests, in the greenlet of the connection.
 
 After an invalid request, the server sends an error response. For a short time, the server then
 discards further data from the client, and only then closes the connection. If the server closed the
@@ -23,11 +23,9 @@ request.
 
 import io
 import logging
-import socket
 import time
 from collections.abc import Mapping
 from dataclasses import replace
-from enum import IntEnum
 from http import HTTPStatus
 from typing import Any
 
@@ -35,98 +33,35 @@ import gevent
 
 from service.worker import parser
 from service.worker.body import PIECE_BYTES, Body, BodyBroken, Decoder, decoder
+from service.worker.channel import ANSWERING, BODY, HEAD, HEAD_BYTES, ClientGone
 from service.worker.parser import Fields, Head, Refused
-from service.worker.response import CONTINUE, Complete, Response, refusal
+from service.worker.response import CONTINUE, FAILED, Complete, Response, refusal
 from service.worker.shared import Service
+from service.worker.short_path import ShortPathChannel
 
 log = logging.getLogger(__name__)
 
-HEAD_BYTES = 16 * 1024
-"""The number of bytes to read at once. Most requests are shorter."""
 WHOLE_BODY_BYTES_MAX = 64 * 1024
 """The largest body that is read completely before the application is called. The application
 receives longer bodies as a stream.
 """
-BYTES_PER_SECOND_MIN = 1024
-"""The lowest speed for sending a body or reading a response, in bytes per second. The watch
-disconnects clients that are slower than this for too long.
-"""
-
-_READ, _WRITE = 1, 2
-_FAILED = refusal(HTTPStatus.INTERNAL_SERVER_ERROR)
 
 
-class State(IntEnum):
-    """The state of a connection."""
-
-    IDLE = 0
-    HEAD = 1
-    BODY = 2
-    ANSWERING = 3
-    SENDING = 4
-    ENDING = 5
-
-
-# These names make the code faster: an access such as ``State.IDLE`` takes as long as a call of a
-# small function.
-_IDLE, _HEAD, _BODY, _ANSWERING, _SENDING, _ENDING = State
-
-
-class ClientGone(Exception):
-    """The client has closed the connection."""
-
-
-class Connection:
+class Connection(ShortPathChannel):
     """Serves one client; see the module's docstring.
 
     :param sock: a gevent socket. The connection closes this socket at the end.
     :param environ: the part of WSGI's environment that is the same for all requests of the
         connection.
-    :ivar state: the current state of the connection.
-    :ivar since: the time of the last progress, on the monotonic clock.
-    :ivar watched: whether :mod:`service.worker.watch` will report a disconnection of the client.
-    :ivar greenlet: the greenlet that serves the connection.
     """
 
-    __slots__ = (
-        "_buffer",
-        "_environ",
-        "_hub",
-        "_lag_seconds",
-        "_overdue",
-        "_parked",
-        "_readable",
-        "_reads",
-        "_service",
-        "_sock",
-        "_writable",
-        "greenlet",
-        "since",
-        "state",
-        "watched",
-    )
+    __slots__ = ("_buffer", "_environ", "_lag_seconds")
 
     def __init__(self, service: Service, sock: Any, environ: Mapping[str, Any]) -> None:
-        self._service = service
-        self._sock = sock
+        super().__init__(service, sock)
         self._environ = environ
-        self._hub: Any = gevent.get_hub()
-        self._readable: Any = self._hub.loop.io(sock.fileno(), _READ)
-        self._writable: Any = None
-        self._reads = self._parked = False
         self._buffer = b""
-        self._overdue: HTTPStatus | None = None
         self._lag_seconds = 0.0
-        self.greenlet: Any = gevent.getcurrent()
-        self.state = _IDLE
-        self.since = time.monotonic()
-        self.watched = False
-        sock.setblocking(False)
-
-    def fileno(self) -> int:
-        """The file descriptor."""
-        number: int = self._sock.fileno()
-        return number
 
     def serve(self) -> None:
         """Serve requests until the connection ends."""
@@ -145,10 +80,6 @@ class Connection:
                 self._service.finished(self)
             self._close()
 
-    def end_reading(self) -> None:
-        """Stop reading from the client. Requests that have already arrived are still served."""
-        self._shut(socket.SHUT_RD)
-
     def give_way(self, *, refuse: bool) -> None:
         """End the connection after its next response.
 
@@ -161,25 +92,6 @@ class Connection:
 
         self._service = replace(self._service, is_last=lambda: True, admit=admit)
 
-    def cut(self, status: HTTPStatus = HTTPStatus.REQUEST_TIMEOUT) -> None:
-        """End the connection because the client is too slow. If only a part of a request has
-        arrived, the client gets an error response with ``status``.
-        """
-        self._overdue = status
-        self._shut(socket.SHUT_RDWR if self.state in (_SENDING, _ENDING) else socket.SHUT_RD)
-
-    def _shut(self, how: int) -> None:
-        try:
-            self._sock.shutdown(how)
-        except OSError as error:
-            log.debug("the connection to a client was already closed: %s", error)
-
-    def _close(self) -> None:
-        self._readable.close()
-        if self._writable is not None:
-            self._writable.close()
-        self._sock.close()
-
     # -- requests --
 
     def _next_head(self) -> bytes | None:
@@ -188,8 +100,7 @@ class Connection:
         if data:
             gevent.sleep(0)  # pipelined requests must not delay other clients
         else:
-            self.state, self.since = _IDLE, time.monotonic()
-            data = self._receive(HEAD_BYTES)
+            data = self._await_request()
             if not data:
                 return None
         end = data.find(b"\r\n\r\n")
@@ -209,7 +120,7 @@ class Connection:
             removed. Empty if the client disconnects before the head is complete.
         """
         gathered, searched, begun = bytearray(data), 0, False
-        self.state, self.since = _HEAD, time.monotonic()
+        self.state, self.since = HEAD, time.monotonic()
         while True:
             if not begun and len(gathered) >= 2:
                 begun = True
@@ -232,16 +143,17 @@ class Connection:
         :param raw: the request line and the headers, before they are parsed.
         :returns: whether another request may follow on the connection.
         """
-        self.state, self.since = _ANSWERING, time.monotonic()
-        service, recalled = self._service, None
+        self.state, self.since = ANSWERING, time.monotonic()
+        service = self._service
+        recalled, self._recalled = self._recalled, None
         if service.admit is not None:
             service.admit(raw)
-        if service.recall is not None:
+        if recalled is None and service.recall is not None:
             try:
                 recalled = service.recall(raw)
             except Exception:
                 log.exception("a request failed")
-                return self._send_last(_FAILED)
+                return self._send_last(FAILED)
             if isinstance(recalled, Complete):
                 if log.isEnabledFor(logging.DEBUG):
                     _tell(*raw.decode("latin-1").split(" ", 2)[:2])
@@ -273,7 +185,7 @@ class Connection:
             data = answer.to_bytes(service.date, head.minor, keeps=keeps)
         except Exception:
             log.exception("a request failed")
-            return self._send_last(_FAILED)
+            return self._send_last(FAILED)
         self._send(data)
         return keeps or self._end(head)
 
@@ -298,7 +210,7 @@ class Connection:
             log.exception("a request failed")
             # If a part of the response was already sent, don't send an error response, because the
             # client would read it as the rest of the first response.
-            return not response.started and self._send_last(_FAILED)
+            return not response.started and self._send_last(FAILED)
         if isinstance(body, bytes):
             return response.keeps or self._end(head)
         if not response.keeps:
@@ -383,108 +295,15 @@ class Connection:
         """Return the next data of a body. Return empty bytes if the client has closed the
         connection or is too slow.
         """
-        self.state, self.since = _BODY, time.monotonic() - self._lag_seconds
+        self.state, self.since = BODY, time.monotonic() - self._lag_seconds
         data = self._receive(PIECE_BYTES)
         self._credit(len(data))
         now = time.monotonic()
         # Count only the time during reads as the client's delay, not the time between two reads, in
         # which the application works.
         self._lag_seconds = now - self.since
-        self.state, self.since = _ANSWERING, now
+        self.state, self.since = ANSWERING, now
         return data
-
-    # -- the socket --
-
-    def _receive(self, size: int) -> bytes:
-        """Return the next data from the client. Return empty bytes if the client has closed the
-        connection or is too slow.
-        """
-        while not self._overdue:
-            self._await_data()
-            try:
-                data: bytes = self._sock.recv(size)
-            except BlockingIOError:
-                continue
-            except OSError as error:
-                raise ClientGone(str(error)) from error
-            else:
-                return data
-        return b""
-
-    def _await_data(self) -> None:
-        """Wait until the client has sent data or has closed the connection. The I/O watcher stays
-        active between requests, because starting it again would cost a system call.
-        """
-        if not self._reads:
-            self._reads = True
-            self._readable.start(self._data_arrived)
-        self._parked = True
-        try:
-            self._hub.switch()
-        finally:
-            self._parked = False
-
-    def _data_arrived(self) -> None:
-        """Resume the greenlet that waits for data. The event loop calls this method repeatedly
-        until the data have been read.
-        """
-        if self._parked:
-            self._parked = False
-            self.greenlet.switch()
-        else:
-            self._reads = False
-            self._readable.stop()
-
-    def _send(self, data: bytes) -> None:
-        try:
-            sent = self._sock.send(data)
-        except BlockingIOError:
-            sent = 0
-        except OSError as error:
-            raise ClientGone(str(error)) from error
-        if sent < len(data):
-            self._send_rest(memoryview(data)[sent:])
-
-    def _send_rest(self, data: memoryview) -> None:
-        if self._writable is None:
-            self._writable = self._hub.loop.io(self._sock.fileno(), _WRITE)
-        before = self.state
-        self.state, self.since = _SENDING, time.monotonic()
-        while data:
-            self._hub.wait(self._writable)
-            try:
-                sent = self._sock.send(data)
-            except BlockingIOError:
-                continue
-            except OSError as error:
-                raise ClientGone(str(error)) from error
-            self._credit(sent)
-            data = data[sent:]
-        self.state, self.since = before, time.monotonic()
-
-    def _send_last(self, data: bytes) -> bool:
-        """Send the last data, and tell the client that no more data will follow. Then wait until
-        the client closes the connection.
-
-        :returns: always False, because no further request may follow.
-        """
-        self._overdue = None
-        try:
-            if data:
-                self._send(data)
-            self.state, self.since = _ENDING, time.monotonic()
-            self._shut(socket.SHUT_WR)
-            while self._receive(PIECE_BYTES):
-                pass
-        except ClientGone as gone:
-            log.debug("a client has disconnected: %s", gone)
-        return False
-
-    def _credit(self, count: int) -> None:
-        """Give the client more time, because it has received or sent ``count`` bytes. The
-        additional time is what these bytes take at the lowest allowed speed.
-        """
-        self.since = min(time.monotonic(), self.since + count / BYTES_PER_SECOND_MIN)
 
 
 def _tell(method: str, target: str) -> None:

@@ -12,7 +12,8 @@ from typing import Any
 import gevent
 from gunicorn.http.wsgi import base_environ
 
-from service.worker.connection import Connection, State
+from service.worker.channel import State
+from service.worker.connection import Connection
 from service.worker.drain import DrainingWorker
 from service.worker.https import TlsSocket
 from service.worker.shared import Service

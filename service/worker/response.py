@@ -93,10 +93,11 @@ class Complete:
     :param status: the status code with the reason phrase, such as ``200 OK``.
     :param headers: all headers, including ``Content-Length``.
     :ivar status: the status code with the reason phrase, as bytes.
+    :ivar lines: the encoded header lines.
     :raises AnswerInvalid: when clients could misinterpret a header.
     """
 
-    __slots__ = ("_lines", "body", "status")
+    __slots__ = ("body", "lines", "status")
 
     def __init__(self, status: str, headers: Headers, body: bytes) -> None:
         self.body = body
@@ -104,12 +105,21 @@ class Complete:
         lines = "".join([f"{name}: {value}\r\n" for name, value in headers])
         if lines.count("\n") != len(headers) or lines.count("\r") != len(headers):
             raise AnswerInvalid("a header contains a line break")
-        self._lines = lines.encode("latin-1")
+        self.lines = lines.encode("latin-1")
 
     @property
     def bytes_kept(self) -> int:
         """The approximate size of this object in memory."""
-        return len(self.body) + len(self._lines) + 300
+        return len(self.body) + len(self.lines) + 300
+
+    def replacing(self, old: bytes, new: bytes) -> "Complete":
+        """Return a copy in which ``new`` replaces the first ``old`` in the header lines. This is
+        faster than creating a response. ``new`` is not checked, so it must not come from a client.
+        """
+        copy = object.__new__(Complete)
+        copy.body, copy.status = self.body, self.status
+        copy.lines = self.lines.replace(old, new, 1)
+        return copy
 
     def to_bytes(self, date: Date, minor: int, *, keeps: bool) -> bytes:
         """The bytes to send."""
@@ -119,7 +129,7 @@ class Complete:
             self.status,
             date.lines(),
             connection,
-            self._lines,
+            self.lines,
             self.body,
         )
 
@@ -138,6 +148,8 @@ def refusal(status: HTTPStatus) -> bytes:
 
 # Python versions before 3.13 have another reason phrase for this status.
 _PHRASES = {HTTPStatus.REQUEST_URI_TOO_LONG: "URI Too Long"}
+FAILED = refusal(HTTPStatus.INTERNAL_SERVER_ERROR)
+"""The response if the application raises an exception."""
 
 
 class Response:

@@ -26,11 +26,13 @@ class Service:
     date: Date = field(default_factory=Date)
     fast: Callable[[str, str, Mapping[str, str], bytes, Any], Complete | None] | None = None
     recall: Callable[[bytes], Any] | None = None
+    take: Callable[[bytes, Any], Any] | None = None
     admit: Callable[[bytes], None] | None = None
 
     def __post_init__(self) -> None:
         self.fast = getattr(self.application, "fast", None)
         self.recall = getattr(self.application, "recall", None)
+        self.take = getattr(self.application, "take", None)
 
     def is_essential(self, head: bytes) -> bool:
         """Whether a request must be served at every limit. The application decides this with its

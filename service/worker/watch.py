@@ -25,7 +25,8 @@ from typing import Any
 
 import gevent
 
-from service.worker.connection import Connection, State
+from service.worker.channel import State
+from service.worker.connection import Connection
 from service.worker.shared import client_of
 
 log = logging.getLogger(__name__)

@@ -87,8 +87,8 @@ class Resolver:
         :raises RequestRefused: when the token does not exist or has expired.
         :raises StateUnreadable: when the state can't be opened or read.
         """
-        indexes, looked_at = self._state.tables(acl_rows.indexes)
-        self._forget_unless((self._state.generation(), indexes.get(acl_rows.TABLE, 0)))
+        looked_at, changed_at = self._state.versions()
+        self._forget_unless((self._state.generation(), changed_at))
         known = self._known.get(secret)
         if known is not None:
             authorizer, expires_ns = known

@@ -12,7 +12,7 @@ from service.domain.commands import KvPut, encode
 from service.domain.results import decode
 from service.errors import BackendError, NoLeader, OutcomeUnknown, RequestFailed, RequestRejected
 from service.ipc import client as module
-from service.ipc import protocol
+from service.ipc import protocol, waiting
 from service.ipc.client import AgentClient
 from service.ipc.waiting import UNDER_WAY_MAX
 
@@ -85,7 +85,7 @@ def test_too_much_under_way(worker: Any, monkeypatch: pytest.MonkeyPatch) -> Non
     """What is in flight is bounded; what is above is refused at once, and there is room again
     afterwards.
     """
-    monkeypatch.setattr(module, "IN_FLIGHT_BYTES_MAX", 1000)
+    monkeypatch.setattr(waiting, "IN_FLIGHT_BYTES_MAX", 1000)
     worker.agent.mute = True
     first = gevent.spawn(outcome, worker.client.propose, put("a", b"x" * 900), timeout=0.05)
     gevent.sleep(0)
@@ -330,7 +330,7 @@ def test_waiting_for_the_agent_has_a_limit_of_its_own(
     apart.agent.mute = True
     apart.agent.start()
     apart.until(lambda: apart.agent.received(protocol.Propose))
-    assert apart.client._proposals[2].deadline > module.time.monotonic() + 50
+    assert apart.client._proposals._by_number[2].deadline > module.time.monotonic() + 50
     apart.agent.drop()
     apart.until(proposal.ready)
     assert isinstance(proposal.value, OutcomeUnknown)

@@ -3,7 +3,7 @@ somebody who may not have them.
 """
 
 import json
-from types import MappingProxyType
+from types import MappingProxyType, SimpleNamespace
 from typing import Any
 
 import pytest
@@ -58,7 +58,7 @@ def based_on(asked: bytes, connection: int) -> Basis:
 
 def make_cache() -> ResponseCache:
     """A cache for requests that all need the first entry."""
-    return ResponseCache(lambda _freshness, _place: 1, lambda *_: None)
+    return ResponseCache(SimpleNamespace(known=lambda *_: 1), None, lambda *_: None)
 
 
 @pytest.fixture
@@ -242,11 +242,11 @@ def test_absence_and_listings_are_kept_too(
 
 @pytest.mark.parametrize(
     "uri",
-    ["/v1/kv/a?stale", "/v1/kv/a?consistency=available", "/v1/kv/a?consistency=stale&max_stale=1h"],
+    ["/v1/kv/a?consistency=available", "/v1/kv/a?consistency=stale&max_stale=1h"],
 )
 @pytest.mark.usefixtures("page")
 def test_what_may_be_old_is_read(worker: Any, reads: list[bytes], uri: str) -> None:
-    """Who takes what this node has gets what it has now, never something older."""
+    """The response depends on the time since the last contact, so it is not cached."""
     for _ in range(4):
         get(worker, uri)
     assert len(reads) == 4

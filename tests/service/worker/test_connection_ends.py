@@ -15,7 +15,8 @@ import pytest
 
 sys.path.insert(0, str(Path(__file__).parents[3]))
 
-from service.worker.connection import Connection, State
+from service.worker.channel import State
+from service.worker.connection import Connection
 from service.worker.gunicorn_worker import Worker
 from service.worker.response import Complete
 from service.worker.watch import SLOW_SECONDS, Watch

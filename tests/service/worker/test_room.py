@@ -21,7 +21,7 @@ sys.path.insert(0, str(Path(__file__).parents[3]))
 
 from service.api.fastpath import FastPath
 from service.worker import drain, watch
-from service.worker.connection import State
+from service.worker.channel import State
 from service.worker.gunicorn_worker import Worker
 from tests.service.worker.serving import PATIENCE_SECONDS, Application, Own, exchange
 

@@ -1,0 +1,215 @@
+"""Receives and sends the bytes of one client connection, and records the client's progress.
+
+Each connection has its own greenlet and I/O watchers, but no timers. :mod:`service.worker.watch`
+finds slow clients by the connection's state and the time of its last progress.
+"""
+
+import logging
+import socket
+import time
+from enum import IntEnum
+from http import HTTPStatus
+from typing import Any
+
+import gevent
+import gevent.socket
+
+from service.worker.body import PIECE_BYTES
+
+log = logging.getLogger(__name__)
+
+HEAD_BYTES = 16 * 1024
+"""The number of bytes to read at once. Most requests are shorter."""
+BYTES_PER_SECOND_MIN = 1024
+"""The lowest speed for sending a body or reading a response, in bytes per second. The watch
+disconnects clients that are slower than this for too long.
+"""
+
+_READ, _WRITE = 1, 2
+
+
+class State(IntEnum):
+    """The state of a connection."""
+
+    IDLE = 0
+    HEAD = 1
+    BODY = 2
+    ANSWERING = 3
+    SENDING = 4
+    ENDING = 5
+
+
+# These names make the code faster: an access such as ``State.IDLE`` takes as long as a call of a
+# small function.
+IDLE, HEAD, BODY, ANSWERING, SENDING, ENDING = State
+
+
+class ClientGone(Exception):
+    """The client has closed the connection."""
+
+
+class Channel:
+    """The socket of one client; see the module's docstring.
+
+    :param sock: a gevent socket or a :class:`~service.worker.https.TlsSocket`.
+    :ivar state: the current state of the connection.
+    :ivar since: the time of the last progress, on the monotonic clock.
+    :ivar watched: whether :mod:`service.worker.watch` will report a disconnection of the client.
+    :ivar greenlet: the greenlet that serves the connection.
+    """
+
+    __slots__ = (
+        "_hub",
+        "_io",
+        "_overdue",
+        "_parked",
+        "_readable",
+        "_reads",
+        "_sock",
+        "_writable",
+        "greenlet",
+        "since",
+        "state",
+        "watched",
+    )
+
+    def __init__(self, sock: Any) -> None:
+        self._sock = sock
+        # This class waits by itself, so it can bypass gevent's slower wrapper of a plain socket.
+        self._io = getattr(sock, "_sock", sock) if type(sock) is gevent.socket.socket else sock
+        self._hub: Any = gevent.get_hub()
+        self._readable: Any = self._hub.loop.io(sock.fileno(), _READ)
+        self._writable: Any = None
+        self._reads = self._parked = False
+        self._overdue: HTTPStatus | None = None
+        self.greenlet: Any = gevent.getcurrent()
+        self.state = IDLE
+        self.since = time.monotonic()
+        self.watched = False
+        sock.setblocking(False)
+
+    def fileno(self) -> int:
+        """The file descriptor."""
+        number: int = self._sock.fileno()
+        return number
+
+    def end_reading(self) -> None:
+        """Stop reading from the client. Requests that have already arrived are still served."""
+        self._shut(socket.SHUT_RD)
+
+    def cut(self, status: HTTPStatus = HTTPStatus.REQUEST_TIMEOUT) -> None:
+        """End the connection because the client is too slow. If only a part of a request has
+        arrived, the client gets an error response with ``status``.
+        """
+        self._overdue = status
+        self._shut(socket.SHUT_RDWR if self.state in (SENDING, ENDING) else socket.SHUT_RD)
+
+    def _shut(self, how: int) -> None:
+        try:
+            self._sock.shutdown(how)
+        except OSError as error:
+            log.debug("the connection to a client was already closed: %s", error)
+
+    def _close(self) -> None:
+        self._readable.close()
+        if self._writable is not None:
+            self._writable.close()
+        self._sock.close()
+
+    def _receive(self, size: int) -> bytes:
+        """Return the next data from the client. Return empty bytes if the client has closed the
+        connection or is too slow.
+        """
+        while not self._overdue:
+            self._await_data()
+            if (data := self._read(size)) is not None:
+                return data
+        return b""
+
+    def _read(self, size: int) -> bytes | None:
+        """Read without waiting. Return None if there are no data yet."""
+        try:
+            data: bytes = self._io.recv(size)
+        except BlockingIOError:
+            return None
+        except OSError as error:
+            raise ClientGone(str(error)) from error
+        return data
+
+    def _await_data(self) -> None:
+        """Wait until the client has sent data or has closed the connection. The I/O watcher stays
+        active between requests, because starting it again would cost a system call.
+        """
+        if not self._reads:
+            self._start_reading()
+        self._parked = True
+        try:
+            self._hub.switch()
+        finally:
+            self._parked = False
+
+    def _start_reading(self) -> None:
+        self._reads = True
+        self._readable.start(self._data_arrived)
+
+    def _data_arrived(self) -> None:
+        """Resume the greenlet that waits for data. The event loop calls this method repeatedly
+        until the data have been read.
+        """
+        if self._parked:
+            self._parked = False
+            self.greenlet.switch()
+        else:
+            self._reads = False
+            self._readable.stop()
+
+    def _send(self, data: bytes) -> None:
+        try:
+            sent = self._io.send(data)
+        except BlockingIOError:
+            sent = 0
+        except OSError as error:
+            raise ClientGone(str(error)) from error
+        if sent < len(data):
+            self._send_rest(memoryview(data)[sent:])
+
+    def _send_rest(self, data: memoryview) -> None:
+        if self._writable is None:
+            self._writable = self._hub.loop.io(self._sock.fileno(), _WRITE)
+        before = self.state
+        self.state, self.since = SENDING, time.monotonic()
+        while data:
+            self._hub.wait(self._writable)
+            try:
+                sent = self._io.send(data)
+            except BlockingIOError:
+                continue
+            except OSError as error:
+                raise ClientGone(str(error)) from error
+            self._credit(sent)
+            data = data[sent:]
+        self.state, self.since = before, time.monotonic()
+
+    def _send_last(self, data: bytes) -> bool:
+        """Send the last data, and tell the client that no more data will follow. Then wait until
+        the client closes the connection.
+
+        :returns: always False, because no further request may follow.
+        """
+        self._overdue = None
+        try:
+            if data:
+                self._send(data)
+            self.state, self.since = ENDING, time.monotonic()
+            self._shut(socket.SHUT_WR)
+            while self._receive(PIECE_BYTES):
+                pass
+        except ClientGone as gone:
+            log.debug("a client has disconnected: %s", gone)
+        return False
+
+    def _credit(self, count: int) -> None:
+        """Give the client more time, because it has received or sent ``count`` bytes. The
+        additional time is what these bytes take at the lowest allowed speed.
+        """
+        self.since = min(time.monotonic(), self.since + count / BYTES_PER_SECOND_MIN)

@@ -1,0 +1,162 @@
+"""Serves simple requests in callbacks of the event loop, while the connection's greenlet sleeps.
+
+When data arrive on an idle connection, the server offers them to the application's method
+``take(data, caller)``, if the application has one. This method never blocks. It accepts the data
+only if they are exactly one HTTP/1.1 request after which the connection stays open. It returns:
+
+* a :class:`~service.worker.response.Complete`, which the server sends at once;
+* :data:`PENDING`, if the response follows through :meth:`Caller.later`;
+* anything else to decline. The greenlet then serves the same data in the normal way. A value other
+  than None replaces the result of ``recall`` (see :mod:`service.worker.connection`).
+
+The greenlet also does everything that must wait: it sends the rest of a response to a slow client,
+and it ends the connection. While the worker is at a limit or logs each request, it offers nothing.
+
+Without this module, the responses would be the same. But each request would need two or four
+switches between greenlets; see decision 43.
+"""
+
+import logging
+from collections.abc import Callable
+from functools import partial
+from time import monotonic
+from typing import Any, Protocol
+
+from gevent import getcurrent
+
+from service.worker.channel import ANSWERING, HEAD_BYTES, IDLE, Channel
+from service.worker.response import FAILED, Complete
+from service.worker.shared import Service
+
+log = logging.getLogger(__name__)
+
+PENDING = object()
+
+Step = Callable[[], bytes | None]
+"""Work for the greenlet. A step returns the data of a request, None to wait for the next request,
+or empty bytes to end the connection.
+"""
+
+
+class Caller(Protocol):
+    """The application's view of a connection on the short path.
+
+    :ivar since: the time at which the request arrived, on the monotonic clock.
+    """
+
+    since: float
+
+    def later(self, conclude: Callable[[Any], Any]) -> Callable[[Any], None]:
+        """Return a callback that completes a pending request. The callback never blocks, and must
+        be called exactly once, after ``take`` has returned.
+
+        :param conclude: gets the argument of the callback. Like ``take``, it returns the response
+            or declines. It may decline only if the request has had no effect.
+        """
+
+
+class ShortPathChannel(Channel):
+    """A channel that offers requests to the application; see the module's docstring."""
+
+    __slots__ = ("_recalled", "_request", "_service", "_step")
+
+    def __init__(self, service: Service, sock: Any) -> None:
+        super().__init__(sock)
+        self._service = service
+        self._request = b""
+        self._recalled: Any = None
+        self._step: Step | None = None
+
+    def later(self, conclude: Callable[[Any], Any]) -> Callable[[Any], None]:
+        """See :meth:`Caller.later`."""
+        return partial(self._consult, conclude)
+
+    # -- in the greenlet --
+
+    def _await_request(self) -> bytes:
+        """Wait for a request that the short path does not serve, and return its first data. Return
+        empty bytes if the connection must end.
+        """
+        while not self._overdue:
+            if self.state is not IDLE:
+                self.state, self.since = IDLE, monotonic()
+            self._await_data()
+            step, self._step = self._step, None
+            data = self._read(HEAD_BYTES) if step is None else step()
+            if data is not None:
+                return data
+        return b""
+
+    def _end_with(self, data: bytes) -> bytes:
+        self._send_last(data)
+        return b""
+
+    # -- in callbacks, which must not block --
+
+    def _data_arrived(self) -> None:
+        service = self._service
+        if (
+            self.state is not IDLE
+            or self._overdue
+            or service.take is None
+            or service.admit is not None
+            or log.isEnabledFor(logging.DEBUG)
+        ):
+            super()._data_arrived()
+            return
+        try:
+            data = self._read(HEAD_BYTES)
+        except Exception as error:  # noqa: BLE001 - the greenlet handles it
+            self.greenlet.throw(error)
+            return
+        if data is not None:
+            # Further data must not wake the greenlet, because responses must keep their order.
+            self._parked = False
+            self._request, self.state, self.since = data, ANSWERING, monotonic()
+            self._consult(service.take, data, self)
+
+    def _consult(self, function: Callable[..., Any], *arguments: Any) -> None:
+        """Call a function of the application, and act on its result."""
+        try:
+            result = function(*arguments)
+        except Exception:
+            log.exception("a request failed")
+            self._hand_over(partial(self._end_with, FAILED))
+            return
+        if result is PENDING:
+            return
+        request, self._request = self._request, b""
+        if isinstance(result, Complete):
+            self._respond(result)
+        else:
+            self._recalled = result
+            self._hand_over(partial(bytes, request))
+
+    def _respond(self, response: Complete) -> None:
+        service = self._service
+        if self.watched:
+            service.finished(self)
+        if service.is_last():
+            self._hand_over(
+                partial(self._end_with, response.to_bytes(service.date, 1, keeps=False))
+            )
+            return
+        data = response.to_bytes(service.date, 1, keeps=True)
+        try:
+            sent = self._io.send(data)
+        except OSError:
+            sent = 0  # the greenlet tries again, and handles the error
+        if sent < len(data):
+            self._hand_over(partial(self._send_rest, memoryview(data)[sent:]))
+            return
+        self._parked, self.state, self.since = True, IDLE, monotonic()
+        if not self._reads:
+            self._start_reading()
+
+    def _hand_over(self, step: Step) -> None:
+        """Let the greenlet continue with a step."""
+        self._step = step
+        if getcurrent() is self._hub:
+            self.greenlet.switch()
+        else:
+            self._hub.loop.run_callback(self.greenlet.switch)

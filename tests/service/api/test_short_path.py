@@ -1,0 +1,358 @@
+"""Plain writes and cached reads on the short path, through the real web server."""
+
+import logging
+import re
+import socket
+import sys
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from random import Random
+from typing import Any
+
+import pytest
+from acl_keeper import Keeper
+
+from service.api import plain_writes
+from service.domain.results import WriteResult, encode
+from service.ipc import protocol, waiting
+from service.ipc.page import LeasePage
+from service.worker.channel import State
+from service.worker.watch import Watch
+from tests.service.worker.serving import DATE, Own, connected, exchange, receive_all
+
+FAR = 2**62
+NUMBERS = re.compile(rb'(Index: |ETag: ")\d+')
+
+
+def put(key: str = "a", value: bytes = b"v", *lines: str) -> bytes:
+    """The bytes of a PUT."""
+    head = [f"PUT /v1/kv/{key} HTTP/1.1", "Host: x", f"Content-Length: {len(value)}", *lines]
+    return "\r\n".join([*head, "", ""]).encode() + value
+
+
+def get(key: str = "a?raw", *lines: str) -> bytes:
+    """The bytes of a GET."""
+    return "\r\n".join([f"GET /v1/kv/{key} HTTP/1.1", "Host: x", *lines, "", ""]).encode()
+
+
+class Client:
+    """A connection to a worker.
+
+    :ivar normal: how often the greenlet of the connection has called the application.
+    """
+
+    def __init__(self, worker: Any, stack: ExitStack) -> None:
+        self.server, self.normal = Own(worker.fast), 0
+        self.server.service.fast = self._counting(worker.fast.fast)
+        self.server.service.recall = self._counting(worker.fast.recall)
+        self.sock = stack.enter_context(connected(self.server.serve))
+        self._stream = stack.enter_context(self.sock.makefile("rb"))
+
+    def _counting(self, function: Callable[..., Any]) -> Callable[..., Any]:
+        def counted(*arguments: Any) -> Any:
+            self.normal += 1
+            return function(*arguments)
+
+        return counted
+
+    def ask(self, request: bytes, *, short: bool | None = None) -> bytes:
+        """Return the response to a request. ``short`` says which path the request must take."""
+        before = self.normal
+        self.sock.sendall(request)
+        response = self.response()
+        assert short in (None, self.normal == before)
+        return response
+
+    def warm(self, request: bytes) -> bytes:
+        """Repeat a request until it takes the short path."""
+        self.ask(request)
+        self.ask(request)
+        return self.ask(request, short=True)
+
+    def response(self) -> bytes:
+        """Read a response."""
+        head = b""
+        while not head.endswith(b"\r\n\r\n"):
+            line = self._stream.readline()
+            assert line, "the connection has ended"
+            head += line
+        length = int(re.findall(rb"Content-Length: (\d+)", head)[0])
+        return DATE.sub(b"", head) + self._stream.read(length)
+
+
+@pytest.fixture
+def connect(caplog: pytest.LogCaptureFixture) -> Iterator[Callable[[Any], Client]]:
+    """Opens connections."""
+    caplog.set_level(logging.INFO, "service.worker")
+    with ExitStack() as stack:
+        yield lambda worker: Client(worker, stack)
+
+
+@pytest.fixture
+def client(worker: Any, connect: Any) -> Client:
+    """A connection to a worker without access control."""
+    return connect(worker)
+
+
+def held(worker: Any, client: Client) -> int:
+    """Send a write that the agent does not answer, and return its number."""
+    before = len(worker.agent.received(protocol.Propose))
+    worker.agent.mute = True
+    client.sock.sendall(put())
+    worker.until(lambda: len(worker.agent.received(protocol.Propose)) > before)
+    worker.agent.mute = False
+    return worker.agent.received(protocol.Propose)[-1].ids[0]
+
+
+def release(worker: Any, number: int) -> None:
+    """Answer a held write as a leader does at the commit."""
+    worker.agent.send(protocol.Results([number], [encode(WriteResult(ok=True, index=907))]))
+
+
+def both_paths(worker: Any, request: bytes) -> list[tuple[bytes, list[Any]]]:
+    """Return the responses and the commands, with the short path and without it."""
+    found = []
+    for take in (worker.fast.take, None):
+        server, commands = Own(worker.fast), []
+        server.service.take, worker.agent.on_command = take, commands.append
+        found.append((NUMBERS.sub(b"", exchange(server, [request])), commands))
+    return found
+
+
+def test_the_normal_path_has_no_step_that_the_short_path_forgets(acl: Keeper) -> None:
+    """If this test fails, a write has a new step. Add the step to ``PlainWrites._command``, or let
+    that method decline the writes that need the step. Then add the step to this list.
+    """
+    steps = set()
+
+    def note(frame: Any, event: str, _: Any) -> None:
+        caller = frame.f_back and frame.f_back.f_globals["__name__"]
+        if event == "call" and caller in ("service.api.kv", "service.api.writes"):
+            steps.add(frame.f_code.co_name)
+
+    acl.put("/v1/kv/a")
+    sys.setprofile(note)
+    try:
+        acl.put("/v1/kv/a")
+    finally:
+        sys.setprofile(None)
+    checks = {"check_headers", "_require", "parse_put", "read_body", "check_datacenter", "may"}
+    sending = {"_write", "carry_out", "origin", "_put", "propose", "_send", "encode"}
+    assert steps - {"<lambda>"} == checks | sending | {"acl_moved", "decode", "written"}
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_both_paths_agree_on_damaged_writes(acl: Keeper, seed: int) -> None:
+    """They send equal commands and give equal responses."""
+    random = Random(seed)
+    secret = acl.token('key_prefix "a/" { policy = "write" }')["SecretID"]
+    acl.put("/v1/kv/a/b", token=secret)
+    pieces = [bytes([byte]) for byte in b"/.%?# :1\r\n\0\xff"] + [b"", b"\r\n", b"/../"]
+    for _ in range(100):
+        request = bytearray(put("a/b.c/d", b"v\r\n\r\nw", f"X-Consul-Token: {secret}"))
+        at = random.randrange(random.choice((20, len(request) + 1)))
+        request[at : at + random.randrange(2)] = random.choice(pieces)
+        short, normal = both_paths(acl.worker, bytes(request))
+        assert short == normal, request
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        'If-Match: "1"',
+        "X-Change-Reason: why",
+        "X-Request-Id: 7",
+        "Origin: http://elsewhere",
+        "Expect: 100-continue",
+        "Connection: close",
+        "Transfer-Encoding: chunked",
+        "Content-Length: 1",
+        "X-Consul-Namespace: n",
+        "Cache-Control: max-age=x",
+    ],
+)
+def test_a_header_keeps_its_meaning(worker: Any, line: str) -> None:
+    """The short path declines such a request."""
+    short, normal = both_paths(worker, put("a", b"v", line))
+    assert short == normal
+
+
+def test_a_write_is_answered_with_the_agents_result(worker: Any, client: Client) -> None:
+    """The response is the same as on the normal path, and is counted."""
+    number = held(worker, client)
+    assert client.server.connections[0].state is State.ANSWERING
+    release(worker, number)
+    short = client.response()
+    assert client.normal == 0
+    client.server.service.take = None
+    release(worker, held(worker, client))
+    assert client.response() == short
+    assert worker.app.extensions["kvorum"].requests.counts == {("PUT", 200): 2}
+
+
+@pytest.mark.parametrize("kind", ["no-leader", "rejected", "unknown", "failed"])
+def test_a_failed_write_names_its_outcome(worker: Any, client: Client, kind: str) -> None:
+    """The write is not repeated, and the connection stays open."""
+    worker.agent.failing = kind
+    short = client.ask(put(), short=True)
+    assert len(worker.agent.received(protocol.Propose)) == 1
+    assert short == client.ask(put("a?"), short=False)
+
+
+def test_the_outcome_is_unknown_if_the_agent_disconnects(worker: Any, client: Client) -> None:
+    """The agent may have replicated the write."""
+    worker.agent.drop_on_propose = True
+    assert b"Outcome: unknown" in client.ask(put(), short=True)
+
+
+def test_limits_apply(worker: Any, client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A finished write no longer counts as in progress."""
+    monkeypatch.setattr(waiting, "IN_FLIGHT_BYTES_MAX", 1000)
+    assert client.warm(put("a", b"v" * 900)).endswith(b"true")
+    assert b"Outcome: rejected" in client.ask(put("a", b"v" * 1000), short=True)
+    worker.agent.configure(kv_value_bytes_max=2000)
+    worker.client.barrier()
+    assert b" 413 " in client.ask(put("a", b"v" * 2001))
+
+
+def test_permissions_apply(acl: Keeper, connect: Any) -> None:
+    """A token writes only its own keys, and only until it is deleted."""
+    client, token = connect(acl.worker), acl.token('key "a" { policy = "write" }')
+    line = f"Authorization: Bearer {token['SecretID']}"
+    client.warm(put("a", b"v", line))
+    assert b" 403 " in client.ask(put("b", b"w", line))
+    assert b" 403 " in client.ask(put("a", b"w"))
+    acl.token("", "other")
+    assert client.ask(put("a", b"x", line), short=False).endswith(b"true")
+    acl.call("DELETE", f"/v1/acl/token/{token['AccessorID']}")
+    assert b" 403 " in client.ask(put("a", b"w", line))
+    assert acl.get("/v1/kv/a?raw") == (200, "x")
+
+
+def test_responses_keep_their_order(worker: Any, client: Client) -> None:
+    """A request that arrives during a write waits in the kernel."""
+    number = held(worker, client)
+    client.sock.sendall(get("missing"))
+    worker.until(lambda: not client.server.connections[0]._reads)
+    release(worker, number)
+    assert client.response().endswith(b"true")
+    assert b" 404 " in client.response()
+
+
+def test_a_client_can_disconnect_during_a_write(worker: Any, client: Client) -> None:
+    """The connection ends after the result, and the watch forgets it."""
+    number, watch = held(worker, client), Watch(worker.fast)
+    (connection,) = client.server.connections
+    client.server.service.finished = watch.finished
+    watch.add(connection)
+    watch.look(time.monotonic() + 1000)
+    assert connection.watched
+    client.sock.shutdown(socket.SHUT_RDWR)
+    release(worker, number)
+    connection.greenlet.get(timeout=60)
+    assert not watch._watched
+    watch.close()
+
+
+def test_a_stopping_worker_answers_and_closes(worker: Any, client: Client) -> None:
+    """The write was sent, so its outcome is unknown."""
+    held(worker, client)
+    client.server.last = True
+    worker.fast.abandon()
+    response = receive_all(client.sock)
+    assert b"Connection: close" in response
+    assert b"Outcome: unknown" in response
+
+
+def test_a_client_at_a_limit_is_refused(client: Client) -> None:
+    """The short path is no way around status 429."""
+    client.ask(put(), short=True)
+    client.server.connections[0].give_way(refuse=True)
+    assert b" 429 " in client.ask(put())
+
+
+def test_logged_requests_take_the_normal_path(
+    worker: Any, client: Client, caplog: pytest.LogCaptureFixture
+) -> None:
+    """This holds for the node's own log, and for a client that follows the log."""
+    with caplog.at_level(logging.DEBUG, "service.worker"):
+        client.ask(put(), short=False)
+    worker.agent.tell(log_requests=True)
+    worker.client.barrier()
+    client.ask(put(), short=False)
+
+
+def test_an_exception_ends_only_one_connection(
+    worker: Any, client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The connection to the agent survives."""
+    monkeypatch.setattr(plain_writes, "decode", None)
+    assert b" 500 " in client.ask(put())
+    worker.put("b")
+    assert worker.client.connection == 1
+
+
+def test_a_slow_client_gets_the_whole_response(worker: Any, client: Client) -> None:
+    """The greenlet sends what does not fit into the socket."""
+    worker.put("a", Random(1).randbytes(200_000))
+    whole = client.warm(get())
+    (connection,) = client.server.connections
+    connection._sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)
+    client.sock.sendall(get())
+    worker.until(lambda: connection.state is State.SENDING)
+    assert client.response() == whole
+    assert client.ask(get(), short=True) == whole
+
+
+def test_each_cached_read_has_one_barrier(worker: Any, client: Client) -> None:
+    """The greenlet needs no second barrier if the cached response is outdated."""
+    worker.put("a", b"v")
+    assert client.warm(get()).endswith(b"v")
+    worker.put("a", b"w")
+    assert client.ask(get()).endswith(b"w")
+    assert len(worker.agent.received(protocol.Barrier)) == 4
+    worker.agent.failing = "no-leader"
+    assert client.ask(get(), short=True).endswith(b"No cluster leader")
+
+
+def test_only_default_reads_use_the_lease(worker: Any, page: LeasePage, client: Client) -> None:
+    """A quorum confirms each consistent read."""
+    client.warm(get())
+    page.publish(FAR, worker.put("a", b"w"))
+    assert client.ask(get()).endswith(b"w")
+    client.warm(get("a?consistent"))
+    assert [one.lease for one in worker.agent.received(protocol.Barrier)] == [False] * 3
+
+
+@pytest.mark.usefixtures("page")
+def test_a_cached_read_ends_with_the_access_control_switch(worker: Any, client: Client) -> None:
+    """The cached response was made without a check of permissions."""
+    client.warm(get())
+    worker.agent.configure(acl_enabled=True, acl_default_policy="deny")
+    worker.client.barrier()
+    assert b" 403 " in client.ask(get())
+
+
+def test_a_stale_read_has_the_present_age_and_value(worker: Any, client: Client) -> None:
+    """The cache adds no staleness."""
+    worker.put("a", b"v")
+    request = get("a?stale&raw")
+    assert b"Knownleader: true\r\nX-Consul-Lastcontact: 0\r\n" in client.warm(request)
+    long_ago = time.clock_gettime(time.CLOCK_BOOTTIME) - 5000
+    worker.agent.tell(leading=False, leader_known=False, contact=long_ago)
+    worker.client.barrier()
+    aged = client.ask(request, short=True)
+    assert re.search(rb"Knownleader: false\r\nX-Consul-Lastcontact: 5\d{6}\r\n", aged)
+    worker.put("a", b"w")
+    assert client.ask(request).endswith(b"w")
+
+
+def test_a_stale_read_waits_for_an_acknowledged_write(
+    worker: Any, page: LeasePage, client: Client
+) -> None:
+    """The leader has answered the write, but has not applied it."""
+    client.warm(get("a?stale"))
+    page.note(worker.agent.machine.applied_index + 1, b"a")
+    client.ask(get("a?stale"), short=False)
+    assert len(worker.agent.received(protocol.Barrier)) == 1
