@@ -25,6 +25,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tests.mutants_gathering import GATHERING
+from tests.mutants_short_path import SHORT_PATH
 
 TOP = Path(__file__).resolve().parent.parent
 SECONDS_MAX = 900
@@ -66,7 +67,7 @@ class Mutant(NamedTuple):
 
 
 MUTANTS = (
-    *map(Mutant._make, GATHERING),
+    *map(Mutant._make, GATHERING + SHORT_PATH),
     Mutant(
         "level of the newest",
         "the level rises although a member does not know it",

@@ -15,6 +15,7 @@ from service.certificates.authority import Authority
 from service.certificates.folder import provide
 from service.worker.certificate import Certificate, Files
 from service.worker.https import TlsSocket
+from service.worker.response import Complete
 from tests.service.worker.serving import GET, LAST, Application, Own, Stock, connected, receive_all
 
 
@@ -64,10 +65,34 @@ def test_requests_over_tls(server: Any, files: Files, tmp_path: Path) -> None:
     assert b"1024000, " in received
 
 
-def test_a_request_without_tls_gets_a_response(files: Files) -> None:
+@pytest.mark.parametrize("size", [4, 100_000])
+def test_the_short_path_over_tls(
+    files: Files, tmp_path: Path, size: int, caplog: pytest.LogCaptureFixture
+) -> None:
+    """A response can be longer than one record of TLS."""
+    caplog.set_level("INFO", "service.worker")
+    response = Complete("200 OK", [("Content-Length", str(size))], b"v" * size)
+    own = Own(Application())
+    own.service.take = lambda data, _: response if data == GET else None
+    length = len(response.to_bytes(own.service.date, 1, keeps=True))
+    certificate = Certificate(files, gevent.ssl.SSLContext)
+    with (
+        secured(own, certificate, trusting(tmp_path / "authority.pem")) as client,
+        client.makefile("rb") as stream,
+    ):
+        for _ in range(3):
+            client.sendall(GET)
+            assert stream.read(length).endswith(response.body)
+        client.sendall(LAST)
+        assert b"Connection: close" in stream.read()
+
+
+@pytest.mark.parametrize("take", [None, lambda *_: None])
+def test_a_request_without_tls_gets_a_response(files: Files, take: Any) -> None:
     """The client learns that its request was wrong, not only that the connection has ended."""
     certificate = Certificate(files, gevent.ssl.SSLContext)
     own = Own(Application())
+    own.service.take = take
     with connected(lambda sock: own.serve(TlsSocket(certificate.protect(sock)))) as client:
         client.sendall(GET)
         assert receive_all(client).startswith(b"HTTP/1.1 400 Bad Request")
