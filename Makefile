@@ -26,13 +26,14 @@ EXPLORED = 10000000
 KEYS = 1000000
 PAIRS = 1
 GROWTH =
+BENCH =
 TEST_OPTIONS =
 LAST_RELEASE = $$(awk -F '`' '/^Commit `/ { print $$2; exit }' CHANGELOG.md)
 UPGRADED_FROM = 83f514ae66236c458c66711ad346e6dc9943f092 $(LAST_RELEASE)
 
 .POSIX:
 .SUFFIXES:
-.PHONY: help setup consul run test test-quick test-image ui-pictures raft-wheel-test sim sim-twice scenarios coverage explore sim-record explore-record crash-images differential mutants mutants-service session-faults watch-faults fuzz-http fuzz-cluster write-faults leader-changes older-copies renewals greedy-client patroni patroni-quick upgrade-test rolling-changes address-changes three-machines healthcheck-cpu verify format up upgrade down logs chaos-quick bench bench-quick bench-acl bench-redis bench-micro bench-cpu bench-million bench-ui bench-growth bench-failover bench-waiters bench-wiped build lock docs clean clean-data
+.PHONY: help setup consul run test test-quick test-image ui-pictures raft-wheel-test sim sim-twice scenarios coverage explore sim-record explore-record crash-images differential mutants mutants-service session-faults watch-faults fuzz-http fuzz-cluster write-faults leader-changes older-copies renewals greedy-client patroni patroni-quick upgrade-test rolling-changes address-changes three-machines healthcheck-cpu verify format up upgrade down logs chaos-quick bench bench-quick bench-redis bench-micro bench-cpu bench-million bench-ui bench-growth bench-failover bench-waiters bench-wiped build lock docs clean clean-data
 
 help: ## list every target
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' Makefile
@@ -177,17 +178,14 @@ chaos-quick: $(STAMP) up ## import /etc, stop the leader while a writer runs, st
 bench-failover: $(STAMP) ## kill -9 of the leader under load (KILLS=20): time to the next acknowledged write
 	@$(BIN)/python benchmarks/failover.py --kills $(KILLS)
 
-bench: $(STAMP) .pysyncobj ## beside Consul, etcd and PySyncObj, as far as they are here: tables and plots into docs/performance (a quarter of an hour)
-	@$(BIN)/python -m benchmarks.compare --out docs/performance
+bench: $(STAMP) .pysyncobj ## with TLS and ACLs, beside Consul, etcd and PySyncObj: writes docs/performance (15 minutes; options: BENCH=--help)
+	@$(BIN)/python -m benchmarks.compare --out docs/performance $(BENCH)
 
 .pysyncobj: requirements-bench.lock
 	@$(BIN)/pip install --quiet --no-deps --require-hashes --target .pysyncobj --requirement requirements-bench.lock
 
 bench-quick: $(STAMP) ## a minute of it: a few rows beside Consul, nothing to quote
 	@$(BIN)/python -m benchmarks.compare --quick
-
-bench-acl: $(STAMP) ## beside Consul with ACLs on at both, denying by default
-	@$(BIN)/python -m benchmarks.compare --acl
 
 bench-redis: $(STAMP) ## ?cached reads through a Redis beside kvorum
 	@$(BIN)/python -m benchmarks.compare --redis
@@ -208,7 +206,7 @@ bench-growth: $(STAMP) ## how cost grows with nodes, values, keys and connection
 	@$(BIN)/python -m benchmarks.growth $(GROWTH)
 
 bench-waiters: $(STAMP) ## 10,000 idle blocking queries on one node, 2,000 woken at once: memory, times
-	@$(BIN)/python benchmarks/waiters.py
+	@$(BIN)/python -m benchmarks.waiters
 
 bench-wiped: $(STAMP) ## a follower loses its disk among a million keys: times, memory, lost writes
 	@$(BIN)/python benchmarks/wiped_follower.py

@@ -80,6 +80,7 @@ class ConsulNode(Node):
         ports: tuple[int, int, int],
         join: list[int],
         program: str,
+        token: str,
     ) -> None:
         self.name = name
         self.url = f"http://127.0.0.1:{ports[0]}"
@@ -87,7 +88,8 @@ class ConsulNode(Node):
         self.log_path = directory / f"{name}.log"
         self.process = None
         self.environ = environ()
-        self._argv = command_line(program, name, self.data_dir, ports, join)
+        self._argv = command_line(program, name, self.data_dir, ports, join, token=token)
+        self._headers = {"X-Consul-Token": token}
         self._count = len(join)
 
     def start(self) -> None:
@@ -97,7 +99,9 @@ class ConsulNode(Node):
 
     def ready(self) -> bool:
         """Whether it knows a leader and all the others."""
-        answer = requests.get(f"{self.url}/v1/operator/raft/configuration", timeout=5)
+        answer = requests.get(
+            f"{self.url}/v1/operator/raft/configuration", headers=self._headers, timeout=5
+        )
         servers = answer.json()["Servers"] if answer.status_code == 200 else []
         return len(servers) == self._count and any(server["Leader"] for server in servers)
 
@@ -107,11 +111,13 @@ class ConsulCluster(Cluster):
 
     :param directory: for data and logs.
     :param program: the path of Consul.
+    :param token: see :func:`command_line`.
     """
 
-    def __init__(self, directory: Path, program: str, count: int = 3) -> None:
+    def __init__(self, directory: Path, program: str, count: int = 3, token: str = "") -> None:
         self.directory = directory
         self.settings = {}
+        self.token = token or None
         ports = free_ports(3 * count)
         join = ports[2 * count :]
         self.nodes = [
@@ -121,6 +127,7 @@ class ConsulCluster(Cluster):
                 ports=(ports[number], ports[count + number], join[number]),
                 join=join,
                 program=program,
+                token=token,
             )
             for number in range(count)
         ]

@@ -7,9 +7,12 @@ keys takes the first time, again, and for other prefixes, and how long a followe
 and started takes until it answers a read: one that may be stale, and one that may not. Then the
 same for three nodes of Consul, started for it; then again in the other order, for each pair.
 
+Both use ACLs with the default policy ``deny``. Only kvorum uses TLS between its nodes.
+
 Both write to the same disk and have the machine to themselves. Prints a table of the medians with
 the ratios, ours to Consul's. Without a Consul (CONSUL_BIN, PATH, or ``make consul``) the table is
-ours alone. Ends with 1 when a key is missing or has a wrong value.
+ours alone. Ends with 1 when a key is missing or has a wrong value, or when a node of kvorum
+reaches 260 MB. Its memory is sampled once a second during the whole measurement.
 """
 
 import argparse
@@ -21,14 +24,18 @@ import statistics
 import subprocess
 import sys
 import tempfile
+import threading
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from benchmarks import hammer, workload
+from benchmarks import acl, hammer, workload
+from benchmarks.compare import machine
 from benchmarks.consul_nodes import ConsulCluster, find_consul, version
-from benchmarks.processes import disk_mib, end_on_sigterm, memory, table
+from benchmarks.processes import MIB, disk_mib, end_on_sigterm, memory, table
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "tests" / "processes"))
 
@@ -43,6 +50,9 @@ REST_SECONDS = 5.0
 SERVING_SECONDS = 300.0
 ASK_AGAIN_SECONDS = 0.005
 LOAD = "load, keys/s"
+PEAK = "highest PSS of any node, MB"
+PEAK_MB_MAX = 260
+SAMPLE_SECONDS = 1.0
 
 
 def get(node: Node, target: str, seconds: float = 60.0) -> tuple[int, bytes, float]:
@@ -54,7 +64,7 @@ def get(node: Node, target: str, seconds: float = 60.0) -> tuple[int, bytes, flo
     try:
         connection.connect()
         began = time.perf_counter()
-        connection.request("GET", target)
+        connection.request("GET", target, headers=acl.HEADERS)
         answer = connection.getresponse()
         body = answer.read()
         return answer.status, body, time.perf_counter() - began
@@ -76,6 +86,27 @@ def holdings(cluster: Cluster, when: str) -> dict[str, float]:
         disk_mib(node.data_dir) for node in cluster.nodes
     )
     return found
+
+
+@contextmanager
+def sampled(cluster: Cluster) -> Iterator[list[float]]:
+    """Collect samples of each node's memory in MB, in a thread."""
+    samples: list[float] = []
+    over = threading.Event()
+
+    def sample() -> None:
+        while not over.wait(SAMPLE_SECONDS):
+            for node in cluster.nodes:
+                with suppress(OSError, IndexError):  # a process has just ended
+                    samples.append(sum(memory(node).values()) * MIB / 1e6)
+
+    thread = threading.Thread(target=sample)
+    thread.start()
+    try:
+        yield samples
+    finally:
+        over.set()
+        thread.join()
 
 
 def listings(leader: Node, keys: int) -> dict[str, float]:
@@ -163,6 +194,8 @@ def _holds(node: Node, key: str) -> bool:
 def measure(cluster: Cluster, options: argparse.Namespace) -> dict[str, float]:
     """All figures of one cluster, by what they are."""
     cluster.start_all()
+    for node in cluster.nodes:
+        acl.wait_until_enforced(node.url)
     time.sleep(REST_SECONDS)
     found, leader = {LOAD: 0.0, **holdings(cluster, "empty")}, cluster.leader()
     seconds = workload.fill(
@@ -171,6 +204,7 @@ def measure(cluster: Cluster, options: argparse.Namespace) -> dict[str, float]:
         VALUE_BYTES,
         options.connections,
         told_every=max(1, options.keys // 10),
+        token=acl.TOKEN,
     )
     found[LOAD] = options.keys / seconds
     print(f"  loaded {options.keys:,} keys in {seconds:.1f} s; reading some back", flush=True)
@@ -191,13 +225,23 @@ def one_side(name: str, program: str, options: argparse.Namespace) -> dict[str, 
     """Start a cluster in a directory of its own, measure it, and remove it."""
     print(f"{name}: {options.keys:,} keys; load average {os.getloadavg()[0]:.1f}", flush=True)
     with tempfile.TemporaryDirectory(prefix=f"kvorum-million-{name}-") as directory:
-        cluster = ConsulCluster(Path(directory), program) if program else Cluster(Path(directory))
+        cluster = (
+            ConsulCluster(Path(directory), program, token=acl.TOKEN)
+            if program
+            else Cluster(Path(directory), settings=acl.SETTINGS)
+        )
+        cluster.token = acl.TOKEN
         try:
-            return measure(cluster, options)
+            if program:  # sampling Consul's gigabytes would slow it down
+                return measure(cluster, options)
+            with sampled(cluster) as samples:
+                return measure(cluster, options) | {PEAK: max(samples)}
         except (hammer.LoadFailed, NotInTime, subprocess.TimeoutExpired) as failed:
             raise SystemExit(f"million: {name}: {failed}") from failed
         finally:
-            cluster.stop_all()
+            for node in cluster.nodes:
+                if node.process is not None:
+                    node.kill()  # the data are no longer needed
 
 
 def report(ours: list[dict[str, float]], theirs: list[dict[str, float]]) -> str:
@@ -268,7 +312,12 @@ def main() -> int:
         " for the load, less for everything else\n"
     )
     print(report(sides["kvorum"], sides["consul"]))
-    return 0
+    peak = max(figures[PEAK] for figures in sides["kvorum"])
+    print(
+        f"\nkvorum {machine.commit()} with TLS and ACLs; {machine.described(Path())['processors']}"
+    )
+    print(f"The largest node of all runs had {peak:.0f} MB. It must stay below {PEAK_MB_MAX} MB.")
+    return 0 if peak < PEAK_MB_MAX else 1
 
 
 if __name__ == "__main__":

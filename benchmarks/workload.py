@@ -94,12 +94,15 @@ def fill(
     keys: int,
     value_bytes: int,
     connections: int = FILLING_CONNECTIONS,
+    *,
     told_every: int = 0,
+    token: str = "",
 ) -> float:
     """Write every key once, by transactions; large values one by one.
 
     :param url: of the node that is written to.
     :param told_every: after how many keys a line is printed; 0 for none.
+    :param token: the ACL token for all requests; empty for none.
     :returns: the seconds it took.
     :raises hammer.LoadFailed: when not everything was written.
     """
@@ -112,6 +115,9 @@ def fill(
             _HEAD % (b"PUT", b"kv/" + key(number), value_bytes) + values.next()
             for number in numbers
         )
+    if token:
+        header = f"\r\nX-Consul-Token: {token}\r\n".encode()
+        requests = (request.replace(b"\r\n", header, 1) for request in requests)
     return hammer.send_all([url], requests, connections)
 
 

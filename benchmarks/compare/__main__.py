@@ -2,7 +2,7 @@
 
     python -m benchmarks.compare                     everything, within a quarter of an hour
     python -m benchmarks.compare --quick             a minute: a few rows beside Consul
-    python -m benchmarks.compare --only put64,get64 --peers etcd --parts table --rounds 5
+    python -m benchmarks.compare --only put64,get64 --peers etcd --parts table --pairs 5
 
 Writes compare.md, compare.json and the plots into --out. Programs: CONSUL_BIN (or PATH, or make
 consul), ETCD_BIN (or PATH), PYSYNCOBJ_PATH (or .pysyncobj); what is not there is left out, which is
@@ -10,27 +10,26 @@ said. Ends with 1 when a row counts for nothing.
 """
 
 import argparse
-import resource
-import signal
 import sys
 import tempfile
 import time
-from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import Any
 
-from benchmarks.compare import machine, portrait, report, side_by_side
+from benchmarks.compare import machine, portrait, report, side_by_side, wakeup
 from benchmarks.compare.asker import Asker
 from benchmarks.compare.portrait import KINDS, Sitting
 from benchmarks.compare.side_by_side import Row
-from benchmarks.compare.system import System
 from benchmarks.compare.systems import PEERS, present, started
 from benchmarks.compare.workloads import CACHED, WORKLOADS, Workload
+from benchmarks.processes import end_on_sigterm
+from service.open_files import raise_limit
 
 OUT = "docs/performance"
 CONNECTIONS = (1, 4, 16, 64, 256, 1024)
 QUICK_WORKLOADS = ("put1", "put64", "fput64", "get64")
 QUICK_CONNECTIONS = (1, 16, 256)
+PARTS = ("table", "waiters", "plots")
 RATES = {"put": 1000.0, "get": 2000.0}
 
 
@@ -46,6 +45,7 @@ class Run:
         self._began = time.monotonic()
         self.rows: dict[str, list[Row]] = {}
         self.portraits: dict[str, dict[str, Any]] = {}
+        self.wakeups: dict[str, list[dict[str, Any]]] = {}
         self.versions: dict[str, str] = {}
         self.notes: list[str] = []
 
@@ -61,14 +61,9 @@ class Run:
         :param folder: for the data of all systems.
         """
         options = self._options
-        found, missing = present(
-            [
-                self._ours,
-                *(name for name in options.peers if PEERS[name].has_acl or not options.acl),
-            ]
-        )
+        found, missing = present([self._ours, *options.peers])
         peers = found[1:] if self._ours in found else []
-        self.notes += [*missing, *([ACL_NOTE] if options.acl else [])]
+        self.notes += missing
         for line in missing:
             self.tell(line)
         facts = {
@@ -80,6 +75,10 @@ class Run:
             for name in peers if "table" in options.parts else []:
                 self._table(asker, name, folder)
                 self._write(facts)
+            watched = [self._ours, *(["consul-counting"] if "consul" in peers else [])]
+            for name in watched if "waiters" in options.parts else []:
+                self._waiters(asker, name, folder)
+                self._write(facts)
             for name in found if "plots" in options.parts else []:
                 self._portrait(asker, name, folder)
                 self._write(facts)
@@ -89,13 +88,13 @@ class Run:
         options = self._options
         with (
             tempfile.TemporaryDirectory(dir=folder) as data,
-            self._started(self._ours, data) as ours,
-            self._started(peer, data) as theirs,
+            started(self._ours, Path(data)) as ours,
+            started(peer, Path(data)) as theirs,
         ):
             for system in (ours, theirs):
                 self._know(system.name, system.version, system.note)
             self.tell(
-                f"kvorum {ours.version} beside {theirs.name} {theirs.version}: {options.rounds}"
+                f"kvorum {ours.version} beside {theirs.name} {theirs.version}: {options.pairs}"
                 f" pairs of {options.seconds:g} s a row"
             )
             pair = ours, theirs
@@ -103,20 +102,31 @@ class Run:
                 asker,
                 pair,
                 workloads,
-                rounds=options.rounds,
+                rounds=options.pairs,
                 seconds=options.seconds,
                 tell=self.tell,
             )
 
-    def _started(self, name: str, data: str) -> AbstractContextManager[System]:
-        return started(name, Path(data), TOKEN if self._options.acl else "")
+    def _waiters(self, asker: Asker, name: str, folder: Path) -> None:
+        with tempfile.TemporaryDirectory(dir=folder) as data, started(name, Path(data)) as system:
+            self._know(system.name, system.version, WAITERS_NOTE)
+            found = self.wakeups[system.name] = []
+            for clients in self._options.clients:
+                plan = wakeup.Plan(clients, self._options.changes)
+                for load in (None, wakeup.writes(system)):
+                    found.append(wakeup.measure(asker, system, plan, load))
+                    self.tell(f"{system.name}: {wakeup.described(found[-1])}")
 
     def _portrait(self, asker: Asker, name: str, folder: Path) -> None:
         options = self._options
         sitting = Sitting(
-            options.connections, options.seconds, RATES, options.open_seconds, options.after_seconds
+            options.connections,
+            options.plot_seconds,
+            RATES,
+            options.open_seconds,
+            options.after_seconds,
         )
-        with tempfile.TemporaryDirectory(dir=folder) as data, self._started(name, data) as system:
+        with tempfile.TemporaryDirectory(dir=folder) as data, started(name, Path(data)) as system:
             self._know(system.name, system.version, system.note)
             asker.fill(system)
             kinds = [kind for kind in KINDS if f"{kind}64" in system.offers]
@@ -158,16 +168,22 @@ class Run:
             "versions": self.versions,
             "notes": [*NOTES, *self.notes],
         }
-        report.write(Path(self._options.out), all_facts, self.rows, self.portraits)
+        report.write(Path(self._options.out), all_facts, self.rows, self.portraits, self.wakeups)
 
 
-TOKEN = "3b1f0c52-8f0e-4d6b-9b57-6f2f7a1e9d24"
-"""Of clusters that are started here, hear 127.0.0.1 alone and end with the run."""
-ACL_NOTE = (
-    "All systems use ACLs with the default policy `deny`. Each request has a token with all"
-    " permissions."
+WAITERS_NOTE = (
+    "All waiting clients use the same token, and send a default blocking query to one node."
+    " In kvorum, this node is a follower. In Consul, it is the leader, because a follower would"
+    " forward every query. Before each change, the server's own metric must"
+    " show that all clients wait. Every response must contain the new value. The clients send"
+    " their next queries after the last response."
 )
 NOTES = (
+    "kvorum uses TLS between its nodes. The other systems and all clients run without TLS.",
+    (
+        "kvorum and Consul use ACLs with the default policy `deny`. Each request has a token with"
+        " all permissions. The other systems run without access control."
+    ),
     (
         "Three nodes of each system run on one machine. The load generator, a single Python"
         " process, runs on the same machine. `compare.json` contains the generator's CPU time."
@@ -178,22 +194,18 @@ NOTES = (
         " with kvorum and the next run with the other system. The rates are medians, in requests a"
         " second."
     ),
-    "For the plots, only one system runs at a time.",
+    "For the waiting clients, the latencies and the plots, only one system runs at a time.",
     "A row is void if any of its requests got no response, or a status other than 2xx.",
 )
 
 
-def parsed() -> argparse.Namespace:
-    """What the command line asks for."""
+def _arguments() -> argparse.ArgumentParser:
     arguments = argparse.ArgumentParser(
         prog="benchmarks.compare",
         description=__doc__,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     arguments.add_argument("--quick", action="store_true")
-    arguments.add_argument(
-        "--acl", action="store_true", help="ACLs on, denying by default: kvorum and Consul alone"
-    )
     arguments.add_argument(
         "--redis",
         action="store_true",
@@ -208,18 +220,24 @@ def parsed() -> argparse.Namespace:
         default=None,
         help="rows of the table: some of " + ",".join(WORKLOADS),
     )
-    arguments.add_argument(
-        "--parts", type=_names(("table", "plots")), default=None, help="table,plots"
-    )
-    arguments.add_argument("--rounds", type=int, default=None, help="pairs of runs a row (3)")
-    arguments.add_argument("--seconds", type=float, default=None, help="a run of a closed loop (2)")
+    arguments.add_argument("--parts", type=_names(PARTS), help="some of " + ",".join(PARTS))
+    arguments.add_argument("--pairs", type=int, default=None, help="pairs of runs a row (3)")
+    arguments.add_argument("--seconds", type=float, default=None, help="a run in a table (2)")
+    arguments.add_argument("--plot-seconds", type=float, help="a point in a plot of rates (2)")
+    arguments.add_argument("--clients", type=int, nargs="+", help="waiting clients (2000 10000)")
+    arguments.add_argument("--changes", type=int, help="changes that the clients wait for (10)")
     arguments.add_argument(
         "--open-seconds", type=float, default=None, help="a run of an open loop (10)"
     )
     arguments.add_argument(
         "--out", default=None, help=f"the folder for what is written ({OUT}, or one in build/)"
     )
-    options = arguments.parse_args()
+    return arguments
+
+
+def parsed() -> argparse.Namespace:
+    """What the command line asks for."""
+    options = _arguments().parse_args()
     quick = options.quick
     options.after_seconds = 3.5 if quick else 6.0
     options.connections = QUICK_CONNECTIONS if quick else CONNECTIONS
@@ -232,15 +250,14 @@ def parsed() -> argparse.Namespace:
             if quick
             else [name for name in WORKLOADS if name != CACHED]
         ),
-        "parts": ["table"] if options.redis or options.acl else ["table", "plots"],
-        "rounds": 1 if quick else 3,
+        "parts": ["table"] if options.redis else list(PARTS),
+        "pairs": 1 if quick else 3,
         "seconds": 0.6 if quick else 2.0,
         "open_seconds": 1.5 if quick else 10.0,
-        "out": (
-            "build/bench-" + ("quick" if quick else "redis" if options.redis else "acl")
-            if quick or options.redis or options.acl
-            else OUT
-        ),
+        "plot_seconds": 0.6 if quick else 2.0,
+        "clients": [200] if quick else [2_000, 10_000],
+        "changes": 2 if quick else 10,
+        "out": "build/bench-quick" if quick else "build/bench-redis" if options.redis else OUT,
     }
     for name, value in usual.items():
         if getattr(options, name) is None:
@@ -263,16 +280,15 @@ def _names(allowed: Any) -> Any:
 def main() -> int:
     """Run it."""
     options = parsed()
-    # All that was started is ended on the way out.
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
-    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
-    # Child processes inherit this limit. Each of their connections is an open file.
-    resource.setrlimit(resource.RLIMIT_NOFILE, (limits[1], limits[1]))
+    end_on_sigterm()
+    raise_limit()
     run = Run(options)
     with tempfile.TemporaryDirectory(prefix="kvorum-compare-") as folder:
         run.carry_out(Path(folder))
     run.tell(f"written to {options.out}")
-    return 1 if any(row.void for rows in run.rows.values() for row in rows) else 0
+    void = [row.void for rows in run.rows.values() for row in rows]
+    void += [one["void"] for some in run.wakeups.values() for one in some]
+    return 1 if any(void) else 0
 
 
 if __name__ == "__main__":

@@ -2,7 +2,9 @@
 whoever keeps the clock and kills nodes.
 """
 
+import itertools
 import multiprocessing
+import time
 from concurrent.futures import Future, ProcessPoolExecutor
 from dataclasses import dataclass
 from multiprocessing.synchronize import Event
@@ -18,6 +20,7 @@ FILL_CONNECTIONS = 256
 FILL_SECONDS = 120.0
 
 _begun: Event
+_stopped: Event
 
 
 @dataclass(frozen=True)
@@ -45,8 +48,8 @@ class Asker:
 
     def __init__(self) -> None:
         context = multiprocessing.get_context("spawn")
-        self._begun = context.Event()
-        self._pool = ProcessPoolExecutor(1, context, _remember, (self._begun,))
+        self._begun, self._stopped = context.Event(), context.Event()
+        self._pool = ProcessPoolExecutor(1, context, _remember, (self._begun, self._stopped))
         # It has started, and imported nothing slow while something is measured.
         self._pool.submit(int).result()
 
@@ -68,12 +71,23 @@ class Asker:
         :raises Exception: whatever kept them from being made.
         """
         self._begun.clear()
+        self._stopped.clear()
         running = self._pool.submit(_carry_out, order)
         while not self._begun.wait(0.01) and not running.done():
             pass
         if error := running.exception() if running.done() else None:
             raise error
         return running
+
+    def stop(self, running: Future[Figures]) -> Figures:
+        """End an open loop early, and return its figures. Requests that were not sent yet are
+        dropped, so a server that has fallen behind shows a lower rate.
+        """
+        self._stopped.set()
+        stopped = time.monotonic()
+        figures = running.result()
+        figures.seconds = stopped - figures.began
+        return figures
 
     def ask(self, order: Order) -> Figures:
         """Have it carried out."""
@@ -103,14 +117,16 @@ class Asker:
         )
 
 
-def _remember(begun: Event) -> None:
-    global _begun  # noqa: PLW0603  (an event reaches a process only when that starts, and orders come later)
-    _begun = begun
+def _remember(begun: Event, stopped: Event) -> None:
+    global _begun, _stopped
+    _begun, _stopped = begun, stopped
 
 
 def _carry_out(order: Order) -> Figures:
     dialect = DIALECTS[order.dialect](order.token)
     requests = dialect.fill() if order.kind == "fill" else getattr(dialect, order.kind)(order.query)
+    if order.rate:
+        requests = itertools.takewhile(lambda _: not _stopped.is_set(), requests)
     return load.run(
         order.addresses,
         requests,

@@ -88,7 +88,7 @@ class Consul:
     def fill(self) -> Requests:
         """Every key once."""
         return (
-            self._put(name, value)
+            self.write(name, value)
             for name, value in zip([*names(), *listed_names()], values(), strict=False)
         )
 
@@ -133,7 +133,17 @@ class Consul:
         del query
         return itertools.repeat(b"GET /v1/kv/list/?recurse" + self._headers + b"\r\n")
 
-    def _put(self, name: str, value: bytes) -> bytes:
+    def live(self, query: str) -> Requests:
+        """The liveness check of kvorum."""
+        del query
+        return itertools.repeat(b"GET /livez" + self._headers + b"\r\n")
+
+    def wait(self, target: str, index: int) -> bytes:
+        """A blocking query for a key or listing. ``target`` ends with ``?`` or ``&``."""
+        return f"GET /v1/kv/{target}index={index}&wait=10m".encode() + self._headers + b"\r\n"
+
+    def write(self, name: str, value: bytes) -> bytes:
+        """A PUT of one key."""
         return self._with_body(b"PUT /v1/kv/" + name.encode(), value)
 
     def _with_body(self, line: bytes, body: bytes) -> bytes:

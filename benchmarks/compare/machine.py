@@ -8,6 +8,20 @@ from pathlib import Path
 from typing import Any
 
 
+def commit() -> str:
+    """The commit of this checkout. It ends with ``-dirty`` if files outside docs/ have changed."""
+
+    def git(*arguments: str) -> str:
+        top = Path(__file__).resolve().parents[2]
+        return subprocess.run(
+            ["git", *arguments], cwd=top, capture_output=True, text=True, check=False
+        ).stdout.strip()
+
+    # The benchmarks write their reports into docs/ while they run.
+    changed = git("diff", "--name-only", "HEAD", "--", ".", ":!docs")
+    return (git("rev-parse", "--short", "HEAD") or "without git") + ("-dirty" if changed else "")
+
+
 def described(directory: Path) -> dict[str, Any]:
     """Processors, memory, kernel, Python, the file system that holds the data, how busy the machine
     is, and the command that was given.

@@ -8,7 +8,9 @@ from pathlib import Path
 
 import requests
 
-from benchmarks.compare.system import COUNT, TOP, Missing, System, address_of, ask_json
+from benchmarks import acl
+from benchmarks.compare import machine
+from benchmarks.compare.system import COUNT, Missing, System, address_of, ask_json, gauge
 from benchmarks.compare.workloads import WORKLOADS
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests" / "processes"))
@@ -20,34 +22,22 @@ class Kvorum(System):
     """kvorum, from this checkout."""
 
     name = "kvorum"
-    has_acl = True
+    token = acl.TOKEN
 
     def settings(self) -> dict[str, str]:
         """What differs from the defaults."""
-        acl = {
-            "KVORUM_ACL_ENABLED": "true",
-            "KVORUM_ACL_DEFAULT_POLICY": "deny",
-            "KVORUM_ACL_INITIAL_MANAGEMENT": self.token,
-        }
-        return acl if self.token else {}
+        return dict(acl.SETTINGS)
 
     def start(self) -> None:
         """Start it."""
-        self._cluster = Cluster(self.directory, COUNT, self.settings())
-        self._cluster.start_all()
-        self.addresses = [address_of(node.url) for node in self._cluster.nodes]
-        commit = subprocess.run(
-            ["git", "describe", "--always", "--dirty"],
-            cwd=TOP,
-            capture_output=True,
-            text=True,
-            check=False,
-        ).stdout.strip()
-        self.version = commit or "without git"
+        self.cluster = Cluster(self.directory, COUNT, self.settings())
+        self.cluster.start_all()
+        self.addresses = [address_of(node.url) for node in self.cluster.nodes]
+        self.version = machine.commit()
 
     def stop(self) -> None:
         """End it."""
-        self._cluster.stop_all()
+        self.cluster.stop_all()
 
     def leader_number(self) -> int:
         """Whom the nodes name; n1 is the first."""
@@ -66,9 +56,14 @@ class Kvorum(System):
                 )
         raise requests.RequestException("no leader")
 
+    def waiting(self) -> int:
+        """Read the gauge of the web worker."""
+        host, port = self.watched()
+        return gauge(f"http://{host}:{port}/metrics", "kvorum_blocking_queries")
+
     def kill(self, number: int) -> None:
         """End all processes of a node."""
-        node: Node = self._cluster.nodes[number]
+        node: Node = self.cluster.nodes[number]
         node.kill()
 
 

@@ -13,8 +13,9 @@ from typing import Any
 
 import requests
 
-from benchmarks import consul_nodes
-from benchmarks.compare.system import COUNT, TOP, Missing, System, ask_json
+from benchmarks import acl, consul_nodes
+from benchmarks.compare.load import Address
+from benchmarks.compare.system import COUNT, TOP, Missing, System, ask_json, gauge
 from benchmarks.compare.workloads import WORKLOADS
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests" / "processes"))
@@ -30,8 +31,8 @@ class Peer(System):
     own.
     """
 
-    def __init__(self, directory: Path, token: str = "") -> None:
-        super().__init__(directory, token)
+    def __init__(self, directory: Path) -> None:
+        super().__init__(directory)
         self.program = self.find()
         self._processes: list[subprocess.Popen[bytes]] = []
 
@@ -91,7 +92,7 @@ class Consul(Peer):
 
     name = "Consul"
     offers = frozenset(WORKLOADS)  # it takes ?cached, and answers as always
-    has_acl = True
+    token = acl.TOKEN
 
     @classmethod
     def find(cls) -> str:
@@ -134,6 +135,43 @@ class Consul(Peer):
         if not name:
             raise requests.RequestException("no leader")
         return int(name.removeprefix("peer"))
+
+
+class CountingConsul(Consul):
+    """Consul that reports the number of its blocking queries. All its other metrics are off, so
+    that the export to Prometheus does not slow it down.
+    """
+
+    SETTINGS = (
+        "limits { http_max_conns_per_client = 12000 }"
+        ' telemetry { prometheus_retention_time = "1h" disable_hostname = true'
+        ' filter_default = false prefix_filter = ["+consul.rpc.queries_blocking"] }'
+    )
+
+    def command_lines(self) -> list[list[str]]:
+        """The usual servers, with further settings."""
+        return [[*line, "-hcl", self.SETTINGS] for line in super().command_lines()]
+
+    def start(self) -> None:
+        """Start the servers, and count the blocking queries that Consul itself has sent."""
+        super().start()
+        self._own_queries = self._queries()
+
+    def watched(self) -> Address:
+        """The leader, which is Consul's best case: a follower forwards every query."""
+        return self.roles()[0]
+
+    def waiting(self) -> int:
+        """Count only the queries of clients."""
+        return self._queries() - self._own_queries
+
+    def _queries(self) -> int:
+        leader = self.leader()
+        # Consul updates the gauge only when a blocking query begins. This one ends at once.
+        self.ask(leader, "/v1/catalog/nodes?index=1")
+        host, port = self.addresses[leader]
+        url = f"http://{host}:{port}/v1/agent/metrics?format=prometheus"
+        return gauge(url, "consul_rpc_queries_blocking")
 
 
 class Etcd(Peer):

@@ -5,10 +5,11 @@ import statistics
 from pathlib import Path
 from typing import Any
 
-from benchmarks.compare import svg
+from benchmarks.compare import svg, wakeup
 from benchmarks.compare.portrait import OUTAGE_BEFORE_SECONDS, SLOT_SECONDS
 from benchmarks.compare.side_by_side import Row
 from benchmarks.compare.svg import Point
+from benchmarks.processes import table
 
 PAGE, RAW = "compare.md", "compare.json"
 KIND_WORDS = {"put": "PUT of a new value of 128 bytes", "get": "GET of one key"}
@@ -24,18 +25,21 @@ def write(
     facts: dict[str, Any],
     rows: dict[str, list[Row]],
     portraits: dict[str, dict[str, Any]],
+    wakeups: dict[str, list[dict[str, Any]]],
 ) -> None:
     """Write all files anew.
 
     :param facts: machine, versions, settings and notes.
     :param rows: the table of each peer.
     :param portraits: of each system: what the functions of ``portrait`` gave, by name.
+    :param wakeups: of each system: the results of ``wakeup.measure``.
     """
     folder.mkdir(parents=True, exist_ok=True)
     raw = {
         **facts,
         "side_by_side": {peer: [row.raw() for row in some] for peer, some in rows.items()},
         "portraits": portraits,
+        "waiting_clients": wakeups,
     }
     (folder / RAW).write_text(json.dumps(raw, indent=1) + "\n", encoding="utf-8")
     plots = _plots(facts["versions"], portraits)
@@ -44,6 +48,8 @@ def write(
     parts = [
         _beginning(facts),
         *(_table(peer, facts["versions"], some) for peer, some in rows.items()),
+        *([_waiting_clients(wakeups)] if wakeups else []),
+        *([_fixed_rate(portraits)] if portraits else []),
     ]
     parts += [
         f"## {title}\n\n![{title}]({name}){_late(name, portraits)}"
@@ -87,6 +93,53 @@ def _table(peer: str, versions: dict[str, str], rows: list[Row]) -> str:
             f" {times[1]} |"
         )
     return "\n".join(lines)
+
+
+def _waiting_clients(wakeups: dict[str, list[dict[str, Any]]]) -> str:
+    rows = []
+    for results in zip(*wakeups.values(), strict=True):
+        for name, one in zip(wakeups, results, strict=True):
+            load = one["load"]
+            writes = f"{load['rate']:,.0f}{_bad(load)}" if load else "none"
+            rows.append([name, f"{one['clients']:,}", writes, *_wakeup_cells(one)])
+    heads = ["", "clients", "other writes a second", "changes", "first, ms", "last, ms (min..max)"]
+    return (
+        "## A change reaches waiting clients\n\nThe times run from sending the PUT to the response"
+        " of the first and of the last client. They are medians of all changes. In the rows with"
+        f" other writes, {wakeup.WRITE_CONNECTIONS} connections try to write"
+        f" {wakeup.WRITE_RATE:,.0f} times a second in all at the leader. The table shows the"
+        f" achieved rate.\n\n{table(heads, rows)}"
+    )
+
+
+def _wakeup_cells(found: dict[str, Any]) -> list[str]:
+    if found["void"]:
+        return ["", "", found["void"]]
+    lasts = [change["last"] for change in found["ms"]]
+    return [
+        str(len(lasts)),
+        f"{wakeup.median_ms(found, 'first'):,.0f}",
+        f"**{statistics.median(lasts):,.0f}** ({min(lasts):,.0f}..{max(lasts):,.0f})",
+    ]
+
+
+def _fixed_rate(portraits: dict[str, dict[str, Any]]) -> str:
+    rows = [
+        [
+            f"{kind.upper()}, {name}{_bad(one)}",
+            *(f"{one[rate]:,.0f}" for rate in ("arrivals_per_second", "rate")),
+            *(f"{one['ms'][share]:.2f}" for share in ("p50", "p99")),
+        ]
+        for kind in KIND_WORDS
+        for name, portrait in portraits.items()
+        if (one := portrait["distribution"].get(kind))
+    ]
+    heads = ["", "arrivals a second", "responses a second", "p50, ms", "p99, ms"]
+    return (
+        "## Latency at a fixed arrival rate\n\nRequests arrive at the leader on a fixed schedule"
+        " (an open loop). Each latency counts from the intended send time. Each row is one run."
+        f"\n\n{table(heads, rows)}"
+    )
 
 
 def _late(name: str, portraits: dict[str, dict[str, Any]]) -> str:

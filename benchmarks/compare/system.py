@@ -8,6 +8,7 @@ from urllib.parse import urlsplit
 
 import requests
 
+from benchmarks import acl
 from benchmarks.compare.load import Address
 from benchmarks.compare.workloads import CACHED, WORKLOADS
 
@@ -18,7 +19,7 @@ from cluster import wait_until
 TOP = Path(__file__).resolve().parents[2]
 COUNT = 3
 """Nodes of each."""
-ASK_SECONDS = 5.0
+ASK_SECONDS = 30.0
 
 
 class Missing(Exception):
@@ -32,20 +33,17 @@ class System(ABC):
     :ivar version: as it says itself.
     :ivar note: what a reader must know to read the figures.
     :ivar offers: the workloads in which it promises what kvorum promises.
-    :ivar has_acl: whether it can be started with a token that every request must carry.
-    :param token: a UUID: ACLs are on and deny by default, and this one may do everything. Without,
-        they are off.
+    :ivar token: every request must carry it; empty if the system runs without ACLs.
     """
 
     name = ""
     dialect = "consul"
     note = ""
     offers = frozenset(WORKLOADS) - {CACHED}
-    has_acl = False
+    token = ""
 
-    def __init__(self, directory: Path, token: str = "") -> None:
+    def __init__(self, directory: Path) -> None:
         self.directory = directory
-        self.token = token
         self.version = ""
         self.addresses: list[Address] = []
 
@@ -72,6 +70,14 @@ class System(ABC):
     def kill(self, number: int) -> None:
         """SIGKILL to one node."""
 
+    def watched(self) -> Address:
+        """The node that gets the blocking queries: a follower."""
+        return self.roles()[1]
+
+    def waiting(self) -> int:
+        """The number of blocking queries that wait at the node of :meth:`watched`."""
+        raise NotImplementedError
+
     def leader(self) -> int:
         """Which address is the leader's, as soon as there is one."""
         found: list[int] = wait_until(lambda: [self.leader_number()], f"{self.name} has a leader")
@@ -91,6 +97,14 @@ def ask_json(url: str, token: str, body: bytes | None = None) -> Any:
     )
     answer.raise_for_status()
     return answer.json()
+
+
+def gauge(url: str, name: str) -> int:
+    """The sum of a metric's samples on a page in the format of Prometheus."""
+    answer = requests.get(url, headers=acl.HEADERS, timeout=ASK_SECONDS)
+    answer.raise_for_status()
+    lines = answer.text.splitlines()
+    return round(sum(float(line.split()[-1]) for line in lines if line.startswith(name)))
 
 
 def address_of(url: str) -> Address:

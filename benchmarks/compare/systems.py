@@ -4,6 +4,8 @@ with data below a folder that is given.
 Each with the settings it has by default, but: Consul gets ``raft_multiplier = 1``, which its makers
 recommend for production, and a limit of connections that the tests fit into; all are told to log
 errors only, kvorum logs as always. A program that is not there is named, and left out.
+
+kvorum and Consul run with ACLs on. Only kvorum uses TLS between its nodes.
 """
 
 from collections.abc import Iterator
@@ -11,15 +13,16 @@ from contextlib import contextmanager
 from pathlib import Path
 from types import MappingProxyType
 
+from benchmarks import acl
 from benchmarks.compare.ours import Kvorum, KvorumWithRedis
-from benchmarks.compare.peers import Consul, Etcd, PySyncObj
+from benchmarks.compare.peers import Consul, CountingConsul, Etcd, PySyncObj
 from benchmarks.compare.system import Missing, System
 
 PEERS: MappingProxyType[str, type[System]] = MappingProxyType(
     {"consul": Consul, "etcd": Etcd, "pysyncobj": PySyncObj}
 )
 SYSTEMS: MappingProxyType[str, type[System]] = MappingProxyType(
-    {"kvorum": Kvorum, "kvorum-redis": KvorumWithRedis, **PEERS}
+    {"kvorum": Kvorum, "kvorum-redis": KvorumWithRedis, "consul-counting": CountingConsul, **PEERS}
 )
 
 
@@ -39,12 +42,14 @@ def present(names: list[str]) -> tuple[list[str], list[str]]:
 
 
 @contextmanager
-def started(name: str, directory: Path, token: str = "") -> Iterator[System]:
+def started(name: str, directory: Path) -> Iterator[System]:
     """A fresh cluster, ended on the way out."""
-    system = SYSTEMS[name](directory / name, token)
+    system = SYSTEMS[name](directory / name)
     try:
         system.directory.mkdir(parents=True)
         system.start()
+        for host, port in system.addresses if system.token else ():
+            acl.wait_until_enforced(f"http://{host}:{port}")
         yield system
     finally:
         system.stop()

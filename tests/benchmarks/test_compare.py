@@ -171,7 +171,10 @@ def test_files_are_written(tmp_path: Path) -> None:
         "outage": {"arrivals_per_second": 100, **lost},
     }
     rows = [row((summary(100), summary(50))), row((summary(100, 1), summary(50)), name="get64")]
-    report.write(tmp_path, facts, {"Peer": rows}, {"kvorum": one, "Peer": one})
+    times = [{"first": 1, "last": last} for last in (30, 10, 80)]
+    woken = {"clients": 2000, "load": summary(987), "void": "", "ms": times}
+    wakeups = {"kvorum": [woken], "Peer": [{"clients": 2000, "load": None, "void": "void: early"}]}
+    report.write(tmp_path, facts, {"Peer": rows}, {"kvorum": one, "Peer": one}, wakeups)
     page = (tmp_path / report.PAGE).read_text(encoding="utf-8")
     drawn = sorted(path.name for path in tmp_path.glob("*.svg"))
     assert drawn == ["connections-put.svg", "failover.svg", "latency-put.svg"]
@@ -181,6 +184,8 @@ def test_files_are_written(tmp_path: Path) -> None:
     assert page.count("kvorum 0.7 ms, Peer 0.7 ms") == 1
     assert "**2.00** (2.00..2.00)" in page
     assert "void: not answered 2xx" in page
+    for cells in ("2,000|987|3|1|**30**(10..80)", "void:early", "PUT,Peer|100|9|1.00|3.00"):
+        assert cells in page.replace(" ", "")
     assert json.loads((tmp_path / report.RAW).read_text())["side_by_side"]["Peer"][1]["void"]
     assert tuple(report.KIND_WORDS) == portrait.KINDS
 

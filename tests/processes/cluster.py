@@ -229,7 +229,10 @@ class Cluster:
     :param settings: KVORUM_ variables for all of them.
     :param secure: see :class:`Node`.
     :param prefix: what the names of the nodes begin with.
+    :ivar token: the ACL token with which :meth:`leader` asks the nodes; None for no token.
     """
+
+    token: str | None = None
 
     def __init__(
         self,
@@ -325,7 +328,9 @@ class Cluster:
                     continue
                 with suppress(requests.RequestException, ValueError):
                     servers = requests.get(
-                        f"{node.url}/v1/operator/raft/configuration", timeout=2
+                        f"{node.url}/v1/operator/raft/configuration",
+                        headers={"X-Consul-Token": self.token},
+                        timeout=2,
                     ).json()["Servers"]
                     names = [server["Node"] for server in servers if server["Leader"]]
                     if found := next(
