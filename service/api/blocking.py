@@ -22,13 +22,13 @@ from dataclasses import dataclass, field
 from typing import Any
 
 import gevent
-from gevent.event import AsyncResult
 from gevent.lock import BoundedSemaphore
 
 from service.api.acl.resolver import DENIED, FORBIDDEN
 from service.api.consistency import Freshness
 from service.api.errors import RequestRefused
 from service.api.interests import Interests
+from service.api.latch import Latch
 from service.api.reads import TABLES, Kind, Query, Result, StateReads
 from service.domain.keys import Prefixes
 from service.errors import BackendError, StateUnreadable
@@ -66,12 +66,12 @@ class _Waiter:
 
     index: int
     client: str = ""
-    answer: Any = field(default_factory=AsyncResult)
+    answer: Latch[Result] = field(default_factory=Latch)
 
 
 @dataclass(slots=True, eq=False)
 class _Group:
-    """All requests that wait for the same query.
+    """All requests that wait for the same query, in the order of their arrival.
 
     Invariants: :class:`Blocking` holds only groups with at least one request. ``evaluating`` is
     true while a greenlet evaluates the query. If the data change during the evaluation, ``dirty``
@@ -79,7 +79,7 @@ class _Group:
     """
 
     query: Query
-    waiters: set[_Waiter] = field(default_factory=set)
+    waiters: dict[_Waiter, None] = field(default_factory=dict)
     latest: Result | None = None
     dirty: bool = False
     forced: bool = False
@@ -151,9 +151,8 @@ class Blocking:
             if query.is_news(first.index, index):
                 return first
             waiter.answer.wait(wait_seconds * (1 + random.random() * JITTER_FRACTION))  # noqa: S311 - spreads load, guards nothing
-            if waiter.answer.ready():
-                changed: Result | None = waiter.answer.get()
-                return changed or group.latest or first
+            if waiter.answer.ready:
+                return waiter.answer.value or group.latest or first
             if query.kind in {Kind.KEY, Kind.SESSION}:
                 return self._reads.read(query, fresh=False)
             # Don't evaluate the query again. For a listing, this would be expensive, and the latest
@@ -206,7 +205,7 @@ class Blocking:
         for group in list(self._groups.values()):
             if group.query.token is None:
                 for waiter in group.waiters:
-                    waiter.answer.set_exception(refused)
+                    waiter.answer.fail(refused)
 
     def release(self) -> None:
         """Respond to all waiting requests with the current results. From now on, new requests don't
@@ -284,13 +283,13 @@ class Blocking:
                 self._answer(group, result, forced=forced)
         except RequestRefused as refused:
             for waiter in group.waiters:
-                waiter.answer.set_exception(refused)
+                waiter.answer.fail(refused)
         except Exception as error:  # noqa: BLE001 - after any error, the waiting requests must get a response
             log.warning(
                 "the blocking query for %s could not be evaluated: %s", group.query.key, error
             )
             for waiter in group.waiters:
-                waiter.answer.set_exception(error)
+                waiter.answer.fail(error)
         finally:
             group.evaluating = False
 
@@ -322,12 +321,12 @@ class Blocking:
                 prefix = query.key[:PREFIX_BYTES_MAX]
                 self._prefixes.setdefault(prefix, set()).add(group)
                 self._prefix_lengths[len(prefix)] = self._prefix_lengths.get(len(prefix), 0) + 1
-        group.waiters.add(waiter)
+        group.waiters[waiter] = None
         self._waiting += 1
         return group
 
     def _unregister(self, group: _Group, waiter: _Waiter) -> None:
-        group.waiters.discard(waiter)
+        del group.waiters[waiter]
         self._waiting -= 1
         if not group.waiters:
             self._forget(group)

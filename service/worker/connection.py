@@ -67,8 +67,7 @@ class Connection(ShortPathChannel):
         """Serve requests until the connection ends."""
         try:
             while (head := self._next_head()) is not None and self._answer(head):
-                if self.watched:
-                    self._service.finished(self)
+                pass
         except Refused as refused:
             if refused.status != HTTPStatus.TOO_MANY_REQUESTS:  # these would fill the log
                 log.info("rejected a request with status %d: %s", refused.status, refused)

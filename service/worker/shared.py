@@ -14,7 +14,7 @@ class Service:
     :ivar environ: the part of WSGI's environment that is the same for all requests.
     :ivar is_last: returns whether the server must close each connection after the next response,
         even if the client wants to keep it open.
-    :ivar finished: called with a connection after a request, but only if the connection is watched.
+    :ivar finished: called with a connection when it ends, but only if the connection is watched.
     :ivar admit: called with the head of each request while the worker is at a limit. The function
         raises :class:`~service.worker.parser.Refused` to refuse the request.
     """

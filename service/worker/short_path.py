@@ -134,8 +134,6 @@ class ShortPathChannel(Channel):
 
     def _respond(self, response: Complete) -> None:
         service = self._service
-        if self.watched:
-            service.finished(self)
         if service.is_last():
             self._hand_over(
                 partial(self._end_with, response.to_bytes(service.date, 1, keeps=False))

@@ -4,7 +4,8 @@ clients that disconnect during a request.
 Instead of a timer for each request, the watch checks all connections once a second. If a request
 has been running for more than a second, the watch asks the kernel to report the client's
 disconnection. When the client disconnects, the watch calls the application's method
-``gone(greenlet)``, if the application has one.
+``gone(greenlet)``, if the application has one. The connection stays registered after its response.
+Otherwise, a change that wakes thousands of requests would cost one more system call for each.
 
 If there are too many connections, the watch closes some of them to make room for new ones. It
 begins with the client that has the most connections. So one client can use all connections while
@@ -20,7 +21,7 @@ import time
 from collections import Counter
 from http import HTTPStatus
 from itertools import count
-from select import EPOLLONESHOT, EPOLLRDHUP, epoll
+from select import EPOLLRDHUP, epoll
 from typing import Any
 
 import gevent
@@ -157,9 +158,7 @@ class Watch:
         self._cut.pop(connection, None)
 
     def finished(self, connection: Connection) -> None:
-        """Stop watching for a disconnection of the client, because the client's request is
-        complete.
-        """
+        """Stop watching for a disconnection of the client."""
         connection.watched = False
         number = connection.fileno()
         if self._watched.pop(number, None) is not None:
@@ -179,7 +178,7 @@ class Watch:
     def _enter(self, connection: Connection) -> None:
         connection.watched = True
         self._watched[connection.fileno()] = connection
-        self._epoll.register(connection.fileno(), EPOLLRDHUP | EPOLLONESHOT)
+        self._epoll.register(connection.fileno(), EPOLLRDHUP)
 
     def _tell(self) -> None:
         """Report disconnected clients to the application. The event loop calls this method, so it
@@ -187,9 +186,11 @@ class Watch:
         """
         for number, _events in self._epoll.poll(0):
             connection = self._watched.get(number)
-            if connection is not None and self._gone is not None:
-                log.debug("a client has disconnected during its request")
-                self._gone(connection.greenlet)
+            if connection is not None:
+                log.debug("a watched client has disconnected")
+                # A request that begins to wait only later is registered and reported again.
+                self.finished(connection)
+                self._release(connection)
 
 
 def _end(connection: Connection) -> None:

@@ -157,6 +157,24 @@ def test_a_change_ends_the_wait_of_every_token(acl: Keeper) -> None:
     assert [job.get(timeout=30) for job in waiting] == [(200, "new")] * len(tokens)
 
 
+def test_a_revoked_token_does_not_share_a_result(acl: Keeper) -> None:
+    """The worker learns of a new value before it learns of an earlier revocation. Only the valid
+    token gets the value.
+    """
+    tokens = [acl.token(RULES, name) for name in ("valid", "revoked")]
+    acl.put("/v1/kv/a/1", b"old")
+    index = acl.call("GET", "/v1/kv/a/1").headers["X-Consul-Index"]
+    uri = f"/v1/kv/a/1?raw&index={index}&wait=60s"
+    waiting = [gevent.spawn(acl.get, uri, token["SecretID"]) for token in tokens]
+    acl.worker.until(lambda: acl.worker.blocking.waiting == len(tokens))
+    acl.worker.client.on_changed = lambda message: (
+        message.keys and acl.worker.blocking.changed(message)
+    )
+    acl.call("DELETE", f"/v1/acl/token/{tokens[1]['AccessorID']}")
+    acl.put("/v1/kv/a/1", b"new")
+    assert [job.get(timeout=30) for job in waiting] == [(200, "new"), (403, "ACL not found")]
+
+
 def test_changes_take_effect_at_once(acl: Keeper) -> None:
     """A policy that is changed or deleted holds for the next request, however often the token was
     resolved before.

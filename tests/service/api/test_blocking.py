@@ -155,22 +155,8 @@ def test_time_is_up(worker: Any, uri: str, status: int) -> None:
 def test_wait_times(worker: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """The wait has a default, a greatest value, and up to a sixteenth on top."""
     waits: list[float] = []
-
-    class Recorded(module.AsyncResult):
-        def wait(self, timeout: float | None = None) -> None:
-            waits.append(timeout or 0)
-
     monkeypatch.setattr(random, "random", lambda: 1.0)
-    monkeypatch.setattr(
-        module._Waiter,
-        "__init__",
-        lambda self, index, client: (
-            setattr(self, "index", index),
-            setattr(self, "client", client),
-            setattr(self, "answer", Recorded()),
-            None,
-        )[3],
-    )
+    monkeypatch.setattr(module.Latch, "wait", lambda _, seconds: waits.append(seconds))
     index = worker.put("a")
     for given in ("", "&wait=0", "&wait=-1s", "&wait=1h", "&wait=16s"):
         worker.call("GET", f"/v1/kv/a?index={index}{given}")

@@ -162,6 +162,8 @@ def test_a_client_that_goes_while_it_waits(ends: str) -> None:
             client.shutdown(socket.SHUT_WR)
         until(lambda: watched.told)
         assert watched.told == waiting
+        watched.look(2.5)  # the request may have begun to wait only after the first report
+        until(lambda: len(watched.told) > 1)
         gate.set()
         if ends != "closes":
             assert receive_all(client).endswith(b"\r\n\r\nok")
@@ -169,8 +171,8 @@ def test_a_client_that_goes_while_it_waits(ends: str) -> None:
 
 
 def test_a_watched_connection_goes_on() -> None:
-    """Once a long request is answered nobody looks out for its client any more, and the next one is
-    served.
+    """After a long request, the next one is served. The connection stays registered, which saves a
+    system call for each response.
     """
     watched = Watched(Application())
     gate = gevent.event.Event()
@@ -185,7 +187,7 @@ def test_a_watched_connection_goes_on() -> None:
         gate.set()
         assert client.recv(1000).startswith(b"HTTP/1.1 200")
         watched.until(State.IDLE)
-        assert not watched.connections[0].watched
+        assert watched.connections[0].watched
         client.sendall(LAST)
         assert b"Connection: close" in receive_all(client)
     assert watched.told == []
