@@ -2,10 +2,15 @@
 
 The text can be hostile. So its size is limited, YAML is only parsed (no object is constructed, and
 no alias is expanded), and a text that would need much time or memory is reported as not checked.
+
+As a program, this module checks its standard input, and prints the verdict as JSON. Its argument is
+the language.
 """
 
 import json
+import os
 import re
+import sys
 import time
 import tomllib
 from typing import Any, NamedTuple
@@ -93,3 +98,8 @@ def _toml(text: str) -> Verdict:
             return Verdict(False, str(error)[: place.start()], int(place[1]), int(place[2]))
         return Verdict(False, str(error), text.count("\n") + 1)
     return Verdict(True)
+
+
+if __name__ == "__main__":
+    os.nice(10)  # The node's requests are more urgent.
+    json.dump(check(sys.stdin.buffer.read().decode(), sys.argv[1]), sys.stdout)

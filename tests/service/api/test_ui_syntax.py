@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from service.api.routes import validate
 from service.api.ui import syntax
 
 ALIASES = "a0: &a0 x\n" + "".join(f"a{n + 1}: &a{n + 1} [*a{n}, *a{n}]\n" for n in range(60))
@@ -47,3 +48,15 @@ def test_yaml_runs_no_code_and_ends(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     assert not (tmp_path / "made").exists()
     monkeypatch.setattr(syntax, "YAML_SECONDS_MAX", -1)
     assert syntax.check("a: 1", "yaml").valid is None
+
+
+def test_a_long_text_leaves_the_worker(worker: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Another process checks a long text. If this process hangs or fails, there is no verdict."""
+    body = json.dumps({"format": "yaml", "text": "- é\n" * 600 + "a: b"}).encode()
+    monkeypatch.delattr(syntax, "check")
+    assert json.loads(worker.call("POST", "/v1/ui/validate", body).body)["line"] == 601
+    monkeypatch.setattr(syntax, "__file__", "-cimport signal; signal.pause()")
+    monkeypatch.setattr(validate, "CHILD_SECONDS_MAX", 0.05)
+    assert json.loads(worker.call("POST", "/v1/ui/validate", body).body)["valid"] is None
+    monkeypatch.setattr("sys.executable", "/missing")
+    assert json.loads(worker.call("POST", "/v1/ui/validate", body).body)["valid"] is None
