@@ -211,6 +211,12 @@ def test_a_node_that_can_not_start_fails_the_cluster(start_cluster: Callable[...
     assert "the agent ended unexpectedly" in told
 
 
+def test_the_nodes_know_the_command_that_restarts_them(tmp_path: Path, port: int) -> None:
+    """The web UI and ``kvorum status`` can suggest the signal that restarts a killed node."""
+    (settings,) = plan_cluster(1, tmp_path, port, {}).settings
+    assert settings.start_command.startswith(f"kill -USR1 {os.getpid()} ")
+
+
 def test_a_port_in_use_is_told_before_anything_is_made(tmp_path: Path, port: int) -> None:
     """The message names the address, and no directory appears."""
     with (
