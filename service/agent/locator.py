@@ -84,6 +84,7 @@ class Locator:
     :param clock: returns the time in seconds since 1970.
     :ivar warnings: one sentence for each member that has a problem.
     :ivar address_warnings: the warnings about the addresses of members that do respond.
+    :ivar clock_warnings: the warnings about the clocks of these members.
     :ivar unreachable: the names of the members that don't respond.
     """
 
@@ -99,6 +100,7 @@ class Locator:
     ) -> None:
         self.warnings: list[str] = []
         self.address_warnings: list[str] = []
+        self.clock_warnings: list[str] = []
         self.unreachable: list[str] = []
         self._server = server
         self._seeds = seeds
@@ -187,9 +189,9 @@ class Locator:
             for one, text in zip(others, warnings, strict=True)
             if text and one.id not in self._silent_since
         ]
-        warnings += [
-            self._clocks.warning(one) for one in others if one.id not in self._silent_since
-        ]
+        clocks = (self._clocks.warning(one) for one in others if one.id not in self._silent_since)
+        self.clock_warnings = [text for text in clocks if text]
+        warnings += self.clock_warnings
         for former in self._reached.keys() - {one.id for one in others}:
             del self._reached[former]
         self._server.know(self._reached, verified=True)

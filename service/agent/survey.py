@@ -190,8 +190,9 @@ class Surveyor:
             peer, voter = known.get(one.id, _Peer()), configuration.is_voter(one.id)
             seen = peer.responds, peer.responded_at_ms, peer.vitals
             members.append(Surveyed(one.id, one.name, one.address, voter, *seen))
-        warnings = reporter.locator.address_warnings if reporter.locator else []
-        return Survey(own, members, _total_traffic(list(known.values()), steps), warnings)
+        locator = reporter.locator
+        warnings = (locator.address_warnings, locator.clock_warnings) if locator else ([], [])
+        return Survey(own, members, _total_traffic(list(known.values()), steps), *warnings)
 
     def _poll_only(self, members: list[Member]) -> None:
         """Make sure that exactly these members are asked regularly."""

@@ -81,7 +81,7 @@ def outages(down: Sequence[str], left: Margin, start_command: str) -> list[Probl
             DOWN,
             name,
             f"{name} is down or unreachable",
-            f"{name} does not respond. It has stopped, or the network does not reach it.",
+            "It has stopped, or the network does not reach it.",
             f"If {name} runs, check its network, disk and clock. Otherwise start {name}."
             + (" If it is lost for good, replace it." if has_quorum else ""),
             start_command.replace("NODE", shlex.quote(name)) or None,
@@ -161,6 +161,18 @@ def wrong_address(warning: str) -> Problem:
     cause, _, remedy = warning.partition("; ")
     title = "A node has a wrong address"
     return Problem("address", BEHIND, None, title, f"Reason: {cause}.", f"To fix it, {remedy}.")
+
+
+def wrong_clock(warning: str) -> Problem:
+    """A warning of :class:`service.agent.diagnosis.Clocks`."""
+    return Problem(
+        "clock",
+        BEHIND,
+        None,
+        warning[:1].upper() + warning[1:],
+        "With a wrong clock, tokens and certificates expire at the wrong time.",
+        "Synchronize the clocks of both machines, for example with NTP.",
+    )
 
 
 def mixed_versions(versions: Sequence[str]) -> Problem:

@@ -99,12 +99,14 @@ class Survey(msgspec.Struct, frozen=True):
     :param own: the values of the surveying node.
     :param traffic: the requests to all members, by the number of the step.
     :param warnings: one sentence for each member that has a wrong address.
+    :param clock_warnings: one sentence for each member whose clock differs from this node's.
     """
 
     own: Vitals
     members: list[Surveyed]
     traffic: dict[int, Traffic] = {}
     warnings: list[str] = []
+    clock_warnings: list[str] = []
 
 
 class News(msgspec.Struct, frozen=True):

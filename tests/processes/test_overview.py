@@ -80,7 +80,7 @@ def test_watching_a_cluster(tmp_path: Path, capsys: pytest.CaptureFixture[str]) 
             watcher.until(lambda _: shows_election(watcher, other))
 
             third.kill()
-            view = watcher.until(lambda view: view["summary"] == f"{third.name} is down.")
+            view = watcher.until(lambda view: "works with two of three" in view["summary"])
             assert view["problems"][0]["command"] == f"start {third.name}"
             assert [node["url"] for node in view["nodes"]] == urls
 

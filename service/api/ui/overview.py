@@ -157,6 +157,7 @@ class Overview:
             if one.vitals and one.vitals.disk_free_bytes < DISK_FREE_BYTES_MIN:
                 yield problems.low_disk(one.name, one.vitals.disk_free_bytes)
         yield from map(problems.wrong_address, self._survey.warnings)
+        yield from map(problems.wrong_clock, self._survey.clock_warnings)
         versions = {one.vitals.version if one.vitals else "an older version" for one in responding}
         if len(versions) > 1:
             yield problems.mixed_versions(sorted(versions))
@@ -178,11 +179,12 @@ class Overview:
             return "electing", "The nodes are choosing a leader.", "This takes about a second."
         leads = f"{self.leader.name} leads."
         if down:
-            reserve = f"and {spell(spare)} more" if spare else "but no other node"
-            detail = f"The cluster goes on, {reserve} may fail."
-            return "degraded", f"{listed(down)} {are_down}", detail
+            summary = f"The cluster works with {spell(count - len(down))} of {spell(count)} nodes."
+            voter = "node" if self.margin.voters == count else "voting node"
+            fail = f"{spell(spare + 1)} more {voter}{'s fail' if spare else ' fails'}"
+            return "degraded", summary, f"{leads} If {fail}, the cluster can't save changes."
         if found:
-            return "degraded", f"{found[0].title}.", leads
+            return "degraded", "The cluster works, but needs attention.", leads
         few = {1: "The only node works.", 2: "Both nodes agree."}
         return HEALTHY, few.get(count, f"All {spell(count)} nodes agree."), leads
 

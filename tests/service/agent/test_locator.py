@@ -217,6 +217,7 @@ def test_a_wrong_clock_is_named(world: World) -> None:
         world.ahead_seconds["b"] = seconds
         world.settle()
     assert world.at["a:1"].warnings == ["the clock of b is 3,600 s ahead of the clock of this node"]
+    assert world.at["a:1"].clock_warnings == world.at["a:1"].warnings
     assert ["3,600 s behind" in text for text in world.at["b:1"].warnings] == [True, True]
     world.ahead_seconds["b"], world.delay_seconds = 0, 60
     world.settle()

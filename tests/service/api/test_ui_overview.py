@@ -12,6 +12,7 @@ from service.settings import load
 
 FOLLOWER = Vitals(9, 0, "1.0", "http://x", 10**10, "", "follower", 7, "a", last_index=5_000)
 LEADER = replace(FOLLOWER, role="leader", matched={"b": 5_000, "c": 5_000})
+TWO_WORK = "The cluster works with two of three nodes."
 
 
 def seen_by_b(silent: str = "", **changes: dict[str, Any]) -> Overview:
@@ -35,13 +36,13 @@ def seen_by_b(silent: str = "", **changes: dict[str, Any]) -> Overview:
     ("silent", "changes", "summary", "kinds"),
     [
         ("", {}, "All three nodes agree.", ""),
-        ("c", {}, "c is down.", "down"),
+        ("c", {}, TWO_WORK, "down"),
         ("a", {}, "The nodes are choosing a leader.", "down election"),
         ("ac", {}, "No change can be saved: two of three nodes are down.", "no-quorum down down"),
         # Only the link between the followers is broken.
         ("c", {"a": {"silence_ms": {"c": 20}}}, "All three nodes agree.", ""),
         # A new leader has not heard from c at all.
-        ("c", {"a": {"silence_ms": {"c": 20}, "matched": {"c": 0}}}, "c is down.", "down"),
+        ("c", {"a": {"silence_ms": {"c": 20}, "matched": {"c": 0}}}, TWO_WORK, "down"),
         ("", {"a": {"silence_ms": {"c": 9_000}}}, "c has no contact with the leader.", "behind"),
         ("", {"a": {"matched": {"c": 1}}}, "c is behind by 4,999 entries.", "behind"),
         # Under load, c was only asked earlier than the leader.
@@ -55,9 +56,24 @@ def seen_by_b(silent: str = "", **changes: dict[str, Any]) -> Overview:
 def test_situations(silent: str, changes: dict[str, Any], summary: str, kinds: str) -> None:
     """Each situation has its sentence and its problems, worst first."""
     document = seen_by_b(silent, **changes).document()
-    assert document["summary"] == summary
+    titles = [f"{problem.title}." for problem in document["problems"]]
+    assert summary == (titles[0] if "attention" in document["summary"] else document["summary"])
     assert [problem.kind for problem in document["problems"]] == kinds.split()
     assert [node["name"] for node in document["nodes"]] == ["a", "b", "c"]
+
+
+def test_the_effect_of_another_failure() -> None:
+    """While a node is down, the overview says what the next failure would cause."""
+    detail = seen_by_b("c").document()["detail"]
+    assert detail == "a leads. If one more node fails, the cluster can't save changes."
+
+
+def test_a_wrong_clock() -> None:
+    """A warning about a clock is a problem of the cluster."""
+    survey = Survey(FOLLOWER, seen_by_b().members, clock_warnings=["the clock of C is ahead"])
+    document = Overview(survey, load({})).document()
+    assert document["state"] == "degraded"
+    assert [problem.title for problem in document["problems"]] == ["The clock of C is ahead"]
 
 
 @pytest.mark.parametrize(
