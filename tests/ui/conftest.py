@@ -16,6 +16,8 @@ from cluster import Cluster
 from shop import KEYS, Api
 from tab import CHROMIUM, Tab, chromium
 
+from tests.processes.conftest import cluster  # noqa: F401 - a fixture
+
 
 @pytest.fixture(scope="module")
 def browser() -> Iterator[Browser]:
@@ -30,15 +32,15 @@ def browser() -> Iterator[Browser]:
 def api(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Api]:
     """One node with the shop's keys and the module's ``SETTINGS``. It has no elections."""
     settings = getattr(request.module, "SETTINGS", {})
-    cluster = Cluster(tmp_path_factory.mktemp("ui"), 1, settings)
+    single = Cluster(tmp_path_factory.mktemp("ui"), 1, settings)
     try:
-        cluster.start_all()
-        made = Api(cluster.nodes[0], settings.get("KVORUM_ACL_INITIAL_MANAGEMENT", ""))
+        single.start_all()
+        made = Api(single.nodes[0], settings.get("KVORUM_ACL_INITIAL_MANAGEMENT", ""))
         made.wait_for_token()
         made.put(KEYS)
         yield made
     finally:
-        cluster.stop_all()
+        single.stop_all()
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ import itertools
 import math
 import tempfile
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
@@ -31,6 +31,7 @@ PAGES = {
     "key-binary": "keys/shop/prod/logo.png",
     "key-new": "keys/shop/?do=new",
     "key-delete": f"keys/{KEY}?do=delete",
+    "folder-delete": "keys/shop/prod/?do=delete",
     "search": "search?q=data",
     "members": "members",
     "member-add": "members/add",
@@ -118,6 +119,14 @@ def editing(camera: Camera, api: Api) -> None:
     tab.press("Discard mine")
 
 
+def pause_at_a_vote(tab: Tab, leader: str, kill: Callable[[], object]) -> None:
+    """Kill the leader, and pause the open live page in the election that follows."""
+    timings.election(tab, kill)
+    tab.sees(f"{leader} stops", ".milestones")
+    tab.page.locator(".events button", has_text=" votes for ").first.click()
+    tab.sees("my vote", ".ring")
+
+
 def failures(camera: Camera, cluster: Cluster, api: Api, own: Node) -> None:
     """The nodes fail one by one: first the leader, and last the node ``own`` with the page."""
     tab = camera.tab
@@ -126,10 +135,7 @@ def failures(camera: Camera, cluster: Cluster, api: Api, own: Node) -> None:
         api.call("POST", f"cluster/transfer?to={leader.name}")
     camera.take("overview", "")
     camera.take("live", "live")
-    timings.election(tab, leader)
-    tab.sees(f"{leader.name} stops", ".milestones")
-    tab.page.locator(".events button", has_text=" votes for ").first.click()
-    tab.sees("my vote", ".ring")
+    pause_at_a_vote(tab, leader.name, leader.kill)
     camera.take("live-election")
     tab.press("Go live")
     camera.take("live-one-down")

@@ -8,6 +8,10 @@ from tab import SCRIPT, Tab
 pytestmark = pytest.mark.processes
 
 SETTINGS = WITH_ACL
+AWAIT_REFUSAL = """async () => {
+  const { cluster, watch } = await import(`${document.baseURI}static/cluster/connection.js`);
+  await new Promise((resolve) => watch(undefined, () => cluster.refusal && resolve()));
+}"""
 
 
 def test_a_limited_token(tab: Tab, api: Api) -> None:
@@ -38,6 +42,15 @@ def test_a_limited_token(tab: Tab, api: Api) -> None:
     tab.sees("Your token has expired or was deleted")
     tab.press("Sign out")
     assert tab.page.evaluate("sessionStorage.length") == 0
+
+
+def test_a_limited_token_loses_its_node(tab: Tab, api: Api) -> None:
+    """The page says why it has no links to the other nodes."""
+    tab.open("")
+    tab.sign_in(api.limited_token("offline-team")["SecretID"])
+    tab.page.evaluate(AWAIT_REFUSAL)
+    tab.page.context.set_offline(True)
+    tab.sees('only for a token with operator = "read"', "#banner")
 
 
 def test_managing_policies_and_tokens(tab: Tab, api: Api) -> None:

@@ -1,7 +1,7 @@
 """The overview, the live page and the members in a real browser."""
 
 import json
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -23,17 +23,6 @@ window.fetch = async (url, options) =>
     ? new Response(new ReadableStream({ start }))
     : fetchFromNode(url, options);
 """
-
-
-@pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    """Three healthy nodes."""
-    made = Cluster(tmp_path)
-    try:
-        made.start_all()
-        yield made
-    finally:
-        made.stop_all()
 
 
 def fix_stream(tab: Tab, overview: dict[str, Any], events: list[dict[str, Any]]) -> None:
@@ -104,7 +93,7 @@ def test_replay_with_script_in_names(tab: Tab, api: Api) -> None:
     tab.page.emulate_media(reduced_motion="reduce")
 
     tab.open("")
-    for part in (".nodes", ".cause", ".command", ".events"):
+    for part in (".nodes", ".cause", ".command", ".events", ".chart >> nth=0"):
         tab.sees(SCRIPT, part)
     tab.audit()
     tab.follow("Members")
@@ -148,5 +137,41 @@ def test_adding_and_removing_a_member(new_tab: Callable[..., Tab], tmp_path: Pat
         tab.press("Remove n2")
         tab.sees("n2 was removed")
         assert list(first.suffrages()) == ["n1"]
+    finally:
+        cluster.stop_all()
+
+
+def test_replacing_a_member_and_making_it_leader(
+    new_tab: Callable[..., Tab], tmp_path: Path
+) -> None:
+    """n3 replaces n2, and then leads. The long timeout prevents any other election."""
+    cluster = Cluster(tmp_path, 1, {"KVORUM_RAFT_ELECTION_TIMEOUT_MS": "6000"})
+    try:
+        cluster.start_all()
+        first = cluster.nodes[0]
+        cluster.newcomer("n2", first.url).start()
+        third = cluster.newcomer("n3", first.url, KVORUM_JOIN_AS="by-hand")
+        third.start()
+        wait_until(lambda: first.suffrages().get("n2") == "voter", "n2 has a vote")
+        wait_until(lambda: "waiting to be added" in third.unready(), "n3 waits to be added")
+        tab = new_tab(first.url, reduced_motion="reduce")
+        tab.open("members")
+        tab.page.get_by_title("Replace n2").press("Enter")
+        tab.type("Name", third.name)
+        tab.type("address", third.peer)
+        tab.press("Preview the effect")
+        expect(tab.button("Replace n2")).to_be_disabled()
+        tab.type("to confirm", "n2")
+        tab.press("Replace n2")
+        tab.sees("n3 replaces n2")
+        wait_until(lambda: first.suffrages() == {"n1": "voter", "n3": "voter"}, "n2 is replaced")
+        wait_until(third.ready, "n3 is ready")
+        expect(tab.page.locator("tbody th")).to_have_text(["n1", "n3"])
+
+        tab.page.get_by_title("Transfer the leadership to n3").press("Enter")
+        tab.sees("n3 becomes the leader")
+        tab.press("Transfer the leadership to n3")
+        tab.sees("The leadership went to n3")
+        assert cluster.leader() is third
     finally:
         cluster.stop_all()

@@ -201,12 +201,16 @@ def test_script_stays_text_from_creation_to_deletion(tab: Tab, api: Api) -> None
 
 
 def test_deleting_a_folder_spares_its_neighbours(tab: Tab, api: Api) -> None:
-    """Only the keys below the folder are deleted."""
+    """Only the keys below the folder are listed and deleted. The request has the reason."""
     keys = ["old/a", "old/b/c", "old", "older/a"]
     api.put(dict.fromkeys(keys, b""))
     tab.open("keys/old/?do=delete")
     tab.type("to confirm", "old/")
-    tab.press("Delete 2 keys")
+    expect(tab.page.locator("tbody th")).to_have_text(["old/a", "old/b/c"])
+    tab.type("Reason", "unused")
+    with tab.page.expect_request(lambda request: request.method == "DELETE") as sent:
+        tab.press("Delete 2 keys")
+    assert sent.value.headers["x-change-reason"] == "unused"
     tab.sees("Deleted old/")
     assert [key for key in keys if api.entry(key)] == ["old", "older/a"]
 

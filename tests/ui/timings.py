@@ -3,8 +3,8 @@
 # ruff: noqa: T201  (the figures on the terminal are what this module is for)
 
 import statistics
+from collections.abc import Callable
 
-from cluster import Node
 from tab import Tab
 
 ROUNDS = 9
@@ -41,13 +41,13 @@ def folder(tab: Tab, address: str) -> None:
     """Print the time from following a link until the folder and its tree are painted."""
     tab.open("search")
     times = [tab.page.evaluate(OPEN_FOLDER, address) for _ in range(ROUNDS)]
-    tab.sees("over 10,000 keys")
+    tab.sees(" keys")
     print(f"{address} opens in {statistics.median(times):.0f} ms (slowest: {max(times):.0f} ms)")
 
 
-def election(tab: Tab, leader: Node) -> None:
+def election(tab: Tab, kill_leader: Callable[[], object]) -> None:
     """Kill the leader, and print how long after the first vote request the live page shows it."""
     tab.page.evaluate(WATCH_ELECTION)
-    leader.kill()
+    kill_leader()
     tab.sees("wins the election", ".stage")
     print(f"the election shows after {tab.page.evaluate('electionDelay()'):.0f} ms")

@@ -66,8 +66,13 @@ function lostNotice(nodes) {
     .map((node) => h("a", { href: addressOf(node) + here() }, node.name));
   return notice("bad", `${own ?? "This node"} no longer answers`,
     "What you see may be out of date. This page reconnects by itself.",
-    links.length > 0 && h("p", "Continue at ", separated(links, " or "), "."));
+    links.length > 0 ? h("p", "Continue at ", separated(links, " or "), ".") : whyNoLinks());
 }
+
+const whyNoLinks = () =>
+  cluster.refusal?.status === 403 && h("p",
+    "If you know another node's address, continue there. This page lists the other nodes only for ",
+    "a token with ", h("code", 'operator = "read"'), ".");
 
 function quorumNotice() {
   const isOverview = here() === "";

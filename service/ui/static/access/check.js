@@ -15,7 +15,7 @@ export async function accessCheck(query, tokens) {
   const [key, accessor] = [query.get("key"), query.get("accessor")];
   const others = tokens.map((token) => [token.AccessorID, tokenName(token)]);
   const chosen = select([["", "Your token"], ...others], accessor);
-  const typed = input({ required: true, value: key, placeholder: "shop/prod/database" });
+  const typed = input({ required: true, value: key, placeholder: "The full name of a key" });
   const ask = () => go(withQuery("access", { key: typed.value, accessor: chosen.value }));
   const answer = key && await accessTo(pathOf(key), accessor).then(verdict, failure);
   return section("What may a token do with a key?", null,

@@ -3,35 +3,45 @@
 import { h } from "../lib/dom.js";
 import { go } from "../lib/router.js";
 import { confirmByName } from "../parts/form.js";
+import { section } from "../parts/layout.js";
 import { notice } from "../parts/notice.js";
-import { keyCount, pathHead } from "./parts.js";
+import { keyCount, keyTable, pathHead, reasonField, reasonInput } from "./parts.js";
 import { folderHref, keyHref, nameOf, parentOf } from "./paths.js";
-import { deleteFolder, deleteKey, listFolder } from "./store.js";
+import { deleteFolder, deleteKey, keysBelow, listFolder } from "./store.js";
+
+const LISTED_MAX = 50;
 
 export function deleteKeyPage(entry) {
   const back = keyHref(entry.path);
+  const reason = reasonInput();
   async function submit() {
-    if (await deleteKey(entry)) return showDeleted(entry.path);
+    if (await deleteKey(entry, reason.value.trim())) return showDeleted(entry.path);
     return notice("bad", "Not deleted", "The key was changed after you opened this page.",
       h("a", { href: back }, "Look at the value now"));
   }
   return [
     pathHead(entry.path, "Deleting a key can't be undone."),
     entry.session && notice("warning", "A session has locked this key", "It loses the lock."),
-    confirmByName({ name: nameOf(entry.path), label: "Delete the key", back, submit }),
+    confirmByName({ name: nameOf(entry.path), label: "Delete the key", back, submit },
+      reasonField(reason)),
   ];
 }
 
 export async function deleteFolderPage(path) {
-  const keys = keyCount(await listFolder(path, "", 1));
+  const [folder, { entries }] =
+    await Promise.all([listFolder(path, "", 1), keysBelow(path, LISTED_MAX)]);
+  const keys = keyCount(folder);
+  const which = entries.length < folder.count ? `The first ${entries.length} keys` : "The keys";
+  const reason = reasonInput();
   return [
     pathHead(path, `This deletes ${keys}, including those in subfolders. It can't be undone.`),
     confirmByName({
       name: nameOf(path),
       label: `Delete ${keys}`,
       back: folderHref(path),
-      submit: () => deleteFolder(path).then(() => showDeleted(path)),
-    }),
+      submit: () => deleteFolder(path, reason.value.trim()).then(() => showDeleted(path)),
+    }, reasonField(reason)),
+    section(`${which} that will be deleted`, null, keyTable(entries, nameOf)),
   ];
 }
 

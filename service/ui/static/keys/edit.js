@@ -10,7 +10,7 @@ import { diffView } from "../values/diff-view.js";
 import { merge } from "../values/diff.js";
 import { textOf } from "../values/formats.js";
 import { TextField } from "../values/text-field.js";
-import { pathHead } from "./parts.js";
+import { pathHead, reasonField, reasonInput } from "./parts.js";
 import { folderHref, keyHref, nameOf, pathOf } from "./paths.js";
 import { absentEntry, readKey, writeKey } from "./store.js";
 
@@ -37,7 +37,7 @@ class Edit {
   #base;
   #path;
   #bytesMax;
-  #reason = input({ maxlength: 200 });
+  #reason = reasonInput();
   /** Whether an attempt had an unknown outcome. A later failure says nothing about it. */
   #mayBeSaved = false;
   #writing;
@@ -97,7 +97,7 @@ class Edit {
     this.#show(form(() => this.#save(),
       session && notice("warning", "A session has locked this key", "The session keeps its lock."),
       diffView(before, shownText(this.#base), "After saving", this.field.text),
-      field("Reason (optional)", this.#reason, "The cluster's log records it with the change."),
+      reasonField(this.#reason),
       actions(
         submitButton(`${version ? "Save" : "Create"} ${nameOf(path)}`),
         button("Keep editing", () => this.#write()))));

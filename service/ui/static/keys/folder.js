@@ -77,7 +77,7 @@ function tree(trail, pages) {
 function branch([folder, ...trail], [page, ...pages]) {
   const link = (path, isCurrent) =>
     h("a", { href: folderHref(path), "aria-current": isCurrent && "page" },
-      lastName(path) || "keys/");
+      lastName(path) || "All keys");
   const folders = page.entries.filter((row) => row.folder).map((row) => canonical(row.path));
   const shown = [...new Set([...folders.slice(0, TREE_ROWS), ...trail.slice(0, 1)])];
   const child = (path) => (path === trail[0] ? branch(trail, pages) : h("li", link(path, false)));

@@ -2,6 +2,7 @@
 
 import { h } from "../lib/dom.js";
 import { counted, number, size } from "../lib/words.js";
+import { field, input } from "../parts/form.js";
 import { pageHead, quiet, table } from "../parts/layout.js";
 import { notice } from "../parts/notice.js";
 import { folderHref, keyHref, lastName, trailOf } from "./paths.js";
@@ -36,6 +37,11 @@ export function keyTable(rows, label) {
   const cells = (row) => (row.folder ? ofFolder(row) : ofKey(row));
   return table("keys", ["Name", "Value", "Size"], rows.map(cells));
 }
+
+export const reasonInput = () => input({ maxlength: 200 });
+
+export const reasonField = (control) =>
+  field("Reason (optional)", control, "The cluster's log records it with the change.");
 
 export const staleNotice = () =>
   notice("warning", "This may be out of date", "The node has no leader, so it shows its own copy.");

@@ -10,11 +10,16 @@ import { exactName, fitsInUrl } from "./paths.js";
 
 const EVEN_WITHOUT_LEADER = "?consistency=available";
 
+const headersFor = (reason) => (reason ? { "X-Change-Reason": toLatin1(toBytes(reason)) } : {});
+
 export const absentEntry = (path) => ({ path, value: new Uint8Array(), flags: 0, version: 0 });
 
 /** One page of a folder, from the path `start` on. */
 export const listFolder = (path, start, limit) =>
   get(`ui/tree?prefix=${path}&start=${start}&limit=${limit}`);
+
+/** The first keys in a folder and its subfolders. Each of their names contains a slash. */
+export const keysBelow = (path, limit) => get(`ui/search?prefix=${path}&q=/&limit=${limit}`);
 
 /** What a token may do with a key. Without `accessor`: the user's token. */
 export const accessTo = (path, accessor) =>
@@ -42,7 +47,7 @@ export async function readKey(path) {
  * has the entry's version. So it is safe to repeat a call whose outcome is unknown.
  */
 export async function writeKey({ path, flags, session, version }, value, reason) {
-  const headers = reason ? { "X-Change-Reason": toLatin1(toBytes(reason)) } : {};
+  const headers = headersFor(reason);
   // A plain write resets LockIndex. A write in the name of the lock's holder does not.
   if (!fitsInUrl(path)) {
     const write = { Value: toBase64(value), Flags: flags };
@@ -57,15 +62,16 @@ export async function writeKey({ path, flags, session, version }, value, reason)
 }
 
 /** Delete an entry. Return false if the key no longer has the entry's version. */
-export async function deleteKey({ path, version }) {
-  if (fitsInUrl(path)) return send("DELETE", `kv/${path}?cas=${version}`);
-  return Boolean(await transact(path, [{ Verb: "delete-cas", Index: version }]));
+export async function deleteKey({ path, version }, reason) {
+  const headers = headersFor(reason);
+  if (fitsInUrl(path)) return send("DELETE", `kv/${path}?cas=${version}`, { headers });
+  return Boolean(await transact(path, [{ Verb: "delete-cas", Index: version }], { headers }));
 }
 
-export const deleteFolder = (path) =>
+export const deleteFolder = (path, reason) =>
   fitsInUrl(path)
-    ? send("DELETE", `kv/${path}?recurse`)
-    : transact(path, [{ Verb: "delete-tree" }]);
+    ? send("DELETE", `kv/${path}?recurse`, { headers: headersFor(reason) })
+    : transact(path, [{ Verb: "delete-tree" }], { headers: headersFor(reason) });
 
 /** Run operations on one key. Return the response, or null if a condition did not hold. */
 async function transact(path, operations, options = {}, query = "") {

@@ -12,6 +12,7 @@ import { facts, pageHead, quiet, section, separated, table } from "../parts/layo
 import { notice } from "../parts/notice.js";
 
 const PAGE_ROWS = 200;
+const COLUMNS = ["Session", "Locked keys", "Node", "Expires", "Change"];
 
 export async function locksPage({ rest, query, signal, context }) {
   const [sessions, locks] = await Promise.all([
@@ -37,7 +38,7 @@ export async function locksPage({ rest, query, signal, context }) {
       ],
       button("Refresh", () => reload())),
     locks.stale && staleNotice(),
-    rows.length > 0 && table("sessions", ["Session", "Locked keys", "Node", "Expires"], rows),
+    rows.length > 0 && table("sessions", COLUMNS, rows),
     end < ids.length && h("p.pager", h("a", { href: withQuery("locks", { from: end }) }, "Next")),
   ];
 }
@@ -62,10 +63,10 @@ function keyLinks(rows) {
 }
 
 function sessionRow(session, rows) {
-  if (!session) return [quiet("not visible"), keyLinks(rows), null, null];
+  if (!session) return [quiet("not visible"), keyLinks(rows), null, null, null];
   const link = h("a", { href: `locks/${session.ID}` }, sessionName(session));
-  const release = rows && [" · ", h("a", { href: `locks/${session.ID}` }, "Release…")];
-  return [link, h("span", keyLinks(rows), release), session.Node, expiry(session)];
+  const release = h("a", { href: `locks/${session.ID}` }, rows ? "Release…" : "End…");
+  return [link, keyLinks(rows), session.Node, expiry(session), release];
 }
 
 function sessionPage(session, rows) {

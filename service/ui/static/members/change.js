@@ -71,8 +71,8 @@ export async function changePage(action, member, context) {
 }
 
 function newcomerForm(action, member, { acl }) {
-  const name = input({ required: true, placeholder: "node4" });
-  const address = input({ required: true, placeholder: "10.0.0.4:8300" });
+  const name = input({ required: true, placeholder: "For example node4" });
+  const address = input({ required: true, placeholder: "For example 10.0.0.4:8300" });
   const voter = h("input", { type: "checkbox", checked: true });
   const effect = h("div.narrow");
   async function showEffect() {

@@ -5,6 +5,8 @@ import { UNKNOWN, clock } from "../lib/words.js";
 import { section } from "../parts/layout.js";
 
 const SPAN_MS_MIN = 60_000;
+// In percent of the chart's width.
+const LABEL_WIDTH = 45;
 
 /**
  * @param lines For the name of each line, the field of a point that has its values.
@@ -29,17 +31,32 @@ export function chart(title, lines, show, { points, stepMs, nowMs, milestones })
     const value = points.at(-1)?.[key] ?? null;
     return h(`span.${name}`, `${name} `, h("strong", value === null ? UNKNOWN : show(value)));
   };
-  const marked = milestones.filter((step) => step.at_ms > nowMs - spanMs);
+  const marks = milestones.map((step) => ({ at: Number(x(step.at_ms)), text: step.milestone }));
 
   return section(title, h("p.latest", fields.map(latest)),
     h("div.chart", { role: "img", "aria-label": `${title}, on a scale up to ${show(top)}` },
       h("div.scale", [top, top / 2, 0].map((value) => h("span", show(value)))),
-      svg("svg", { viewBox: "0 0 100 100", preserveAspectRatio: "none" },
-        svg("path.grid", { d: "M0 0h100M0 50h100M0 100h100" }),
-        svg("path.milestone", { d: marked.map((step) => `M${x(step.at_ms)} 0v100`).join("") }),
-        fields.map(([name, key]) => svg(`path.${name}`, { d: path(key) })),
-        fields.map(([name, key]) => svg(`path.dots.${name}`, { d: dots(key) }))),
+      svg("svg",
+        svg("svg", { viewBox: "0 0 100 100", preserveAspectRatio: "none" },
+          svg("path.grid", { d: "M0 0h100M0 50h100M0 100h100" }),
+          fields.map(([name, key]) => svg(`path.${name}`, { d: path(key) })),
+          fields.map(([name, key]) => svg(`path.dots.${name}`, { d: dots(key) }))),
+        labelledLines(marks)),
       h("div.times", h("span", clock(nowMs - spanMs)), h("span", clock(nowMs)))));
+}
+
+/** A dashed line with a label for each mark. If labels would overlap, the newest mark stays. */
+function labelledLines(marks) {
+  let freeUntil = Infinity;
+  return marks.toReversed().map(({ at, text }) => {
+    if (at < 0 || at > freeUntil) return null;
+    freeUntil = at - LABEL_WIDTH;
+    const x = `${at}%`;
+    return [
+      svg("line.milestone", { x1: x, x2: x, y1: -4, y2: "100%" }),
+      svg("text", { x, y: -8, "text-anchor": at < LABEL_WIDTH / 3 ? "middle" : "end" }, text),
+    ];
+  });
 }
 
 function roundUp(value) {

@@ -7,10 +7,11 @@ import { table } from "../parts/layout.js";
 
 const SCALE_ENTRIES_MIN = 100;
 
-export function nodeTable({ nodes, node: own }) {
-  const worstLag = Math.max(SCALE_ENTRIES_MIN, ...nodes.map((node) => node.lag ?? 0));
-  const scale = 10 ** Math.ceil(Math.log10(worstLag));
-  const log = `Log, the last ${number(scale)} entries`;
+export function nodeTable({ nodes, node: own, last_index: newest }) {
+  // The strips show only the end of a long log. Otherwise a lag would be too small to see.
+  const wanted = Math.max(SCALE_ENTRIES_MIN, ...nodes.map((node) => 2 * (node.lag ?? 0)));
+  const scale = Math.max(1, Math.min(wanted, newest));
+  const log = newest ? `Log entries ${number(newest - scale + 1)} to ${number(newest)}` : "Log";
   return table("nodes",
     ["Node", "Role", "Term", log, "Behind by", "Disk free", "Version", "Last heard"],
     nodes.map((node) => row(node, scale, node.name === own)));
@@ -37,5 +38,4 @@ const age = (ms) => (ms < 2000 ? "just now" : `${duration(ms)} ago`);
 const strip = ({ lag, health }, scale) =>
   svg("svg.strip", { "aria-hidden": "true", class: health === "behind" && "warning" },
     svg("line.track", { x2: "100%", y1: 6, y2: 6 }),
-    svg("line.held", { x2: `${100 * (1 - lag / scale)}%`, y1: 6, y2: 6 }),
-    svg("line.end", { x1: "100%", x2: "100%", y2: 12 }));
+    svg("line.held", { x2: `${100 * (1 - lag / scale)}%`, y1: 6, y2: 6 }));

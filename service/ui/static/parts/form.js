@@ -53,8 +53,11 @@ export function form(submit, ...children) {
   return element;
 }
 
-/** A form that calls `submit()` only after the user has typed `name`. `back` is an address. */
-export function confirmByName({ name, label, back, submit }) {
+/**
+ * A form that calls `submit()` only after the user has typed `name`. `back` is an address.
+ * `fields` are further fields of the form.
+ */
+export function confirmByName({ name, label, back, submit }, ...fields) {
   const confirm = h("button.danger", { disabled: true }, label);
   const typed = input({ autofocus: true });
   const hint = h("span", { "aria-live": "polite" });
@@ -64,5 +67,6 @@ export function confirmByName({ name, label, back, submit }) {
   };
   return form(() => !confirm.disabled && submit(),
     field(["Type ", h("code", name), " to confirm"], typed, hint),
+    fields,
     actions(confirm, linkButton("Cancel", back)));
 }
