@@ -16,8 +16,10 @@ sys.path.insert(0, str(TOP / "tests" / "processes"))
 from cluster import free_ports
 from consul_server import find_consul
 from patient_clients import Client
+from playwright.sync_api import expect
 
 from tests import peer_port
+from tests.ui.tab import CHROMIUM, Tab, chromium
 
 pytestmark = [pytest.mark.docker, pytest.mark.slow, pytest.mark.timeout(900)]
 
@@ -153,6 +155,29 @@ def test_consul_command_line(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) 
     assert "checks passed at 2 addresses" in run(
         [str(TOP / "tests" / "consul-cli.sh"), leader.url, cluster.others(leader)[0].url]
     )
+
+
+@pytest.mark.skipif(not CHROMIUM, reason="chromium is not installed")
+def test_the_web_ui_of_a_killed_container(cluster: Cluster) -> None:
+    """The page links to the published ports of the other nodes, and reconnects by itself."""
+    own = cluster.leader()
+    with chromium() as browser:
+        tab = Tab(browser, own.url)
+        tab.open("members")
+        expect(tab.page.locator("td a[href^=http]")).to_have_count(3)
+        banner = tab.page.locator("#banner")
+        with cluster.left_running():
+            cluster.stop([own], kill=True)
+            expect(banner).to_contain_text(f"{own.name} no longer answers")
+            for node in cluster.others(own):
+                link = banner.get_by_role("link", name=node.name)
+                expect(link).to_have_attribute("href", f"{node.url}/ui/members")
+            other = Tab(browser, cluster.others(own)[0].url)
+            other.open("")
+            other.sees(f"docker compose start {own.name}", ".problems")
+        expect(banner).to_be_empty()
+        assert tab.faults + other.faults == []
+    cluster.wait_ready(cluster.nodes.values())
 
 
 @pytest.mark.parametrize("options", [[], ["--kill"]], ids=["stop", "kill"])
