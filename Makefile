@@ -3,6 +3,8 @@
 VENV = .venv
 BIN = $(VENV)/bin
 STAMP = $(VENV)/.installed
+RUN_STAMP = $(VENV)/.installed-to-run
+PROJECTS = client/pyproject.toml raft/pyproject.toml service/pyproject.toml
 NODES = 3
 PORT = 8501
 DATA = .kvorum
@@ -33,21 +35,26 @@ UPGRADED_FROM = 83f514ae66236c458c66711ad346e6dc9943f092 $(LAST_RELEASE)
 
 .POSIX:
 .SUFFIXES:
-.PHONY: help setup consul run test test-quick test-image ui-pictures raft-wheel-test sim sim-twice scenarios coverage explore sim-record explore-record crash-images differential mutants mutants-service session-faults watch-faults fuzz-http fuzz-cluster write-faults leader-changes older-copies renewals greedy-client patroni patroni-quick upgrade-test rolling-changes address-changes three-machines healthcheck-cpu verify format up upgrade down logs chaos-quick bench bench-quick bench-redis bench-micro bench-cpu bench-million bench-ui bench-growth bench-failover bench-waiters bench-wiped build lock docs clean clean-data
+.PHONY: help setup consul run test test-quick test-image ui-pictures readme-picture raft-wheel-test sim sim-twice scenarios coverage explore sim-record explore-record crash-images differential mutants mutants-service session-faults watch-faults fuzz-http fuzz-cluster write-faults leader-changes older-copies renewals greedy-client patroni patroni-quick upgrade-test rolling-changes address-changes three-machines healthcheck-cpu verify format up upgrade down logs chaos-quick bench bench-quick bench-redis bench-micro bench-cpu bench-million bench-ui bench-growth bench-failover bench-waiters bench-wiped build lock docs clean clean-data
 
 help: ## list every target
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' Makefile
 
 setup: $(STAMP) ## make the virtual environment in .venv with the locked packages (done by others when needed)
 
-$(STAMP): requirements-dev.lock requirements-build.lock client/pyproject.toml raft/pyproject.toml service/pyproject.toml
+$(STAMP): requirements-dev.lock requirements-build.lock $(PROJECTS)
 	@tests/setup-venv.sh $(VENV)
-	@touch $(STAMP)
+	@touch $(STAMP) $(RUN_STAMP)
+
+# `make run` needs none of the tools of the tests, which are most of the download.
+$(RUN_STAMP): requirements.lock requirements-build.lock $(PROJECTS)
+	@tests/setup-venv.sh $(VENV) requirements.lock
+	@touch $(RUN_STAMP)
 
 consul: ## a real Consul in .consul, for the tests that compare with one (from Debian's mirror; nothing is installed)
 	@tests/get-consul.sh .consul
 
-run: $(STAMP) ## a three-node cluster of real processes on 127.0.0.1:8501-8503 (NODES, PORT, DATA); Ctrl-C stops it
+run: $(RUN_STAMP) ## a three-node cluster of real processes on 127.0.0.1:8501-8503 (NODES, PORT, DATA); Ctrl-C stops it
 	@$(BIN)/kvorum dev --nodes $(NODES) --data-dir $(DATA) --port $(PORT)
 
 test: $(STAMP) ## every test; those that need a Docker engine run where one is found (TEST_OPTIONS)
@@ -61,6 +68,9 @@ test-image: ## the quick tests, on the Python of the image
 
 ui-pictures: $(STAMP) ## screenshots of every page of the web UI in .ui-pictures, and its times in Chromium (KEYS=1000000)
 	@PYTHONPATH=tests/processes:. $(BIN)/python tests/ui/pictures.py --keys $(KEYS) --out .ui-pictures
+
+readme-picture: $(STAMP) up ## kill the leader's container, and save screenshots of the election in .ui-pictures
+	@PYTHONPATH=tests/ui:tests/processes:. $(BIN)/python tests/docker/election_picture.py
 
 raft-wheel-test: $(STAMP) ## the quick tests of raft/ against its wheel alone, away from this checkout
 	@tests/raft-wheel.sh $(VENV)

@@ -1,10 +1,11 @@
 #!/usr/bin/env bash
-# Make the virtual environment with exactly the locked packages: tests/setup-venv.sh DIRECTORY
+# Make the virtual environment with exactly the locked packages: tests/setup-venv.sh DIRECTORY [LOCK_FILE]
 # PYTHON names the interpreter; otherwise the first that fits is taken of the distribution's python3, and python3, 3.13, 3.12 and 3.11 on PATH.
 # Distributions build theirs with optimization by profile, pyenv does not unless told to: everything here takes half as long again with such a one.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-readonly directory=${1:?usage: tests/setup-venv.sh DIRECTORY}
+readonly directory=${1:?usage: tests/setup-venv.sh DIRECTORY [LOCK_FILE]}
+readonly lock_file=${2:-requirements-dev.lock}
 
 fits() {
   "$1" -c 'import sys, venv, ensurepip; sys.exit(not (3, 11) <= sys.version_info[:2] < (3, 14))' >/dev/null 2>&1
@@ -51,6 +52,6 @@ export PIP_DISABLE_PIP_VERSION_CHECK=1
 step "installing the build tools, step 1 of 3" "$directory/bin/pip" install --quiet --no-deps \
   --require-hashes --requirement requirements-build.lock
 step "installing the packages, step 2 of 3" "$directory/bin/pip" install --quiet --no-deps \
-  --require-hashes --requirement requirements-dev.lock
+  --require-hashes --requirement "$lock_file"
 step "installing kvorum, step 3 of 3" "$directory/bin/pip" install --quiet --no-deps \
   --no-build-isolation --editable ./client --editable ./raft --editable ./service
