@@ -107,6 +107,9 @@ def _read_payload(environ: Environ) -> bytes:
 def _check(event: FireEvent) -> None:
     if event.tag_filter and not event.service_filter:
         raise RequestRefused(_FAILED, "Cannot provide tag filter without service filter")
+    # The size comes first, because RE2 needs seconds and hundreds of MB to parse a long filter.
+    if not fits(event):
+        raise RequestRefused(_FAILED, _TOO_LONG)
     for name, given in zip(
         _FILTERS, (event.node_filter, event.service_filter, event.tag_filter), strict=True
     ):
@@ -116,8 +119,6 @@ def _check(event: FireEvent) -> None:
             raise RequestRefused(
                 _FAILED, f"Invalid {name} filter: error parsing regexp: {refused}"
             ) from None
-    if not fits(event):
-        raise RequestRefused(_FAILED, _TOO_LONG)
 
 
 def _json(event: Event) -> bytes:

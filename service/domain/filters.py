@@ -10,7 +10,8 @@ import re2
 
 MEMORY_BYTES_MAX = 256 * 1024
 """The maximum memory of a compiled expression, in bytes. Expressions that need more are refused.
-Compiling an expression up to this limit takes at most about 10 ms.
+This limit does not cover parsing, so callers must limit the length of the text. Parsing 400 bytes
+can take 50 ms.
 """
 _OPTIONS = re2.Options()
 _OPTIONS.log_errors = False

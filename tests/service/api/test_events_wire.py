@@ -11,6 +11,7 @@ import pytest
 from service.domain import commands
 from service.domain.commands import FireEvent
 from service.domain.events import KEPT, index_of
+from service.domain.filters import compile_filter
 
 LIST = "/v1/event/list"
 TEXT = "text/plain; charset=utf-8"
@@ -193,6 +194,14 @@ def test_too_long(worker: Any) -> None:
     assert worker.call("PUT", "/v1/event/fire/a", b"x" * 10_000)[::2] == (500, TOO_LONG)
     assert worker.call("PUT", f"/v1/event/fire/{'a' * 300}", b"")[::2] == (500, TOO_LONG)
     fire(worker, "a" * 200, b"x" * 14)
+
+
+@pytest.mark.parametrize("name", ["node", "service", "service=a&tag"])
+def test_a_long_filter_is_not_compiled(worker: Any, name: str) -> None:
+    """An event that is too long is refused before its filters cost any work."""
+    before = compile_filter.cache_info()
+    assert worker.call("PUT", f"/v1/event/fire/a?{name}={'a' * 500}", b"")[::2] == (500, TOO_LONG)
+    assert compile_filter.cache_info() == before
 
 
 def test_methods(worker: Any) -> None:
