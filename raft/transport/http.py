@@ -35,6 +35,9 @@ logger = logging.getLogger(__name__)
 
 _ENVELOPE_BYTES = 1_024  # enough for the version, the cluster, the node ids and the lengths
 
+_WARNING_INTERVAL_SECONDS = 60.0
+"""The shortest time between two warnings, so that malformed messages can't fill the disk."""
+
 REFUSALS: dict[type[MessageRefused], HTTPStatus] = {
     MalformedMessage: HTTPStatus.BAD_REQUEST,
     UnsupportedVersion: HTTPStatus.UNSUPPORTED_MEDIA_TYPE,
@@ -74,6 +77,7 @@ class HttpTransport:
         self._peers: dict[NodeId, Peer] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._sweeper: asyncio.TimerHandle | None = None
+        self._next_warning_at = 0.0
 
     @property
     def address(self) -> str:
@@ -180,11 +184,21 @@ class HttpTransport:
             version, messages = self._decode(body)
             self._check_sender(messages[0].sender, origin)
         except MessageRefused as error:
-            return refusal(error)
+            return self._refuse(error)
         peer = self._peers.get(messages[0].sender) if origin.takes_messages else None
         answer = NO_CONTENT if peer is None else peer.hold(version, messages)
         handler.receive(messages)
         return answer
+
+    def _refuse(self, error: MessageRefused) -> Answer:
+        """Create the response, and log a malformed message, such as one with an impossible term.
+        Other refusals are normal while members change.
+        """
+        now = asyncio.get_running_loop().time()
+        if isinstance(error, MalformedMessage) and now >= self._next_warning_at:
+            self._next_warning_at = now + _WARNING_INTERVAL_SECONDS
+            logger.warning("refused a malformed message from another node: %.300r", str(error))
+        return refusal(error)
 
     def _check_sender(self, sender: NodeId, origin: Origin) -> None:
         """Refuse messages whose sender is not the node of the certificate."""
@@ -213,7 +227,7 @@ class HttpTransport:
                 body, lambda sender: self._check_sender(sender, origin)
             )
         except MessageRefused as error:
-            return refusal(error)
+            return self._refuse(error)
 
     def _unreachable(self, peer: NodeId) -> None:
         if self._handler is not None:

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from raft import MachineFailed, NodeStopped, Outcome, OutcomeUnknown, StorageFailed
-from raft.core.messages import Heartbeat
+from raft.core.messages import Heartbeat, VoteRequest
 from raft.testing.servers import BRISK, Gate, Servers, outcome, until
 
 Run = Callable[[Coroutine[Any, Any, None]], None]
@@ -260,3 +260,16 @@ def test_connections_that_break_are_made_up_for(run: Run) -> None:
             await servers[follower].propose([b"y"])
 
     run(scenario())
+
+
+def test_a_jump_of_the_term_is_logged(run: Run, caplog: pytest.LogCaptureFixture) -> None:
+    """A server logs a term that is too far ahead, and keeps its own term."""
+
+    async def scenario() -> None:
+        async with Servers("abc") as servers:
+            term = servers["b"].status().term
+            servers["b"].driver.receive((VoteRequest("a", "b", 2**61, 9, 1, transfer=True),))
+            assert servers["b"].status().term == term
+
+    run(scenario())
+    assert f"refused a message from another node: the term {2**61}" in caplog.text

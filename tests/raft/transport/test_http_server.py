@@ -448,3 +448,18 @@ def test_stop_breaks_a_connection_that_was_only_just_accepted(turns: int) -> Non
         return b""
 
     assert asyncio.run(body()) == b""
+
+
+def test_an_impossible_term_is_logged(run: Run, caplog: pytest.LogCaptureFixture) -> None:
+    """The receiver refuses the term 2^63 - 1. It logs the first refusal, but not each one."""
+    valid = encode(CLUSTER, [Heartbeat("a", "b", 2**61, 0, 1)])
+    forged = valid.replace((2**61).to_bytes(8), (2**63 - 1).to_bytes(8))
+
+    async def scenario() -> None:
+        async with serving() as served:
+            last = request(forged, headers="Connection: close\r\n")
+            assert (await served.exchange(request(forged) + last)).count(b"HTTP/1.1 400") == 2
+            assert served.recorder.messages == []
+
+    run(scenario())
+    assert caplog.text.count("refused a malformed message") == 1
