@@ -139,10 +139,8 @@ class Writes:
 
 def _check(key: str, result: OnceResult) -> None:
     if result.verdict is Verdict.OTHER:
-        text = (
-            f"Idempotency-Key {quote(key)} belongs to another request, which was carried out at"
-            f" index {result.first_index}; nothing has changed"
-        )
+        # The text does not name ``first_index``, because a restore shifts the stored indexes.
+        text = f"Idempotency-Key {quote(key)} belongs to another request; nothing has changed"
         raise KeyRefused(HTTPStatus.UNPROCESSABLE_ENTITY, "idempotency-key-reused", text, REJECTED)
     if result.verdict is Verdict.FORGOTTEN:
         text = (

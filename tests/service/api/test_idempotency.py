@@ -88,10 +88,7 @@ def test_a_key_stands_for_one_request(
         "application/problem+json",
         "rejected",
     )
-    assert (
-        'Idempotency-Key "k" belongs to another request, which was carried out at index 4'
-        in json.loads(reply.body)["detail"]
-    )
+    assert 'Idempotency-Key "k" belongs to another request' in json.loads(reply.body)["detail"]
     assert [row.value for row in worker.reader.list(b"").rows] == [b"v"]
 
 

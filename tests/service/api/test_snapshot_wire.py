@@ -370,6 +370,14 @@ def test_a_query_with_an_unreached_index_waits(worker: Any) -> None:
     assert waiting.get(timeout=60) == 9
 
 
+def test_a_repeated_session_is_merged(worker: Any) -> None:
+    """An archive that contains a session twice is restored, as in Consul."""
+    id_ = "11111111-1111-1111-1111-111111111111"
+    packed = records.pack_session(Session(id_, "a", "n1", 0, "release", "", 0, None, None, 1, 1))
+    assert worker.call("PUT", SNAPSHOT, archive(packed, packed)).status == 200
+    assert [one.id for one in worker.reader.sessions().sessions] == [id_]
+
+
 def test_sessions_of_other_nodes_end(worker: Any) -> None:
     """A restore ends the sessions of nodes that are not members, as a destroy request would."""
     packed = []
@@ -389,12 +397,15 @@ def test_sessions_of_other_nodes_end(worker: Any) -> None:
 
 
 def test_idempotency_keys_survive_the_jump(worker: Any) -> None:
-    """Skipped indexes do not count towards the age of an idempotency key."""
+    """Skipped indexes do not count towards the age of an idempotency key, or change responses."""
     worker.agent.tell(level=2)
-    worker.call("PUT", "/v1/kv/a", b"1", Idempotency_Key="k")
+    first = worker.call("PUT", "/v1/kv/a", b"1", Idempotency_Key="k")
+    refused = worker.call("PUT", "/v1/kv/a", b"2", Idempotency_Key="k")
     assert worker.call("PUT", SNAPSHOT, archive(index=10**12)).status == 200
     again = worker.call("PUT", "/v1/kv/a", b"1", Idempotency_Key="k")
     assert again.headers["Idempotency-Replayed"] == "true"
+    assert again.headers["X-Kvorum-Index"] == first.headers["X-Kvorum-Index"]
+    assert worker.call("PUT", "/v1/kv/a", b"2", Idempotency_Key="k").body == refused.body
 
 
 def test_the_highest_index(worker: Any) -> None:
