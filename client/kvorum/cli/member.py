@@ -20,6 +20,7 @@ from kvorum.cli.console import (
     say,
 )
 from kvorum.cli.plugins import MEMBER_GROUP, Extensible
+from kvorum.cli.status import last_contact
 
 _COLUMNS = (
     ("NAME", "name"),
@@ -194,8 +195,8 @@ def _cell(one: Mapping[str, Any], name: str) -> str:
         return "voter" + (
             f", replacing {printable(str(value['replaces']))}" if value.get("replaces") else ""
         )
-    if name == "last_contact_ms" and value is not None:
-        return f"{value} ms ago"
+    if name == "last_contact_ms":
+        return last_contact(one)
     if value is None or isinstance(value, bool):
         return {True: "yes", False: "no", None: "-"}[value]
     return printable(str(value))

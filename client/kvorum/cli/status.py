@@ -37,6 +37,7 @@ _NODE_LINES = (
     ("uptime", "uptime_seconds"),
     ("waits for", "waits_for"),
 )
+_RAFT_NUMBERS = ("term", "first_index", "last_index", "commit_index", "snapshot_index")
 _PEER_COLUMNS = (
     ("PEER", "name"),
     ("ADDRESS", "address"),
@@ -101,6 +102,8 @@ def _show_remedies(problems: list[Mapping[str, Any]]) -> None:
 
 def _node_text(node: Mapping[str, Any]) -> str:
     shown = dict(node)
+    if node.get("role") == "":  # Raft is not running, for example because the disk is full
+        shown |= dict.fromkeys(_RAFT_NUMBERS)
     if node.get("leader") and node.get("leader_name"):
         shown["leader"] = f"{node['leader_name']} ({node['leader']})"
     elif not node.get("leader"):
@@ -128,9 +131,19 @@ def _level(node: Mapping[str, Any]) -> str:
 
 def _peer_cells(peer: Mapping[str, Any]) -> list[str]:
     cells = {**peer, "voter": {True: "yes", False: "no"}.get(peer.get("voter", ""), "-")}
-    contact = peer.get("last_contact_ms")
-    cells["last_contact_ms"] = f"{contact:.0f} ms ago" if isinstance(contact, (int, float)) else "-"
+    cells["last_contact_ms"] = last_contact(peer)
     return [_shown(cells.get(name)) for _title, name in _PEER_COLUMNS]
+
+
+def last_contact(peer: Mapping[str, Any]) -> str:
+    """The time since the leader last heard from a peer, as text; a dash if it is unknown.
+
+    :param peer: a peer of ``/v1/cluster/status``, or a member of ``/v1/cluster/members``.
+    """
+    contact = peer.get("last_contact_ms")
+    # Until a peer responds, the leader counts from its election or from the addition of the peer.
+    is_new = peer.get("match_index") == 0 and peer.get("state") == "probe"
+    return f"{contact:.0f} ms ago" if isinstance(contact, (int, float)) and not is_new else "-"
 
 
 def _shown(value: object) -> str:

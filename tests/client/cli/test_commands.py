@@ -98,6 +98,20 @@ def test_status_shows_node_and_peers(node: Any, kvorum: Run) -> None:
     assert lines[20].split() == ["n3", "h3:8300", "no", "-", "-", "-", "-", "-"]
 
 
+def test_status_of_a_node_whose_log_is_closed(node: Any, kvorum: Run) -> None:
+    """A node with a full disk reports 0 for its log. The table shows only the known index."""
+    node.status = {"node": {"role": "", "last_index": 0, "commit_index": 0, "applied_index": 41}}
+    lines = kvorum("status").out.decode().splitlines()
+    assert [line.split()[-1] for line in lines if " index " in line] == ["-", "-", "-", "41", "-"]
+
+
+def test_status_of_a_peer_that_never_responded(node: Any, kvorum: Run) -> None:
+    """The time since a learner was added is not shown as its last contact."""
+    learner = {"name": "n4", "match_index": 0, "state": "probe", "last_contact_ms": 40}
+    node.status = STATUS | {"peers": [learner]}
+    assert kvorum("status").out.decode().split()[-3:] == ["probe", "-", "-"]
+
+
 def test_status_as_json_is_what_the_node_said(node: Any, kvorum: Run) -> None:
     """No field is lost or renamed."""
     node.status = STATUS
