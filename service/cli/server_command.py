@@ -50,7 +50,10 @@ def _options() -> list[click.Parameter]:
     "--print-config",
     "only_print",
     is_flag=True,
-    help="Print all settings with their sources, and end. Secrets are masked.",
+    help=(
+        "Print all settings with their sources, and end. Secrets are masked. An invitation in"
+        " KVORUM_INVITATION is stored for later starts."
+    ),
 )
 @output_option
 def server(config_file: Path | None, only_print: bool, output: str, **given: str | None) -> None:
