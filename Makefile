@@ -109,6 +109,7 @@ mutants: $(STAMP) ## planted faults of the Raft core: the simulator must find ea
 
 mutants-service: $(STAMP) ## planted faults of the service: a test must notice each
 	@$(BIN)/python -m tests.mutants_service --jobs 2
+	@$(BIN)/python -m tests.mutants_fixes --jobs 2
 
 session-faults: $(STAMP) ## 200 sessions with locks through kills of the leader, judged by the whole log (KILLS=20)
 	@$(BIN)/python -m tests.processes.session_faults --sessions 200 --kills $(KILLS)

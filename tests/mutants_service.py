@@ -443,13 +443,12 @@ def hunt(mutant: Mutant) -> Verdict:
     return Verdict(mutant, killed_by, problem, time.monotonic() - began)
 
 
-def main(arguments: list[str] | None = None) -> int:
+def main(arguments: list[str] | None = None, mutants: Sequence[Mutant] = MUTANTS) -> int:
     """Hunt all faults, or those that are named.
 
     :returns: the exit status.
     """
     parser = argparse.ArgumentParser(
-        prog="python -m tests.mutants_service",
         description="Planted faults of the service: a test must notice each.",
     )
     parser.add_argument(
@@ -462,12 +461,12 @@ def main(arguments: list[str] | None = None) -> int:
     options = parser.parse_args(arguments)
     chosen = [
         mutant
-        for mutant in MUTANTS
+        for mutant in mutants
         if not options.only or mutant.name.startswith(tuple(options.only))
     ]
     if not chosen:
         parser.error(
-            f"no fault is called so; there are {', '.join(mutant.name for mutant in MUTANTS)}"
+            f"no fault is called so; there are {', '.join(mutant.name for mutant in mutants)}"
         )
     survived = 0
     with ThreadPoolExecutor(options.jobs) as pool:

@@ -3,14 +3,11 @@ noticed from one that is not.
 """
 
 import ast
-import sys
-from pathlib import Path
 
 import pytest
 
-sys.path.insert(0, str(Path(__file__).parent))
-
-from mutants_service import MUTANTS, TOP, Mutant, hunt
+from tests.mutants_fixes import FIXES
+from tests.mutants_service import MUTANTS, TOP, Mutant, hunt
 
 PATHS = ("tests/service/settings/test_reloading.py",)
 HARMLESS = Mutant(
@@ -23,7 +20,7 @@ HARMLESS = Mutant(
 )
 
 
-@pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
+@pytest.mark.parametrize("mutant", [*MUTANTS, *FIXES], ids=lambda mutant: mutant.name)
 def test_each_fault_can_be_planted(mutant: Mutant) -> None:
     """Its text stands in the file once, what replaces it is Python and something else, and its
     tests exist.

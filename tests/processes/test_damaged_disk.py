@@ -4,6 +4,7 @@ certain; refused where it is not.
 
 import shutil
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -174,6 +175,35 @@ def test_an_older_copy_is_repaired_from_the_peers(cluster: Cluster) -> None:
     )
     assert "was acknowledged" in node.log()
     check_everything(cluster)
+
+
+def test_an_older_copy_of_the_whole_directory_is_repaired(cluster: Cluster) -> None:
+    """The files of such a copy agree with each other, so only the peers can reveal the loss."""
+    node, copy = cluster.followers()[0], cluster.directory / "copy"
+    old = node.status()["node"]["id"]
+    node.terminate()
+    shutil.copytree(node.data_dir, copy, ignore=shutil.ignore_patterns("*.sock"))
+    cluster.start_all()
+    for value in (b"%d" % number for number in range(20)):
+        wait_until(partial(put, cluster, "later", value), "a write succeeds")
+        wait_until(
+            lambda value=value: node.get("later", "raw&consistent").content == value,
+            "the node has the write",
+        )
+    node.terminate()
+    node.wipe()
+    copy.rename(node.data_dir)
+    wait_until(
+        lambda: any(one["last_contact_ms"] > 500 for one in cluster.leader().status()["peers"]),
+        "the leader has sent several heartbeats with the node's last position",
+    )
+    wait_until(partial(put, cluster, "meanwhile", b""), "both peers store a write")
+    node.start()
+    wait_until(lambda: node.ended() or is_voter_again(cluster, node, old), "it votes again")
+    assert not node.ended(), node.log()
+    assert "the disk holds an older copy" in node.log()
+    check_everything(cluster)
+    wait_until(lambda: node.get("later", "raw&stale").content == b"19", "no write is lost")
 
 
 def test_a_damaged_state_is_built_anew_from_the_log(cluster: Cluster) -> None:

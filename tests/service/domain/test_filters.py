@@ -5,7 +5,7 @@ import pytest
 from service.domain.filters import FilterRefused, compile_filter
 
 
-@pytest.mark.timeout(60)
+@pytest.mark.timeout(20, func_only=True)
 def test_matching_does_not_go_back() -> None:
     """An engine that tries one way after another has 4^45 ways here; this one reads the
     text once.
