@@ -176,7 +176,7 @@ WAITERS_NOTE = (
     " In kvorum, this node is a follower. In Consul, it is the leader, because a follower would"
     " forward every query. Before each change, the server's own metric must"
     " show that all clients wait. Every response must contain the new value. The clients send"
-    " their next queries after the last response."
+    " their next queries after the last response. Here, Consul has its default election timeout."
 )
 NOTES = (
     "kvorum uses TLS between its nodes. The other systems and all clients run without TLS.",

@@ -44,6 +44,7 @@ class Crowd:
     """
 
     def __init__(self, address: Address, count: int) -> None:
+        self.address = address
         self._epoll = select.epoll()
         self._sockets: dict[int, socket.socket] = {}
         for number in range(1, count + 1):

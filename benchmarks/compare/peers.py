@@ -139,11 +139,12 @@ class Consul(Peer):
 
 class CountingConsul(Consul):
     """Consul that reports the number of its blocking queries. All its other metrics are off, so
-    that the export to Prometheus does not slow it down.
+    that the export to Prometheus does not slow it down. Its election timeout is the default one.
+    With the short timeout, waking 10,000 clients on a busy machine can depose its leader.
     """
 
     SETTINGS = (
-        "limits { http_max_conns_per_client = 12000 }"
+        "performance { raft_multiplier = 5 } limits { http_max_conns_per_client = 12000 }"
         ' telemetry { prometheus_retention_time = "1h" disable_hostname = true'
         ' filter_default = false prefix_filter = ["+consul.rpc.queries_blocking"] }'
     )

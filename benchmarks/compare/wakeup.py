@@ -1,6 +1,7 @@
 """Measures how soon a change of a key reaches the clients that wait for it at one node."""
 
 import base64
+import random
 import statistics
 import time
 from contextlib import closing
@@ -21,6 +22,10 @@ WRITE_CONNECTIONS = 64
 WRITE_RATE = 1000.0
 LOAD_SECONDS_MAX = 3600.0
 PAUSE_SECONDS = 0.05
+HEARTBEAT_SECONDS = 0.1
+"""An idle follower learns of a commit from the next heartbeat. So each change comes at a random
+moment between two heartbeats.
+"""
 DIALECT = dialects.Consul(acl.TOKEN)
 
 
@@ -108,17 +113,19 @@ def read_index(address: Address, target: str) -> int:
 def await_waiting(system: System, crowd: Crowd, count: int) -> None:
     """Wait until the server itself counts ``count`` blocking queries.
 
-    :raises CrowdFailed: when a client gets a response, or the count is not reached in time.
+    :raises CrowdFailed: when a client gets a response, the leader changes, or time is up.
     """
     deadline = time.monotonic() + RESPONSE_SECONDS
     while (waiting := system.waiting()) < count:
         crowd.check_silent()
+        if system.watched() != crowd.address:
+            raise CrowdFailed("the leader changed")
         if time.monotonic() > deadline:
             raise CrowdFailed(f"{waiting} queries wait instead of {count}")
         time.sleep(PAUSE_SECONDS)
     # A server counts a query before it first reads the key. This read queues behind those reads.
     read_index(system.watched(), KEY)
-    time.sleep(PAUSE_SECONDS)
+    time.sleep(PAUSE_SECONDS + random.random() * HEARTBEAT_SECONDS)
     crowd.check_silent()
 
 
