@@ -23,7 +23,7 @@ from raft.core.messages import (
 )
 from raft.core.model import NodeId
 from raft.core.node import RaftNode
-from raft.core.ready import Appended, ConfigurationChanged, LeaderChanged, Observation
+from raft.core.ready import Appended, ConfigurationChanged, LeaderChanged, Observation, Ready
 from raft.core.roles import Role
 from raft.errors import ImplausibleJump, MessageRefused, NotLeader, RaftError
 from raft.ports.storage import LogStore, SnapshotSink, StableStore
@@ -31,6 +31,7 @@ from raft.ports.transport import Transport
 from raft.runtime.admission import Precede, Stamp
 from raft.runtime.applier import Applied, Applier
 from raft.runtime.backlog import Backlog
+from raft.runtime.commit_notices import CommitNotices
 from raft.runtime.forwarded import Forwarded
 from raft.runtime.lease import Lease, Pauses, Publish
 from raft.runtime.lease_answers import LeaseAnswers
@@ -91,6 +92,7 @@ class Driver:
         self._lease = Lease(config.lease_ns, publish=on_lease)
         self._pauses = Pauses(config.election_timeout_ms * 1_000_000)
         self._lease_answers = LeaseAnswers(node, lambda: self.holds_lease)
+        self._notices = CommitNotices(node)
         self.applier = Applier(snapshotter.machine, self.loop, self._applied, fail, measure)
         self.backlog = Backlog(self.loop, self.applier.apply)
         self._persisting = Persisting(
@@ -109,9 +111,7 @@ class Driver:
         self._transport = transport
         self._snapshotter = snapshotter
         self._forwarded = Forwarded(node, transport, precede)
-        self._observe = observe
-        self._on_applied = on_applied
-        self._fail = fail
+        self._observe, self._on_applied, self._fail = observe, on_applied, fail
         self._tick_seconds = config.tick_ms / 1000
         self._turn_scheduled = False
         self.contact = Contact()
@@ -276,6 +276,7 @@ class Driver:
             self._fail(error)
             return
         self.proposals.expire(now, self.node.leader)
+        self._notices.tick()
         self.reads.expire(now)
         self.transfers.expire(now, self._has_given_up)
         if self.node.leader is not None:
@@ -338,7 +339,7 @@ class Driver:
             return
         try:
             self._ask_for_reads()
-            confirmed = self._lease_answers.give()
+            messages = self._lease_answers.give()
             ready = self.node.ready()
         except RaftError as error:
             self._fail(error)
@@ -347,12 +348,18 @@ class Driver:
         if ready is not None and leads:
             self.proposals.look_ahead(ready.committed)
         self._lease.publish(self.node.term, self.node.round_for_lease, self.node.commit_index)
-        if confirmed:
-            self._transport.send(confirmed)
-        if ready is None:
-            return
-        self._lease.sending(self.node.term, self.node.round_begun)
-        self._send(ready.messages)
+        if ready is not None:
+            messages += ready.messages
+        if leads:
+            messages = self._notices.due(messages) + messages
+        if messages or ready is not None:
+            self._lease.sending(self.node.term, self.node.round_begun)
+            self._send(messages)
+        if ready is not None:
+            self._carry_out(ready, leads=leads)
+
+    def _carry_out(self, ready: Ready, *, leads: bool) -> None:
+        """Do the work of a Ready whose messages were sent; see :meth:`_turn`."""
         self._persisting.take(ready)
         for appended in ready.appended:
             self.proposals.appended(appended, self._origin(appended))

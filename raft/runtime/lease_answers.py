@@ -6,11 +6,10 @@ Such a request is an ordinary :class:`ReadIndexRequest` whose number contains th
 flag, and confirms the read by a round of heartbeats.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import suppress
 
-from raft.core.messages import Heartbeat, Message, ReadIndexRequest, ReadIndexResponse
-from raft.core.model import NodeId
+from raft.core.messages import Message, ReadIndexRequest, ReadIndexResponse
 from raft.core.node import RaftNode
 from raft.errors import MessageRefused
 from raft.runtime.reads import LEASE_WILL_DO
@@ -27,8 +26,6 @@ class LeaseAnswers:
         self._node = node
         self._holds_lease = holds_lease
         self._asked: list[ReadIndexRequest] = []
-        self._told: dict[NodeId, int] = {}  # the commit index last sent to each follower
-        self._owed: dict[NodeId, int] = {}  # the commit index that a follower's reads wait for
 
     def take(self, message: Message) -> bool:
         """Keep a read request until the driver's next turn, if the leader may answer the request
@@ -46,7 +43,7 @@ class LeaseAnswers:
         """Create the responses to the kept requests. If this node has no lease, pass the requests
         to the core instead. The core confirms the reads by a round of heartbeats.
         """
-        if not self._asked and not self._owed:
+        if not self._asked:
             return ()
         asked, self._asked = self._asked, []
         node = self._node
@@ -58,29 +55,7 @@ class LeaseAnswers:
                     node.step(question)
                 continue
             peer, commit = question.sender, node.commit_index
-            if self._told.get(peer) != commit:
-                self._owed[peer] = commit
             answers.append(
                 ReadIndexResponse(node.node_id, peer, node.term, question.context, commit)
             )
-        return (*self._announce_commit(), *answers)
-
-    def _announce_commit(self) -> Iterator[Heartbeat]:
-        """Send an extra heartbeat with the commit index to each follower whose reads wait for it.
-        Without it, these reads would wait for the next regular heartbeat.
-
-        A heartbeat may announce only entries that the follower has stored. So a follower that is
-        behind gets another heartbeat when it has stored more.
-        """
-        node = self._node
-        for peer, needed in tuple(self._owed.items()):
-            match = node.match_index(peer)
-            if match is None or not self._holds_lease():  # regular heartbeats take over
-                del self._owed[peer]
-                continue
-            commit = min(match, node.commit_index)
-            if commit >= needed:
-                del self._owed[peer]
-            if commit != self._told.get(peer):
-                self._told[peer] = commit
-                yield Heartbeat(node.node_id, peer, node.term, commit, node.round_begun)
+        return tuple(answers)

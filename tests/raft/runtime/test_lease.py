@@ -210,6 +210,7 @@ async def quiet(servers: Servers, leader: str) -> str:
         handle = server.driver._tick_handle
         assert handle is not None
         handle.cancel()
+        server.driver._notices._paused = False  # as during a stream of writes
     return next(name for name in servers.names if name != leader)
 
 
@@ -298,7 +299,8 @@ def test_a_follower_s_read_does_not_wait_for_a_heartbeat(run: Run) -> None:
     run(scenario())
 
 
-def test_a_read_at_a_slow_follower_does_not_wait_for_a_heartbeat(run: Run) -> None:
+@pytest.mark.parametrize("lease", [True, False])
+def test_a_read_at_a_slow_follower_does_not_wait_for_a_heartbeat(run: Run, lease: bool) -> None:
     """The leader answers the read before the follower has stored the last committed entry. The
     follower learns the commit index as soon as it has stored that entry.
     """
@@ -309,12 +311,34 @@ def test_a_read_at_a_slow_follower_does_not_wait_for_a_heartbeat(run: Run) -> No
             follower = await quiet(servers, leader)
             servers.logs[follower].gate.shut()
             index = int((await servers[leader].propose([b"x"]))[0].split(b":")[0])
-            read = asyncio.create_task(servers[follower].barrier(lease=True))
+            read = asyncio.create_task(servers[follower].barrier(lease=lease))
             reads = servers[follower].driver.reads
             await until(lambda: reads.waits_for_machine, "the leader has answered")
             servers.logs[follower].gate.open()
             async with asyncio.timeout(10):
                 assert await read == index
+
+    run(scenario())
+
+
+def test_followers_learn_of_the_commits_around_a_pause(run: Run) -> None:
+    """The first and the last write of a stream need neither a read nor a regular heartbeat."""
+
+    async def scenario() -> None:
+        async with Servers("abc") as servers:
+            leader = await led(servers)
+            await quiet(servers, leader)
+            notices = servers[leader].driver._notices
+            notices.tick()
+            notices.tick()
+            await servers[leader].propose([b"first"])
+            await servers.applied([b"first"])
+            await servers[leader].propose([b"last"])
+            notices.tick()
+            assert notices.due(()) == ()
+            notices.tick()
+            servers[leader].driver.schedule()
+            await servers.applied([b"first", b"last"])
 
     run(scenario())
 

@@ -1,0 +1,57 @@
+"""Sends extra heartbeats that tell followers the commit index.
+
+A follower normally learns the commit index from the next append. If no append follows, the follower
+would wait for the next regular heartbeat, and so would its reads and the application's watchers. So
+the leader announces the first commit after a pause, the last commit before a pause, and the index
+of each read of a follower. A pause is a tick without a commit, so a stream of writes causes no
+extra messages.
+"""
+
+from raft.core.messages import Heartbeat, Message, ReadIndexResponse
+from raft.core.model import NodeId
+from raft.core.node import RaftNode
+
+
+class CommitNotices:
+    """The commit indexes that a leader owes its followers."""
+
+    def __init__(self, node: RaftNode) -> None:
+        self._node = node
+        self._told: dict[NodeId, int] = {}  # the commit index in the last heartbeat
+        self._owed: dict[NodeId, int] = {}
+        self._at_tick = self._announced = 0
+        self._paused = False
+
+    def tick(self) -> None:
+        """Notice whether anything was committed since the previous tick."""
+        commit = self._node.commit_index
+        self._paused, self._at_tick = commit == self._at_tick, commit
+
+    def due(self, messages: tuple[Message, ...]) -> tuple[Message, ...]:
+        """Create the extra heartbeats for one turn of a leader.
+
+        :param messages: the other messages of this turn.
+        """
+        for message in messages:
+            if type(message) is Heartbeat:
+                self._told[message.to] = message.commit
+            elif type(message) is ReadIndexResponse:
+                self._owed[message.to] = max(message.index, self._owed.get(message.to, 0))
+        if self._paused and (commit := self._node.commit_index) != self._announced:
+            self._paused, self._announced = commit == self._at_tick, commit
+            self._owed = {member.id: commit for member in self._node.configuration.members}
+        return self._heartbeats() if self._owed else ()
+
+    def _heartbeats(self) -> tuple[Message, ...]:
+        """A heartbeat may announce only entries that the follower has stored. So a follower that is
+        behind gets another heartbeat when it has stored more.
+        """
+        node, notices = self._node, []
+        for peer, needed in tuple(self._owed.items()):
+            match, told = node.match_index(peer), self._told.get(peer, 0)
+            if match is None or match >= needed:
+                del self._owed[peer]
+            if match is not None and told < min(match, needed):
+                self._told[peer] = commit = min(match, node.commit_index)
+                notices.append(Heartbeat(node.node_id, peer, node.term, commit, node.round_begun))
+        return tuple(notices)
