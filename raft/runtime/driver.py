@@ -347,14 +347,15 @@ class Driver:
         leads = self.node.role is Role.LEADER
         if ready is not None and leads:
             self.proposals.look_ahead(ready.committed)
-        self._lease.publish(self.node.term, self.node.round_for_lease, self.node.commit_index)
+        term = self.node.term
+        self._lease.publish(term, self.node.round_for_lease if leads else 0, self.node.commit_index)
         if ready is not None:
             messages += ready.messages
         if leads:
             messages = self._notices.due(messages) + messages
-        if messages or ready is not None:
-            self._lease.sending(self.node.term, self.node.round_begun)
-            self._send(messages)
+            if messages or ready is not None:
+                self._lease.sending(term, self.node.round_begun)
+        self._send(messages)
         if ready is not None:
             self._carry_out(ready, leads=leads)
 
@@ -367,7 +368,8 @@ class Driver:
         if ready.committed:
             awaited = self.proposals.awaits(ready.committed[-1].index)
             self.backlog.add(ready.committed, awaited=awaited, leads=leads)
-            self.schedule()  # there may be more committed entries
+            if ready.committed[-1].index < self.node.commit_index:
+                self.schedule()  # there may be more committed entries
         for state in ready.reads:
             self.reads.answered(state, self.node.applied_index)
         if self.reads.waits_for_machine:
@@ -393,10 +395,12 @@ class Driver:
         self.reads.ask(self.node.read, self.requests.next_context(), self.loop.time())
 
     def _send(self, messages: tuple[Message, ...]) -> None:
+        if not messages:
+            return
         if self.tap is not None:
             self.tap(messages)
         plain = messages
-        if any(isinstance(message, InstallSnapshot) for message in messages):
+        if InstallSnapshot in map(type, messages):
             plain = tuple(
                 message for message in messages if not isinstance(message, InstallSnapshot)
             )

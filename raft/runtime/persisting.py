@@ -11,6 +11,7 @@ from raft.core.model import Position
 from raft.core.node import RaftNode
 from raft.core.positions import encode_positions
 from raft.core.ready import Ready
+from raft.core.roles import Role
 from raft.errors import RaftError
 from raft.ports.storage import POSITIONS_RECORD, LogStore, StableStore
 from raft.runtime.disk import Disk
@@ -92,6 +93,7 @@ class Persisting:
             self.take(later)
 
     def _durable(self, readies: list[Ready]) -> None:
+        campaigns = self._node.role is Role.CANDIDATE
         try:
             self._node.advance(readies[-1].number)
         except RaftError as error:
@@ -99,4 +101,7 @@ class Persisting:
             return
         for ready in readies:
             self._send(ready.messages_after_persist)
-        self._schedule()
+        # A write of entries that are still uncommitted gives the core no new work.
+        entries = readies[0].entries if len(readies) == 1 else ()
+        if campaigns or not entries or entries[0].index <= self._node.commit_index:
+            self._schedule()

@@ -7,6 +7,8 @@ from typing import NamedTuple
 Answer = tuple[int, bytes]
 """A response: status and body."""
 
+OK = HTTPStatus.OK
+"""For code that runs for each message: Python 3.11 needs a call to look up a member of an enum."""
 NO_CONTENT: Answer = (HTTPStatus.NO_CONTENT, b"")
 
 

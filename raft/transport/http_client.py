@@ -9,13 +9,13 @@ import socket
 from collections import deque
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from http import HTTPStatus
 from typing import Any, cast
 
 import httptools
 
 from raft.core.model import NodeId
 from raft.transport.dialer import Dialer
+from raft.transport.http_answer import OK
 from raft.transport.security import Security
 
 NODE_HEADER = b"Raft-Node"
@@ -128,7 +128,7 @@ class ClientConnection(asyncio.Protocol):
     def on_message_complete(self) -> None:
         """Pass a complete response to the caller."""
         status = self._parser.get_status_code()
-        if status < HTTPStatus.OK or self._aborted:
+        if status < OK or self._aborted:
             return
         body = b"".join(self._body)
         self._body.clear()

@@ -21,7 +21,7 @@ from typing import Protocol, cast
 import httptools
 
 from raft.core.model import NodeId
-from raft.transport.http_answer import NO_CONTENT, Answer, Origin, Pending, Route, SyncRoute
+from raft.transport.http_answer import NO_CONTENT, OK, Answer, Origin, Pending, Route, SyncRoute
 from raft.transport.limits import HttpLimits
 from raft.transport.security import Security, names_of
 
@@ -35,7 +35,9 @@ _CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 
 
 def _response(status: int, body: bytes, *, keep_alive: bool) -> bytes:
-    if status == HTTPStatus.NO_CONTENT and keep_alive:
+    if keep_alive and status == OK:
+        return b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%b" % (len(body), body)
+    if keep_alive and status == NO_CONTENT[0]:
         return _NO_CONTENT
     head = [f"HTTP/1.1 {status} {HTTPStatus(status).phrase}"]
     if status == HTTPStatus.METHOD_NOT_ALLOWED:

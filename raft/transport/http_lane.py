@@ -33,7 +33,7 @@ from raft.transport.codec import (
     kind_of,
 )
 from raft.transport.dialer import Dialer
-from raft.transport.http_answer import Pending
+from raft.transport.http_answer import OK, Pending
 from raft.transport.http_client import ClientConnection, frame_request, request_head
 from raft.transport.http_connection import MESSAGES_TYPE
 from raft.transport.http_replies import REPLIES, Replies
@@ -310,7 +310,7 @@ class Lane:
 
     def _answered(self, status: int, body: bytes) -> None:
         self._answered_at = self._loop.time()
-        if status >= HTTPStatus.MULTIPLE_CHOICES:
+        if status != OK and status >= HTTPStatus.MULTIPLE_CHOICES:
             self._note_trouble(
                 f"refused with status {status}: {body[:200].decode('utf-8', 'replace')}"
             )
@@ -323,7 +323,7 @@ class Lane:
                 self._kind,
             )
             self._trouble = ""
-        if status == HTTPStatus.OK:
+        if status == OK:
             self._take(body)
         if self._queue:
             self._flush()

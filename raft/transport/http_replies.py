@@ -11,7 +11,6 @@ sent without a reply.
 import asyncio
 from collections import deque
 from collections.abc import Callable
-from http import HTTPStatus
 from math import inf
 
 from raft.core.messages import (
@@ -33,7 +32,7 @@ from raft.core.messages import (
     VoteResponse,
 )
 from raft.transport.codec import BATCH_MESSAGES_MAX
-from raft.transport.http_answer import NO_CONTENT, Pending
+from raft.transport.http_answer import NO_CONTENT, OK, Pending
 
 QUESTIONS = frozenset(
     (
@@ -109,7 +108,7 @@ class Replies:
         :param version: the protocol version of the request. The response uses the same version.
         """
         pending = Pending()
-        if not any(type(message) in QUESTIONS for message in messages):
+        if QUESTIONS.isdisjoint(map(type, messages)):
             pending.settle(*NO_CONTENT)
             return pending
         if len(self._held) >= HELD_MAX:
@@ -167,7 +166,7 @@ class Replies:
         for _, _, pending in others:
             pending.settle(*NO_CONTENT)
         body = self._body(version, batch)
-        first.settle(*((HTTPStatus.OK, body) if body else NO_CONTENT))
+        first.settle(*((OK, body) if body else NO_CONTENT))
 
     def _forget_given(self) -> None:
         """Remove responses from the front of the queue if they were already sent or are no longer
