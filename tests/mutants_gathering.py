@@ -7,6 +7,14 @@ INTERESTS = ("tests/service/api/test_interests.py::test_the_agent_knows_the_watc
 
 GATHERING = (
     (
+        "gather: permission ignored",
+        "a batch of plain puts applies a put whose permission is outdated",
+        "service/store/batches.py",
+        " and command.seen_index == transaction.acl_index()",
+        "",
+        ("tests/service/store/test_plain_puts.py",),
+    ),
+    (
         "gather: read waits",
         "a read under the lease waits for the batch",
         "raft/runtime/requests.py",

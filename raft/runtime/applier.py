@@ -131,9 +131,9 @@ class Applier:
                 return
 
     def _apply(self, entries: list[Entry], *, awaited: bool) -> bool:
+        command = EntryKind.COMMAND
         batch = [
-            (entry.index, entry.term, entry.data if entry.kind is EntryKind.COMMAND else None)
-            for entry in entries
+            (index, term, data if kind is command else None) for index, term, kind, data in entries
         ]
         began = time.perf_counter()
         try:

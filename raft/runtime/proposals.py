@@ -249,7 +249,7 @@ class Proposals:
                 and own[0].term == own[-1].term == waiting.term
             )
             if whole and self._ahead_bytes <= AHEAD_BYTES_MAX:
-                size = sum(len(entry.data) for entry in own)
+                size = sum([len(entry.data) for entry in own])
                 self._ahead.append((own[-1].index, size))
                 self._ahead_bytes += size
                 settled.append((waiting.batch, tuple(known)))

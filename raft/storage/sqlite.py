@@ -159,7 +159,8 @@ class SqliteLog:
                     self._insert(values)
                     self._put_records(records)
             self._checkpoint_when_due(
-                sum(len(entry.data) for entry in entries) + sum(len(value) for _, value in records)
+                sum([len(entry.data) for entry in entries])
+                + sum(len(value) for _, value in records)
             )
             self._acknowledge()
         self._last_index = last_index

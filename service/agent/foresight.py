@@ -31,6 +31,9 @@ from service.ipc.page import LeasePage
 
 Seen = Callable[[], tuple[int, int]]
 
+_MAY_CHANGE_ACL = frozenset((AclChange, ReapTokens, RestoreCommit))
+_PUT_OR_DELETE = (KvPut, KvDelete)
+
 
 class Foresight:
     """See the module's docstring. All methods run on the event loop's thread.
@@ -66,9 +69,7 @@ class Foresight:
                 self._acl_unknown_until = index - 1  # another node has led in the meantime
                 self._offset_unknown_until = index - 1
             self._last = index
-            if isinstance(command, AclChange | ReapTokens | RestoreCommit) or (
-                command is None and kind is EntryKind.COMMAND
-            ):
+            if type(command) in _MAY_CHANGE_ACL or (command is None and kind is EntryKind.COMMAND):
                 self._acl_unknown_until = index
                 if command is None or (isinstance(command, RestoreCommit) and command.last_index):
                     self._offset_unknown_until = index
@@ -84,25 +85,25 @@ class Foresight:
 
     def _succeeds(self, command: Command) -> bool:
         """Whether it is certain that a command will succeed."""
-        if isinstance(command, Permitted):
+        if type(command) is Permitted:
             as_of, seen_index = self._acl_seen()
-            return (
-                as_of >= self._acl_unknown_until
-                and seen_index == command.seen_index
-                and self._succeeds(command.command)
-            )
-        return isinstance(command, KvDeleteTree) or (
-            isinstance(command, KvPut | KvDelete) and command.cas is None
-        )
+            if as_of < self._acl_unknown_until or seen_index != command.seen_index:
+                return False
+            command = command.command
+        if isinstance(command, _PUT_OR_DELETE):
+            return command.cas is None
+        return isinstance(command, KvDeleteTree)
 
 
 def _only_key(command: Command) -> bytes | None:
     """The key of a command that changes a single key; None for all other commands."""
-    if isinstance(command, Permitted):
-        return _only_key(command.command)
+    if type(command) is Permitted:
+        command = command.command
+    if isinstance(command, _PUT_OR_DELETE):
+        return command.key
     if isinstance(command, KvLock):
         return command.operation.key
-    return command.key if isinstance(command, KvPut | KvDelete | KvConditional) else None
+    return command.key if isinstance(command, KvConditional) else None
 
 
 def _command(data: bytes) -> Command | None:

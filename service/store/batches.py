@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
-from service.domain.commands import Command, decode
+from service.domain.commands import Command, KvPut, Permitted, decode
 from service.domain.results import Result, WriteResult
 from service.errors import CommandInvalid, CommandUnknown
 from service.store.apply import dispatch, kv
@@ -39,12 +39,19 @@ def carry_out(
     transaction: Transaction,
     entries: Sequence[tuple[int, int, bytes | None]],
     commands: Sequence[tuple[int, Command | CommandInvalid] | None],
+    *,
+    awaited: bool,
 ) -> list[Result | None]:
     """Apply the commands of a batch, in order.
 
     :param commands: from :func:`read`.
+    :param awaited: whether a caller waits for the results. If False, the list may be empty.
     :returns: one result for each entry; None for Raft's own entries.
     """
+    if not awaited and (puts := _plain_puts(transaction, commands)):
+        for index, put in enumerate(puts, entries[0][0] + transaction.offset):
+            transaction.put(index, put.key, put.value, put.flags)
+        return []
     transaction.look_up(kv.conditional_keys(item[1] for item in commands if item is not None))
     results: list[Result | None] = []
     for (index, _, _), item in zip(entries, commands, strict=True):
@@ -54,6 +61,26 @@ def carry_out(
         stamp_ms, command = item
         results.append(dispatch.apply(transaction, index + transaction.offset, stamp_ms, command))
     return results
+
+
+def _plain_puts(
+    transaction: Transaction, commands: Sequence[tuple[int, Command | CommandInvalid] | None]
+) -> list[KvPut]:
+    """Return the puts of a batch that contains only permitted puts without a condition. For any
+    other batch, return an empty list.
+
+    Such puts need no rules and no results. Without this shortcut, the state would be the same, but
+    each put would need nine more function calls on every node.
+    """
+    puts = []
+    for item in commands:
+        command = item[1] if item else None
+        if type(command) is Permitted and command.seen_index == transaction.acl_index():
+            command = command.command
+        if type(command) is not KvPut or command.cas is not None:
+            return []
+        puts.append(command)
+    return puts
 
 
 def corrected(result: Result | None, unmoved: Mapping[int, int]) -> Result | None:

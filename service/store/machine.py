@@ -195,7 +195,7 @@ class KvMachine(StateMachine):
             answering=awaited,
         )
         try:
-            results = batches.carry_out(transaction, entries, commands)
+            results = batches.carry_out(transaction, entries, commands, awaited=awaited)
             last_index, last_term, _ = entries[-1]
             transaction.commit(last_index, last_term)
         except engine.DATABASE_ERRORS as error:
