@@ -7,6 +7,16 @@ INTERESTS = ("tests/service/api/test_interests.py::test_the_agent_knows_the_watc
 
 GATHERING = (
     (
+        "gather: slow follower",
+        "a read at a slow follower waits for a regular heartbeat",
+        "raft/runtime/commit_notices.py",
+        "type(message) is ReadIndexResponse:",
+        "type(message) is ReadIndexResponse and message.context >> 62:",
+        (
+            "tests/raft/runtime/test_lease.py::test_a_read_at_a_slow_follower_does_not_wait_for_a_heartbeat",
+        ),
+    ),
+    (
         "gather: permission ignored",
         "a batch of plain puts applies a put whose permission is outdated",
         "service/store/batches.py",
