@@ -202,6 +202,9 @@ def test_gathered_entries_are_applied_when_needed(run: Run, need: str) -> None:
             name = other if need == "follower" else leader
             server, machine = servers[name], servers.machines[name]
             assert machine.commands == []
+            if need == "lease":  # the read must not wait for the next turn of the driver
+                server.driver.requests.read(lambda _: None, lease=True)
+                assert server.driver.backlog.age_seconds == 0
             if need == "result":
                 await ask(servers, name, b"?")
             elif need == "election":
