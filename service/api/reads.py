@@ -288,13 +288,24 @@ class StateReads:
         :raises RequestRefused: when the token does not exist.
         """
 
-        def local() -> Looked[Read]:
-            looked: Looked[Read] = self._threads.apply(
-                self._look, (partial(read, self._granted(token).may),)
-            )
+        def local(granted: _Granted) -> Looked[Read]:
+            looked: Looked[Read] = self._threads.apply(self._look, (partial(read, granted.may),))
             return looked
 
-        return self._evaluate(local, freshness).found
+        return self._evaluate(partial(self._permitted, token, local), freshness).found
+
+    def _permitted(self, token: str | None, read: Callable[[_Granted], Answered]) -> Answered:
+        """Read with the permissions of a token. Repeat the read if these permissions have changed
+        in the meantime. Otherwise a client could see data that were written after it lost access.
+        """
+        granted = self._granted(token)
+        while True:
+            result = read(granted)
+            if result.applied <= granted.as_of:
+                return result
+            used, granted = granted.may, self._granted(token)
+            if granted.may is used or granted.may.rules == used.rules:
+                return result
 
     def _granted(self, token: str | None) -> _Granted:
         if token is None or self._resolver is None:
@@ -375,7 +386,10 @@ class StateReads:
         )
 
     def _local(self, query: Query) -> Result:
-        may, as_of = self._granted(query.token)
+        return self._permitted(query.token, partial(self._read_as, query))
+
+    def _read_as(self, query: Query, granted: _Granted) -> Result:
+        may, as_of = granted
         if query.kind is Kind.KEY:
             if may is not EVERYTHING and not may.may(READ, "key", query.key):
                 raise RequestRefused(FORBIDDEN, DENIED)

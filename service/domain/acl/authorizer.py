@@ -89,9 +89,10 @@ class Authorizer:
 
     def __init__(self, rules: Iterable[Rule], *, default_allows: bool, accessor: str = "") -> None:
         self.accessor = accessor
+        self.rules = tuple(rules)
         self._default = default_allows
         self._tables = {resource: _Table() for resource in (*NAMED, *SCALARS)}
-        for rule in rules:
+        for rule in self.rules:
             self._tables[rule.resource].add(rule)
         for table in self._tables.values():
             table.finish()

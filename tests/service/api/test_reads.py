@@ -113,3 +113,23 @@ def test_no_state_yet(make_worker: Any) -> None:
     assert time.monotonic() - began < 5
     hidden.rename(current)
     assert worker.call("GET", "/v1/kv/a").status == 404
+
+
+@pytest.mark.parametrize("uri", ["/v1/kv/a", "/v1/kv/a?recurse", "/v1/scan?prefix=a"])
+def test_a_permission_that_is_removed_during_a_read(acl: Any, uri: str) -> None:
+    """The client does not see a value that was written after the removal."""
+    token = acl.token('key_prefix "a" { policy = "read" }')
+    resolver = acl.worker.app.extensions["kvorum"].access.resolver
+    plain = resolver.resolve
+
+    def resolve_and_remove(secret: str) -> Any:
+        resolver.resolve = plain
+        found, as_of = plain(secret), resolver.as_of
+        acl.call("DELETE", f"/v1/acl/policy/{token['Policies'][0]['ID']}")
+        acl.put("/v1/kv/a", b"secret")
+        resolver.as_of = as_of
+        return found
+
+    resolver.resolve = resolve_and_remove
+    assert "c2VjcmV0" not in acl.get(uri, token["SecretID"])[1]
+    assert "c2VjcmV0" in acl.get(uri)[1]
