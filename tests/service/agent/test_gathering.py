@@ -29,6 +29,7 @@ def entry(command: Command) -> Entry:
     return Entry(1, 1, EntryKind.COMMAND, commands.stamp(commands.encode(command), 1))
 
 
+SET = commands.TxnOperation("set", b"t")
 PUT = entry(KvPut(b"a/b", b"v"))
 
 
@@ -58,7 +59,7 @@ def test_only_a_stream_is_gathered() -> None:
         entry(commands.CheckState()),
         entry(commands.KvDelete(b"k")),
         entry(KvPut(b"k", b"v", cas=0)),
-        entry(Permitted(1, commands.Txn([]))),
+        entry(Permitted(1, commands.Txn([SET, commands.TxnOperation("delete", b"k")]))),
         PUT._replace(kind=EntryKind.CONFIGURATION),
         PUT._replace(data=PUT.data[:-3]),
     ],
@@ -94,6 +95,14 @@ def test_watched_keys_do_not_wait(
     assert streaming.delay([entry(KvPut(b"z", b"")), PUT], USUAL) == delay
     streaming.forget("y")
     assert streaming.delay([PUT], USUAL) == NEVER
+
+
+def test_a_transaction_of_puts_counts_as_puts(streaming: Gathering) -> None:
+    """It is gathered unless one of its keys is watched."""
+    puts = entry(Permitted(1, commands.Txn([commands.TxnOperation("set", b"s"), SET])))
+    assert streaming.delay([puts], USUAL) == NEVER
+    streaming.note("worker", Interest(SET.key, is_prefix=False, on=True))
+    assert streaming.delay([puts], USUAL) == 0
 
 
 def test_redis_and_many_prefixes_end_gathering(streaming: Gathering) -> None:
