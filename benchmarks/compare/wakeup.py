@@ -23,7 +23,7 @@ WRITE_RATE = 1000.0
 LOAD_SECONDS_MAX = 3600.0
 PAUSE_SECONDS = 0.05
 HEARTBEAT_SECONDS = 0.1
-"""An idle follower learns of a commit from the next heartbeat. So each change comes at a random
+"""A follower may learn of a commit only from a heartbeat. So each change comes at a random
 moment between two heartbeats.
 """
 DIALECT = dialects.Consul(acl.TOKEN)

@@ -8,6 +8,7 @@ replies to the messages in the response (:mod:`raft.transport.http_replies`).
 
 import asyncio
 import logging
+import time
 from collections.abc import Coroutine, Mapping
 from http import HTTPStatus
 from typing import Any
@@ -194,7 +195,7 @@ class HttpTransport:
         """Create the response, and log a malformed message, such as one with an impossible term.
         Other refusals are normal while members change.
         """
-        now = asyncio.get_running_loop().time()
+        now = time.monotonic()
         if isinstance(error, MalformedMessage) and now >= self._next_warning_at:
             self._next_warning_at = now + _WARNING_INTERVAL_SECONDS
             logger.warning("refused a malformed message from another node: %.300r", str(error))

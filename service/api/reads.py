@@ -452,7 +452,7 @@ class StateReads:
                 return Result(index, applied, found=servers)
 
     def _sessions(self, query: Query, may: Authorizer) -> Result:
-        name = query.key.decode("utf-8", "surrogateescape")
+        name = query.key.decode("utf-8", "replace")  # SQLite accepts only valid text
         id_ = name if query.kind is Kind.SESSION else None
         found = self._state.sessions(id_, name if query.kind is Kind.NODE_SESSIONS else None)
         seen = [session for session in found.sessions if may.may(READ, "session", session.node)]

@@ -1,0 +1,15 @@
+"""Bytes that are not UTF-8 cause no internal error in any name of a path."""
+
+import re
+
+import pytest
+from acl_keeper import Keeper
+
+
+@pytest.mark.parametrize("method", ["GET", "PUT", "DELETE"])
+def test_every_name_in_a_path(acl: Keeper, method: str) -> None:
+    """Python decodes such bytes as surrogates, which SQLite and JSON refuse."""
+    rules = [rule.rule for rule in acl.worker.app.url_map.iter_rules()]
+    paths = {re.sub(r"<[^>]+>|(?<=/)$", "n%FF", rule) for rule in rules} - set(rules)
+    assert "/v1/session/node/n%FF" in paths
+    assert [path for path in paths if b"internal error" in acl.call(method, path).body] == []
