@@ -116,7 +116,9 @@ def editing(camera: Camera, api: Api) -> None:
     tab.press(f"Save {KEY}")
     tab.sees("Not saved")
     camera.take("key-conflict")
-    tab.press("Discard mine")
+    tab.press("Edit beside theirs")
+    camera.take("key-conflict-edit")
+    tab.follow("Cancel")
 
 
 def pause_at_a_vote(tab: Tab, leader: str, kill: Callable[[], object]) -> None:

@@ -124,6 +124,9 @@ def test_conflicts(tab: Tab, api: Api) -> None:
     expect(tab.page.locator(".diff mark")).to_have_text(["red", "blue"])
     expect(tab.button("Combine both changes")).to_have_count(0)
     tab.audit()
+    tab.press("Edit beside theirs")
+    expect(tab.page.locator(".theirs .code:visible")).to_have_text("red")
+    expect(tab.page.locator("textarea:visible")).to_have_value("blue")
     assert api.entry("conflict")["Value"] == b"red"
 
 
@@ -230,6 +233,7 @@ def test_ending_a_session(tab: Tab, api: Api) -> None:
     """The page shows which session holds a lock, and ends it."""
     api.lock("jobs/report", SCRIPT)
     tab.open("locks")
+    tab.sees("after 1 hour without renewal")
     tab.audit()
     tab.follow(SCRIPT)
     tab.sees("jobs/report")

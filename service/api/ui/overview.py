@@ -174,7 +174,8 @@ class Overview:
             summary = f"No change can be saved: {missing} {are_down}"
             voters = [one.name for one in self.members if one.voter and not self.is_up(one)]
             some = f"{spell(-spare)} of " if -spare < len(voters) else ""
-            return "no-quorum", summary, f"Start {some}{listed(voters)}."
+            wanted = " or ".join(voters) if spare == -1 else some + listed(voters)
+            return "no-quorum", summary, f"Start {wanted}."
         if self.leader is None:
             return "electing", "The nodes are choosing a leader.", "This takes about a second."
         leads = f"{self.leader.name} leads."

@@ -36,7 +36,7 @@ let context = null;
 async function renderPage(name, visit) {
   const section = SECTIONS.get(name) ?? NOT_FOUND;
   setTitle(section.title);
-  showSection(name);
+  showSection(name, visit.query);
   try {
     await refreshContext();
     if (section.showsCluster && !context.may.operator_read) {
@@ -61,8 +61,8 @@ async function refreshContext() {
 }
 
 const clusterHiddenPage = () =>
-  pageHead("Your token may not see the nodes.",
-    ["This page needs the rule ", h("code", 'operator = "read"'), " in one of its policies."],
+  pageHead("Your token isn't allowed to see the nodes.",
+    ["It needs the rule ", h("code", 'operator = "read"'), " in one of its policies."],
     linkButton("Use another token", "sign-in"),
     linkButton("Open your keys", "keys/", "primary"));
 
@@ -73,7 +73,7 @@ function errorPage(error, signal) {
     if (wasLost && !cluster.lost) reload();
     wasLost = cluster.lost;
   });
-  const title = error.status === 403 ? "Your token may not see this." : "This page did not load.";
+  const title = error.status === 403 ? "Your token lacks access." : "This page did not load.";
   return [
     pageHead(title, null, button("Try again", () => reload())),
     failure(error, "The request failed"),

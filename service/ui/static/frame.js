@@ -32,12 +32,13 @@ export function startFrame() {
   watch(undefined, showCluster);
 }
 
-export function showSection(name) {
+export function showSection(name, query) {
   const search = find("#search input");
   // A page can reload by itself while the user types.
-  if (name !== "search" && document.activeElement !== search) search.value = "";
+  if (document.activeElement !== search) search.value = name === "search" ? query.get("q") : "";
+  const current = name === "search" ? "keys" : name;
   for (const link of document.querySelectorAll("[data-section]")) {
-    link.ariaCurrent = link.dataset.section === name ? "page" : null;
+    link.ariaCurrent = link.dataset.section === current ? "page" : null;
   }
   showCluster();
 }
@@ -48,25 +49,38 @@ export function showContext({ node, version, datacenter, acl, token }) {
     : h("a", { href: "sign-in" }, "Sign in");
   patch(find("footer"),
     h("span", `${node} in ${datacenter}, kvorum ${version}`),
-    acl.enabled && account,
-    h("a", { href: apiUrl("openapi.json") }, "OpenAPI"));
+    h("div.actions", acl.enabled && account, h("a", { href: apiUrl("openapi.json") }, "OpenAPI")));
 }
 
 function showCluster() {
   const nodes = cluster.overview?.nodes ?? [];
-  patch(find("#marks"), nodes.map((node) => (cluster.lost ? mark("unknown") : nodeMark(node))));
+  const down = cluster.lost ? 0 : nodes.filter((node) => node.health === "down").length;
+  patch(find("#marks"),
+    nodes.map((node) => (cluster.lost ? mark("unknown") : nodeMark(node))),
+    down > 0 && h("small.bad", `${down} down`));
   patch(find("#banner"), cluster.lost ? lostNotice(nodes) : quorumNotice());
   body.classList.toggle("lost", cluster.lost);
+  body.classList.toggle("no-quorum", cluster.overview?.state === "no-quorum");
 }
 
 function lostNotice(nodes) {
   const own = cluster.overview?.node;
-  const links = nodes
-    .filter((node) => node.name !== own && addressOf(node))
-    .map((node) => h("a", { href: addressOf(node) + here() }, node.name));
+  const others = nodes.filter((node) => node.name !== own && addressOf(node));
   return notice("bad", `${own ?? "This node"} no longer answers`,
     "What you see may be out of date. This page reconnects by itself.",
-    links.length > 0 ? h("p", "Continue at ", separated(links, " or "), ".") : whyNoLinks());
+    others.length > 0 ? otherNodes(others) : whyNoLinks());
+}
+
+/** A node that was down keeps its link, because it may only have been cut off from this node. */
+function otherNodes(nodes) {
+  const link = (node) => h("a", { href: addressOf(node) + here() }, node.name);
+  const { up, down } = Object.groupBy(nodes, ({ health }) => (health === "down" ? "down" : "up"));
+  return h("p",
+    up && ["Continue at ", separated(up.map(link), " or "), ". "],
+    down && [
+      separated(down.map(link), " and "),
+      ` ${down.length > 1 ? "were" : "was"} down at the last update.`,
+    ]);
 }
 
 const whyNoLinks = () =>

@@ -68,6 +68,11 @@ def test_the_effect_of_another_failure() -> None:
     assert detail == "a leads. If one more node fails, the cluster can't save changes."
 
 
+def test_the_way_back_to_a_majority() -> None:
+    """If one more node is enough, the overview offers the choice."""
+    assert seen_by_b("ac").document()["detail"] == "Start a or c."
+
+
 def test_a_wrong_clock() -> None:
     """A warning about a clock is a problem of the cluster."""
     survey = Survey(FOLLOWER, seen_by_b().members, clock_warnings=["the clock of C is ahead"])

@@ -2,9 +2,8 @@
 
 import { pathOf } from "../keys/paths.js";
 import { accessTo } from "../keys/store.js";
-import { withQuery } from "../lib/address.js";
-import { h } from "../lib/dom.js";
-import { go } from "../lib/router.js";
+import { ROOT, withQuery } from "../lib/address.js";
+import { fill, h } from "../lib/dom.js";
 import { field, form, input, select, submitButton } from "../parts/form.js";
 import { quiet, section, table } from "../parts/layout.js";
 import { failure, notice } from "../parts/notice.js";
@@ -16,21 +15,32 @@ export async function accessCheck(query, tokens) {
   const others = tokens.map((token) => [token.AccessorID, tokenName(token)]);
   const chosen = select([["", "Your token"], ...others], accessor);
   const typed = input({ required: true, value: key, placeholder: "The full name of a key" });
-  const ask = () => go(withQuery("access", { key: typed.value, accessor: chosen.value }));
-  const answer = key && await accessTo(pathOf(key), accessor).then(verdict, failure);
+  const answer = h("div.verdict", { role: "status", autofocus: Boolean(key) });
+  async function show(name, id) {
+    const subject = id ? `The token “${new Map(others).get(id) ?? id}”` : "Your token";
+    const describe = (access) => verdict(subject, access);
+    fill(answer, await accessTo(pathOf(name), id).then(describe, failure));
+  }
+  // The page is not loaded again, because it may show the secret of a new token.
+  function ask() {
+    const address = withQuery("access", { key: typed.value, accessor: chosen.value });
+    history.replaceState(null, "", new URL(address, ROOT));
+    return show(typed.value, chosen.value);
+  }
+  if (key) await show(key, accessor);
   return section("What may a token do with a key?", null,
     form(ask, h("div.inline", field("Token", chosen), field("Key", typed), submitButton("Check"))),
-    answer && h("div.verdict", { autofocus: true }, answer));
+    answer);
 }
 
-function verdict({ key, read, write, explanation, rules }) {
+function verdict(subject, { key, read, write, explanation, rules }) {
   const row = ({ policy, rule, level, decides }) =>
     [h("code", rule), policy, level, decides ? h("strong", "decides") : quiet("is overruled")];
   const why = explanation.replace(/^The token may [^.]*\. /, ""); // The title says this.
   return [
-    write && notice("good", `It may read and change ${key}`, why),
-    !write && read && notice("warning", `It may read ${key}, but not change it`, why),
-    !write && !read && notice("bad", `It may neither read nor change ${key}`, why),
+    write && notice("good", `${subject} may read and change ${key}`, why),
+    !write && read && notice("warning", `${subject} may read ${key}, but not change it`, why),
+    !write && !read && notice("bad", `${subject} may neither read nor change ${key}`, why),
     rules.length > 0 && table("rules", ["Rule", "Policy", "Level", "Effect"], rules.map(row)),
   ];
 }

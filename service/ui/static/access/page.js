@@ -23,7 +23,8 @@ export async function accessPage({ rest, query, context }) {
     : [[], []];
   tokens.sort((one, other) => one.Description.localeCompare(other.Description));
   policies.sort((one, other) => one.Name.localeCompare(other.Name));
-  const hidden = h("p.empty", 'Your token may not see them. It needs the rule acl = "read".');
+  const hidden = h("p.empty",
+    "Your token isn't allowed to see them. It needs the rule ", h("code", 'acl = "read"'), ".");
   return [
     identity(context),
     await accessCheck(query, tokens),

@@ -30,8 +30,8 @@ export async function policyPage(id, action, mayWrite) {
   }
   return [
     pageHead(title, policy.Description, mayWrite && !isBuiltIn(id) && [
-      linkButton("Delete", `access/policies/${id}?do=delete`),
       linkButton("Edit", `access/policies/${id}?do=edit`, "primary"),
+      linkButton("Delete", `access/policies/${id}?do=delete`, "bad"),
     ]),
     h("div.value", codeView(policy.Rules.trimEnd(), "toml")),
   ];

@@ -28,7 +28,7 @@ export function signInPage({ expired = false } = {}) {
       "Access control is on. The page shows what your token may see."),
     h("div.narrow",
       form(signIn,
-        field("Token", typed, "Only this tab keeps the token, until you close it."),
+        field("Token secret", typed, "Only this tab keeps the token, until you close it."),
         actions(submitButton("Sign in"), expired && button("Sign out", signOut))),
       h("p.quiet", "On a new cluster, ", h("code", "kvorum acl bootstrap"),
         " creates the first token.")),

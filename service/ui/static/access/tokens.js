@@ -39,8 +39,10 @@ export async function tokenPage(id, action, mayWrite) {
   }
   const description = input({ value: token.Description, readonly: !mayWrite });
   const has = new Set(token.Policies?.map(({ ID }) => ID));
-  const choice = ({ ID, Name }) =>
-    h("label.choice", h("input", { type: "checkbox", value: ID, checked: has.has(ID) }), Name);
+  const choice = ({ ID, Name, Description }) =>
+    h("label.choice",
+      h("input", { type: "checkbox", value: ID, checked: has.has(ID) }),
+      h("span", Name, " ", h("small", Description)));
   const choices = h("fieldset", { disabled: !mayWrite },
     h("legend", "Policies"),
     policies.map(choice));
@@ -56,7 +58,7 @@ export async function tokenPage(id, action, mayWrite) {
   return [
     pageHead(isNew ? "New token" : `Token “${tokenName(token)}”`,
       !isNew && ["Its accessor is ", h("code", id), "."],
-      mayDelete && linkButton("Delete", `access/tokens/${id}?do=delete`)),
+      mayDelete && linkButton("Delete", `access/tokens/${id}?do=delete`, "bad")),
     form(save,
       field("Description", description, "Name the person or the program that uses the token."),
       choices,

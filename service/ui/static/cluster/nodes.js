@@ -18,7 +18,8 @@ export const toneOf = (health) => TONES[health] ?? "unknown";
 
 export const nodeMark = (node) => mark(toneOf(node.health));
 
-export const nodeName = (node) => h("span.marked", nodeMark(node), h("strong", node.name));
+export const nodeName = (node, note) =>
+  h("span.marked", nodeMark(node), h("strong", node.name), note);
 
 /** What a node does, as a `word`, and as a `kind` for the style sheet. */
 export function activityOf({ health, role }) {

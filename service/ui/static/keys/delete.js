@@ -4,7 +4,7 @@ import { h } from "../lib/dom.js";
 import { go } from "../lib/router.js";
 import { confirmByName } from "../parts/form.js";
 import { section } from "../parts/layout.js";
-import { notice } from "../parts/notice.js";
+import { mark, notice } from "../parts/notice.js";
 import { keyCount, keyTable, pathHead, reasonField, reasonInput } from "./parts.js";
 import { folderHref, keyHref, nameOf, parentOf } from "./paths.js";
 import { deleteFolder, deleteKey, keysBelow, listFolder } from "./store.js";
@@ -20,7 +20,8 @@ export function deleteKeyPage(entry) {
       h("a", { href: back }, "Look at the value now"));
   }
   return [
-    pathHead(entry.path, "Deleting a key can't be undone."),
+    pathHead(entry.path),
+    question("Delete this key?", "This can't be undone."),
     entry.session && notice("warning", "A session has locked this key", "It loses the lock."),
     confirmByName({ name: nameOf(entry.path), label: "Delete the key", back, submit },
       reasonField(reason)),
@@ -34,7 +35,9 @@ export async function deleteFolderPage(path) {
   const which = entries.length < folder.count ? `The first ${entries.length} keys` : "The keys";
   const reason = reasonInput();
   return [
-    pathHead(path, `This deletes ${keys}, including those in subfolders. It can't be undone.`),
+    pathHead(path),
+    question("Delete this folder?",
+      `This deletes ${keys}, including those in subfolders. It can't be undone.`),
     confirmByName({
       name: nameOf(path),
       label: `Delete ${keys}`,
@@ -44,6 +47,9 @@ export async function deleteFolderPage(path) {
     section(`${which} that will be deleted`, null, keyTable(entries, nameOf)),
   ];
 }
+
+const question = (title, warning) =>
+  h("div.task", h("h2", title), h("p.marked", mark("warning"), warning));
 
 const showDeleted = (path) =>
   go(folderHref(parentOf(path)), notice("good", `Deleted ${nameOf(path)}`));

@@ -6,13 +6,16 @@ import { go, protectDraft } from "../lib/router.js";
 import { number } from "../lib/words.js";
 import { actions, button, field, form, input, linkButton, submitButton } from "../parts/form.js";
 import { failure, notice } from "../parts/notice.js";
+import { codeView } from "../values/code-view.js";
 import { diffView } from "../values/diff-view.js";
-import { merge } from "../values/diff.js";
+import { merge, withoutEnd } from "../values/diff.js";
 import { textOf } from "../values/formats.js";
 import { TextField } from "../values/text-field.js";
 import { pathHead, reasonField, reasonInput } from "./parts.js";
 import { folderHref, keyHref, nameOf, pathOf } from "./paths.js";
 import { absentEntry, readKey, writeKey } from "./store.js";
+
+const THEIRS = "Their version, stored now";
 
 export function editPage(entry, context) {
   if (textOf(entry.value) === null) {
@@ -26,8 +29,13 @@ export function editPage(entry, context) {
 export function newKeyPage(folder, context) {
   const name = input({ required: true, autofocus: true });
   const edit = new Edit(absentEntry(null), () => folder + pathOf(name.value), context);
-  const nameField = field("Name of the new key", name, "A slash in the name creates a folder.");
-  return [pathHead(folder), edit.render(folderHref(folder), nameField)];
+  const prefixed = h("div.prefixed", folder && h("code", nameOf(folder)), name);
+  const nameField = field("Name of the new key", prefixed, "A slash in the name creates a folder.");
+  return [
+    pathHead(folder),
+    h("h2.task", "New key"),
+    edit.render(folderHref(folder), nameField),
+  ];
 }
 
 const shownText = (entry) => textOf(entry.value) ?? "(a binary value)";
@@ -41,6 +49,8 @@ class Edit {
   /** Whether an attempt had an unknown outcome. A later failure says nothing about it. */
   #mayBeSaved = false;
   #writing;
+  /** After a conflict, this shows the other version beside the text field. */
+  #theirs = h("div.theirs", { hidden: true });
   #step = h("div");
 
   /** `path()` returns the key's path, which can change while the user names a new key. */
@@ -55,7 +65,7 @@ class Edit {
   render(cancelHref, nameField) {
     this.#writing = form(() => this.#check(),
       nameField,
-      this.field.element,
+      h("div.columns", this.#theirs, this.field.element),
       actions(submitButton("Review the change"), linkButton("Cancel", cancelHref)));
     // The result of the last check says nothing about another text or another format.
     this.#writing.oninput = () => fill(this.#writing.querySelector(".outcome"));
@@ -92,11 +102,12 @@ class Edit {
   }
 
   #review() {
-    const { path, version, session } = this.#base;
-    const before = version ? "Stored now" : "The key does not exist yet";
+    const { path, version, session, flags } = this.#base;
+    const before = version ? "Before your change" : "The key does not exist yet";
     this.#show(form(() => this.#save(),
       session && notice("warning", "A session has locked this key", "The session keeps its lock."),
       diffView(before, shownText(this.#base), "After saving", this.field.text),
+      Boolean(flags) && h("p.hint", `The key keeps its flags (${flags}).`),
       reasonField(this.#reason),
       actions(
         submitButton(`${version ? "Save" : "Create"} ${nameOf(path)}`),
@@ -123,27 +134,41 @@ class Edit {
     return this.#resolve(theirs);
   }
 
+  /** Return to the text field with `text`. Saving then replaces the entry `theirs`. */
+  #rebase(theirs, text) {
+    this.#base = theirs;
+    this.#mayBeSaved = false;
+    this.field.text = text;
+    this.#theirs.hidden = !theirs.version;
+    fill(this.#theirs,
+      h("p.field-name", THEIRS),
+      h("div.value", codeView(withoutEnd(shownText(theirs)), "text")));
+    this.#write();
+  }
+
   #resolve(theirs) {
     const mine = this.field.text;
     const canMerge = this.#base.version && theirs.version && textOf(theirs.value) !== null;
     const merged = canMerge ? merge(shownText(this.#base), mine, shownText(theirs)) : null;
     const continueWith = (text) => () => {
-      this.#base = theirs;
-      this.#mayBeSaved = false;
-      this.field.text = text;
-      this.#write();
+      this.#rebase(theirs, text);
       this.#writing.requestSubmit();
     };
+    const editMine = () => this.#rebase(theirs, mine);
     const advice = merged === null ? "Compare the versions." : "You changed different lines.";
     const title = this.#mayBeSaved
       ? "Your change may have been saved, but the key has another version now"
       : `Not saved: ${conflictOf(this.#base, theirs)}`;
     this.#show(
       notice("warning", title, `Nothing is lost. ${advice}`),
-      diffView("Their version, stored now", shownText(theirs), "Your version", mine),
+      merged === null ? diffView(THEIRS, shownText(theirs), "Your version", mine) : [
+        diffView("Before", shownText(this.#base), "Their change, stored now", shownText(theirs)),
+        diffView("Before", shownText(this.#base), "Your change", mine),
+      ],
       actions(
         merged !== null && button("Combine both changes", continueWith(merged), "primary"),
-        button("Continue with mine", continueWith(mine)),
+        button("Edit beside theirs", editMine, merged === null && "primary"),
+        button("Keep mine, drop theirs", continueWith(mine)),
         button("Discard mine", () => go(keyHref(theirs.path)))));
   }
 }

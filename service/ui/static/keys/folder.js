@@ -24,8 +24,8 @@ export async function folderPage(path, from) {
   const mayDelete = path && page.writable && !isEmpty;
   return [
     pathHead(path, describe(page),
-      mayDelete && linkButton("Delete folder", folderHref(path, { do: "delete" })),
-      page.writable && linkButton("New key", folderHref(path, { do: "new" }), "primary")),
+      page.writable && linkButton("New key", folderHref(path, { do: "new" }), "primary"),
+      mayDelete && linkButton("Delete folder", folderHref(path, { do: "delete" }), "bad")),
     page.stale && staleNotice(),
     isEmpty
       ? emptyFolder(path, page)
@@ -34,7 +34,8 @@ export async function folderPage(path, from) {
 }
 
 function describe(page) {
-  if (!page.filtered) return page.count > 0 && `This folder holds ${keyCount(page)}.`;
+  const scope = page.entries.some((row) => row.folder) ? ", including those in subfolders" : "";
+  if (!page.filtered) return page.count > 0 && `This folder holds ${keyCount(page)}${scope}.`;
   return token()
     ? `You see only what your token may read: ${keyCount(page)}.`
     : [`Without a token, you may read ${keyCount(page)}. `, h("a", { href: "sign-in" }, "Sign in")];
@@ -52,10 +53,14 @@ function listing(path, from, { entries, next }) {
   const start = input({ "aria-label": "Jump to a name", placeholder: "Jump to a name…" });
   const jump = () => go(folderHref(path, { from: pathOf(start.value) }));
   const pageLink = (label, first) => h("a", { href: folderHref(path, { from: first }) }, label);
+  // Pages follow the order of the store, so folders can come first only if there is one page.
+  const hasPages = Boolean(from || next);
+  const rows = hasPages ? entries : entries.toSorted((one, other) => !one.folder - !other.folder);
   return h("div",
-    Boolean(from || next) && form(jump, actions(start, h("button", "Jump"))),
+    hasPages && form(jump, actions(start, h("button", "Jump"))),
+    Boolean(from) && h("p.hint", `Showing from ${nameOf(from)}. `, pageLink("First page", "")),
     entries.length > 0
-      ? keyTable(entries, (full) => nameOf(inside(full)) || "(the folder's own key)")
+      ? keyTable(rows, (full) => nameOf(inside(full)) || "(the folder's own key)")
       : h("p.empty", `No name comes after ${nameOf(from)}.`),
     h("p.pager",
       from ? pageLink("Back to the start", "") : h("span"),

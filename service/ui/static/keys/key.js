@@ -21,8 +21,8 @@ export function keyPage(entry, access, context) {
   const why = h("a", { href: withQuery("access", { key: nameOf(path) }) }, "Why?");
   return [
     pathHead(path, !access.write && ["Your token may read this key, but not change it. ", why],
-      access.write && linkButton("Delete", keyHref(path, { do: "delete" })),
-      access.write && format && linkButton("Edit", keyHref(path, { do: "edit" }), "primary")),
+      access.write && format && linkButton("Edit", keyHref(path, { do: "edit" }), "primary"),
+      access.write && linkButton("Delete", keyHref(path, { do: "delete" }), "bad")),
     entry.stale && staleNotice(),
     h("div.with-aside",
       valueView(entry, text, format),
@@ -34,7 +34,7 @@ export function keyPage(entry, access, context) {
           Created: `in log entry ${number(entry.created)}`,
           Flags: entry.flags,
           Lock: session
-            ? [h("a", toSession, "held by a session"), " · ", h("a", toSession, "Release…")]
+            ? [h("a", toSession, "held by a session"), " · ", h("a", toSession, "End session…")]
             : "none",
         }),
         snippets(path, context))),
@@ -61,6 +61,7 @@ function valueView(entry, text, format) {
     view,
     actions(
       button("Download", () => download(entry), "plain"),
+      !format && h("small", "Binary values can't be edited here. Use kvorum kv put."),
       canIndent && h("label.choice", indent, "Indent for reading")));
 }
 

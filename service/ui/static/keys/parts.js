@@ -1,6 +1,6 @@
 // What the pages about keys have in common.
 
-import { h } from "../lib/dom.js";
+import { h, svg } from "../lib/dom.js";
 import { counted, number, size } from "../lib/words.js";
 import { field, input } from "../parts/form.js";
 import { pageHead, quiet, table } from "../parts/layout.js";
@@ -14,7 +14,7 @@ export function pathHead(path, lead, ...controls) {
     return part === path ? h("strong", name) : h("a", { href: folderHref(part) }, name);
   });
   // The root has no slash, because it is not a part of the name.
-  if (path) crumbs.splice(1, 0, quiet("\u00a0›\u00a0"));
+  if (path) crumbs.splice(1, 0, quiet("›"));
   return pageHead(h("span.path", crumbs), lead, ...controls);
 }
 
@@ -22,16 +22,23 @@ export function pathHead(path, lead, ...controls) {
 export const keyCount = ({ count, more }) =>
   more ? `over ${number(count)} keys` : counted(count, "key");
 
+const oneLine = (text) =>
+  text.trimEnd().split("\n").map((line, place) => [place > 0 && quiet(" ↵ "), line]);
+
+const folderIcon = () =>
+  svg("svg", { viewBox: "0 0 16 14", "aria-hidden": "true" },
+    svg("path", { d: "M1 1h5l2 2h7v10H1z" }));
+
 /** A table of the rows of /v1/ui/tree or /v1/ui/search. `label(path)` names a row. */
 export function keyTable(rows, label) {
   const ofFolder = (row) => [
-    h("a.folder", { href: folderHref(row.path) }, label(row.path)),
+    h("a.folder", { href: folderHref(row.path) }, folderIcon(), label(row.path)),
     quiet(keyCount(row)),
     null,
   ];
   const ofKey = (row) => [
     [h("a", { href: keyHref(row.path) }, label(row.path)), row.session && h("small", " locked")],
-    row.preview ? h("code", row.preview) : quiet(row.size ? "binary" : "empty"),
+    row.preview ? h("code", oneLine(row.preview)) : quiet(row.size ? "binary" : "empty"),
     quiet(size(row.size)),
   ];
   const cells = (row) => (row.folder ? ofFolder(row) : ofKey(row));

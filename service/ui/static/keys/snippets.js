@@ -8,18 +8,26 @@ import { section } from "../parts/layout.js";
 import { exactName, fitsInUrl } from "./paths.js";
 
 export function snippets(path, context) {
-  const texts = Object.entries(snippetsFor(path, context.acl.enabled));
+  const texts = Object.entries({ ...snippetsFor(path, context.acl.enabled), Link: location.href });
   const shown = h("div");
   const choices = texts.map(([label], place) => button(label, () => choose(place), "plain"));
   function choose(chosen) {
     choices.forEach((choice, place) => choice.setAttribute("aria-pressed", place === chosen));
-    fill(shown, command(texts[chosen][1]));
+    const [label, text] = texts[chosen];
+    fill(shown,
+      context.acl.enabled && label !== "Link" && tokenHint(),
+      command(text),
+      label === "Python" && installation());
   }
   choose(0);
-  const hint = context.acl.enabled
-    && h("p.quiet", "First set ", h("code", "KVORUM_HTTP_TOKEN"), " to your token's secret.");
-  return section("Copy as", h("div.actions", choices), shown, hint);
+  return section("Copy as", h("div.actions", choices), shown);
 }
+
+const tokenHint = () =>
+  h("p.hint", "First set ", h("code", "KVORUM_HTTP_TOKEN"), " to your token's secret.");
+
+const installation = () =>
+  h("p.hint", "To install it, run ", h("code", "pip install ./client"), " in kvorum's repository.");
 
 function snippetsFor(path, needsToken) {
   const name = exactName(path);

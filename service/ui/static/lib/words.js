@@ -36,6 +36,12 @@ export function duration(ms) {
   return `${number(Math.round(ms / 3_600_000))} h`;
 }
 
+/** "1 hour", "90 minutes" or "15 seconds": a setting, so it is not rounded. */
+export function period(seconds) {
+  if (seconds === 0 || seconds % 60 !== 0) return counted(seconds, "second");
+  return seconds % 3600 ? counted(seconds / 60, "minute") : counted(seconds / 3600, "hour");
+}
+
 /** "14:02:11", in the browser's time zone. */
 export const clock = (timeMs) => new Date(timeMs).toTimeString().slice(0, 8);
 

@@ -49,7 +49,7 @@ function playerButtons(player) {
 
 function milestoneButtons(player, story) {
   const milestones = story.filter((step) => step.milestone).slice(-MILESTONES_MAX);
-  if (milestones.length === 0) return "This tab records the last 15 minutes for replay.";
+  if (milestones.length === 0) return "Replay covers what this tab has seen, up to 15 minutes.";
   const replay = ({ at_ms }) => {
     const start = story.find((step) => step.at_ms > at_ms - LEAD_IN_MS);
     player.set(reducedMotion.matches ? "paused" : "replay", start.at_ms);

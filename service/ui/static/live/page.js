@@ -3,7 +3,7 @@
 import { cluster, recordInBackground } from "../cluster/connection.js";
 import { following } from "../cluster/nodes.js";
 import { h, patch } from "../lib/dom.js";
-import { exactClock, spelled } from "../lib/words.js";
+import { exactClock, moment, spelled } from "../lib/words.js";
 import { button } from "../parts/form.js";
 import { pageHead } from "../parts/layout.js";
 import { controls, reducedMotion } from "./controls.js";
@@ -26,7 +26,7 @@ export function livePage({ signal }) {
   const [drawing, steps, strips] = [h("div"), h("div.steps"), h("div.logs")];
   const telling = h("div.telling", { role: "status" });
   const stage = h("div.following", { hidden: true },
-    h("div.stage", h("div.drawing", drawing, ringLegend()), telling, bar.element, steps),
+    h("div.stage", h("div.drawing", drawing, ringLegend()), bar.element, telling, steps),
     strips);
 
   let textAgeMs = Infinity;
@@ -95,9 +95,10 @@ function stepList(past, player) {
   return h("ol.events", past.slice(-STEPS_MAX).reverse().map(row));
 }
 
-function invitation({ leader, node, spare_voters }) {
+function invitation({ leader, leader_since_ms: sinceMs, node, spare_voters }) {
   if (!leader || spare_voters < 1) return null;
   return h("p.empty",
+    sinceMs && `${leader} has led since ${moment(sinceMs)}. This tab has no record of the votes. `,
     "To see an election, ", h("a", { href: "members/transfer" }, "transfer the leadership"),
     ` or stop ${leader}.`,
     leader === node && ` This page comes from ${leader}, so watch at another node if you stop it.`);

@@ -35,7 +35,7 @@ export function ring(scene, flights) {
     svg("g", pairs.map((pair) => link(pair, places, leader))),
     svg("text.term", { y: -14 }, `Term ${number(term)}`),
     svg("text.caption", { y: 12 }, leader ? `${leader} leads` : "no leader"),
-    svg("g", flights.map((flight) => message(flight, places))),
+    svg("g", withoutCovered(flights).map((flight) => message(flight, places))),
     svg("g", nodes.map((node) => disc(node, places.get(node.name), scene))));
 }
 
@@ -85,6 +85,13 @@ function disc(node, { x, y }, { voters, term }) {
     }));
 }
 
+/** Leave out a heartbeat while entries travel the same way, because their shapes would overlap. */
+function withoutCovered(flights) {
+  const hasEntries = ({ node, to }) =>
+    flights.some((other) => other.kind === "append" && other.node === node && other.to === to);
+  return flights.filter((flight) => flight.kind !== "heartbeat" || !hasEntries(flight));
+}
+
 function message(flight, places) {
   const [from, to] = [places.get(flight.node), places.get(flight.to)];
   if (!from || !to || from === to) return null;
@@ -95,13 +102,13 @@ function message(flight, places) {
   const x = from.x + dx * flight.progress - dy * aside;
   const y = from.y + dy * flight.progress + dx * aside;
   const turn = `rotate(${(Math.atan2(dy, dx) * 180) / Math.PI})`;
-  const arrow = isSpeech && svg("path.arrow", { d: "M-62 0H62m-7-5l7 5l-7 5", transform: turn });
+  const arrow = isSpeech && svg("path.arrow", { d: "M-78 0H78m-7-5l7 5l-7 5", transform: turn });
   return svg("g", { transform: `translate(${x} ${y})` }, arrow, shape);
 }
 
 function speech(text) {
-  const width = 16 + 6.6 * text.length;
+  const width = 22 + 8.6 * text.length;
   return svg("g.speech",
-    svg("rect", { x: -width / 2, y: -12, width, height: 24, rx: 4 }),
+    svg("rect", { x: -width / 2, y: -15, width, height: 30, rx: 15 }),
     svg("text", text));
 }

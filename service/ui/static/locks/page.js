@@ -6,13 +6,14 @@ import { withQuery } from "../lib/address.js";
 import { get, send } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { go, reload } from "../lib/router.js";
-import { counted, duration } from "../lib/words.js";
-import { button, confirmByName } from "../parts/form.js";
+import { counted, period } from "../lib/words.js";
+import { actions, button, confirmByName } from "../parts/form.js";
 import { facts, pageHead, quiet, section, separated, table } from "../parts/layout.js";
 import { notice } from "../parts/notice.js";
 
 const PAGE_ROWS = 200;
-const COLUMNS = ["Session", "Locked keys", "Node", "Expires", "Change"];
+const UNIT_SECONDS = { h: 3600, m: 60, s: 1, ms: 0.001 };
+const COLUMNS = ["Session", "Locked keys", "Node", "Expires", "Actions"];
 
 export async function locksPage({ rest, query, signal, context }) {
   const [sessions, locks] = await Promise.all([
@@ -55,7 +56,13 @@ async function allLocks(signal) {
 
 const sessionName = ({ Name, ID }) => Name || ID.slice(0, 8);
 
-const expiry = ({ TTL }) => (/[1-9]/.test(TTL) ? `after ${TTL} without renewal` : "never");
+/** The TTL is the text that the program has sent, such as "3600s" or "1h30m". */
+function expiry({ TTL }) {
+  if (!/[1-9]/.test(TTL)) return "never";
+  const seconds = [...TTL.matchAll(/([\d.]+)([^\d.]+)/g)]
+    .reduce((sum, [, count, unit]) => sum + count * UNIT_SECONDS[unit], 0);
+  return `after ${seconds ? period(seconds) : TTL} without renewal`;
+}
 
 function keyLinks(rows) {
   const link = ({ path }) => h("a", { href: keyHref(path) }, h("code", nameOf(path)));
@@ -65,12 +72,12 @@ function keyLinks(rows) {
 function sessionRow(session, rows) {
   if (!session) return [quiet("not visible"), keyLinks(rows), null, null, null];
   const link = h("a", { href: `locks/${session.ID}` }, sessionName(session));
-  const release = h("a", { href: `locks/${session.ID}` }, rows ? "Release…" : "End…");
-  return [link, keyLinks(rows), session.Node, expiry(session), release];
+  const end = h("a.bad", { href: `locks/${session.ID}` }, "End session…");
+  return [link, keyLinks(rows), session.Node, expiry(session), actions(end)];
 }
 
 function sessionPage(session, rows) {
-  if (!session) return pageHead("This session has ended, or your token may not see it.");
+  if (!session) return pageHead("This session has ended, or your token isn't allowed to see it.");
   const name = sessionName(session);
   const effect = session.Behavior === "delete" ? "deletes its locked keys" : "releases its locks";
   async function submit() {
@@ -85,7 +92,7 @@ function sessionPage(session, rows) {
         "Locked keys": keyLinks(rows),
         Node: session.Node,
         Expires: expiry(session),
-        "Lock delay": duration(session.LockDelay / 1e6),
+        "Lock delay": period(session.LockDelay / 1e9),
       }),
       h("p.quiet",
         "After the session ends, its keys can't be locked again until the lock delay has passed. ",

@@ -1,10 +1,11 @@
 // One change of the members: first a preview of its effect, then the change.
 
+import { cluster, watch } from "../cluster/connection.js";
 import { withQuery } from "../lib/address.js";
 import { get, send } from "../lib/api.js";
 import { fill, focus, h } from "../lib/dom.js";
 import { go } from "../lib/router.js";
-import { command } from "../parts/command.js";
+import { command, shellWord } from "../parts/command.js";
 import {
   actions, confirmByName, field, form, input, linkButton, submitButton,
 } from "../parts/form.js";
@@ -62,19 +63,20 @@ export const CHANGES = {
   },
 };
 
-export async function changePage(action, member, context) {
+export async function changePage(action, member, signal) {
   const { title, needsNewcomer } = CHANGES[action];
   const content = needsNewcomer
-    ? newcomerForm(action, member, context)
+    ? newcomerForm(action, member, signal)
     : await preview(action, member);
   return [pageHead(title(member)), h("div.narrow", content)];
 }
 
-function newcomerForm(action, member, { acl }) {
+function newcomerForm(action, member, signal) {
   const name = input({ required: true, placeholder: "For example node4" });
   const address = input({ required: true, placeholder: "For example 10.0.0.4:8300" });
   const voter = h("input", { type: "checkbox", checked: true });
   const effect = h("div.narrow");
+  const controls = actions(submitButton("Preview the effect"), linkButton("Cancel", "members"));
   async function showEffect() {
     const newcomer = {
       name: name.value.trim(),
@@ -82,21 +84,40 @@ function newcomerForm(action, member, { acl }) {
       voter: voter.checked,
     };
     fill(effect, await preview(action, member || newcomer.name, newcomer));
+    controls.hidden = Boolean(effect.querySelector("form"));
     focus(effect);
   }
   const details = form(showEffect,
     field("Name of the new node", name),
     field("Its address for other nodes", address),
     action === "add" && h("label.choice", voter, "Give it a vote when it has copied the data"),
-    actions(h("button", "Preview the effect")));
-  details.oninput = () => fill(effect);
-  return [
-    h("p", "First start the new node, with an empty data directory and its certificate."),
-    command("kvorum server --name NAME --data-dir DIRECTORY --join MEMBER:8300 --join-as by-hand"),
-    acl.enabled && h("p", "Or let it join with ", h("code", "kvorum member invite"), "."),
-    details,
-    effect,
-  ];
+    h("p", "Start the new node now, with an empty data directory and its certificate:"),
+    startCommand(name, member, signal),
+    h("p.hint", "The certificate proves to the other nodes that it belongs to this cluster."),
+    controls);
+  details.oninput = () => {
+    fill(effect);
+    controls.hidden = false;
+  };
+  const alternative = h("p.hint",
+    "Instead of this form, you can run ", h("code", "kvorum member invite"),
+    ". It prints a command with which the new machine joins by itself.");
+  return [details, effect, action === "add" && alternative];
+}
+
+/** The command that starts the node in the field `name`. It joins through a member that stays. */
+function startCommand(name, replaced, signal) {
+  const element = h("div");
+  function update() {
+    const stays = (node) => node.health !== "down" && node.name !== replaced;
+    const join = cluster.overview?.nodes.find(stays)?.address ?? "MEMBER:8300";
+    const text = `kvorum server --name ${shellWord(name.value.trim() || "NAME")}`
+      + ` --data-dir DIRECTORY --join ${shellWord(join)} --join-as by-hand`;
+    if (element.querySelector("code")?.textContent !== text) fill(element, command(text));
+  }
+  name.oninput = update;
+  watch(signal, update);
+  return element;
 }
 
 async function preview(action, member, newcomer) {

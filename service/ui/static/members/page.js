@@ -3,19 +3,19 @@
 import { activity, addressOf, following, nodeName } from "../cluster/nodes.js";
 import { withQuery } from "../lib/address.js";
 import { h } from "../lib/dom.js";
-import { UNKNOWN, counted, spelled } from "../lib/words.js";
+import { UNKNOWN, spelled } from "../lib/words.js";
 import { actions, linkButton } from "../parts/form.js";
 import { pageHead, quiet, table } from "../parts/layout.js";
 import { CHANGES, changePage } from "./change.js";
 
 export function membersPage({ rest, query, signal, context }) {
-  if (Object.hasOwn(CHANGES, rest)) return changePage(rest, query.get("member") ?? "", context);
+  if (Object.hasOwn(CHANGES, rest)) return changePage(rest, query.get("member") ?? "", signal);
   const mayChange = context.may.operator_write;
   return following(signal, (overview) => [
-    pageHead(`The cluster has ${counted(overview.nodes.length, "member")}.`,
+    pageHead(`The cluster has ${nodeCount(overview.nodes.length)}.`,
       [tolerance(overview), !mayChange && ' To change them, a token needs operator = "write".'],
       mayChange && linkButton("Add a node", "members/add", "primary")),
-    table("members", ["Node", "Role", "Address for nodes", "Address for clients", "Change"],
+    table("members", ["Node", "Role", "Address for nodes", "Address for clients", "Actions"],
       overview.nodes.map((node) => [
         nodeName(node),
         activity(node),
@@ -26,19 +26,20 @@ export function membersPage({ rest, query, signal, context }) {
   ]);
 }
 
+const nodeCount = (count) => `${spelled(count)} ${count === 1 ? "node" : "nodes"}`;
+
 function tolerance({ voters, quorum, spare_voters: spare }) {
   const needs = `A change needs ${spelled(quorum)} of ${spelled(voters)} votes.`;
   if (spare < 0) return `${needs} Too few nodes answer.`;
   if (spare === 0) return `${needs} Right now, the cluster can't survive the loss of a voter.`;
-  const nodes = `${spelled(spare)} ${spare > 1 ? "nodes" : "node"}`;
-  return `${needs} Right now, the cluster can survive the loss of ${nodes}.`;
+  return `${needs} Right now, the cluster can survive the loss of ${nodeCount(spare)}.`;
 }
 
 function changeLinks({ name, voter, health }, leader) {
   const link = (action) => {
     const { label, title } = CHANGES[action];
     const href = withQuery(`members/${action}`, { member: name });
-    return h("a", { href, title: title(name) }, label);
+    return h("a", { href, title: title(name), class: action === "remove" && "bad" }, `${label}…`);
   };
   const canLead = voter && health === "healthy" && name !== leader;
   return actions(

@@ -1,7 +1,7 @@
 // A line chart of the last minutes. Its scale begins at zero.
 
 import { h, svg } from "../lib/dom.js";
-import { UNKNOWN, clock } from "../lib/words.js";
+import { clock } from "../lib/words.js";
 import { section } from "../parts/layout.js";
 
 const SPAN_MS_MIN = 60_000;
@@ -29,18 +29,20 @@ export function chart(title, lines, show, { points, stepMs, nowMs, milestones })
   const dots = (key) => (path(key).match(/M[^ML]+(?=M|$)/g) ?? []).join("");
   const latest = ([name, key]) => {
     const value = points.at(-1)?.[key] ?? null;
-    return h(`span.${name}`, `${name} `, h("strong", value === null ? UNKNOWN : show(value)));
+    return h(`span.${name}`, `${name} `, h("strong", value === null ? "none" : show(value)));
   };
+  const isEmpty = fields.every(([, key]) => path(key) === "");
   const marks = milestones.map((step) => ({ at: Number(x(step.at_ms)), text: step.milestone }));
 
   return section(title, h("p.latest", fields.map(latest)),
     h("div.chart", { role: "img", "aria-label": `${title}, on a scale up to ${show(top)}` },
-      h("div.scale", [top, top / 2, 0].map((value) => h("span", show(value)))),
+      h("div.scale", [top, top / 2, 0].map((value) => h("span", value && show(value)))),
       svg("svg",
         svg("svg", { viewBox: "0 0 100 100", preserveAspectRatio: "none" },
           svg("path.grid", { d: "M0 0h100M0 50h100M0 100h100" }),
           fields.map(([name, key]) => svg(`path.${name}`, { d: path(key) })),
           fields.map(([name, key]) => svg(`path.dots.${name}`, { d: dots(key) }))),
+        isEmpty && svg("text.no-data", { x: "50%", y: "30%" }, "No requests in this period"),
         labelledLines(marks)),
       h("div.times", h("span", clock(nowMs - spanMs)), h("span", clock(nowMs)))));
 }

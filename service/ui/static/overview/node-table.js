@@ -1,5 +1,6 @@
 // The table of nodes, with a strip that shows how much of the log each node has.
 
+import { cluster } from "../cluster/connection.js";
 import { activity, nodeName } from "../cluster/nodes.js";
 import { h, svg } from "../lib/dom.js";
 import { UNKNOWN, counted, duration, number, size } from "../lib/words.js";
@@ -11,25 +12,29 @@ export function nodeTable({ nodes, node: own, last_index: newest }) {
   // The strips show only the end of a long log. Otherwise a lag would be too small to see.
   const wanted = Math.max(SCALE_ENTRIES_MIN, ...nodes.map((node) => 2 * (node.lag ?? 0)));
   const scale = Math.max(1, Math.min(wanted, newest));
-  const log = newest ? `Log entries ${number(newest - scale + 1)} to ${number(newest)}` : "Log";
   return table("nodes",
-    ["Node", "Role", "Term", log, "Behind by", "Disk free", "Version", "Last heard"],
-    nodes.map((node) => row(node, scale, node.name === own)));
+    ["Node", "Role", "Term", "Log position", "Behind by", "Disk free", "Version", "Last heard"],
+    nodes.map((node) => row(node, scale, newest, node.name === own)));
 }
 
-function row(node, scale, isOwn) {
+function row(node, scale, newest, isOwn) {
   // The numbers of a node that is down are old, so they are quiet.
   const cell = (value, show) =>
-    h("span", { class: node.health === "down" && "quiet" }, value === null ? UNKNOWN : show(value));
+    value === null
+      ? h("span.quiet.absent", UNKNOWN)
+      : h("span", { class: node.health === "down" && "quiet" }, show(value));
+  const silenceMs = isOwn ? 0 : node.last_contact_ms;
+  const position = (index) =>
+    h("span.position", strip(node, scale), `${number(index)} of ${number(newest)}`);
   return [
-    nodeName(node),
+    nodeName(node, isOwn && h("small", "(this node)")),
     activity(node),
     cell(node.term, number),
-    cell(node.last_index, (index) => h("span.position", strip(node, scale), number(index))),
-    cell(node.lag, (lag) => (lag ? counted(lag, "entry", "entries") : "nothing")),
+    cell(node.last_index, position),
+    cell(node.lag, (lag) => counted(lag, "entry", "entries")),
     cell(node.disk_free_bytes, size),
     cell(node.version, String),
-    isOwn ? "this node" : cell(node.last_contact_ms, age),
+    cell(cluster.lost ? null : silenceMs, age),
   ];
 }
 
@@ -37,5 +42,6 @@ const age = (ms) => (ms < 2000 ? "just now" : `${duration(ms)} ago`);
 
 const strip = ({ lag, health }, scale) =>
   svg("svg.strip", { "aria-hidden": "true", class: health === "behind" && "warning" },
+    svg("title", `The last ${counted(scale, "entry", "entries")} of the log`),
     svg("line.track", { x2: "100%", y1: 6, y2: 6 }),
     svg("line.held", { x2: `${100 * (1 - lag / scale)}%`, y1: 6, y2: 6 }));

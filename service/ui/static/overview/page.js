@@ -39,6 +39,8 @@ function problem({ kind, severity, node, title, detail, remedy, command: text })
   return notice(toneOf(severity), title, detail, [
     h("p", remedy),
     text && command(text),
+    text?.startsWith("kill -USR1 ")
+      && h("small", "This signal stops nothing. It makes kvorum dev restart its stopped nodes."),
     canReplace && h("p", h("a", { href }, `Replace ${node} with a new node`)),
   ]);
 }
@@ -57,9 +59,10 @@ function charts(overview, milestones) {
 }
 
 function recent(milestones) {
+  const sinceMs = cluster.recording.overviews[0].at_ms;
   const row = ({ at_ms, text }) => h("li", h("div", h("time", clock(at_ms)), text));
   return section("Recent events", h("a", { href: "live" }, "Watch it live"),
     milestones.length > 0
       ? h("ol.events", milestones.slice(-RECENT_MAX).reverse().map(row))
-      : h("p.empty", "Elections and failures appear here while this tab is open."));
+      : h("p.empty", `This tab has seen no election or failure since ${moment(sinceMs)}.`));
 }

@@ -3,7 +3,12 @@
 import { h } from "../lib/dom.js";
 import { button } from "./form.js";
 
-export const command = (text) => h("div.command", h("code", text), button("Copy", copy, "plain"));
+export const command = (text) =>
+  h("div.command", h("code", unbroken(text)), button("Copy", copy, "plain"));
+
+/** Let lines break at spaces and slashes. A browser would also break at an option's hyphens. */
+const unbroken = (text) =>
+  text.split(/([^\s/]+\/*)/).map((part, place) => (place % 2 ? h("span", part) : part));
 
 /** Quote a word for a POSIX shell, if it needs quotes. */
 export const shellWord = (word) =>

@@ -7,10 +7,12 @@ import { size } from "../lib/words.js";
 // Longer texts get no colours and no line numbers, because the many elements would be slow.
 const DECORATED_CHARACTERS_MAX = 40_000;
 const HEX_BYTES_MAX = 512;
-const HEX_ROW_BYTES = 16;
+const HEX_ROW_BYTES = 8; // A longer row does not fit on a phone.
 
 const COMMENT = /^\s*#/;
 const NAME = /("(?:[^"\\]|\\.){0,200}"(?=\s*:)|^[\s-]{0,80}[\w.-]+(?=:\s|:$| *=)|^\[[\w.[\]-]+\]$)/;
+const LITERAL =
+  /("(?:[^"\\]|\\.){0,200}"|(?<![\w.-])(?:-?\d+(?:\.\d+)?|true|false|null)(?![\w.-]))/;
 
 /** Text in a format of FORMATS. Names are coloured, so that the eye finds a setting. */
 export function codeView(text, format) {
@@ -32,5 +34,10 @@ export function hexView(bytes) {
 
 function coloured(line) {
   if (COMMENT.test(line)) return h("span.quiet", line);
-  return line.split(NAME).map((part, place) => (place % 2 ? h("span.name", part) : part));
+  return line.split(NAME).map((part, place) => (place % 2 ? h("span.name", part) : values(part)));
+}
+
+function values(text) {
+  const literal = (part) => h(part.startsWith('"') ? "span.string" : "span.number", part);
+  return text.split(LITERAL).map((part, place) => (place % 2 ? literal(part) : part));
 }

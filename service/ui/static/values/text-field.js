@@ -8,9 +8,13 @@ import { restoreLineEnds, splitLines } from "./diff.js";
 import { FORMATS, guessFormat } from "./formats.js";
 
 const CHECK_AFTER_MS = 400;
+const MISSING = new Map([
+  ["Expecting ',' delimiter", "a comma or a closing bracket"],
+  ["Expecting ':' delimiter", "a colon"],
+]);
 
 export class TextField {
-  area = h("textarea", { ...VERBATIM, "aria-label": "Value", placeholder: "Value", rows: 12 });
+  area = h("textarea", { ...VERBATIM, "aria-label": "Value", rows: 12 });
   #format = select(Object.entries(FORMATS));
   #status = h("p.marked", { role: "status" });
   #original;
@@ -20,6 +24,7 @@ export class TextField {
   /** `keyName()` returns the key's present name, which can reveal the format. */
   constructor(text, keyName) {
     this.element = h("div",
+      h("p.field-name", { "aria-hidden": "true" }, "Value"),
       h("div.editor", this.area),
       h("div.editor-bar", this.#status, h("label.choice", "Check as", this.#format)));
     this.text = text;
@@ -66,7 +71,10 @@ export class TextField {
     return result.valid !== false;
   }
 
-  #describe({ valid, message, line, column }, format) {
+  #describe(result, format) {
+    const { valid, message, line, column } = explained(result, this.area.value);
+    // The editor removes this mark when it draws the next change.
+    this.element.querySelectorAll(".line")[line - 1]?.classList.add("faulty");
     if (valid) return [mark("good"), `Valid ${format}`];
     if (valid === null) return [mark("warning"), `Not checked: ${message}`];
     const jump = line && button(`Go to line ${line}`, () => this.#moveTo(line, column), "plain");
@@ -74,9 +82,20 @@ export class TextField {
   }
 
   #moveTo(line, column) {
-    const linesAbove = splitLines(this.area.value).slice(0, line - 1);
-    const place = linesAbove.join("").length + (column ?? 1) - 1;
+    const place = placeIn(this.area.value, line, column);
     this.area.setSelectionRange(place, place + 1);
     this.area.focus();
   }
 }
+
+/** The JSON parser reports a missing character at the next word. Report it where it belongs. */
+function explained(result, text) {
+  const missing = MISSING.get(result.message);
+  if (!missing) return result;
+  const before = splitLines(text.slice(0, placeIn(text, result.line, result.column)).trimEnd());
+  const [line, column] = [before.length, before.at(-1).length + 1];
+  return { ...result, line, column, message: `${missing} is missing in line ${line}.` };
+}
+
+const placeIn = (text, line, column) =>
+  splitLines(text).slice(0, line - 1).join("").length + (column ?? 1) - 1;
