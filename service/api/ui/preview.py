@@ -96,7 +96,7 @@ def _warnings(
         yield "Afterwards, nothing can be saved if one more voter fails."
     if after.voters % 2 == 0 and after.voters != cluster.margin.voters:
         yield (
-            f"{spell(after.voters).capitalize()} voters survive no more failures than"
+            f"{spell(after.voters).capitalize()} voters are no safer than"
             f" {spell(after.voters - 1)}. Prefer an odd number."
         )
     if member and member is cluster.leader:
