@@ -63,8 +63,8 @@ async function refreshContext() {
 const clusterHiddenPage = () =>
   pageHead("Your token isn't allowed to see the nodes.",
     ["It needs the rule ", h("code", 'operator = "read"'), " in one of its policies."],
-    linkButton("Use another token", "sign-in"),
-    linkButton("Open your keys", "keys/", "primary"));
+    linkButton("Open your keys", "keys/", "primary"),
+    linkButton("Use another token", "sign-in"));
 
 function errorPage(error, signal) {
   if (error.status === undefined) reportError(error);

@@ -9,7 +9,7 @@ import { failure, notice } from "../parts/notice.js";
 import { codeView } from "../values/code-view.js";
 import { diffView } from "../values/diff-view.js";
 import { merge, withoutEnd } from "../values/diff.js";
-import { textOf } from "../values/formats.js";
+import { guessFormat, textOf } from "../values/formats.js";
 import { TextField } from "../values/text-field.js";
 import { pathHead, reasonField, reasonInput } from "./parts.js";
 import { folderHref, keyHref, nameOf, pathOf } from "./paths.js";
@@ -140,9 +140,10 @@ class Edit {
     this.#mayBeSaved = false;
     this.field.text = text;
     this.#theirs.hidden = !theirs.version;
+    const stored = shownText(theirs);
     fill(this.#theirs,
       h("p.field-name", THEIRS),
-      h("div.value", codeView(withoutEnd(shownText(theirs)), "text")));
+      h("div.value", codeView(withoutEnd(stored), guessFormat(theirs.path, stored))));
     this.#write();
   }
 
