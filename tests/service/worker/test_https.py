@@ -84,7 +84,7 @@ def test_the_short_path_over_tls(
             client.sendall(GET)
             assert stream.read(length).endswith(response.body)
         client.sendall(LAST)
-        assert b"Connection: close" in stream.read()
+        assert b"Connection: close" in receive_all(client)
 
 
 @pytest.mark.parametrize("take", [None, lambda *_: None])

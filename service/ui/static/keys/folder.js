@@ -58,7 +58,7 @@ function listing(path, from, { entries, next }) {
   const rows = hasPages ? entries : entries.toSorted((one, other) => !one.folder - !other.folder);
   return h("div",
     hasPages && form(jump, actions(start, h("button", "Jump"))),
-    Boolean(from) && h("p.hint", `Showing from ${nameOf(from)}. `, pageLink("First page", "")),
+    Boolean(from) && h("p.hint", `Showing from ${nameOf(from)}. `, pageLink("Back to the start", "")),
     entries.length > 0
       ? keyTable(rows, (full) => nameOf(inside(full)) || "(the folder's own key)")
       : h("p.empty", `No name comes after ${nameOf(from)}.`),

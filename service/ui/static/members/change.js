@@ -93,7 +93,8 @@ function newcomerForm(action, member, signal) {
     action === "add" && h("label.choice", voter, "Give it a vote when it has copied the data"),
     h("p", "Start the new node now, with an empty data directory and its certificate:"),
     startCommand(name, member, signal),
-    h("p.hint", "The certificate proves to the other nodes that it belongs to this cluster."),
+    h("p.hint", "The certificate proves to the other nodes that it belongs to this cluster. ",
+      h("code", "kvorum tls --help"), " explains how to create and use one."),
     controls);
   details.oninput = () => {
     fill(effect);

@@ -64,5 +64,5 @@ function recent(milestones) {
   return section("Recent events", h("a", { href: "live" }, "Watch it live"),
     milestones.length > 0
       ? h("ol.events", milestones.slice(-RECENT_MAX).reverse().map(row))
-      : h("p.empty", `This tab has seen no new event since ${moment(sinceMs)}.`));
+      : h("p.empty", `No new event since this tab connected at ${clock(sinceMs)}.`));
 }
