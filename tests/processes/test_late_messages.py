@@ -11,6 +11,11 @@ from cluster import Cluster, Node, wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(180)]
 
+FIRST_ENTRIES = 5
+"""A new cluster writes these entries by itself, some of them after it is ready: the leader's first
+entry, the feature level, the ACL switch, the autopilot settings and the list of servers.
+"""
+
 
 @contextmanager
 def paused(node: Node) -> Iterator[None]:
@@ -62,14 +67,14 @@ def test_an_idle_follower_is_served_again(cluster: Cluster) -> None:
     leader = cluster.leader()
     follower = cluster.followers()[0]
 
-    def seen() -> tuple[str, int]:
+    def index_in(state: str) -> int:
+        """The last index of the log, if the follower has all entries and is in this state."""
         status = leader.status()
         [peer] = [peer for peer in status["peers"] if peer["name"] == follower.name]
-        return peer["state"], status["node"]["last_index"]
+        last_index: int = status["node"]["last_index"]
+        return last_index if (peer["state"], peer["match_index"]) == (state, last_index) else 0
 
-    wait_until(lambda: seen()[0] == "replicate", "the leader serves it")
+    wait_until(lambda: index_in("replicate") >= FIRST_ENTRIES, "the cluster is idle")
     with paused(follower):
-        wait_until(lambda: seen()[0] == "probe", "the leader can't reach it")
-        _, last_index = seen()
-    wait_until(lambda: seen()[0] == "replicate", "the leader serves it again")
-    assert seen() == ("replicate", last_index)
+        before = wait_until(lambda: index_in("probe"), "the leader can't reach it")
+    assert wait_until(lambda: index_in("replicate"), "the leader serves it again") == before

@@ -418,7 +418,8 @@ def test_the_lease_is_told_before_anybody_can_act_on_it(run: Run) -> None:
                 assert told[leader][1] == servers[leader].status().commit_index
             target = next(name for name in "abc" if name != leader)
             await servers[leader].transfer(target)
-            assert (ahead, called, told[leader][0]) == ([], [0], 0)
+            # The leader repeats its call whenever the target answers another heartbeat.
+            assert (ahead, set(called), told[leader][0]) == ([], {0}, 0)
             await until(lambda: told.get(target, (0, 0))[0], "the new leader's lease is told")
             await servers.stop(target)
             assert told[target][0] == 0
