@@ -127,6 +127,9 @@ def test_conflicts(tab: Tab, api: Api) -> None:
     tab.press("Edit beside theirs")
     expect(tab.page.locator(".theirs .code:visible")).to_have_text("red")
     expect(tab.page.locator("textarea:visible")).to_have_value("blue")
+    expect(tab.page.locator(".differs mark")).to_have_text(["red", "blue"])
+    tab.type("Your version", "red\nblue")
+    expect(tab.page.locator(".differs")).to_have_text(["blue"])
     assert api.entry("conflict")["Value"] == b"red"
 
 

@@ -57,7 +57,7 @@ function showCluster() {
   const down = cluster.lost ? 0 : nodes.filter((node) => node.health === "down").length;
   patch(find("#marks"),
     nodes.map((node) => (cluster.lost ? mark("unknown") : nodeMark(node))),
-    down > 0 && h("small.bad", `${down} down`));
+    h("small.bad", down > 0 && `${down} down`));
   patch(find("#banner"), cluster.lost ? lostNotice(nodes) : quorumNotice());
   body.classList.toggle("lost", cluster.lost);
   body.classList.toggle("no-quorum", cluster.overview?.state === "no-quorum");

@@ -59,6 +59,7 @@ class Edit {
     this.#path = path;
     this.#bytesMax = context.value_bytes_max;
     this.field = new TextField(shownText(entry), path);
+    this.field.area.addEventListener("input", () => this.#drawTheirs());
     protectDraft(() => this.#isChanged);
   }
 
@@ -90,7 +91,10 @@ class Edit {
   }
 
   async #check() {
-    if (this.#base.path !== this.#path()) this.#base = absentEntry(this.#path());
+    if (this.#base.path !== this.#path()) {
+      this.#base = absentEntry(this.#path());
+      if (!this.#theirs.hidden) this.#rebase(this.#base, this.field.text);
+    }
     if (this.#base.version && !this.#isChanged) return notice("unknown", "Nothing is changed yet");
     const { length } = toBytes(this.field.text);
     if (length > this.#bytesMax) {
@@ -138,13 +142,18 @@ class Edit {
   #rebase(theirs, text) {
     this.#base = theirs;
     this.#mayBeSaved = false;
-    this.field.text = text;
     this.#theirs.hidden = !theirs.version;
-    const stored = shownText(theirs);
+    this.field.compare(text, theirs.version ? shownText(theirs) : null);
+    this.#write();
+  }
+
+  #drawTheirs() {
+    if (this.#theirs.hidden) return;
+    const stored = shownText(this.#base);
+    const format = guessFormat(this.#base.path, stored);
     fill(this.#theirs,
       h("p.field-name", THEIRS),
-      h("div.value", codeView(withoutEnd(stored), guessFormat(theirs.path, stored))));
-    this.#write();
+      h("div.value", codeView(withoutEnd(stored), format, withoutEnd(this.field.area.value))));
   }
 
   #resolve(theirs) {

@@ -27,9 +27,9 @@ export async function folderPage(path, from) {
       page.writable && linkButton("New key", folderHref(path, { do: "new" }), "primary"),
       mayDelete && linkButton("Delete folder", folderHref(path, { do: "delete" }), "bad")),
     page.stale && staleNotice(),
-    isEmpty
-      ? emptyFolder(path, page)
-      : h("div.browser", listing(path, from, page), tree(trail, [...above, page])),
+    h("div.browser",
+      isEmpty ? emptyFolder(path, page) : listing(path, from, page),
+      tree(trail, [...above, page])),
   ];
 }
 
@@ -43,7 +43,8 @@ function describe(page) {
 
 function emptyFolder(path, { writable }) {
   const prefix = path && ` --prefix ${shellWord(nameOf(path))}`;
-  return writable && h("div.narrow",
+  if (!writable) return h("p.empty", "There are no keys to show here.");
+  return h("div.narrow",
     h("p.empty", "No keys here yet. Create the first one, or import the files of a directory:"),
     command(`kvorum kv import DIRECTORY${prefix}`));
 }
@@ -58,7 +59,8 @@ function listing(path, from, { entries, next }) {
   const rows = hasPages ? entries : entries.toSorted((one, other) => !one.folder - !other.folder);
   return h("div",
     hasPages && form(jump, actions(start, h("button", "Jump"))),
-    Boolean(from) && h("p.hint", `Showing from ${nameOf(from)}. `, pageLink("Back to the start", "")),
+    Boolean(from)
+      && h("p.hint", `Showing from ${nameOf(from)}. `, pageLink("Back to the start", "")),
     entries.length > 0
       ? keyTable(rows, (full) => nameOf(inside(full)) || "(the folder's own key)")
       : h("p.empty", `No name comes after ${nameOf(from)}.`),

@@ -16,6 +16,7 @@ export function controls(player, recording) {
   const buttons = h("div.actions");
   const time = h("time");
   const milestones = h("div.milestones");
+  const scope = h("small.scope");
   const slider = h("input", { type: "range", step: 500, "aria-label": "Moment" });
   slider.oninput = () => player.set("paused", slider.valueAsNumber);
 
@@ -27,8 +28,10 @@ export function controls(player, recording) {
     patch(time, h("strong", mode), " ", mode === "paused" ? exactClock(timeMs) : clock(timeMs));
     patch(buttons, playerButtons(player));
     patch(milestones, milestoneButtons(player, storyOf(recording)));
+    patch(scope, "Votes from before you opened this tab are not shown. ",
+      `The recording begins at ${clock(recording.overviews[0].at_ms)} and keeps up to 15 minutes.`);
   }
-  return { element: h("div.controls", buttons, slider, time, milestones), update };
+  return { element: h("div.controls", buttons, slider, time, milestones, scope), update };
 }
 
 function playerButtons(player) {
@@ -49,7 +52,7 @@ function playerButtons(player) {
 
 function milestoneButtons(player, story) {
   const milestones = story.filter((step) => step.milestone).slice(-MILESTONES_MAX);
-  if (milestones.length === 0) return "Replay covers what this tab has seen, up to 15 minutes.";
+  if (milestones.length === 0) return "No election to replay yet.";
   const replay = ({ at_ms }) => {
     const start = story.find((step) => step.at_ms > at_ms - LEAD_IN_MS);
     player.set(reducedMotion.matches ? "paused" : "replay", start.at_ms);

@@ -8,6 +8,7 @@ const RING = { width: 205, height: 170 }; // The two radii of an ellipse.
 const NODE_RADIUS = 40;
 const MARGIN = 72;
 const LANE = 7; // Messages keep to the right, so that a reply does not cover a request.
+const SPEECH_CLEARANCE = NODE_RADIUS + 70; // Words stay this far from the centre of a node.
 const NAME_CHARACTERS_MAX = 8;
 
 const MESSAGES = {
@@ -99,8 +100,10 @@ function message(flight, places) {
   const shape = MESSAGES[flight.kind]?.(flight);
   const isSpeech = shape?.matches(".speech");
   const aside = isSpeech ? 0 : LANE / Math.hypot(dx, dy);
-  const x = from.x + dx * flight.progress - dy * aside;
-  const y = from.y + dy * flight.progress + dx * aside;
+  const skipped = isSpeech ? Math.min(0.5, SPEECH_CLEARANCE / Math.hypot(dx, dy)) : 0;
+  const progress = skipped + flight.progress * (1 - 2 * skipped);
+  const x = from.x + dx * progress - dy * aside;
+  const y = from.y + dy * progress + dx * aside;
   const turn = `rotate(${(Math.atan2(dy, dx) * 180) / Math.PI})`;
   const arrow = isSpeech && svg("path.arrow", { d: "M-78 0H78m-7-5l7 5l-7 5", transform: turn });
   return svg("g", { transform: `translate(${x} ${y})` }, arrow, shape);

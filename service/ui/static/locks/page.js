@@ -6,7 +6,7 @@ import { withQuery } from "../lib/address.js";
 import { get, send } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { go, reload } from "../lib/router.js";
-import { counted, period } from "../lib/words.js";
+import { period, spelled } from "../lib/words.js";
 import { actions, button, confirmByName } from "../parts/form.js";
 import { facts, pageHead, quiet, section, separated, table } from "../parts/layout.js";
 import { notice } from "../parts/notice.js";
@@ -29,10 +29,8 @@ export async function locksPage({ rest, query, signal, context }) {
   const start = Number(query.get("from")) || 0;
   const end = start + PAGE_ROWS;
   const rows = ids.slice(start, end).map((id) => sessionRow(known.get(id), held.get(id)));
-  const holders = counted(ids.length, "session holds", "sessions hold");
-  const title = `${holders} ${counted(locks.entries.length, "lock")}.`;
   return [
-    pageHead(ids.length > 0 ? title : "There are no sessions.",
+    pageHead(title(ids.length, locks.entries.length),
       [
         "A program opens a session to lock keys. When the session ends, its locks end too.",
         context.acl.enabled && " You see only what your token may read.",
@@ -42,6 +40,13 @@ export async function locksPage({ rest, query, signal, context }) {
     rows.length > 0 && table("sessions", COLUMNS, rows),
     end < ids.length && h("p.pager", h("a", { href: withQuery("locks", { from: end }) }, "Next")),
   ];
+}
+
+function title(sessions, locks) {
+  if (sessions === 0) return "There are no sessions.";
+  const count = spelled(sessions).replace(/^./, (first) => first.toUpperCase());
+  const holders = `${count} ${sessions === 1 ? "session holds" : "sessions hold"}`;
+  return `${holders} ${spelled(locks)} ${locks === 1 ? "lock" : "locks"}.`;
 }
 
 async function allLocks(signal) {

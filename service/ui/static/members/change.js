@@ -63,12 +63,13 @@ export const CHANGES = {
   },
 };
 
-export async function changePage(action, member, signal) {
+/** `own` is the name of the node that serves the page. */
+export async function changePage(action, member, own, signal) {
   const { title, needsNewcomer } = CHANGES[action];
   const content = needsNewcomer
     ? newcomerForm(action, member, signal)
     : await preview(action, member);
-  return [pageHead(title(member)), h("div.narrow", content)];
+  return [pageHead(title(member === own ? `${member} (this node)` : member)), h("div.narrow", content)];
 }
 
 function newcomerForm(action, member, signal) {

@@ -9,7 +9,8 @@ import { pageHead, quiet, table } from "../parts/layout.js";
 import { CHANGES, changePage } from "./change.js";
 
 export function membersPage({ rest, query, signal, context }) {
-  if (Object.hasOwn(CHANGES, rest)) return changePage(rest, query.get("member") ?? "", signal);
+  const member = query.get("member") ?? "";
+  if (Object.hasOwn(CHANGES, rest)) return changePage(rest, member, context.node, signal);
   const mayChange = context.may.operator_write;
   return following(signal, (overview) => [
     pageHead(`The cluster has ${nodeCount(overview.nodes.length)}.`,
@@ -17,7 +18,7 @@ export function membersPage({ rest, query, signal, context }) {
       mayChange && linkButton("Add a node", "members/add", "primary")),
     table("members", ["Node", "Role", "Address for nodes", "Address for clients", "Actions"],
       overview.nodes.map((node) => [
-        nodeName(node),
+        nodeName(node, node.name === overview.node && h("small", "(this node)")),
         activity(node),
         h("code", node.address),
         addressOf(node) ? h("a", { href: addressOf(node) }, h("code", node.url)) : UNKNOWN,
@@ -39,7 +40,8 @@ function changeLinks({ name, voter, health }, leader) {
   const link = (action) => {
     const { label, title } = CHANGES[action];
     const href = withQuery(`members/${action}`, { member: name });
-    return h("a", { href, title: title(name), class: action === "remove" && "bad" }, `${label}…`);
+    return h(`a.${action}`,
+      { href, title: title(name), class: action === "remove" && "bad" }, `${label}…`);
   };
   const canLead = voter && health === "healthy" && name !== leader;
   return actions(

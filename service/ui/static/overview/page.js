@@ -37,13 +37,18 @@ function problem({ kind, severity, node, title, detail, remedy, command: text })
   const href = withQuery("members/replace", { member: node });
   const canReplace = kind === "down" && cluster.overview.leader;
   return notice(toneOf(severity), title, detail, [
-    h("p", remedy),
+    h("p", withFileNames(remedy)),
     text && command(text),
     text?.startsWith("kill -USR1 ")
       && h("small", "This signal stops nothing. It makes kvorum dev restart its stopped nodes."),
     canReplace && h("p", h("a", { href }, `Replace ${node} with a new node`)),
   ]);
 }
+
+/** A node names a document by its path in the project. Say where that path leads. */
+const withFileNames = (text) =>
+  text.split(/(docs\/[\w-]+\.md)/).map((part, place) =>
+    (place % 2 ? ["the file ", h("code", part), " in kvorum's documentation"] : part));
 
 function charts(overview, milestones) {
   const data = {

@@ -4,7 +4,7 @@ import { h, svg } from "../lib/dom.js";
 
 const SHAPES = {
   good: () => svg("circle.solid", { r: 4.5 }),
-  warning: () => [svg("circle", { r: 4.5 }), svg("path.solid", { d: "M-4 .7a4 4 0 0 0 8 0z" })],
+  warning: () => svg("path.solid", { d: "M0-4.5l5 9H-5z", "stroke-linejoin": "round" }),
   bad: () => svg("path.cross", { d: "M-4-4l8 8M4-4l-8 8" }),
   unknown: () => svg("circle", { r: 4.5 }),
 };

@@ -3,22 +3,35 @@
 import { toHex, toLatin1 } from "../lib/bytes.js";
 import { h } from "../lib/dom.js";
 import { size } from "../lib/words.js";
+import { markWords } from "./diff-view.js";
+import { changes } from "./diff.js";
 
 // Longer texts get no colours and no line numbers, because the many elements would be slow.
 const DECORATED_CHARACTERS_MAX = 40_000;
 const HEX_BYTES_MAX = 512;
 const HEX_ROW_BYTES = 8; // A longer row does not fit on a phone.
 
+const LINE_END = /\r\n|\r|\n/;
 const COMMENT = /^\s*#/;
 const NAME = /("(?:[^"\\]|\\.){0,200}"(?=\s*:)|^[\s-]{0,80}[\w.-]+(?=:\s|:$| *=)|^\[[\w.[\]-]+\]$)/;
 const LITERAL =
   /("(?:[^"\\]|\\.){0,200}"|(?<![\w.-])(?:-?\d+(?:\.\d+)?|true|false|null)(?![\w.-]))/;
 
-/** Text in a format of FORMATS. Names are coloured, so that the eye finds a setting. */
-export function codeView(text, format) {
+/**
+ * Text in a format of FORMATS. Names are coloured, so that the eye finds a setting.
+ * If there is an `other` version of the text, the lines and words that differ from it are marked.
+ */
+export function codeView(text, format, other = null) {
   if (text.length > DECORATED_CHARACTERS_MAX) return h("pre.code", text, "\n");
   const line = (content) => h("span.line", format === "text" ? content : coloured(content), "\n");
-  return h("pre.code", text.split(/\r\n|\r|\n/).map(line));
+  const lines = text.split(LINE_END);
+  const rows = lines.map(line);
+  for (const { start, end, added } of changes(lines, other?.split(LINE_END) ?? lines)) {
+    for (let place = start; place < end; place++) {
+      rows[place] = h("span.line.differs", markWords(lines[place], added[place - start]), "\n");
+    }
+  }
+  return h("pre.code", rows);
 }
 
 export function hexView(bytes) {

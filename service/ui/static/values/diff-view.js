@@ -26,9 +26,12 @@ function unchanged(lines) {
     h("div.pair", h("div", some.join("")), h("div.echo", { "aria-hidden": "true" }, some.join("")));
   const folded = lines.slice(CONTEXT_LINES, -CONTEXT_LINES);
   if (folded.length < CONTEXT_LINES) return pair(lines);
+  const label = counted(folded.length, "unchanged line");
+  const summary =
+    h("summary.pair", h("span", label), h("span.echo", { "aria-hidden": "true" }, label));
   return [
     pair(lines.slice(0, CONTEXT_LINES)),
-    h("details", h("summary", counted(folded.length, "unchanged line")), pair(folded)),
+    h("details", summary, pair(folded)),
     pair(lines.slice(-CONTEXT_LINES)),
   ];
 }
@@ -42,8 +45,8 @@ function changed(removed, added) {
 }
 
 /** Mark the words of `line` that `other` does not have. A changed line end becomes visible. */
-function markWords(line, other) {
-  if (!other) return withoutEnd(line);
+export function markWords(line, other) {
+  if (!line || !other) return withoutEnd(line);
   const words = (text) => text.match(/[\p{L}\p{N}_]+|[^]/gu);
   const own = words(line);
   const plain = (start, end) => withoutEnd(own.slice(start, end).join(""));

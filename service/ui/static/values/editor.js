@@ -6,10 +6,13 @@
 import { h, patch } from "../lib/dom.js";
 import { codeView } from "./code-view.js";
 
-/** Decorate the text field `area`. `format` is the control that selects the format. */
-export function decorate(area, format) {
+/**
+ * Decorate the text field `area`. `format` is the control that selects the format.
+ * `other()` returns the version to compare the text with, or null.
+ */
+export function decorate(area, format, other) {
   const copy = h("div", { "aria-hidden": "true" });
-  const draw = () => patch(copy, codeView(area.value, format.value));
+  const draw = () => patch(copy, codeView(area.value, format.value, other()));
   area.addEventListener("input", draw);
   format.addEventListener("change", draw);
   draw();

@@ -17,6 +17,8 @@ export class TextField {
   area = h("textarea", { ...VERBATIM, "aria-label": "Value", rows: 12 });
   #format = select(Object.entries(FORMATS));
   #status = h("p.marked", { role: "status" });
+  #label = h("p.field-name", { "aria-hidden": "true" }, "Value");
+  #other = null;
   #original;
   #guess;
   #timer;
@@ -24,7 +26,7 @@ export class TextField {
   /** `keyName()` returns the key's present name, which can reveal the format. */
   constructor(text, keyName) {
     this.element = h("div",
-      h("p.field-name", { "aria-hidden": "true" }, "Value"),
+      this.#label,
       h("div.editor", this.area),
       h("div.editor-bar", this.#status, h("label.choice", "Check as", this.#format)));
     this.text = text;
@@ -40,7 +42,8 @@ export class TextField {
       clearTimeout(this.#timer);
       this.#timer = setTimeout(() => this.check(), CHECK_AFTER_MS);
     };
-    import("./editor.js").then(({ decorate }) => decorate(this.area, this.#format), console.warn);
+    import("./editor.js")
+      .then(({ decorate }) => decorate(this.area, this.#format, () => this.#other), console.warn);
     if (text) this.check();
   }
 
@@ -54,6 +57,13 @@ export class TextField {
     this.area.value = text;
     this.area.setSelectionRange(0, 0);
     this.area.dispatchEvent(new Event("input"));
+  }
+
+  /** Show `text` as the user's version, and mark where it differs from `other`, if not null. */
+  compare(text, other) {
+    this.#label.textContent = this.area.ariaLabel = "Your version";
+    this.#other = other;
+    this.text = text;
   }
 
   /** Check the text and show the result. Return false only if the text is certainly invalid. */
@@ -78,7 +88,7 @@ export class TextField {
     if (valid) return [mark("good"), `Valid ${format}`];
     if (valid === null) return [mark("warning"), `Not checked: ${message}`];
     const jump = line && button(`Go to line ${line}`, () => this.#moveTo(line, column), "plain");
-    return [mark("bad"), h("span", `Not valid ${format}: ${message}`), jump];
+    return [mark("bad"), h("span", h("span.fault", `Not valid ${format}: ${message}`), jump)];
   }
 
   #moveTo(line, column) {
