@@ -61,7 +61,8 @@ function valueView(entry, text, format) {
     view,
     actions(
       button("Download", () => download(entry), "plain"),
-      !format && h("small", "Binary values can't be edited here. Use ", h("code", "kvorum kv put"), "."),
+      !format
+        && h("small", "Binary values can't be edited here. Use ", h("code", "kvorum kv put"), "."),
       canIndent && h("label.choice", indent, "Indent for reading")));
 }
 

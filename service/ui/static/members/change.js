@@ -69,7 +69,8 @@ export async function changePage(action, member, own, signal) {
   const content = needsNewcomer
     ? newcomerForm(action, member, signal)
     : await preview(action, member);
-  return [pageHead(title(member === own ? `${member} (this node)` : member)), h("div.narrow", content)];
+  const name = member === own ? `${member} (this node)` : member;
+  return [pageHead(title(name)), h("div.narrow", content)];
 }
 
 function newcomerForm(action, member, signal) {
