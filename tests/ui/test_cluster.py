@@ -63,7 +63,7 @@ def test_the_leader_is_killed_and_returns(new_tab: Callable[..., Tab], cluster: 
 
     watcher = tabs[cluster.leader()]
     watcher.follow("Live")
-    watcher.sees(" leads", ".milestones")
+    watcher.sees(" elected", ".milestones")
     wait_until(lambda: shows_a_vote(watcher), "the page shows the messages of an election")
     watcher.follow("Overview")
     watcher.sees(f"{leader.name} is down", ".problems")
@@ -101,7 +101,7 @@ def test_replay_with_script_in_names(tab: Tab, api: Api) -> None:
     tab.audit()
     tab.follow("Live")
     tab.sees("Votes from before you opened this tab are not shown")
-    tab.press(f"{SCRIPT} leads")
+    tab.press(f"{SCRIPT} elected")
     tab.sees(f"{SCRIPT} starts the election for term 90", ".sentence")
     tab.sees("1 of 3 votes", ".ring")
     tab.press("Next")
@@ -178,3 +178,16 @@ def test_replacing_a_member_and_making_it_leader(
         assert cluster.leader() is third
     finally:
         cluster.stop_all()
+
+
+def test_logs_are_not_compared_without_a_leader(tab: Tab) -> None:
+    """A node that was asked earlier must not seem to lack a safe entry."""
+    draw = """async (leader) => {
+      const { logs } = await import(new URL("static/live/logs.js", document.baseURI));
+      const nodes = [{ name: "a", last_index: 9 }, { name: "b", last_index: 8 }];
+      const scene = { nodes, leader, leader_since_ms: 1, last_index: 9, commit_index: 9 };
+      return logs(scene).textContent;
+    }"""
+    tab.open("live")
+    assert tab.page.evaluate(draw, "a").endswith("lacks 1 entry")
+    assert tab.page.evaluate(draw, None).endswith("?has at least 8")

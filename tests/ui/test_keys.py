@@ -133,6 +133,18 @@ def test_conflicts(tab: Tab, api: Api) -> None:
     assert api.entry("conflict")["Value"] == b"red"
 
 
+def test_editing_after_a_conflict_keeps_their_change(tab: Tab, api: Api) -> None:
+    """If both changes can be combined, the editor begins with both."""
+    api.put({"beside": b"a\nb\nc\n"})
+    tab.open("keys/beside")
+    tab.follow("Edit")
+    expect(tab.page.locator("textarea:visible")).to_have_value("a\nb\nc\n")
+    api.put({"beside": b"theirs\nb\nc\n"})
+    save(tab, "a\nb\nmine\n")
+    tab.press("Edit beside theirs")
+    expect(tab.page.locator("textarea:visible")).to_have_value("theirs\nb\nmine\n")
+
+
 def test_a_lost_response_is_no_failure(tab: Tab, api: Api) -> None:
     """The page says that the outcome is unknown, until an attempt finds it out."""
 

@@ -17,7 +17,7 @@ LAG_ENTRIES_MAX = 1_000
 """A node that lacks more entries is behind. Under load, some entries are always on their way."""
 DISK_FREE_BYTES_MIN = 256_000_000
 
-_REPORTED = ("url", "term", "commit_index", "applied_index", "disk_free_bytes", "version")
+_REPORTED = ("url", "commit_index", "applied_index", "disk_free_bytes", "version")
 
 
 class Overview:
@@ -95,6 +95,7 @@ class Overview:
             "voter": member.voter,
             "health": self.health(member),
             "role": self._role(member),
+            "term": self._term_of(member),
             "last_index": self._last_index(member),
             "lag": self._lag(member),
             "last_contact_ms": self._last_contact_ms(member),
@@ -106,6 +107,11 @@ class Overview:
             return "leader"
         role = member.vitals.role if member.vitals else None
         return "learner" if role and not member.voter else role
+
+    def _term_of(self, member: Surveyed) -> int | None:
+        if self._newest.matched.get(member.id) and self._leading:
+            return self._term  # its own report can be older than its answer to the leader
+        return member.vitals.term if member.vitals else None
 
     def _last_index(self, member: Surveyed) -> int | None:
         reported = member.vitals.last_index if member.vitals else None
@@ -165,17 +171,16 @@ class Overview:
     def _verdict(self, found: list[Problem]) -> tuple[str, str, str]:
         """The state of the cluster as a word, as a sentence, and with more detail."""
         down, spare, count = self._down(), self.margin.spare_voters, len(self.members)
-        are_down = "is down." if len(down) == 1 else "are down."
         if not self.margin.voters:
             summary = f"{self._settings.name} does not take part in a cluster."
             return "starting", summary, "It can't save changes."
         if spare < 0:
             missing = f"{spell(len(down))} of {spell(count)} nodes"
-            summary = f"No change can be saved: {missing} {are_down}"
+            summary = f"No change can be saved here: {missing} can't be reached."
             voters = [one.name for one in self.members if one.voter and not self.is_up(one)]
             some = f"{spell(-spare)} of " if -spare < len(voters) else ""
             wanted = " or ".join(voters) if spare == -1 else some + listed(voters)
-            return "no-quorum", summary, f"Start {wanted}."
+            return "no-quorum", summary, f"Start or reconnect {wanted}."
         if self.leader is None:
             return "electing", "The nodes are choosing a leader.", "This takes about a second."
         leads = f"{self.leader.name} leads."

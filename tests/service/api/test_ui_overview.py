@@ -12,6 +12,7 @@ from service.settings import load
 
 FOLLOWER = Vitals(9, 0, "1.0", "http://x", 10**10, "", "follower", 7, "a", last_index=5_000)
 LEADER = replace(FOLLOWER, role="leader", matched={"b": 5_000, "c": 5_000})
+ALONE = "No change can be saved here: two of three nodes can't be reached."
 TWO_WORK = "The cluster works with two of three nodes."
 
 
@@ -38,7 +39,7 @@ def seen_by_b(silent: str = "", **changes: dict[str, Any]) -> Overview:
         ("", {}, "All three nodes agree.", ""),
         ("c", {}, TWO_WORK, "down"),
         ("a", {}, "The nodes are choosing a leader.", "down election"),
-        ("ac", {}, "No change can be saved: two of three nodes are down.", "no-quorum down down"),
+        ("ac", {}, ALONE, "no-quorum down down"),
         # Only the link between the followers is broken.
         ("c", {"a": {"silence_ms": {"c": 20}}}, "All three nodes agree.", ""),
         # A new leader has not heard from c at all.
@@ -70,7 +71,12 @@ def test_the_effect_of_another_failure() -> None:
 
 def test_the_way_back_to_a_majority() -> None:
     """If one more node is enough, the overview offers the choice."""
-    assert seen_by_b("ac").document()["detail"] == "Start a or c."
+    assert seen_by_b("ac").document()["detail"] == "Start or reconnect a or c."
+
+
+def test_a_term_from_before_the_election() -> None:
+    """A follower that has answered the leader is in the leader's term, whatever it said earlier."""
+    assert [node["term"] for node in seen_by_b(c={"term": 6}).document()["nodes"]] == [7, 7, 7]
 
 
 def test_a_wrong_clock() -> None:

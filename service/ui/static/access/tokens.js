@@ -5,10 +5,12 @@ import { h } from "../lib/dom.js";
 import { go } from "../lib/router.js";
 import { moment } from "../lib/words.js";
 import { command } from "../parts/command.js";
-import { actions, field, form, input, linkButton, submitButton } from "../parts/form.js";
+import { actions, field, form, input, linkButton, select, submitButton } from "../parts/form.js";
 import { pageHead, quiet, section, separated, table } from "../parts/layout.js";
 import { notice } from "../parts/notice.js";
 import { deleteRecordPage, isBuiltIn, saveRecord } from "./records.js";
+
+const LIFETIMES = [["", "Never"], ["1h", "In an hour"], ["8h", "In 8 hours"], ["24h", "In a day"]];
 
 export const tokenName = ({ Description, AccessorID }) => Description || AccessorID.slice(0, 8);
 
@@ -38,6 +40,7 @@ export async function tokenPage(id, action, mayWrite) {
     return deleteRecordPage(path, "token", tokenName(token), "Programs that use it lose access.");
   }
   const description = input({ value: token.Description, readonly: !mayWrite });
+  const lifetime = select(LIFETIMES);
   const has = new Set(token.Policies?.map(({ ID }) => ID));
   const choice = ({ ID, Name, Description }) =>
     h("label.choice",
@@ -49,7 +52,8 @@ export async function tokenPage(id, action, mayWrite) {
 
   async function save() {
     const Policies = [...choices.querySelectorAll(":checked")].map(({ value }) => ({ ID: value }));
-    const saved = await saveRecord(path, token, { Description: description.value, Policies });
+    const saved = await saveRecord(path, token,
+      { Description: description.value, Policies, ExpirationTTL: lifetime.value || undefined });
     return go("access", notice("good", `Saved the token ${tokenName(saved)}`,
       isNew && "Copy its secret now. This page does not show it again.",
       isNew && command(saved.SecretID)));
@@ -61,6 +65,7 @@ export async function tokenPage(id, action, mayWrite) {
       mayDelete && linkButton("Delete", `access/tokens/${id}?do=delete`, "bad")),
     form(save,
       field("Description", description, "Name the person or the program that uses the token."),
+      isNew && field("Expires", lifetime),
       choices,
       mayWrite && actions(submitButton("Save the token"), linkButton("Cancel", "access"))),
   ];

@@ -32,6 +32,12 @@ export function activity(node) {
   return h("span", { class: kind }, word);
 }
 
+/**
+ * Whether the log positions of an overview are from one moment, because the leader reported them.
+ * Otherwise each node was asked at another moment, and may have stored more entries since then.
+ */
+export const canCompareLogs = ({ leader, leader_since_ms }) => Boolean(leader && leader_since_ms);
+
 /** The address of a node's UI; null if the node has announced none, or not a web address. */
 export const addressOf = ({ url }) =>
   /^https?:\/\//.test(url) ? `${url.replace(/\/$/, "")}/ui/` : null;

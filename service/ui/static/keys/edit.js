@@ -153,7 +153,8 @@ class Edit {
     const format = guessFormat(this.#base.path, stored);
     fill(this.#theirs,
       h("p.field-name", THEIRS),
-      h("div.value", codeView(withoutEnd(stored), format, withoutEnd(this.field.area.value))));
+      h("div.value", codeView(withoutEnd(stored), format, withoutEnd(this.field.area.value))),
+      h("p.hint", "Saving replaces this version with yours."));
   }
 
   #resolve(theirs) {
@@ -164,13 +165,13 @@ class Edit {
       this.#rebase(theirs, text);
       this.#writing.requestSubmit();
     };
-    const editMine = () => this.#rebase(theirs, mine);
+    const editMine = () => this.#rebase(theirs, merged ?? mine);
     const advice = merged === null ? "Compare the versions." : "You changed different lines.";
     const title = this.#mayBeSaved
       ? "Your change may have been saved, but the key has another version now"
       : `Not saved: ${conflictOf(this.#base, theirs)}`;
     this.#show(
-      notice("warning", title, `Nothing is lost. ${advice}`),
+      notice("warning", title, `Nothing is lost. ${advice} You can review before you save.`),
       merged === null ? diffView(THEIRS, shownText(theirs), "Your version", mine) : [
         diffView("Before", shownText(this.#base), "Their change, stored now", shownText(theirs)),
         diffView("Before", shownText(this.#base), "Your change", mine),

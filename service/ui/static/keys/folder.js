@@ -86,7 +86,7 @@ function branch([folder, ...trail], [page, ...pages]) {
     h("a", { href: folderHref(path), "aria-current": isCurrent && "page" },
       lastName(path) || "All keys");
   const folders = page.entries.filter((row) => row.folder).map((row) => canonical(row.path));
-  const shown = [...new Set([...folders.slice(0, TREE_ROWS), ...trail.slice(0, 1)])];
+  const shown = [...new Set([...folders.slice(0, TREE_ROWS), ...trail.slice(0, 1)])].sort();
   const child = (path) => (path === trail[0] ? branch(trail, pages) : h("li", link(path, false)));
   const isCut = page.next || folders.length > TREE_ROWS;
   return h("li",

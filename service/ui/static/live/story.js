@@ -48,7 +48,7 @@ const TELLERS = {
   role: ({ node, role, term }) => role === "leader" && [
     `${node} wins the election and leads in term ${term}.`,
     "A majority has voted for it. Writes continue, and no safe change is lost.",
-    `${node} leads`,
+    `${node} elected`,
   ],
   members: () => [
     "The list of members changes.",

@@ -94,7 +94,7 @@ function newcomerForm(action, member, signal) {
     field("Its address for other nodes", address),
     action === "add" && h("label.choice", voter, "Give it a vote when it has copied the data"),
     h("p", "Start the new node now, with an empty data directory and its certificate:"),
-    startCommand(name, member, signal),
+    startCommand(name, address, member, signal),
     h("p.hint", "The certificate proves to the other nodes that it belongs to this cluster. ",
       h("code", "kvorum tls --help"), " explains how to create and use one."),
     controls);
@@ -103,22 +103,25 @@ function newcomerForm(action, member, signal) {
     controls.hidden = false;
   };
   const alternative = h("p.hint",
-    "Instead of this form, you can run ", h("code", "kvorum member invite"),
-    ". It prints a command with which the new machine joins by itself.");
-  return [details, effect, action === "add" && alternative];
+    "The simplest way is ", h("code", "kvorum member invite"),
+    ". It prints a command with which the new machine joins by itself. Or use this form.");
+  return [action === "add" && alternative, details, effect];
 }
 
-/** The command that starts the node in the field `name`. It joins through a member that stays. */
-function startCommand(name, replaced, signal) {
+/** The command that starts the node in these fields. It joins through a member that stays. */
+function startCommand(name, address, replaced, signal) {
   const element = h("div");
   function update() {
     const stays = (node) => node.health !== "down" && node.name !== replaced;
     const join = cluster.overview?.nodes.find(stays)?.address ?? "MEMBER:8300";
+    const own = address.value.trim() || "HOST:8300";
     const text = `kvorum server --name ${shellWord(name.value.trim() || "NAME")}`
-      + ` --data-dir DIRECTORY --join ${shellWord(join)} --join-as by-hand`;
+      + ` --data-dir DIRECTORY --join ${shellWord(join)} --join-as by-hand`
+      + ` --peer-bind ${shellWord(own)}`
+      + " --peer-tls-cert CERTIFICATE --peer-tls-key KEY --peer-tls-ca AUTHORITY";
     if (element.querySelector("code")?.textContent !== text) fill(element, command(text));
   }
-  name.oninput = update;
+  name.oninput = address.oninput = update;
   watch(signal, update);
   return element;
 }

@@ -32,9 +32,12 @@ export function chart(title, lines, show, { points, stepMs, nowMs, milestones })
     return h(`span.${name}`, `${name} `, h("strong", value === null ? "none" : show(value)));
   };
   const isEmpty = fields.every(([, key]) => path(key) === "");
+  const [first, last] = [points[0], points.at(-1)];
+  const emptyText = first ? `No requests since ${clock(first.at_ms - stepMs)}` : "No data yet";
   const marks = milestones.map((step) => ({ at: Number(x(step.at_ms)), text: step.milestone }));
 
-  return section(title, h("p.latest", fields.map(latest)),
+  return section(title,
+    h("p.latest", fields.map(latest), last && h("small", `at ${clock(last.at_ms)}`)),
     h("div.chart", { role: "img", "aria-label": `${title}, on a scale up to ${show(top)}` },
       h("div.scale", [top, top / 2, 0].map((value) => h("span", value && show(value)))),
       svg("svg",
@@ -42,7 +45,7 @@ export function chart(title, lines, show, { points, stepMs, nowMs, milestones })
           svg("path.grid", { d: "M0 0h100M0 50h100M0 100h100" }),
           fields.map(([name, key]) => svg(`path.${name}`, { d: path(key) })),
           fields.map(([name, key]) => svg(`path.dots.${name}`, { d: dots(key) }))),
-        isEmpty && svg("text.no-data", { x: "50%", y: "30%" }, "No requests in this period"),
+        isEmpty && svg("text.no-data", { x: "50%", y: "30%" }, emptyText),
         labelledLines(marks)),
       h("div.times", h("span", clock(nowMs - spanMs)), h("span", clock(nowMs)))));
 }

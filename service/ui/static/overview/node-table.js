@@ -1,23 +1,27 @@
 // The table of nodes, with a strip that shows how much of the log each node has.
 
 import { cluster } from "../cluster/connection.js";
-import { activity, nodeName } from "../cluster/nodes.js";
+import { activity, canCompareLogs, nodeName } from "../cluster/nodes.js";
 import { h, svg } from "../lib/dom.js";
 import { UNKNOWN, counted, duration, number, size } from "../lib/words.js";
 import { table } from "../parts/layout.js";
 
 const SCALE_ENTRIES_MIN = 100;
 
-export function nodeTable({ nodes, node: own, last_index: newest }) {
+export function nodeTable(overview) {
+  const { nodes, last_index: newest } = overview;
   // The strips show only the end of a long log. Otherwise a lag would be too small to see.
   const wanted = Math.max(SCALE_ENTRIES_MIN, ...nodes.map((node) => 2 * (node.lag ?? 0)));
   const scale = Math.max(1, Math.min(wanted, newest));
   return table("nodes",
     ["Node", "Role", "Term", "Log position", "Behind by", "Disk free", "Version", "Last heard"],
-    nodes.map((node) => row(node, scale, newest, node.name === own)));
+    nodes.map((node) => row(node, scale, overview)));
 }
 
-function row(node, scale, newest, isOwn) {
+function row(node, scale, overview) {
+  const isOwn = node.name === overview.node;
+  const isGone = isOwn && cluster.lost;
+  const lag = canCompareLogs(overview) ? node.lag : null;
   // The numbers of a node that is down are old, so they are quiet.
   const cell = (value, show) =>
     value === null
@@ -25,13 +29,16 @@ function row(node, scale, newest, isOwn) {
       : h("span", { class: node.health === "down" && "quiet" }, show(value));
   const silenceMs = isOwn ? 0 : node.last_contact_ms;
   const position = (index) =>
-    h("span.position", strip(node, scale), `${number(index)} of ${number(newest)}`);
+    lag === null
+      ? `at least ${number(index)}`
+      : h("span.position", strip(node, scale),
+        `${number(index)} of ${number(overview.last_index)}`);
   return [
-    nodeName(node, isOwn && h("small", "(this node)")),
-    activity(node),
+    nodeName(isGone ? { ...node, health: "down" } : node, isOwn && h("small", "(this node)")),
+    isGone ? h("span.bad", "no answer") : activity(node),
     cell(node.term, number),
     cell(node.last_index, position),
-    cell(node.lag, (lag) => counted(lag, "entry", "entries")),
+    cell(lag, (count) => counted(count, "entry", "entries")),
     cell(node.disk_free_bytes, size),
     cell(node.version, String),
     cell(cluster.lost ? null : silenceMs, age),
