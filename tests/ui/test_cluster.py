@@ -128,7 +128,7 @@ def test_adding_and_removing_a_member(new_tab: Callable[..., Tab], tmp_path: Pat
         tab.open("members/add")
         tab.type("Name", second.name)
         tab.type("address", second.peer)
-        tab.sees(f"--name n2 --data-dir DIRECTORY --join {first.peer}", ".command")
+        tab.sees(f"--name n2 --data-dir DIRECTORY --join {first.peer}", "form .command")
         tab.page.get_by_role("checkbox").press("Space")
         tab.press("Preview the effect")
         expect(tab.page.locator("tr:has-text('with a vote') td")).to_have_text(["1", "1"])

@@ -55,7 +55,8 @@ function policyForm(path, policy) {
   return form(save,
     field("Name", name),
     field("Description", description),
-    field("Rules", area, "The levels are read, write and deny. The longest match decides."),
+    field("Rules", area, "The levels are read, write and deny. The longest match decides."
+      + " Besides keys, rules can name session, event, node, agent, operator and acl."),
     difference,
     actions(submitButton("Save the policy"), linkButton("Cancel", "access")));
 }

@@ -143,7 +143,8 @@ class Edit {
     this.#base = theirs;
     this.#mayBeSaved = false;
     this.#theirs.hidden = !theirs.version;
-    this.field.compare(text, theirs.version ? shownText(theirs) : null);
+    const label = text === this.field.text ? "Your version" : "Your version, with their change";
+    this.field.compare(label, text, theirs.version ? shownText(theirs) : null);
     this.#write();
   }
 

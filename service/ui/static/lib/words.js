@@ -50,8 +50,8 @@ export const exactClock = (timeMs) =>
   `${clock(timeMs)}.${String(Math.floor(timeMs % 1000)).padStart(3, "0")}`;
 
 /** "14:02" for a time of today, and "3 Dec 2026, 14:02" for any other day. */
-export function moment(timeMs) {
+export function moment(timeMs, timeStyle = "short") {
   const date = new Date(timeMs);
   const dateStyle = date.toDateString() === new Date().toDateString() ? undefined : "medium";
-  return date.toLocaleString("en-GB", { dateStyle, timeStyle: "short" });
+  return date.toLocaleString("en-GB", { dateStyle, timeStyle });
 }

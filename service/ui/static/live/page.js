@@ -68,7 +68,8 @@ function introduction({ voters, quorum }) {
   }
   return pageHead(`How ${spelled(voters)} nodes agree`,
     "Every node keeps the same list of changes, the log. One node leads, and sends each change to"
-    + ` the others. A change is safe once ${spelled(quorum)} of the ${spelled(voters)} have it.`);
+    + ` the others. A change is safe once ${spelled(quorum)} of the ${spelled(voters)} have it.`
+    + " Each election begins a new term.");
 }
 
 function headline(scene, past, player) {
@@ -77,7 +78,7 @@ function headline(scene, past, player) {
   }
   // A vote can arrive after the election is won. Then the result is still the news.
   const last = past.at(-1);
-  const isResult = (one) => one.milestone === `${scene.leader} leads`;
+  const isResult = (one) => one.milestone === `${scene.leader} elected`;
   const isLateVote = player.mode === "live" && last?.messages[0]?.kind === "vote";
   const step = (isLateVote && past.findLast(isResult)) || last;
   if (step && player.timeMs - step.at_ms < HEADLINE_MS) return step;
@@ -98,8 +99,8 @@ function stepList(past, player) {
 function invitation({ leader, leader_since_ms: sinceMs, node, spare_voters }) {
   if (!leader || spare_voters < 1) return null;
   return h("p.empty",
-    sinceMs && `${leader} has led since ${moment(sinceMs)}. This tab has no record of the votes. `,
+    sinceMs && `${leader} has led since ${moment(sinceMs)}. `,
     "To see an election, ", h("a", { href: "members/transfer" }, "transfer the leadership"),
-    ` or stop ${leader}.`,
+    `. In a test cluster, you can also stop ${leader}.`,
     leader === node && ` This page comes from ${leader}, so watch at another node if you stop it.`);
 }

@@ -69,16 +69,17 @@ function link(pair, places, leader) {
   return svg("line.link", { class: kind, x1: from.x, y1: from.y, x2: to.x, y2: to.y });
 }
 
-function disc(node, { x, y }, { voters, term }) {
+function disc(node, { x, y }, { voters, term, leader }) {
   const isDeposed = node.role === "leader" && node.term < term && node.health === "healthy";
   const { word, kind } = isDeposed ? { word: "led before", kind: "unknown" } : activityOf(node);
+  const caption = kind === "follower" && !leader ? "awaits a leader" : word;
   const isCandidate = kind === "candidate";
   return svg("g.node", { class: kind, transform: `translate(${x} ${y})` },
     svg("title", node.name),
     svg("circle.body", { r: NODE_RADIUS }),
     svg("text.label", short(node.name)),
     svg("text.caption", { y: (y < -1 ? -1 : 1) * (NODE_RADIUS + 22) },
-      isCandidate ? `${node.votes} of ${voters} votes` : word),
+      isCandidate ? `${node.votes} of ${voters} votes` : caption),
     isCandidate && svg("circle.votes", {
       r: NODE_RADIUS + 7,
       pathLength: voters,

@@ -70,7 +70,9 @@ export async function changePage(action, member, own, signal) {
     ? newcomerForm(action, member, signal)
     : await preview(action, member);
   const name = member === own ? `${member} (this node)` : member;
-  return [pageHead(title(name)), h("div.narrow", content)];
+  const endsPage = member === own && ["remove", "replace"].includes(action);
+  const advice = endsPage && `${own} serves this page. Afterwards, continue at another node.`;
+  return [pageHead(title(name), advice), h("div.narrow", content)];
 }
 
 function newcomerForm(action, member, signal) {
@@ -102,9 +104,12 @@ function newcomerForm(action, member, signal) {
     fill(effect);
     controls.hidden = false;
   };
-  const alternative = h("p.hint",
-    "The simplest way is ", h("code", "kvorum member invite"),
-    ". It prints a command with which the new machine joins by itself. Or use this form.");
+  const alternative = [
+    h("p", "With an invitation, the new node joins by itself. Create one on the machine that has ",
+      "the key of the cluster's certificate authority:"),
+    command("kvorum member invite NAME --host HOST"),
+    h("h2", "Or add it by hand"),
+  ];
   return [action === "add" && alternative, details, effect];
 }
 

@@ -11,8 +11,9 @@ const LABEL_WIDTH = 45;
 /**
  * @param lines For the name of each line, the field of a point that has its values.
  * @param show Turns a value into text.
+ * @param showsLatest False in an outage, because the latest numbers can be from before it.
  */
-export function chart(title, lines, show, { points, stepMs, nowMs, milestones }) {
+export function chart(title, lines, show, { points, stepMs, nowMs, milestones, showsLatest }) {
   const fields = Object.entries(lines);
   const top = roundUp(Math.max(1, ...points.flatMap((one) => fields.map(([, key]) => one[key]))));
   const spanMs = Math.max(SPAN_MS_MIN, nowMs - (points[0]?.at_ms ?? nowMs));
@@ -29,7 +30,8 @@ export function chart(title, lines, show, { points, stepMs, nowMs, milestones })
   const dots = (key) => (path(key).match(/M[^ML]+(?=M|$)/g) ?? []).join("");
   const latest = ([name, key]) => {
     const value = points.at(-1)?.[key] ?? null;
-    return h(`span.${name}`, `${name} `, h("strong", value === null ? "none" : show(value)));
+    return h(`span.${name}`, `${name} `,
+      showsLatest && h("strong", value === null ? "none" : show(value)));
   };
   const isEmpty = fields.every(([, key]) => path(key) === "");
   const [first, last] = [points[0], points.at(-1)];
@@ -37,7 +39,7 @@ export function chart(title, lines, show, { points, stepMs, nowMs, milestones })
   const marks = milestones.map((step) => ({ at: Number(x(step.at_ms)), text: step.milestone }));
 
   return section(title,
-    h("p.latest", fields.map(latest), last && h("small", `at ${clock(last.at_ms)}`)),
+    h("p.latest", fields.map(latest), showsLatest && last && h("small", `at ${clock(last.at_ms)}`)),
     h("div.chart", { role: "img", "aria-label": `${title}, on a scale up to ${show(top)}` },
       h("div.scale", [top, top / 2, 0].map((value) => h("span", value && show(value)))),
       svg("svg",

@@ -20,10 +20,12 @@ function draw(overview) {
   const milestones = storyOf(cluster.recording).filter((step) => step.milestone);
   return [
     h("div", { role: "status" }, headline(overview)),
-    h("div.problems", overview.problems.map(problem)),
+    h("div.problems",
+      cluster.lost && h("p.hint", `Check whether ${overview.node} runs. This is its last report:`),
+      overview.problems.map(problem)),
     nodeTable(overview),
     charts(overview, milestones),
-    recent(milestones),
+    recent(overview, milestones),
   ];
 }
 
@@ -56,6 +58,7 @@ function charts(overview, milestones) {
     stepMs: overview.traffic.step_ms,
     nowMs: overview.at_ms,
     milestones,
+    showsLatest: Boolean(overview.leader) && !cluster.lost,
   };
   const rate = (value) => number(value < 10 ? Number(value.toFixed(1)) : Math.round(value));
   return h("div.columns",
@@ -63,11 +66,24 @@ function charts(overview, milestones) {
     chart("Mean time of a request", { reads: "read_ms", writes: "write_ms" }, duration, data));
 }
 
-function recent(milestones) {
-  const sinceMs = cluster.recording.overviews[0].at_ms;
-  const row = ({ at_ms, text }) => h("li", h("div", h("time", clock(at_ms)), text));
+function recent(overview, milestones) {
+  const [first] = cluster.recording.overviews;
+  const loss = { at_ms: overview.at_ms, text: `This page loses contact with ${overview.node}.` };
+  const events = [...eventsBefore(first), ...milestones, ...(cluster.lost ? [loss] : [])];
+  const row = ({ at_ms, text }) => h("li", h("div", h("time", moment(at_ms, "medium")), text));
   return section("Recent events", h("a", { href: "live" }, "Watch it live"),
-    milestones.length > 0
-      ? h("ol.events", milestones.slice(-RECENT_MAX).reverse().map(row))
-      : h("p.empty", `No new event since this tab connected at ${clock(sinceMs)}.`));
+    events.length > 0
+      ? h("ol.events", events.slice(-RECENT_MAX).reverse().map(row))
+      : h("p.empty", `No new event since this tab connected at ${clock(first.at_ms)}.`));
+}
+
+/** The events that an overview reveals, although they happened before it. The oldest is first. */
+function eventsBefore({ at_ms, nodes, leader, leader_since_ms }) {
+  const events = nodes
+    .filter((node) => node.health === "down" && node.last_contact_ms !== null)
+    .map((node) => ({ at_ms: at_ms - node.last_contact_ms, text: `${node.name} is last heard.` }));
+  if (leader && leader_since_ms) {
+    events.push({ at_ms: leader_since_ms, text: `${leader} becomes the leader.` });
+  }
+  return events.sort((one, other) => one.at_ms - other.at_ms);
 }

@@ -59,9 +59,9 @@ export class TextField {
     this.area.dispatchEvent(new Event("input"));
   }
 
-  /** Show `text` as the user's version, and mark where it differs from `other`, if not null. */
-  compare(text, other) {
-    this.#label.textContent = this.area.ariaLabel = "Your version";
+  /** Show `text` under a new label, and mark where it differs from `other`, if not null. */
+  compare(label, text, other) {
+    this.#label.textContent = this.area.ariaLabel = label;
     this.#other = other;
     this.text = text;
   }
