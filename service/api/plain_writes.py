@@ -5,8 +5,8 @@ in one piece. :meth:`PlainWrites._command` is the only place that decides this. 
 request. It only declines, and :meth:`service.api.kv.KeyValue.put_one` then decides. A test fails
 when ``put_one`` gets a new step, so that this module can't skip the step unnoticed.
 
-Without this module, the commands and responses would be the same, but a worker would need more than
-twice the processor time for a write; see decision 43.
+Without this module, the commands and responses would be the same, but a worker would need more
+processor time for each write; see decision 43.
 """
 
 import re
