@@ -96,8 +96,8 @@ def _warnings(
         yield "Afterwards, nothing can be saved if one more voter fails."
     if after.voters % 2 == 0 and after.voters != cluster.margin.voters:
         yield (
-            f"{spell(after.voters).capitalize()} voters survive no more failures than"
-            f" {spell(after.voters - 1)}. Most clusters have three or five."
+            f"{spell(after.voters).capitalize()} voters are an even number, so one of them adds no"
+            " availability. Most clusters have three or five."
         )
     if member and member is cluster.leader:
         yield f"{member.name} leads now, so another node must take over."

@@ -90,7 +90,7 @@ def test_a_wrong_clock() -> None:
 @pytest.mark.parametrize(
     ("silent", "change", "spare", "words"),
     [
-        ("", "add d", 1, "Four voters survive no more failures than three"),
+        ("", "add d", 1, "Four voters are an even number"),
         ("", "remove a", 0, "a leads now"),
         ("c", "remove c", 0, "if one more voter fails"),
         ("c", "replace c", 1, "takes the place of c"),

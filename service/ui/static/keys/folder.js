@@ -35,7 +35,8 @@ export async function folderPage(path, from) {
 
 function describe(page) {
   const scope = page.entries.some((row) => row.folder) ? ", including those in subfolders" : "";
-  if (!page.filtered) return page.count > 0 && `This folder holds ${keyCount(page)}${scope}.`;
+  const end = page.more ? ". Counting stops there, so it can hold far more." : ".";
+  if (!page.filtered) return page.count > 0 && `This folder holds ${keyCount(page)}${scope}${end}`;
   return token()
     ? `You see only what your token may read: ${keyCount(page)}.`
     : [`Without a token, you may read ${keyCount(page)}. `, h("a", { href: "sign-in" }, "Sign in")];

@@ -37,7 +37,7 @@ export function keyPage(entry, access, context) {
             ? [h("a", toSession, "held by a session"), " · ", h("a", toSession, "End session…")]
             : "none",
         }),
-        snippets(path, context))),
+        snippets(path, context, !format))),
   ];
 }
 

@@ -7,8 +7,10 @@ import { button } from "../parts/form.js";
 import { section } from "../parts/layout.js";
 import { exactName, fitsInUrl } from "./paths.js";
 
-export function snippets(path, context) {
-  const texts = Object.entries({ ...snippetsFor(path, context.acl.enabled), Link: location.href });
+export function snippets(path, context, isBinary) {
+  const commands = snippetsFor(path, context.acl.enabled);
+  if (isBinary && fitsInUrl(path)) commands.curl += " -o value.bin";
+  const texts = Object.entries({ ...commands, Link: location.href });
   const shown = h("div");
   const choices = texts.map(([label], place) => button(label, () => choose(place), "plain"));
   function choose(chosen) {

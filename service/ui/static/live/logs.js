@@ -7,7 +7,7 @@ import { section } from "../parts/layout.js";
 
 const CELLS = 16;
 const MEANINGS = { safe: "safe: a majority has it", written: "not yet safe" };
-const ABSENT = { missing: "missing", unreported: "not known while no node leads" };
+const ABSENT = { missing: "not confirmed", unreported: "not known while no node leads" };
 
 export function logs(scene) {
   const last = Math.max(scene.last_index, ...scene.nodes.map((node) => node.last_index));
@@ -35,9 +35,10 @@ function cell(index, kind) {
   return h("span.cell", { class: kind }, kind === "unreported" ? "?" : label);
 }
 
-function position({ last_index }, last, scene) {
+function position({ last_index, health }, last, scene) {
   if (last_index === null) return "not known";
   if (!canCompareLogs(scene)) return `has at least ${number(last_index)}`;
   if (last_index === last) return `has all ${number(last)}`;
-  return `lacks ${counted(last - last_index, "entry", "entries")}`;
+  const lacks = health === "down" ? "lacks up to" : "lacks";
+  return `${lacks} ${counted(last - last_index, "entry", "entries")}`;
 }

@@ -3,7 +3,7 @@
 import { cluster } from "../cluster/connection.js";
 import { activity, canCompareLogs, nodeName } from "../cluster/nodes.js";
 import { h, svg } from "../lib/dom.js";
-import { UNKNOWN, counted, duration, number, size } from "../lib/words.js";
+import { UNKNOWN, clock, counted, duration, number, size } from "../lib/words.js";
 import { table } from "../parts/layout.js";
 
 const SCALE_ENTRIES_MIN = 100;
@@ -38,10 +38,11 @@ function row(node, scale, overview) {
     isGone ? h("span.bad", "no answer") : activity(node),
     cell(node.term, number),
     cell(node.last_index, position),
-    cell(lag, (count) => counted(count, "entry", "entries")),
+    cell(lag, (count) =>
+      (count && node.health === "down" ? "up to " : "") + counted(count, "entry", "entries")),
     cell(node.disk_free_bytes, size),
     cell(node.version, String),
-    cell(cluster.lost ? null : silenceMs, age),
+    cell(silenceMs, cluster.lost ? (ms) => clock(overview.at_ms - ms) : age),
   ];
 }
 

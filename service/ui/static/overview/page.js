@@ -72,16 +72,15 @@ function recent(overview, milestones) {
   const events = [...eventsBefore(first), ...milestones, ...(cluster.lost ? [loss] : [])];
   const row = ({ at_ms, text }) => h("li", h("div", h("time", moment(at_ms, "medium")), text));
   return section("Recent events", h("a", { href: "live" }, "Watch it live"),
-    events.length > 0
-      ? h("ol.events", events.slice(-RECENT_MAX).reverse().map(row))
-      : h("p.empty", `No new event since this tab connected at ${clock(first.at_ms)}.`));
+    events.length > 0 && h("ol.events", events.slice(-RECENT_MAX).reverse().map(row)),
+    h("p.hint", `This page records since ${clock(first.at_ms)}. Earlier events can be missing.`));
 }
 
 /** The events that an overview reveals, although they happened before it. The oldest is first. */
 function eventsBefore({ at_ms, nodes, leader, leader_since_ms }) {
   const events = nodes
     .filter((node) => node.health === "down" && node.last_contact_ms !== null)
-    .map((node) => ({ at_ms: at_ms - node.last_contact_ms, text: `${node.name} is last heard.` }));
+    .map((one) => ({ at_ms: at_ms - one.last_contact_ms, text: `${one.name} stops answering.` }));
   if (leader && leader_since_ms) {
     events.push({ at_ms: leader_since_ms, text: `${leader} becomes the leader.` });
   }
