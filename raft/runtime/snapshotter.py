@@ -196,6 +196,7 @@ class Snapshotter:
         self.host.applier.call(lambda: restore(self.machine, self._store, boundary), restored)
 
     async def _compact(self) -> None:
+        applied = self.host.node.applied_index
         try:
             durable = await self._in_thread(self.machine.checkpoint)
             if not self._over_threshold():
@@ -205,6 +206,9 @@ class Snapshotter:
                 durable = source.boundary.index
                 source.close()
             await self._cut(durable)
+            if self.host.node.applied_index > applied and self._over_threshold():
+                # Entries were applied meanwhile, and they may be the last ones for a long time.
+                asyncio.get_running_loop().call_soon(self.consider)
         except _OvertakenError:
             return  # an installed snapshot has shortened the log already
         except StorageFull as error:

@@ -255,3 +255,19 @@ def test_sn_02_bounded_log(run: Run) -> None:
                     assert len(servers.logs[name].load().entries) <= 2 * 10
 
     run(scenario())
+
+
+def test_the_last_writes_arrive_during_a_checkpoint(run: Run) -> None:
+    """The log is compacted although no further write follows."""
+
+    async def scenario() -> None:
+        async with Servers("a", config=SHORT_LOG, keeps=True) as servers:
+            gate = servers.machines["a"].checkpoint_gate
+            gate.shut()
+            while not gate.waiting:
+                await servers["a"].propose([b"before"])
+            await servers["a"].propose([b"during"] * 30)
+            gate.open()
+            await until(lambda: len(servers.logs["a"].load().entries) <= 10, "the log is short")
+
+    run(scenario())
