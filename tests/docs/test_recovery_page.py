@@ -86,7 +86,10 @@ def append(
         entries.append(Entry(index, term or longest[-1].term, EntryKind.COMMAND, data))
     for store in stores:
         received = len(entries) - (missing if store is stores[0] else 0)
-        store.write(WriteBatch(state or store.hard_state(), tuple(entries[:received])))
+        own = store.hard_state()
+        if own.term < longest[-1].term:  # the others elected a leader after this node had stopped
+            own = HardState(longest[-1].term)
+        store.write(WriteBatch(state or own, tuple(entries[:received])))
         store.close()
     return first
 
