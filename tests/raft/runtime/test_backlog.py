@@ -37,9 +37,9 @@ def test_entries_gather(run: Run) -> None:
         loop = asyncio.get_running_loop()
         gathering = Backlog(loop, into(left))
         first, second, third = entries(1, 1), entries(1, first=3), entries(1, 1, first=4)
+        since = loop.time()
         gathering.add(first, awaited=False)
         await until(lambda: left == [first], "the first have left")
-        since = loop.time()
         gathering.add(second, awaited=False)
         gathering.add(third, awaited=False)
         assert left == [first]

@@ -202,8 +202,10 @@ def test_certificates_are_replaced_while_nodes_run(
             for transport in pair.transports.values():
                 for connection in tuple(transport._server.connections):
                     connection.abort()
+            # A message is lost if its sender has not noticed yet that the connection has ended.
+            peers = [peer for one in pair.transports.values() for peer in one._peers.values()]
             await until(
-                lambda: not any(one._server.connections for one in pair.transports.values()),
+                lambda: not any(peer.control._connection for peer in peers),
                 "the old connections have ended",
             )
             await pair.exchange()
