@@ -1,9 +1,11 @@
-"""``--quick``: a part of the tests that takes less than two minutes, for daily work.
+"""What applies to all tests.
 
+``--quick`` selects a part of the tests that takes less than two minutes, for daily work.
 It runs the first cases of each test, and no tests that draw many random cases, try all orders of
 events, or start processes.
 """
 
+import gc
 from collections import Counter
 
 import pytest
@@ -48,3 +50,13 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         (left_out if long or seen[function] > CASES else kept).append(item)
     config.hook.pytest_deselected(items=left_out)
     items[:] = kept
+
+
+def pytest_collection_finish() -> None:
+    """Hide the collected tests from the garbage collector.
+
+    Otherwise each full collection pauses the running test for a third of a second. Many tests run
+    Raft nodes in this process, with timeouts that are shorter than that.
+    """
+    gc.collect()
+    gc.freeze()

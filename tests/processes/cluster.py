@@ -48,9 +48,10 @@ def free_ports(count: int) -> list[int]:
     """Ports of loopback that nobody listens at, below those that the system gives to clients: a
     node that is down keeps its own.
     """
-    # Test processes that run at the same time begin far from each other, and no search begins where
-    # the one before it did.
-    start = (os.getpid() * 97 + next(_draws)) % 450 * 20
+    # A port looks free until its node has started. So pytest's two workers begin in different
+    # halves of the range, and no search begins where the one before it did.
+    half = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw")) % 2
+    start = half * 4_500 + (os.getpid() * 97 + next(_draws)) % 225 * 20
     found: list[int] = []
     with ExitStack() as probes:
         for port in (10_000 + (start + number) % 9_000 for number in range(9_000)):

@@ -2,8 +2,10 @@
 
 import os
 import signal
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
 
 import pytest
 import requests
@@ -15,6 +17,24 @@ FIRST_ENTRIES = 5
 """A new cluster writes these entries by itself, some of them after it is ready: the leader's first
 entry, the feature level, the ACL switch, the autopilot settings and the list of servers.
 """
+TICK_MS = 200
+# With these settings, a busy machine does not cause an election.
+TIMING = {
+    "KVORUM_RAFT_TICK_MS": str(TICK_MS),
+    "KVORUM_RAFT_HEARTBEAT_MS": str(TICK_MS),
+    "KVORUM_RAFT_ELECTION_TIMEOUT_MS": str(10 * TICK_MS),
+}
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[Cluster]:
+    """Three healthy nodes with a long election timeout."""
+    made = Cluster(tmp_path, settings=TIMING)
+    try:
+        made.start_all()
+        yield made
+    finally:
+        made.stop_all()
 
 
 @contextmanager
@@ -33,6 +53,9 @@ def call_to_lead(leader: Node, target: Node) -> None:
     answer = requests.post(f"{leader.url}/v1/cluster/transfer?to={target.name}", timeout=30)
     assert answer.headers["X-Kvorum-Outcome"] == "unknown", answer.text
     assert leader.put("after the transfer", b"1").text == "true"
+    # The call is late after a whole election timeout. The leader counts ticks, so it can give up
+    # as much as two ticks earlier. The pause must cover the difference.
+    time.sleep(2 * TICK_MS / 1000)
 
 
 def leadership(node: Node) -> tuple[int, str]:

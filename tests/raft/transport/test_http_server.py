@@ -367,7 +367,8 @@ def test_a_body_that_no_decoder_can_follow(
             assert (status, reason[:26]) == (400, b"the body can't be decoded:")
 
     run(scenario())
-    assert caplog.text == ""
+    # On a busy machine, asyncio's debug mode warns of slow callbacks.
+    assert [line for line in caplog.messages if not line.startswith("Executing <")] == []
 
 
 def test_address_that_is_taken_is_named(run: Run) -> None:
