@@ -36,6 +36,20 @@ def save(tab: Tab, text: str) -> None:
     tab.page.locator("form:has(.diff) .primary").press("Enter")
 
 
+@pytest.mark.parametrize("has_clipboard_api", [True, False])
+def test_copying_a_value(tab: Tab, has_clipboard_api: bool) -> None:
+    """The copy has no line numbers and keeps its last line end, also on a page without HTTPS."""
+    tab.page.context.grant_permissions(["clipboard-read", "clipboard-write"])
+    tab.open("keys/shop/prod/limits.toml")
+    tab.page.evaluate("navigator.clipboard.writeText('')")
+    if not has_clipboard_api:
+        tab.page.evaluate("navigator.clipboard.writeText = null")
+    tab.press("Copy value")
+    tab.sees("Copied")
+    copied = tab.page.evaluate("navigator.clipboard.readText()")
+    assert copied == "[orders]\nper_minute = 600\nburst = 50\n"
+
+
 def test_browse_and_search(tab: Tab, api: Api) -> None:
     """Every place has an address, long folders have pages, and the keyboard alone finds a key."""
     api.put({f"many/{number:02} %": b"" for number in range(60)})
@@ -47,7 +61,8 @@ def test_browse_and_search(tab: Tab, api: Api) -> None:
     tab.follow("59 %")
     expect(tab.page).to_have_url(f"{api.url}/ui/keys/many/59%20%25")
     tab.page.go_back()
-    tab.sees("Back to the start")
+    tab.follow("Previous")
+    expect(tab.page.locator("tbody tr")).to_have_count(50)
 
     tab.page.keyboard.type("/od/datab\n")
     tab.sees("Found 1 key.")

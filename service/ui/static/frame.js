@@ -47,6 +47,7 @@ export function showContext({ node, version, datacenter, acl, token }) {
   const account = token?.anonymous === false
     ? h("a", { href: "access" }, `Signed in: ${token.description || token.accessor}`)
     : h("a", { href: "sign-in" }, "Sign in");
+  patch(find("#place"), `${node} in ${datacenter}`);
   patch(find("footer"),
     h("span", `${node} in ${datacenter}, kvorum ${version}`),
     h("div.actions", acl.enabled && account, h("a", { href: apiUrl("openapi.json") }, "OpenAPI")));

@@ -40,7 +40,8 @@ export async function policyPage(id, action, mayWrite) {
 function policyForm(path, policy) {
   const name = input({ required: true, value: policy.Name });
   const description = input({ value: policy.Description });
-  const area = h("textarea", { ...VERBATIM, rows: 10 }, policy.Rules);
+  const area = h("textarea", { ...VERBATIM, "aria-label": "Rules", rows: 10 }, policy.Rules);
+  import("../values/editor.js").then(({ decorate }) => decorate(area, () => "toml"), console.warn);
   const difference = h("div");
   const rules = () => restoreLineEnds(policy.Rules, area.value);
   area.oninput = () =>
@@ -55,7 +56,8 @@ function policyForm(path, policy) {
   return form(save,
     field("Name", name),
     field("Description", description),
-    field("Rules", area, "The levels are read, write and deny. The longest match decides."
+    field("Rules", h("div.editor", area),
+      "The levels are read, write and deny. The longest match decides."
       + " Besides keys, rules can name session, event, node, agent, operator and acl."),
     difference,
     actions(submitButton("Save the policy"), linkButton("Cancel", "access")));

@@ -13,7 +13,7 @@ export class Recording {
   routine = [];
   /**
    * All other events, sorted by time, and no two at the same time. Besides the node's events, there
-   * are the kinds "down", "behind" and "healthy". Each change creates a new array.
+   * are the kinds "down", "behind", "healthy" and "no-quorum". Each change creates a new array.
    */
   events = [];
   #clockOffsetMs = 0;
@@ -26,6 +26,7 @@ export class Recording {
     this.#clockOffsetMs = overview.at_ms - performance.now();
     this.addEvents(overview.nodes.flatMap((node) => this.#changeOfHealth(node, overview.at_ms)));
     this.addEvents(this.#missedVictory(overview));
+    this.addEvents(this.#lossOfQuorum(overview));
     this.overviews.push(overview);
     const points = [...this.traffic, ...overview.traffic.points];
     this.traffic = [...new Map(points.map((point) => [point.at_ms, point])).values()].sort(byTime);
@@ -58,6 +59,12 @@ export class Recording {
     const isNew = leader && this.overviews.findLast((earlier) => earlier.leader)?.term < term;
     if (!isNew || this.events.some((event) => isVictory(event, term))) return [];
     return [{ kind: "role", role: "leader", node: leader, term, at_ms }];
+  }
+
+  #lossOfQuorum({ state, node, at_ms }) {
+    const before = this.overviews.at(-1)?.state ?? state;
+    if (state !== "no-quorum" || before === state) return [];
+    return [{ kind: state, observer: node, at_ms }];
   }
 
   #changeOfHealth({ name, health, last_contact_ms }, nowMs) {

@@ -14,6 +14,9 @@ const PAGE_ROWS = 50;
 const TREE_ROWS = 20;
 const TREE_LEVELS_MAX = 8;
 
+/** The node lists only forwards. This maps the start of a page to that of the page before it. */
+const previousPages = new Map();
+
 /** `from` is the part of a path after the folder. The page begins there. */
 export async function folderPage(path, from) {
   const trail = ["", ...trailOf(path)].slice(-TREE_LEVELS_MAX);
@@ -58,6 +61,9 @@ function listing(path, from, { entries, next }) {
   // Pages follow the order of the store, so folders can come first only if there is one page.
   const hasPages = Boolean(from || next);
   const rows = hasPages ? entries : entries.toSorted((one, other) => !one.folder - !other.folder);
+  if (next) previousPages.set(path + inside(next), from);
+  const previous = previousPages.get(path + from);
+  const back = previous === undefined ? "Back to the start" : "Previous";
   return h("div",
     hasPages && form(jump, actions(start, h("button", "Jump"))),
     Boolean(from)
@@ -66,7 +72,7 @@ function listing(path, from, { entries, next }) {
       ? keyTable(rows, (full) => nameOf(inside(full)) || "(the folder's own key)")
       : h("p.empty", `No name comes after ${nameOf(from)}.`),
     h("p.pager",
-      from ? pageLink("Back to the start", "") : h("span"),
+      from ? pageLink(back, previous ?? "") : h("span"),
       next && pageLink(`Next, from ${nameOf(inside(next))}`, inside(next))));
 }
 

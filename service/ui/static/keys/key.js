@@ -3,6 +3,7 @@
 import { withQuery } from "../lib/address.js";
 import { fill, h } from "../lib/dom.js";
 import { number, size } from "../lib/words.js";
+import { copyButton } from "../parts/command.js";
 import { actions, button, linkButton } from "../parts/form.js";
 import { facts } from "../parts/layout.js";
 import { codeView, hexView } from "../values/code-view.js";
@@ -60,6 +61,7 @@ function valueView(entry, text, format) {
   return h("div",
     view,
     actions(
+      format && copyButton("Copy value", text),
       button("Download", () => download(entry), "plain"),
       !format
         && h("small", "Binary values can't be edited here. Use ", h("code", "kvorum kv put"), "."),

@@ -20,6 +20,11 @@ const TELLERS = {
     "A node gets every entry that it has missed from the leader.",
     before === "down" ? `${node} returns` : `${node} catches up`,
   ],
+  "no-quorum": ({ observer }) => [
+    `${observer} no longer reaches a majority.`,
+    "It refuses changes until enough nodes are back. No safe change is lost.",
+    "No majority",
+  ],
   "pre-vote-request": ({ node }) => [
     `${node} hears no leader, and asks: would you vote for me?`,
     "This trial changes nothing. So one node with a bad connection can't disturb the others.",

@@ -4,7 +4,10 @@ import { h } from "../lib/dom.js";
 import { button } from "./form.js";
 
 export const command = (text) =>
-  h("div.command", h("code", unbroken(text)), button("Copy", copy, "plain"));
+  h("div.command", h("code", unbroken(text)), copyButton("Copy", text));
+
+export const copyButton = (label, text) =>
+  button(label, ({ currentTarget }) => copy(text, currentTarget), "plain");
 
 /** Let lines break at spaces and slashes. A browser would also break at an option's hyphens. */
 const unbroken = (text) =>
@@ -14,15 +17,18 @@ const unbroken = (text) =>
 export const shellWord = (word) =>
   /^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`;
 
-async function copy({ currentTarget: control }) {
-  const code = control.previousSibling;
+async function copy(text, control) {
   let copied = true;
   try {
-    await navigator.clipboard.writeText(code.textContent);
+    await navigator.clipboard.writeText(text);
   } catch {
     // Browsers offer the Clipboard API only with HTTPS and on localhost.
-    getSelection().selectAllChildren(code);
+    document.oncopy = (event) => {
+      event.clipboardData.setData("text/plain", text);
+      event.preventDefault();
+    };
     copied = document.execCommand("copy");
+    document.oncopy = null;
   }
-  control.textContent = copied ? "Copied" : "Press Ctrl+C";
+  control.textContent = copied ? "Copied" : "The browser refuses to copy";
 }

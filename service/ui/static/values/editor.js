@@ -7,15 +7,16 @@ import { h, patch } from "../lib/dom.js";
 import { codeView } from "./code-view.js";
 
 /**
- * Decorate the text field `area`. `format` is the control that selects the format.
+ * Decorate the text field `area`. `format()` returns the format of its text.
  * `other()` returns the version to compare the text with, or null.
+ * Returns a function that draws the text again.
  */
-export function decorate(area, format, other) {
+export function decorate(area, format, other = () => null) {
   const copy = h("div", { "aria-hidden": "true" });
-  const draw = () => patch(copy, codeView(area.value, format.value, other()));
+  const draw = () => patch(copy, codeView(area.value, format(), other()));
   area.addEventListener("input", draw);
-  format.addEventListener("change", draw);
   draw();
   area.before(copy);
   area.parentElement.classList.add("decorated");
+  return draw;
 }

@@ -42,8 +42,10 @@ export class TextField {
       clearTimeout(this.#timer);
       this.#timer = setTimeout(() => this.check(), CHECK_AFTER_MS);
     };
-    import("./editor.js")
-      .then(({ decorate }) => decorate(this.area, this.#format, () => this.#other), console.warn);
+    import("./editor.js").then(({ decorate }) => {
+      const draw = decorate(this.area, () => this.#format.value, () => this.#other);
+      this.#format.addEventListener("change", draw);
+    }, console.warn);
     if (text) this.check();
   }
 
