@@ -74,21 +74,19 @@ def outages(down: Sequence[str], left: Margin, start_command: str) -> list[Probl
     :param down: the names of these members.
     :param start_command: the setting of this name.
     """
-    has_quorum = left.spare_voters >= 0
     found = [
         Problem(
             "down",
             DOWN,
             name,
             f"{name} is down or unreachable",
-            "It has stopped, or the network does not reach it.",
-            f"If {name} runs, check its network, disk and clock. Otherwise start {name}."
-            + (" If it is lost for good, replace it." if has_quorum else ""),
+            f"If {name} is running, check its network, disk and clock.",
+            f"If {name} has stopped, start it.",
             start_command.replace("NODE", shlex.quote(name)) or None,
         )
         for name in down
     ]
-    if has_quorum or not down:
+    if left.spare_voters >= 0 or not down:
         return found
     lost = Problem(
         "no-quorum",
@@ -96,8 +94,8 @@ def outages(down: Sequence[str], left: Margin, start_command: str) -> list[Probl
         None,
         "This node can't save changes",
         f"A change needs {spell(left.quorum)} of {spell(left.voters)} voting nodes.",
-        "Start or reconnect the missing nodes. Follow docs/recovery.md only if most nodes have lost"
-        " their data.",
+        "Start or reconnect the missing nodes. Only if most nodes have lost their data, follow"
+        " docs/recovery.md.",
     )
     return [lost, *found]
 

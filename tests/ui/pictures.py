@@ -116,7 +116,7 @@ def editing(camera: Camera, api: Api) -> None:
     tab.press(f"Save {KEY}")
     tab.sees("Not saved")
     camera.take("key-conflict")
-    tab.press("Edit beside theirs")
+    tab.press("Edit side by side")
     camera.take("key-conflict-edit")
     tab.follow("Cancel")
 

@@ -139,7 +139,7 @@ def test_conflicts(tab: Tab, api: Api) -> None:
     expect(tab.page.locator(".diff mark")).to_have_text(["red", "blue"])
     expect(tab.button("Combine both changes")).to_have_count(0)
     tab.audit()
-    tab.press("Edit beside theirs")
+    tab.press("Edit side by side")
     expect(tab.page.locator(".theirs .code:visible")).to_have_text("red")
     expect(tab.page.locator("textarea:visible")).to_have_value("blue")
     expect(tab.page.locator(".differs mark")).to_have_text(["red", "blue"])
@@ -156,7 +156,7 @@ def test_editing_after_a_conflict_keeps_their_change(tab: Tab, api: Api) -> None
     expect(tab.page.locator("textarea:visible")).to_have_value("a\nb\nc\n")
     api.put({"beside": b"theirs\nb\nc\n"})
     save(tab, "a\nb\nmine\n")
-    tab.press("Edit beside theirs")
+    tab.press("Edit side by side")
     expect(tab.page.locator("textarea:visible")).to_have_value("theirs\nb\nmine\n")
 
 
@@ -262,6 +262,8 @@ def test_copied_commands_work(tab: Tab, api: Api) -> None:
 def test_ending_a_session(tab: Tab, api: Api) -> None:
     """The page shows which session holds a lock, and ends it."""
     api.lock("jobs/report", SCRIPT)
+    tab.open("keys/jobs/report")
+    tab.sees(f"held by {SCRIPT}")
     tab.open("locks")
     tab.sees("after 1 hour without renewal")
     tab.audit()

@@ -25,10 +25,6 @@ _VERDICTS = {
     (True, False): "The token may read this key, but not change it.",
     (False, False): "The token may neither read nor change this key.",
 }
-_PRECEDENCE = (
-    " A rule for the exact key wins over a prefix, and a longer prefix wins over a shorter one."
-    " Among equal rules, deny wins over write, and write wins over read."
-)
 _OFF = {
     "read": True,
     "write": True,
@@ -108,16 +104,27 @@ def _decision(grants: Grants, key: bytes, default_policy: str) -> dict[str, Any]
     if matching:
         rule, policy = matching[0]
         reason = f"The rule {_spelled(rule)} of the policy {policy} says {rule.policy}."
+        if len(matching) > 1:
+            reason += f" {_precedence(rule, matching[1][0])}"
     return {
         "read": may[0],
         "write": may[1],
         "decided_by": "rule" if matching else "default-policy",
-        "explanation": f"{_VERDICTS[may]} {reason}{_PRECEDENCE if len(matching) > 1 else ''}",
+        "explanation": f"{_VERDICTS[may]} {reason}",
         "rules": [
             {"policy": policy, "rule": _spelled(rule), "level": rule.policy, "decides": not place}
             for place, (rule, policy) in enumerate(matching)
         ],
     }
+
+
+def _precedence(winner: Rule, runner_up: Rule) -> str:
+    """Explain why one matching rule overrules the next one."""
+    if winner.is_prefix != runner_up.is_prefix:
+        return "A rule for the exact key wins over a prefix."
+    if winner.name != runner_up.name:
+        return "A longer prefix wins over a shorter one."
+    return "Among rules for the same keys, deny wins over write, and write wins over read."
 
 
 def _name(rule: Rule) -> bytes:

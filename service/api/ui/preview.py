@@ -93,11 +93,11 @@ def _warnings(
     if action == "transfer":
         return
     if after.spare_voters == 0:
-        yield "Afterwards, nothing can be saved if one more voter fails."
-    if after.voters % 2 == 0 and after.voters != cluster.margin.voters:
+        yield "Afterwards, no change can be saved if one of the working voters fails."
+    elif after.voters % 2 == 0 and after.voters != cluster.margin.voters:
         yield (
-            f"{spell(after.voters).capitalize()} voters are an even number, so one of them adds no"
-            " availability. Most clusters have three or five."
+            f"{spell(after.voters).capitalize()} voters survive no more failures than"
+            f" {spell(after.voters - 1)}. Most clusters have three or five."
         )
     if member and member is cluster.leader:
-        yield f"{member.name} leads now, so another node must take over."
+        yield f"{member.name} leads now. Another node takes over automatically."

@@ -79,8 +79,9 @@ function otherNodes(nodes) {
   return h("p",
     up && ["Continue at ", separated(up.map(link), " or "), ". "],
     down && [
-      separated(down.map(link), " and "),
-      ` ${down.length > 1 ? "were" : "was"} down at the last update.`,
+      "You can try ",
+      separated(down.map(link), " or "),
+      `, but ${down.length > 1 ? "they were" : "it was"} down at the last update.`,
     ]);
 }
 

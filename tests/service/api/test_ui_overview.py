@@ -90,9 +90,9 @@ def test_a_wrong_clock() -> None:
 @pytest.mark.parametrize(
     ("silent", "change", "spare", "words"),
     [
-        ("", "add d", 1, "Four voters are an even number"),
+        ("", "add d", 1, "Four voters survive no more failures than three"),
         ("", "remove a", 0, "a leads now"),
-        ("c", "remove c", 0, "if one more voter fails"),
+        ("c", "remove c", 0, "if one of the working voters fails"),
         ("c", "replace c", 1, "takes the place of c"),
         ("", "transfer b", 1, "b becomes the leader"),
         ("c", "transfer ", 0, "Another voter becomes the leader"),

@@ -57,15 +57,17 @@ def test_streams_are_limited(worker: Any) -> None:
 def test_the_explanation_agrees_with_the_store(acl: Any) -> None:
     """The named rule is the one that decides real requests, also if it comes from a role."""
     acl.token('key_prefix "a" { policy = "write" } key_prefix "ab" { policy = "read" }', "one")
-    acl.token('key "abc" { policy = "write" } key_prefix "ab" { policy = "deny" }', "two")
+    rules = 'key "abc" { policy = "write" } key_prefix "ab" { policy = "deny" }'
+    acl.token(rules + ' key_prefix "aa" { policy = "read" }', "two")
     acl.put("/v1/acl/role", {"Name": "r", "Policies": [{"Name": "two"}]})
     links = {"Policies": [{"Name": "one"}], "Roles": [{"Name": "r"}]}
     token = json.loads(acl.put("/v1/acl/token", links)[1])
     secret = token["SecretID"]
     for key, reason in (
         ("a", 'key_prefix "a" of the policy one says write'),
-        ("abcd", 'key_prefix "ab" of the policy two says deny'),
-        ("abc", 'key "abc" of the policy two says write'),
+        ("abcd", 'key_prefix "ab" of the policy two says deny. Among rules for the same keys'),
+        ("abc", 'key "abc" of the policy two says write. A rule for the exact key'),
+        ("aa", 'key_prefix "aa" of the policy two says read. A longer prefix'),
         ("z", "the default policy applies: deny"),
     ):
         uri = f"/v1/ui/access?key={key}"

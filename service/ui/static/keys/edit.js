@@ -167,19 +167,21 @@ class Edit {
       this.#writing.requestSubmit();
     };
     const editMine = () => this.#rebase(theirs, merged ?? mine);
-    const advice = merged === null ? "Compare the versions." : "You changed different lines.";
+    const advice = merged === null
+      ? "Compare the versions."
+      : "Your change and theirs are in different lines, so they can be combined.";
     const title = this.#mayBeSaved
       ? "Your change may have been saved, but the key has another version now"
       : `Not saved: ${conflictOf(this.#base, theirs)}`;
     this.#show(
-      notice("warning", title, `Nothing is lost. ${advice} You can review before you save.`),
+      notice("warning", title, `Nothing is lost. ${advice} You review the result first.`),
       merged === null ? diffView(THEIRS, shownText(theirs), "Your version", mine) : [
         diffView("Before", shownText(this.#base), "Their change, stored now", shownText(theirs)),
         diffView("Before", shownText(this.#base), "Your change", mine),
       ],
       actions(
         merged !== null && button("Combine both changes", continueWith(merged), "primary"),
-        button("Edit beside theirs", editMine, merged === null && "primary"),
+        button("Edit side by side", editMine, merged === null && "primary"),
         button("Keep mine, drop theirs", continueWith(mine)),
         button("Discard mine", () => go(keyHref(theirs.path)))));
   }

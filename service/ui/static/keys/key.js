@@ -1,6 +1,7 @@
 // One key: its value first, and beside it what else is known about it.
 
 import { withQuery } from "../lib/address.js";
+import { get } from "../lib/api.js";
 import { fill, h } from "../lib/dom.js";
 import { number, size } from "../lib/words.js";
 import { copyButton } from "../parts/command.js";
@@ -18,7 +19,6 @@ export function keyPage(entry, access, context) {
   const { path, value, session } = entry;
   const text = textOf(value);
   const format = text === null ? null : guessFormat(path, text);
-  const toSession = { href: `locks/${session}` };
   const why = h("a", { href: withQuery("access", { key: nameOf(path) }) }, "Why?");
   return [
     pathHead(path, !access.write && ["Your token may read this key, but not change it. ", why],
@@ -34,9 +34,7 @@ export function keyPage(entry, access, context) {
           Changed: `in log entry ${number(entry.version)}`,
           Created: `in log entry ${number(entry.created)}`,
           Flags: entry.flags,
-          Lock: session
-            ? [h("a", toSession, "held by a session"), " · ", h("a", toSession, "End session…")]
-            : "none",
+          Lock: session ? lockHolder(session) : "none",
         }),
         snippets(path, context, !format))),
   ];
@@ -48,6 +46,14 @@ export async function missingKeyPage(path, access) {
   return pathHead(path,
     ["This key does not exist.", folder.count > 0 && [" But ", link, " has this name."]],
     access.write && linkButton("Create it", keyHref(path, { do: "edit" }), "primary"));
+}
+
+/** The session's name arrives later, and only if the token may see the session. */
+function lockHolder(id) {
+  const holder = h("span", "a session");
+  get(`session/info/${id}?consistency=available`)
+    .then((found) => found?.[0]?.Name && fill(holder, found[0].Name), console.warn);
+  return ["held by ", holder, " · ", h("a", { href: `locks/${id}` }, "Release…")];
 }
 
 function valueView(entry, text, format) {

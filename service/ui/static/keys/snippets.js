@@ -2,7 +2,7 @@
 
 import { apiUrl } from "../lib/api.js";
 import { fill, h } from "../lib/dom.js";
-import { command, shellWord } from "../parts/command.js";
+import { command, program, shellWord } from "../parts/command.js";
 import { button } from "../parts/form.js";
 import { section } from "../parts/layout.js";
 import { exactName, fitsInUrl } from "./paths.js";
@@ -18,7 +18,7 @@ export function snippets(path, context, isBinary) {
     const [label, text] = texts[chosen];
     fill(shown,
       context.acl.enabled && label !== "Link" && tokenHint(),
-      command(text),
+      label === "Python" ? program(text) : command(text),
       label === "Python" && installation());
   }
   choose(0);

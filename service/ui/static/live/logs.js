@@ -6,8 +6,11 @@ import { counted, number } from "../lib/words.js";
 import { section } from "../parts/layout.js";
 
 const CELLS = 16;
-const MEANINGS = { safe: "safe: a majority has it", written: "not yet safe" };
-const ABSENT = { missing: "not confirmed", unreported: "not known while no node leads" };
+const MEANINGS = { safe: "safe: a majority has it", written: "waits for a majority" };
+const ABSENT = {
+  missing: "not known to be on this node",
+  unreported: "not known while no node leads",
+};
 
 export function logs(scene) {
   const last = Math.max(scene.last_index, ...scene.nodes.map((node) => node.last_index));

@@ -15,7 +15,8 @@ import { storyOf } from "./story.js";
 
 const TEXT_EVERY_MS = 100; // Only the ring moves, so only the ring is drawn in every frame.
 const HEADLINE_MS = 10_000;
-const STEPS_MAX = 6;
+const STEPS_MAX = 60;
+const STEPS_SHOWN = 6; // The style sheet gives the list this height.
 
 export function livePage({ signal }) {
   // The user may stop a node in a terminal that covers the browser.
@@ -93,7 +94,11 @@ function headline(scene, past, player) {
 function stepList(past, player) {
   const row = ({ at_ms, text }) =>
     h("li", button([h("time", exactClock(at_ms)), text], () => player.set("paused", at_ms)));
-  return h("ol.events", past.slice(-STEPS_MAX).reverse().map(row));
+  const more = past.length > STEPS_SHOWN && " Scroll for earlier ones.";
+  return [
+    h("ol.events", past.slice(-STEPS_MAX).reverse().map(row)),
+    h("p.hint", "The newest step is at the top.", more),
+  ];
 }
 
 function invitation({ leader, leader_since_ms: sinceMs, node, spare_voters }) {

@@ -30,15 +30,15 @@ const TELLERS = {
     "This trial changes nothing. So one node with a bad connection can't disturb the others.",
   ],
   "pre-vote": ({ node, to, granted }) => [
-    `${node} would ${granted ? "" : "not "}vote for ${to}.`,
+    `${node} answers ${to}: ${granted ? "yes, I would" : "no, I would not"}.`,
     "A node agrees only if it hears no leader either, and if its own log is not newer.",
   ],
   "vote-request": ({ node, term }) => [
-    `${node} starts the election for term ${term}.`,
-    "It votes for itself and asks the others for their votes. A term has at most one leader.",
+    `${node} starts the election for term ${term}, with its own vote.`,
+    "It asks the others for their votes. A term has at most one leader.",
   ],
-  vote: ({ node, to, granted }) => [
-    `${node} ${granted ? "votes" : "does not vote"} for ${to}.`,
+  vote: ({ node, to, granted, term }) => [
+    `${node} ${granted ? "votes" : "does not vote"} for ${to} in term ${term}.`,
     "A node votes once in a term, and only for a node whose log is at least as new as its own."
       + " So the winner has every safe change.",
   ],
@@ -52,7 +52,7 @@ const TELLERS = {
   ],
   role: ({ node, role, term }) => role === "leader" && [
     `${node} wins the election and leads in term ${term}.`,
-    "A majority has voted for it. Writes continue, and no safe change is lost.",
+    "With its own vote, it has a majority. Writes continue, and no safe change is lost.",
     `${node} elected`,
   ],
   members: () => [

@@ -32,7 +32,7 @@ export async function locksPage({ rest, query, signal, context }) {
   return [
     pageHead(title(ids.length, locks.entries.length),
       [
-        "A program opens a session to lock keys. When the session ends, its locks end too.",
+        "A program opens a session to lock keys. To release the locks, end the session.",
         context.acl.enabled && " You see only what your token may read.",
       ],
       button("Refresh", () => reload())),

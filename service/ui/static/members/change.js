@@ -95,7 +95,8 @@ function newcomerForm(action, member, signal) {
     field("Name of the new node", name),
     field("Its address for other nodes", address),
     action === "add" && h("label.choice", voter, "Give it a vote when it has copied the data"),
-    h("p", "Start the new node now, with an empty data directory and its certificate:"),
+    h("p", "Before you add the node, start it with an empty data directory and its certificate.",
+      " It waits until you add it."),
     startCommand(name, address, member, signal),
     h("p.hint", "The certificate proves to the other nodes that it belongs to this cluster. ",
       h("code", "kvorum tls --help"), " explains how to create and use one."),
@@ -105,8 +106,8 @@ function newcomerForm(action, member, signal) {
     controls.hidden = false;
   };
   const alternative = [
-    h("p", "With an invitation, the new node joins by itself. Create one on the machine that has ",
-      "the key of the cluster's certificate authority:"),
+    h("p", "With an invitation, the new node joins by itself. Create the invitation on the ",
+      "machine that has the key of the cluster's certificate authority:"),
     command("kvorum member invite NAME --host HOST"),
     h("h2", "Or add it by hand"),
   ];

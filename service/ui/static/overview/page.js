@@ -21,7 +21,7 @@ function draw(overview) {
   return [
     h("div", { role: "status" }, headline(overview)),
     h("div.problems",
-      cluster.lost && h("p.hint", `Check whether ${overview.node} runs. This is its last report:`),
+      cluster.lost && h("p.hint", `This is the last report from ${overview.node}:`),
       overview.problems.map(problem)),
     nodeTable(overview),
     charts(overview, milestones),
@@ -29,10 +29,11 @@ function draw(overview) {
   ];
 }
 
-function headline({ state, summary, detail, leader, leader_since_ms: sinceMs, at_ms }) {
+function headline({ state, summary, detail, node, leader, leader_since_ms: sinceMs, at_ms }) {
   const tenure = state === "healthy" && sinceMs && `${leader} has led since ${moment(sinceMs)}.`;
   if (!cluster.lost) return pageHead(summary, tenure || detail);
-  return pageHead("The state of the cluster is not known.", `Last update: ${clock(at_ms)}.`);
+  return pageHead("The state of the cluster is not known.",
+    `Check that ${node} is running, and that you can reach it. Last update: ${clock(at_ms)}.`);
 }
 
 function problem({ kind, severity, node, title, detail, remedy, command: text }) {
@@ -43,7 +44,7 @@ function problem({ kind, severity, node, title, detail, remedy, command: text })
     text && command(text),
     text?.startsWith("kill -USR1 ")
       && h("small", "This signal stops nothing. It makes kvorum dev restart its stopped nodes."),
-    canReplace && h("p", h("a", { href }, `Replace ${node} with a new node`)),
+    canReplace && h("p", "If it is lost for good: ", h("a", { href }, `Replace ${node}`)),
   ]);
 }
 
@@ -73,7 +74,7 @@ function recent(overview, milestones) {
   const row = ({ at_ms, text }) => h("li", h("div", h("time", moment(at_ms, "medium")), text));
   return section("Recent events", h("a", { href: "live" }, "Watch it live"),
     events.length > 0 && h("ol.events", events.slice(-RECENT_MAX).reverse().map(row)),
-    h("p.hint", `This page records since ${clock(first.at_ms)}. Earlier events can be missing.`));
+    h("p.hint", `Before ${clock(first.at_ms)}, events can be missing and times are estimates.`));
 }
 
 /** The events that an overview reveals, although they happened before it. The oldest is first. */

@@ -6,6 +6,10 @@ import { button } from "./form.js";
 export const command = (text) =>
   h("div.command", h("code", unbroken(text)), copyButton("Copy", text));
 
+/** Like `command`, for text whose lines must not be broken. The keyboard can scroll it. */
+export const program = (text) =>
+  h("div.command.program", h("code", { tabindex: 0 }, text), copyButton("Copy", text));
+
 export const copyButton = (label, text) =>
   button(label, ({ currentTarget }) => copy(text, currentTarget), "plain");
 
