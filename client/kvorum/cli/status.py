@@ -95,7 +95,8 @@ def _show(node: Mapping[str, Any], peers: list[Mapping[str, Any]], warnings: lis
 
 def _show_remedies(problems: list[Mapping[str, Any]]) -> None:
     for problem in problems:
-        click.echo(printable(f"{problem.get('title')}. {problem.get('remedy')}"))
+        advice = " ".join(filter(None, (problem.get("detail"), problem.get("remedy"))))
+        click.echo(printable(f"{problem.get('title')}. {advice}"))
         if problem.get("command"):
             click.echo(f"  {_shown(problem['command'])}")
 
