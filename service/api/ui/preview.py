@@ -93,7 +93,7 @@ def _warnings(
     if action == "transfer":
         return
     if after.spare_voters == 0:
-        yield "Afterwards, no change can be saved if one of the working voters fails."
+        yield "Afterwards, the cluster can't survive the loss of a voter."
     elif after.voters % 2 == 0 and after.voters != cluster.margin.voters:
         yield (
             f"{spell(after.voters).capitalize()} voters survive no more failures than"

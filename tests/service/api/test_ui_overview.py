@@ -92,7 +92,7 @@ def test_a_wrong_clock() -> None:
     [
         ("", "add d", 1, "Four voters survive no more failures than three"),
         ("", "remove a", 0, "a leads now"),
-        ("c", "remove c", 0, "if one of the working voters fails"),
+        ("c", "remove c", 0, "can't survive the loss of a voter"),
         ("c", "replace c", 1, "takes the place of c"),
         ("", "transfer b", 1, "b becomes the leader"),
         ("c", "transfer ", 0, "Another voter becomes the leader"),
