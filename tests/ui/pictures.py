@@ -98,7 +98,7 @@ def limited(camera: Camera, api: Api) -> None:
     camera.take("access-limited", f"access?key={KEY}")
     camera.tab.open("sign-in")
     camera.tab.sign_in(MANAGEMENT)
-    camera.tab.sees("Requests per second")
+    camera.tab.sees("Cluster requests per second")
 
 
 def editing(camera: Camera, api: Api) -> None:

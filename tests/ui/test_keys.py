@@ -29,10 +29,15 @@ BROKEN_PAIRS = r"""async () => {
 }"""
 
 
-def save(tab: Tab, text: str) -> None:
-    """Enter a value, review it, and press the button that saves it."""
+def review(tab: Tab, text: str) -> None:
+    """Enter a value, and ask for the difference."""
     tab.type("Value", text)
     tab.press("Review the change")
+
+
+def save(tab: Tab, text: str) -> None:
+    """Enter a value, review it, and press the button that saves it."""
+    review(tab, text)
     tab.page.locator("form:has(.diff) .primary").press("Enter")
 
 
@@ -122,19 +127,24 @@ def test_differences_lose_nothing(tab: Tab) -> None:
 
 
 def test_conflicts(tab: Tab, api: Api) -> None:
-    """A conflict shows both versions. Only changes of different lines can be combined."""
+    """A conflict shows both versions, at the review or when saving. Only changes of different lines
+    can be combined.
+    """
     api.put({"conflict": b"a\nb\nc\n"})
     tab.open("keys/conflict?do=edit")
+    review(tab, "mine\nb\nc\n")
+    tab.sees("After saving")
     api.put({"conflict": b"a\nb\ntheirs\n"})
-    save(tab, "mine\nb\nc\n")
+    tab.press("Save conflict")
     tab.press("Combine both changes")
     tab.press("Save conflict")
     tab.sees("Saved")
     assert api.entry("conflict")["Value"] == b"mine\nb\ntheirs\n"
 
     tab.follow("Edit")
+    tab.type("Value", "blue")
     api.put({"conflict": b"red"})
-    save(tab, "blue")
+    tab.press("Review the change")
     tab.sees("was changed while you were editing")
     expect(tab.page.locator(".diff mark")).to_have_text(["red", "blue"])
     expect(tab.button("Combine both changes")).to_have_count(0)
@@ -155,7 +165,7 @@ def test_editing_after_a_conflict_keeps_their_change(tab: Tab, api: Api) -> None
     tab.follow("Edit")
     expect(tab.page.locator("textarea:visible")).to_have_value("a\nb\nc\n")
     api.put({"beside": b"theirs\nb\nc\n"})
-    save(tab, "a\nb\nmine\n")
+    review(tab, "a\nb\nmine\n")
     tab.press("Edit side by side")
     expect(tab.page.locator("textarea:visible")).to_have_value("theirs\nb\nmine\n")
 
@@ -229,7 +239,8 @@ def test_script_stays_text_from_creation_to_deletion(tab: Tab, api: Api) -> None
     tab.type("to confirm", key)
     tab.audit()
     tab.press("Delete the key")
-    tab.sees("No keys here yet")
+    tab.sees("Deleted script/")
+    expect(tab.page).to_have_url(f"{api.url}/ui/keys/")
     assert api.entry(key) is None
 
 

@@ -34,6 +34,8 @@ export async function policyPage(id, action, mayWrite) {
       linkButton("Delete", `access/policies/${id}?do=delete`, "bad"),
     ]),
     h("div.value", codeView(policy.Rules.trimEnd(), "toml")),
+    mayWrite && h("p.hint", "A policy takes effect when a token has it. ",
+      h("a", { href: "access/tokens/new" }, "Create a token")),
   ];
 }
 

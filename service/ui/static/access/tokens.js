@@ -10,15 +10,16 @@ import { pageHead, quiet, section, separated, table } from "../parts/layout.js";
 import { notice } from "../parts/notice.js";
 import { deleteRecordPage, isBuiltIn, saveRecord } from "./records.js";
 
+const COLUMNS = ["Token", "Policies", "Accessor", "Expires", "Actions"];
 const LIFETIMES = [["", "Never"], ["1h", "In an hour"], ["8h", "In 8 hours"], ["24h", "In a day"]];
 
 export const tokenName = ({ Description, AccessorID }) => Description || AccessorID.slice(0, 8);
 
 export const tokenList = (tokens, mayWrite) =>
   section("Tokens", mayWrite && linkButton("New token", "access/tokens/new"),
-    table("tokens", ["Token", "Policies", "Accessor", "Expires"], tokens.map(row)));
+    table("tokens", COLUMNS, tokens.map((token) => row(token, mayWrite))));
 
-function row(token) {
+function row(token, mayWrite) {
   const { AccessorID, ExpirationTime, Policies = [], Roles = [] } = token;
   const grants = [
     ...Policies.map(({ ID, Name }) => h("a", { href: `access/policies/${ID}` }, Name)),
@@ -29,6 +30,8 @@ function row(token) {
     grants.length > 0 ? separated(grants) : quiet("none"),
     h("code.quiet", AccessorID),
     ExpirationTime ? moment(Date.parse(ExpirationTime)) : quiet("never"),
+    mayWrite && !isBuiltIn(AccessorID)
+      && actions(h("a.bad", { href: `access/tokens/${AccessorID}?do=delete` }, "Revoke…")),
   ];
 }
 
@@ -37,7 +40,8 @@ export async function tokenPage(id, action, mayWrite) {
   const path = isNew ? "acl/token" : `acl/token/${id}`;
   const [token, policies] = await Promise.all([isNew ? {} : get(path), get("acl/policies")]);
   if (action === "delete" && !isNew) {
-    return deleteRecordPage(path, "token", tokenName(token), "Programs that use it lose access.");
+    return deleteRecordPage(path, "token", tokenName(token),
+      "This revokes the token. Programs that use it lose access.");
   }
   const description = input({ value: token.Description, readonly: !mayWrite });
   const lifetime = select(LIFETIMES);
@@ -61,7 +65,7 @@ export async function tokenPage(id, action, mayWrite) {
   const mayDelete = mayWrite && !isNew && !isBuiltIn(id);
   return [
     pageHead(isNew ? "New token" : `Token “${tokenName(token)}”`,
-      !isNew && ["Its accessor is ", h("code", id), "."],
+      !isNew && ["Its accessor, a public id, is ", h("code", id), "."],
       mayDelete && linkButton("Delete", `access/tokens/${id}?do=delete`, "bad")),
     form(save,
       field("Description", description, "Name the person or the program that uses the token."),

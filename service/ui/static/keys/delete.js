@@ -5,6 +5,7 @@ import { go } from "../lib/router.js";
 import { confirmByName } from "../parts/form.js";
 import { section } from "../parts/layout.js";
 import { mark, notice } from "../parts/notice.js";
+import { valueView } from "./key.js";
 import { keyCount, keyTable, pathHead, reasonField, reasonInput } from "./parts.js";
 import { folderHref, keyHref, nameOf, parentOf } from "./paths.js";
 import { deleteFolder, deleteKey, keysBelow, listFolder } from "./store.js";
@@ -25,6 +26,7 @@ export function deleteKeyPage(entry) {
     entry.session && notice("warning", "A session has locked this key", "It loses the lock."),
     confirmByName({ name: nameOf(entry.path), label: "Delete the key", back, submit },
       reasonField(reason)),
+    section("The value that will be deleted", null, valueView(entry)),
   ];
 }
 
@@ -51,5 +53,10 @@ export async function deleteFolderPage(path) {
 const question = (title, warning) =>
   h("div.task", h("h2", title), h("p.marked", mark("warning"), warning));
 
-const showDeleted = (path) =>
-  go(folderHref(parentOf(path)), notice("good", `Deleted ${nameOf(path)}`));
+/** A folder ends with its last key. So go up to the nearest folder that still exists. */
+async function showDeleted(path) {
+  const isGone = (folder) => listFolder(folder, "", 1).then(({ count }) => !count, () => false);
+  let folder = parentOf(path);
+  while (folder && await isGone(folder)) folder = parentOf(folder);
+  return go(folderHref(folder), notice("good", `Deleted ${nameOf(path)}`));
+}

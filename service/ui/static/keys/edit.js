@@ -101,8 +101,18 @@ class Edit {
       return notice("bad", "The value is too large",
         `It has ${number(length)} bytes; the limit is ${number(this.#bytesMax)}.`);
     }
-    if (await this.field.check()) return this.#review();
-    return notice("bad", "The value is not valid", "To save it anyway, check it as Text.");
+    if (!await this.field.check()) {
+      return notice("bad", "The value is not valid", "To save it anyway, check it as Text.");
+    }
+    const theirs = await this.#conflictingEntry();
+    return theirs ? this.#resolve(theirs) : this.#review();
+  }
+
+  /** The stored entry, if it has changed. Saving checks again, so a failed read is harmless. */
+  async #conflictingEntry() {
+    const stored = await readKey(this.#base.path).catch(console.warn);
+    if (!stored || stored.stale || stored.version === this.#base.version) return null;
+    return stored.version && textOf(stored.value) === this.field.text ? null : stored;
   }
 
   #review() {

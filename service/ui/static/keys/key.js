@@ -15,10 +15,15 @@ import { folderHref, keyHref, lastName, nameOf } from "./paths.js";
 import { snippets } from "./snippets.js";
 import { listFolder } from "./store.js";
 
+/** The text and the format of a value. Both are null if the value is binary. */
+function decoded({ path, value }) {
+  const text = textOf(value);
+  return { text, format: text === null ? null : guessFormat(path, text) };
+}
+
 export function keyPage(entry, access, context) {
   const { path, value, session } = entry;
-  const text = textOf(value);
-  const format = text === null ? null : guessFormat(path, text);
+  const { text, format } = decoded(entry);
   const why = h("a", { href: withQuery("access", { key: nameOf(path) }) }, "Why?");
   return [
     pathHead(path, !access.write && ["Your token may read this key, but not change it. ", why],
@@ -26,7 +31,7 @@ export function keyPage(entry, access, context) {
       access.write && linkButton("Delete", keyHref(path, { do: "delete" }), "bad")),
     entry.stale && staleNotice(),
     h("div.with-aside",
-      valueView(entry, text, format),
+      valueView(entry),
       h("div",
         facts({
           Format: [FORMATS[format] ?? "Binary", text?.includes("\r\n") && ", CRLF line ends"],
@@ -56,7 +61,9 @@ function lockHolder(id) {
   return ["held by ", holder, " · ", h("a", { href: `locks/${id}` }, "Release…")];
 }
 
-function valueView(entry, text, format) {
+/** The value of a key, with buttons that copy and download it. */
+export function valueView(entry) {
+  const { text, format } = decoded(entry);
   if (text === "") return h("p.empty", "The value is empty.");
   const asStored = () => (format ? codeView(withoutEnd(text), format) : hexView(entry.value));
   const view = h("div.value", asStored());

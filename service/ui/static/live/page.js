@@ -96,8 +96,8 @@ function stepList(past, player) {
     h("li", button([h("time", exactClock(at_ms)), text], () => player.set("paused", at_ms)));
   const more = past.length > STEPS_SHOWN && " Scroll for earlier ones.";
   return [
-    h("ol.events", past.slice(-STEPS_MAX).reverse().map(row)),
     h("p.hint", "The newest step is at the top.", more),
+    h("ol.events", past.slice(-STEPS_MAX).reverse().map(row)),
   ];
 }
 

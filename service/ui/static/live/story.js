@@ -52,7 +52,7 @@ const TELLERS = {
   ],
   role: ({ node, role, term }) => role === "leader" && [
     `${node} wins the election and leads in term ${term}.`,
-    "With its own vote, it has a majority. Writes continue, and no safe change is lost.",
+    "A majority, including itself, has voted for it. Writes continue, and no safe change is lost.",
     `${node} elected`,
   ],
   members: () => [

@@ -63,7 +63,7 @@ function charts(overview, milestones) {
   };
   const rate = (value) => number(value < 10 ? Number(value.toFixed(1)) : Math.round(value));
   return h("div.columns",
-    chart("Requests per second", { reads: "reads", writes: "writes" }, rate, data),
+    chart("Cluster requests per second", { reads: "reads", writes: "writes" }, rate, data),
     chart("Mean time of a request", { reads: "read_ms", writes: "write_ms" }, duration, data));
 }
 
@@ -74,7 +74,8 @@ function recent(overview, milestones) {
   const row = ({ at_ms, text }) => h("li", h("div", h("time", moment(at_ms, "medium")), text));
   return section("Recent events", h("a", { href: "live" }, "Watch it live"),
     events.length > 0 && h("ol.events", events.slice(-RECENT_MAX).reverse().map(row)),
-    h("p.hint", `Before ${clock(first.at_ms)}, events can be missing and times are estimates.`));
+    h("p.hint", `The recording of this tab begins at ${clock(first.at_ms)}. `,
+      "Earlier events can be missing, and their times are estimates."));
 }
 
 /** The events that an overview reveals, although they happened before it. The oldest is first. */
