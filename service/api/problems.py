@@ -94,8 +94,8 @@ def outages(down: Sequence[str], left: Margin, start_command: str) -> list[Probl
         None,
         "This node can't save changes",
         f"A change needs {spell(left.quorum)} of {spell(left.voters)} voting nodes.",
-        "Start or reconnect the missing nodes. Only if most nodes have lost their data, follow"
-        " docs/recovery.md.",
+        "Start or reconnect enough nodes for a majority. If most nodes have lost their data for"
+        " good, follow docs/recovery.md.",
     )
     return [lost, *found]
 

@@ -100,4 +100,4 @@ def _warnings(
             f" {spell(after.voters - 1)}. Most clusters have three or five."
         )
     if member and member is cluster.leader:
-        yield f"{member.name} leads now. Another node takes over automatically."
+        yield f"{member.name} is the leader, so another node will take over automatically."

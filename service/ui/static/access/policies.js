@@ -4,7 +4,7 @@ import { get } from "../lib/api.js";
 import { fill, h } from "../lib/dom.js";
 import { go, protectDraft } from "../lib/router.js";
 import { VERBATIM, actions, field, form, input, linkButton, submitButton } from "../parts/form.js";
-import { pageHead, section, table } from "../parts/layout.js";
+import { pageHead, section, separated, table } from "../parts/layout.js";
 import { notice } from "../parts/notice.js";
 import { codeView } from "../values/code-view.js";
 import { diffView } from "../values/diff-view.js";
@@ -39,6 +39,8 @@ export async function policyPage(id, action, mayWrite) {
   ];
 }
 
+const keywords = (words) => separated(words.split(" ").map((word) => h("code", word)));
+
 function policyForm(path, policy) {
   const name = input({ required: true, value: policy.Name });
   const description = input({ value: policy.Description });
@@ -59,8 +61,8 @@ function policyForm(path, policy) {
     field("Name", name),
     field("Description", description),
     field("Rules", h("div.editor", area),
-      "The levels are read, write and deny. The longest match decides."
-      + " Besides keys, rules can name session, event, node, agent, operator and acl."),
+      ["The levels are ", keywords("read write deny"), ". The longest match decides. ",
+        "Rules can also cover ", keywords("session event node agent operator acl"), "."]),
     difference,
     actions(submitButton("Save the policy"), linkButton("Cancel", "access")));
 }

@@ -16,7 +16,9 @@ const ROLES = {
 
 export const toneOf = (health) => TONES[health] ?? "unknown";
 
-export const nodeMark = (node) => mark(toneOf(node.health));
+/** A node that seeks a leader responds, but it can't save changes. */
+export const nodeMark = ({ health, role }) =>
+  mark(health === "healthy" && role?.endsWith("candidate") ? "warning" : toneOf(health));
 
 export const nodeName = (node, note) =>
   h("span.marked", nodeMark(node), h("strong", node.name), note);

@@ -16,7 +16,7 @@ import { storyOf } from "./story.js";
 const TEXT_EVERY_MS = 100; // Only the ring moves, so only the ring is drawn in every frame.
 const HEADLINE_MS = 10_000;
 const STEPS_MAX = 60;
-const STEPS_SHOWN = 6; // The style sheet gives the list this height.
+const STEPS_SHOWN = 6; // In wide windows, the style sheet gives the list this height.
 
 export function livePage({ signal }) {
   // The user may stop a node in a terminal that covers the browser.

@@ -71,7 +71,10 @@ export async function changePage(action, member, own, signal) {
     : await preview(action, member);
   const name = member === own ? `${member} (this node)` : member;
   const endsPage = member === own && ["remove", "replace"].includes(action);
-  const advice = endsPage && `${own} serves this page. Afterwards, continue at another node.`;
+  const advice = endsPage && [
+    `${own} serves this page, so the page will stop working. `,
+    h("a", { href: "members" }, "Members"), " has the addresses of the other nodes.",
+  ];
   return [pageHead(title(name), advice), h("div.narrow", content)];
 }
 
@@ -92,14 +95,15 @@ function newcomerForm(action, member, signal) {
     focus(effect);
   }
   const details = form(showEffect,
+    h("p", "1. Name the new node."),
     field("Name of the new node", name),
     field("Its address for other nodes", address),
     action === "add" && h("label.choice", voter, "Give it a vote when it has copied the data"),
-    h("p", "Before you add the node, start it with an empty data directory and its certificate.",
-      " It waits until you add it."),
+    h("p", "2. Start it with an empty data directory and its certificate. It then waits."),
     startCommand(name, address, member, signal),
-    h("p.hint", "The certificate proves to the other nodes that it belongs to this cluster. ",
+    h("p.hint", "The certificate proves that the new node belongs to this cluster. ",
       h("code", "kvorum tls --help"), " explains how to create and use one."),
+    h("p", "3. Preview the effect, and confirm it."),
     controls);
   details.oninput = () => {
     fill(effect);

@@ -42,11 +42,12 @@ function row(node, scale, overview) {
       (count && node.health === "down" ? "up to " : "") + counted(count, "entry", "entries")),
     cell(node.disk_free_bytes, size),
     cell(node.version, String),
-    cell(silenceMs, cluster.lost ? (ms) => clock(overview.at_ms - ms) : age),
+    cell(silenceMs, cluster.lost ? (ms) => clock(overview.at_ms - ms) : (ms) => age(ms, node)),
   ];
 }
 
-const age = (ms) => (ms < 2000 ? "just now" : `${duration(ms)} ago`);
+const age = (ms, { health }) =>
+  (ms < 2000 && health !== "down" ? "just now" : `${duration(ms)} ago`);
 
 const strip = ({ lag, health }, scale) =>
   svg("svg.strip", { "aria-hidden": "true", class: health === "behind" && "warning" },

@@ -74,8 +74,8 @@ function recent(overview, milestones) {
   const row = ({ at_ms, text }) => h("li", h("div", h("time", moment(at_ms, "medium")), text));
   return section("Recent events", h("a", { href: "live" }, "Watch it live"),
     events.length > 0 && h("ol.events", events.slice(-RECENT_MAX).reverse().map(row)),
-    h("p.hint", `The recording of this tab begins at ${clock(first.at_ms)}. `,
-      "Earlier events can be missing, and their times are estimates."));
+    h("p.hint", `This page has followed the cluster since ${clock(first.at_ms)}. `,
+      "Before that time, the list is incomplete and approximate."));
 }
 
 /** The events that an overview reveals, although they happened before it. The oldest is first. */
