@@ -9,6 +9,10 @@ import gc
 from collections import Counter
 
 import pytest
+from hypothesis import Phase, settings
+
+# A mutant only needs one failing case. The search for the smallest one can take minutes.
+settings.register_profile("mutants", phases=(Phase.explicit, Phase.generate))
 
 CASES = 2
 """How many cases of a parametrized test are run."""

@@ -392,6 +392,7 @@ def run_tests(folder: Path, tests: Sequence[str]) -> tuple[tuple[str, ...], str]
         "-x",
         "-p",
         "no:cacheprovider",
+        "--hypothesis-profile=mutants",
         f"--junit-xml={report}",
         *tests,
     ]
