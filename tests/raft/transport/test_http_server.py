@@ -242,6 +242,18 @@ def test_client_that_reads_no_answers_is_cut(run: Run) -> None:
     run(scenario())
 
 
+async def _next_instant() -> None:
+    """Wait until the loop's clock has advanced. The clock of uvloop counts whole milliseconds."""
+    clock = asyncio.get_running_loop().time
+    now = clock()
+    await until(lambda: clock() > now, "the clock advances")
+
+
+def _begun(server: HttpServer) -> int:
+    """The number of connections with an incomplete request."""
+    return sum(one.waits[0] for one in server.connections if one.waits)
+
+
 def test_a_new_connection_takes_the_place_of_the_longest_idle_one(run: Run) -> None:
     """Beyond ``connections_max`` the longest idle connection ends; without an idle one, that of the
     request that has been coming for longest.
@@ -256,17 +268,16 @@ def test_a_new_connection_takes_the_place_of_the_longest_idle_one(run: Run) -> N
                     lambda number=number: len(served.server.connections) == number + 1,
                     "it is connected",
                 )
+                await _next_instant()
             readers = [reader for reader, _ in open_ones]
             open_ones[0][1].write(request(b"hi", "/echo"))
             assert (await readers[0].read(1000)).endswith(b"hi")
             assert await call(served.server.address, "/echo", b"hi", 5.0) == (200, b"hi")
             assert await readers[1].read() == b""
-            for _, writer in (open_ones[2], open_ones[0]):
+            for count, (_, writer) in enumerate((open_ones[2], open_ones[0]), 1):
                 writer.write(b"POST /echo HTTP/1.1\r\n")
-                await until(
-                    lambda: any(one.waits and one.waits[0] for one in served.server.connections),
-                    "a request has begun",
-                )
+                await until(lambda count=count: _begun(served.server) == count, "a request begins")
+                await _next_instant()
             assert await call(served.server.address, "/echo", b"hi", 5.0) == (200, b"hi")
             assert not readers[0].at_eof()
 

@@ -91,7 +91,7 @@ def test_a_wrong_clock() -> None:
     ("silent", "change", "spare", "words"),
     [
         ("", "add d", 1, "Four voters survive no more failures than three"),
-        ("", "remove a", 0, "a leads now"),
+        ("", "remove a", 0, "a is the leader"),
         ("c", "remove c", 0, "can't survive the loss of a voter"),
         ("c", "replace c", 1, "takes the place of c"),
         ("", "transfer b", 1, "b becomes the leader"),
