@@ -99,7 +99,7 @@ def test_watching_a_cluster(tmp_path: Path, capsys: pytest.CaptureFixture[str]) 
         wait_until(lambda: requests.get(tree, timeout=30).json()["stale"], "the tree is stale")
         wait_until(lambda: len(seen.status()["problems"]) == 3, "the status has the problems")
         run(["status", "--http-addr", seen.url])
-        assert f"start {other.name}.\n  start {other.name}\n" in capsys.readouterr().out
+        assert f"has stopped, start it.\n  start {other.name}\n" in capsys.readouterr().out
         wait_until(lambda: not is_watched(seen), "the node stops watching")
         assert "Traceback" not in seen.log()
     finally:
