@@ -184,6 +184,11 @@ def test_a_node_waits_in_front_of_an_entry_of_a_later_version(run: Run) -> None:
             assert isinstance(error, OutcomeUnknown)
             assert await servers.led(new, stopped) != old
             assert isinstance(await outcome(servers[old].propose([b"z"])), NodeStopped)
+            # The old node votes only for a node whose log is at least as new as its own.
+            await until(
+                lambda: len({servers[name].status().last_index for name in "abc"}) == 1,
+                "all nodes have the new leader's first entry",
+            )
             await servers.stop(stopped)
             await until(
                 lambda: servers[new].leads,
