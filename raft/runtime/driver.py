@@ -271,6 +271,10 @@ class Driver:
             self._notice_pause()
             if not self._would_stand:
                 self.node.tick()
+            elif self.node.ticks_without_leader < self.node.config.election_ticks:
+                # A node grants no vote for an election timeout after it has heard from a leader.
+                # Without ticks, this time would never end. So draw a new deadline.
+                self.node.clock_jumped()
             self._watch_disk()
         except RaftError as error:
             self._fail(error)
