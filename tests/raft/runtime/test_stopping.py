@@ -245,6 +245,24 @@ def test_a_node_that_retires_is_not_chosen(run: Run) -> None:
     run(scenario())
 
 
+def test_a_retiring_node_votes_with_the_shortest_deadline(run: Run) -> None:
+    """The node skips the tick that would start its election, but must still grant its vote."""
+
+    async def scenario() -> None:
+        async with Servers("abc") as servers:
+            leader = await servers.led()
+            await servers[leader].propose([b"x"])
+            await servers.applied([b"x"])
+            retiring, other = [name for name in "abc" if name != leader]
+            await servers[retiring].retire(1)
+            node = servers[retiring].driver.node
+            node.state.election_deadline = node.config.election_ticks
+            await servers.stop(leader)
+            await until(lambda: servers[other].leads, "the other node is elected")
+
+    run(scenario())
+
+
 def test_retiring_alone(run: Run) -> None:
     """A node without a peer can hand over to nobody: it says so, after it has answered everybody;
     nobody new is let in.
