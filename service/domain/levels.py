@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 
 FIRST = 1
-FEATURE_LEVEL = 2
+FEATURE_LEVEL = 3
 """The highest level that this version supports."""
 
 COMMANDS = {"RaiseLevel": 2, "SwitchAcl": 2, "KeepNote": 2}
