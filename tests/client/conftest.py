@@ -49,6 +49,14 @@ class Double:
         self.headers: list[dict[str, str]] = []
         self.fault: Fault | None = None
         self.status: dict[str, Any] = {}
+        self.documents: dict[str, Any] = {
+            "/v1/cluster/overview": {
+                "state": "healthy",
+                "summary": "All three nodes agree.",
+                "detail": "n1 leads.",
+                "problems": [],
+            }
+        }
         self.ready = (200, "ready")
         self.members: dict[str, Any] = {"members": []}
         self.bodies: list[bytes] = []
@@ -126,6 +134,8 @@ class Handler(BaseHTTPRequestHandler):
                 {"Content_Type": "application/problem+json"} if fault.text.startswith("{") else {}
             )
             self.answer(fault.status, fault.text.encode(), **extra)
+        elif parts.path in self.double.documents:
+            self.answer(200, json.dumps(self.double.documents[parts.path]).encode())
         elif parts.path.startswith("/v1/kv/"):
             self.kv(unquote_to_bytes(parts.path.removeprefix("/v1/kv/")), query, body)
         elif parts.path == "/v1/txn":

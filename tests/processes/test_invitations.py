@@ -60,7 +60,7 @@ def test_an_invitation_can_be_used_once(tmp_path: Path) -> None:
         wait_until(new.ready, "the new member is ready again")
 
         environ["KVORUM_HTTP_ADDR"] = first.url
-        subprocess.run([KVORUM, "member", "remove", "n4"], env=environ, check=True)
+        subprocess.run([KVORUM, "member", "remove", "n4", "--yes"], env=environ, check=True)
         second = invited(tmp_path / "two", invitation)
         cluster.nodes.append(second)
         second.start()

@@ -54,7 +54,7 @@ def test_grow_and_shrink(cluster: Cluster) -> None:
         assert node.get("before").content == b"1"
         assert node.put(f"by/{node.name}", b"x").text == "true"
     for node in [node for node in cluster.followers() if node.name in {"n1", "n2", "n3"}][:2]:
-        done = kvorum(by_peer, "member", "remove", node.name, "-o", "json")
+        done = kvorum(by_peer, "member", "remove", node.name, "--yes", "-o", "json")
         assert done.returncode == 0, done.stderr
         assert node.name not in [member["name"] for member in json.loads(done.stdout)["members"]]
         wait_until(lambda node=node: "removed" in node.unready(), "the removed node says so")  # type: ignore[misc]  # mypy knows no default here

@@ -33,8 +33,8 @@ Exit codes:
        6 web server ended, 7 address in use
   8    the condition --cas did not hold; nothing was changed
   9    the outcome of a write is unknown: it may have happened
-  10   status: the node works, but another member has a problem
-  11   status: the node has no leader or is not ready
+  10   status: the node works, but the cluster has a problem
+  11   status: the node has no leader or no quorum, or is not ready
   130  interrupted (Ctrl-C), 143 terminated
 """
 
@@ -125,6 +125,22 @@ def output_option(command: _Command) -> _Command:
         help="json: print the result as JSON on standard output.",
     )
     return option(command)
+
+
+def yes_option(command: _Command) -> _Command:
+    """Add the option ``--yes`` to a command that calls :func:`confirm`."""
+    return click.option("--yes", is_flag=True, help="Do not ask.")(command)
+
+
+def confirm(action: str) -> None:
+    """Ask before a change that can't be undone. End the command unless the answer is yes.
+
+    :param action: the change, for example ``delete 3 keys``.
+    :raises click.UsageError: when standard input is not a terminal.
+    """
+    if not sys.stdin.isatty():
+        raise click.UsageError(f"this would {action}; add --yes to confirm")
+    click.confirm(f"{action[:1].upper()}{action[1:]}?", abort=True, err=True)
 
 
 def print_result(output: str, result: object, text: str | None = None) -> None:

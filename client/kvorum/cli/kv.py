@@ -17,6 +17,7 @@ from kvorum.cli.console import (
     CONDITION_NOT_MET,
     FAILED,
     columns,
+    confirm,
     consistency_options,
     leave,
     node_options,
@@ -25,6 +26,7 @@ from kvorum.cli.console import (
     printable,
     say,
     write_data,
+    yes_option,
 )
 from kvorum.cli.export_command import export_command
 from kvorum.cli.import_command import import_command
@@ -172,7 +174,7 @@ def put(
 @click.option(
     "--recurse", is_flag=True, help="Delete every key that begins with KEY, and print their number."
 )
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@yes_option
 @_once_option
 @output_option
 @node_options
@@ -300,8 +302,6 @@ def _confirm(prefix: str, names: list[str]) -> None:
     only keys such as ``foo/a`` are deleted, but also keys such as ``food``. Warn about keys such as
     ``food``.
     """
-    if not sys.stdin.isatty():
-        raise click.UsageError(f"--recurse would delete {len(names)} keys; add --yes to confirm")
     strays = [
         name
         for name in names
@@ -313,9 +313,7 @@ def _confirm(prefix: str, names: list[str]) -> None:
             f"{len(strays)} of them are not below {printable(prefix)}/: {shown}"
             + (", …" if len(strays) > _STRAYS_SHOWN else "")
         )
-    click.confirm(
-        f"Delete {len(names)} keys that begin with {printable(prefix)}?", abort=True, err=True
-    )
+    confirm(f"delete {len(names)} keys that begin with {printable(prefix)}")
 
 
 def _condition_not_met(key: str, cas: int | None) -> None:

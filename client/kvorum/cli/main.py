@@ -36,7 +36,7 @@ _COMMANDS = {
     "acl": "Manage access control: tokens, policies and roles.",
     "reload": "Make a node reload its settings.",
     "check": "Compare the state of all nodes.",
-    "status": "Show a node's view of the cluster.",
+    "status": "Show whether the cluster works.",
     "healthcheck": "Check the local node; the exit code is the result.",
     "version": "Show the version.",
 }

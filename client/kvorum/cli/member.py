@@ -5,19 +5,22 @@ and forwards them to the leader.
 import json
 from collections.abc import Mapping
 from typing import Any
+from urllib.parse import urlencode
 
 import click
 
-from kvorum import Client
+from kvorum import Client, ClientError
 from kvorum.cli.console import (
     CLEAN,
     FAILED,
     columns,
+    confirm,
     leave,
     node_options,
     output_option,
     printable,
     say,
+    yes_option,
 )
 from kvorum.cli.plugins import MEMBER_GROUP, Extensible
 from kvorum.cli.status import last_contact
@@ -34,6 +37,11 @@ _COLUMNS = (
     ("STATE", "state"),
     ("LAST CONTACT", "last_contact_ms"),
     ("BECOMES", "promotion"),
+)
+_EFFECT_ROWS = (
+    ("Nodes with a vote", "voters"),
+    ("Votes that a change needs", "quorum"),
+    ("Node losses it can survive", "spare_voters"),
 )
 
 
@@ -92,16 +100,26 @@ def add(
 @click.argument("old", metavar="MEMBER")
 @click.argument("name")
 @click.argument("peer_address", metavar="ADDRESS")
+@yes_option
 @output_option
 @node_options
 def replace(
-    *, old: str, name: str, peer_address: str, output: str, address: str | None, token: str | None
+    *,
+    old: str,
+    name: str,
+    peer_address: str,
+    yes: bool,
+    output: str,
+    address: str | None,
+    token: str | None,
 ) -> None:
     """Replace MEMBER with the server NAME at the peer address ADDRESS. The server first becomes a
     learner, which has no vote. When the server is up to date, a single configuration change removes
-    MEMBER and gives the server a vote.
+    MEMBER and gives the server a vote. The command first shows the effect, and asks.
     """
     with Client(address, token) as client:
+        if not yes:
+            _ask(client, "replace", old)
         done = client.add_member(name, peer_address, replaces=old)
     _tell(done, f"added: {name} as a learner; it replaces {old} when it is up to date", output)
 
@@ -128,15 +146,18 @@ def demote(*, name: str, output: str, address: str | None, token: str | None) ->
     _tell(done, f"demoted: {name}", output)
 
 
-@member.command(examples=["n3", "n3 --http-addr 127.0.0.1:8502"])
+@member.command(examples=["n3", "n3 --yes --http-addr 127.0.0.1:8502"])
 @click.argument("name", metavar="MEMBER")
+@yes_option
 @output_option
 @node_options
-def remove(*, name: str, output: str, address: str | None, token: str | None) -> None:
+def remove(*, name: str, yes: bool, output: str, address: str | None, token: str | None) -> None:
     """Remove MEMBER from the cluster. The removed server can join again only with an empty data
-    directory.
+    directory. The command first shows the effect, and asks.
     """
     with Client(address, token) as client:
+        if not yes:
+            _ask(client, "remove", name)
         done = client.remove_member(name)
     _tell(done, f"removed: {name}", output)
 
@@ -164,6 +185,26 @@ def transfer(*, name: str, output: str, address: str | None, token: str | None) 
         output,
     )
     leave(FAILED if missed else CLEAN)
+
+
+def _ask(client: Client, action: str, name: str) -> None:
+    """Show the effect of a change, as the web UI does, and ask for confirmation.
+
+    :raises ClientError: when the node predicts that the change is not possible.
+    """
+    query = urlencode({"action": action, "member": name}, errors="surrogateescape")
+    effect = client.call("GET", f"/v1/cluster/preview?{query}")
+    if not effect["possible"]:
+        raise ClientError(f"{printable(effect['summary'])} Nothing was changed.")
+    say(printable(effect["summary"]))
+    for warning in effect["warnings"]:
+        say(f"warning: {printable(warning)}")
+    rows = [
+        (title, max(0, effect["before"][field]), max(0, effect["after"][field]))
+        for title, field in _EFFECT_ROWS
+    ]
+    say(columns([("EFFECT", "NOW", "AFTERWARDS"), *rows]))
+    confirm(f"{action} {printable(name)}")
 
 
 def _tell(done: Mapping[str, Any], text: str, output: str) -> None:

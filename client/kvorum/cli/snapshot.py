@@ -4,7 +4,6 @@ Consul's snapshots.
 
 import json
 import os
-import sys
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -21,11 +20,13 @@ from kvorum.archive.msgpack import Unpacker
 from kvorum.cli.commands import Group
 from kvorum.cli.console import (
     columns,
+    confirm,
     consistency_options,
     node_options,
     output_option,
     print_result,
     say,
+    yes_option,
 )
 from kvorum.cli.progress import progress
 
@@ -105,7 +106,7 @@ def inspect(*, file: Path, output: str) -> None:
 
 @snapshot.command(examples=["backup.snap", "backup.snap --yes"])
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False, exists=True))
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@yes_option
 @output_option
 @node_options
 def restore(*, file: Path, yes: bool, address: str | None, token: str | None, output: str) -> None:
@@ -122,7 +123,9 @@ def restore(*, file: Path, yes: bool, address: str | None, token: str | None, ou
                 if state_bin.RESTORED_ACL.isdisjoint(found.counts)
                 else ", and also replace all ACL tokens, policies and roles"
             )
-            _confirm(f"{keys} keys (saved at index {found.meta.index}){acl}")
+            confirm(
+                f"replace the whole state with {keys} keys (saved at index {found.meta.index}){acl}"
+            )
         stream.seek(0)
         with Client(address, token, answer_seconds=ANSWER_SECONDS) as client, progress("restoring"):
             skipped = client.restore_snapshot(stream)
@@ -172,14 +175,6 @@ def _without(found: Contents) -> str:
         if found.left_out
         else ""
     )
-
-
-def _confirm(what: str) -> None:
-    if not sys.stdin.isatty():
-        raise click.UsageError(
-            f"restore would replace the whole state with {what}; add --yes to confirm"
-        )
-    click.confirm(f"Replace the whole state with {what}?", abort=True, err=True)
 
 
 @contextmanager

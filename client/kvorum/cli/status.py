@@ -1,4 +1,4 @@
-"""``kvorum status``: shows the state of a node and, on the leader, of its peers."""
+"""``kvorum status``: shows the state of the cluster, of a node and, on the leader, of its peers."""
 
 import json
 from collections.abc import Mapping
@@ -6,7 +6,7 @@ from typing import Any
 
 import click
 
-from kvorum import Client
+from kvorum import Client, ClientError
 from kvorum.cli.commands import Command
 from kvorum.cli.console import (
     DEGRADED,
@@ -18,6 +18,7 @@ from kvorum.cli.console import (
     printable,
 )
 
+_STATES_WITHOUT_WRITES = ("starting", "no-quorum", "electing")
 _NODE_LINES = (
     ("node", "name"),
     ("id", "id"),
@@ -54,51 +55,64 @@ _PEER_COLUMNS = (
 @node_options
 @output_option
 def status(address: str | None, token: str | None, output: str) -> None:
-    """Show a node's role, term, vote, leader and log positions. The leader also shows the progress
-    of each peer.
+    """Show whether the cluster works, and what fixes its problems. Then show the node's role, term,
+    vote, leader and log positions. The leader also shows the progress of each peer.
 
-    The exit code is 10 if another member has a problem, and 11 if the node has no leader or is not
-    ready.
+    The exit code is 10 if the cluster has a problem, and 11 if the node has no leader or no quorum,
+    or is not ready.
     """
     with Client(address, token) as client:
         content = client.status()
+        verdict, found = _verdict(client)
     node, warnings = content.get("node") or {}, content.get("warnings") or []
-    problems = content.get("problems") or []
-    is_cut_off = node.get("leader_name") in {one["node"] for one in problems if one.get("node")}
+    own = content.get("problems") or []
+    problems = list({one["title"]: one for one in (*found, *own)}.values())
+    is_cut_off = any(one["kind"] == "down" and one["node"] == node["leader_name"] for one in own)
     if output == "json":
-        click.echo(json.dumps(content, indent=2))
+        click.echo(json.dumps({"verdict": verdict, **content, "problems": problems}, indent=2))
     else:
-        _show(node, content.get("peers") or [], warnings)
-        _show_remedies(problems)
+        click.echo(printable(f"{verdict['summary']} {verdict['detail']}"))
         if is_cut_off:
             click.echo("This node is not ready, because it can't connect to its leader.")
-        if warnings:
-            click.echo("docs/operations.md explains each warning, also for nodes that still run.")
-    if not node.get("leader") or node.get("waits_for") or is_cut_off:
+        _show_problems(problems, warnings)
+        _show_details(node, content.get("peers") or [])
+    can_write = node.get("leader") and verdict["state"] not in _STATES_WITHOUT_WRITES
+    if not can_write or node.get("waits_for") or is_cut_off:
         leave(UNAVAILABLE)
-    if warnings:
+    if verdict["state"] != "healthy" or problems or warnings:
         leave(DEGRADED)
 
 
-def _show(node: Mapping[str, Any], peers: list[Mapping[str, Any]], warnings: list[str]) -> None:
-    click.echo(_node_text(node))
-    if peers:
+def _verdict(client: Client) -> tuple[dict[str, str], list[Mapping[str, Any]]]:
+    """The verdict and the problems of the web UI's overview, for which the node asks all members.
+    If the overview fails, the node's own report is still worth showing.
+    """
+    try:
+        overview = client.call("GET", "/v1/cluster/overview")
+    except ClientError as error:
+        summary = "The state of the cluster is unknown:"
+        return {"state": "unknown", "summary": summary, "detail": str(error)}, []
+    return {name: overview[name] for name in ("state", "summary", "detail")}, overview["problems"]
+
+
+def _show_problems(problems: list[Mapping[str, Any]], warnings: list[str]) -> None:
+    if problems or warnings:
         click.echo()
-        click.echo(
-            columns(
-                [[title for title, _name in _PEER_COLUMNS], *(_peer_cells(peer) for peer in peers)]
-            )
-        )
-    for warning in warnings:
-        click.echo(f"warning: {printable(warning)}")
-
-
-def _show_remedies(problems: list[Mapping[str, Any]]) -> None:
     for problem in problems:
-        advice = " ".join(filter(None, (problem.get("detail"), problem.get("remedy"))))
-        click.echo(printable(f"{problem.get('title')}. {advice}"))
+        click.echo(printable(f"{problem['title']}. {problem['detail']} {problem['remedy']}"))
         if problem.get("command"):
             click.echo(f"  {_shown(problem['command'])}")
+    for warning in warnings:
+        click.echo(f"warning: {printable(warning)}")
+    if warnings:
+        click.echo("docs/operations.md explains each warning, also for nodes that still run.")
+
+
+def _show_details(node: Mapping[str, Any], peers: list[Mapping[str, Any]]) -> None:
+    click.echo("\n" + _node_text(node))
+    if peers:
+        titles = [title for title, _name in _PEER_COLUMNS]
+        click.echo("\n" + columns([titles, *map(_peer_cells, peers)]))
 
 
 def _node_text(node: Mapping[str, Any]) -> str:

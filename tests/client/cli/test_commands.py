@@ -52,7 +52,7 @@ STATUS = {
 def test_status_shows_node_and_peers(node: Any, kvorum: Run) -> None:
     """Every documented field is in the table; what is not known is a dash."""
     node.status = STATUS
-    lines = kvorum("status").out.decode().splitlines()
+    lines = kvorum("status").out.decode().splitlines()[2:]
     shown = dict(line.rsplit("  ", 1) for line in lines[:17])
     assert {name.strip(): text for name, text in shown.items()}["leader"] == "n1 (inc-1)"
     assert {name.strip(): text for name, text in shown.items()}["lease"] == "held"
@@ -115,14 +115,49 @@ def test_status_of_a_peer_that_never_responded(node: Any, kvorum: Run) -> None:
 def test_status_as_json_is_what_the_node_said(node: Any, kvorum: Run) -> None:
     """No field is lost or renamed."""
     node.status = STATUS
-    assert json.loads(kvorum("status", "-o", "json").out) == STATUS
+    verdict = {"state": "healthy", "summary": "All three nodes agree.", "detail": "n1 leads."}
+    shown = json.loads(kvorum("status", "-o", "json").out)
+    assert shown == STATUS | {"verdict": verdict, "problems": []}
+
+
+def down(name: str) -> dict[str, str]:
+    """The problem of a member that does not respond."""
+    texts = {"title": f"{name} is down", "detail": "Check it.", "remedy": "Start it."}
+    return {"kind": "down", "node": name, **texts}
+
+
+@pytest.mark.parametrize(("state", "code"), [("degraded", 10), ("no-quorum", 11), ("electing", 11)])
+@pytest.mark.parametrize("own", [[], [down("n2")]])
+def test_status_begins_with_the_verdict(
+    node: Any, kvorum: Run, state: str, code: int, own: list[Any]
+) -> None:
+    """The overview decides, even if the node itself has noticed nothing. A problem appears once."""
+    node.status = STATUS | {"problems": own}
+    node.documents["/v1/cluster/overview"] |= {
+        "state": state,
+        "summary": "Two of three work.",
+        "problems": [down("n2")],
+    }
+    ran = kvorum("status")
+    assert ran.code == code
+    assert ran.out.startswith(
+        b"Two of three work. n1 leads.\n\nn2 is down. Check it. Start it.\n\nnode "
+    )
+
+
+def test_status_without_an_overview(node: Any, kvorum: Run) -> None:
+    """A cluster whose state is unknown is not called healthy, and the node is still shown."""
+    node.status, node.documents = STATUS, {}
+    ran = kvorum("status")
+    assert (ran.code, b"inc-1" in ran.out) == (10, True)
+    assert ran.out.startswith(b"The state of the cluster is unknown: ")
 
 
 def test_status_of_a_node_that_cannot_reach_its_leader(node: Any, kvorum: Run) -> None:
     """A node that only hears its leader is not ready. A missing follower is only a warning."""
     follower = {"name": "n1", "leader": "inc-2", "leader_name": "n2"}
     for missing, code in (("n2", 11), ("n3", 10)):
-        node.status = {"node": follower, "warnings": ["…"], "problems": [{"node": missing}]}
+        node.status = {"node": follower, "warnings": ["…"], "problems": [down(missing)]}
         assert kvorum("status").code == code
 
 

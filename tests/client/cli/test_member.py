@@ -1,5 +1,6 @@
 """``kvorum member``: what is sent, what is shown, and how it ends."""
 
+import io
 import json
 from collections.abc import Callable
 from typing import Any
@@ -78,13 +79,13 @@ def test_the_list(node: Any, kvorum: Run) -> None:
             {"name": "n4", "address": "h4:1", "voter": False},
         ),
         (
-            ("replace", "n1", "n4", "h4:1"),
+            ("replace", "n1", "n4", "h4:1", "--yes"),
             ("POST", ""),
             {"name": "n4", "address": "h4:1", "voter": True, "replaces": "n1"},
         ),
         (("promote", "n4"), ("POST", "/n4/promote"), None),
         (("demote", "n4"), ("POST", "/n4/demote"), None),
-        (("remove", "n4"), ("DELETE", "/n4"), None),
+        (("remove", "n4", "--yes"), ("DELETE", "/n4"), None),
     ],
 )
 def test_changes(
@@ -145,6 +146,43 @@ def test_refusals(node: Any, kvorum: Run, status: int, outcome: str, code: int) 
     node.fail(
         status, json.dumps({"detail": "n4 is alive", "type": "urn:kvorum:problem:refused"}), outcome
     )
-    ran = kvorum("member", "remove", "n4")
+    ran = kvorum("member", "remove", "n4", "--yes")
     assert ran.code == code
     assert ran.err == f"kvorum: error: http://{node.address} answered {status}: n4 is alive\n"
+
+
+@pytest.mark.parametrize("arguments", [("remove", "n4"), ("replace", "n4", "n5", "h5:1")])
+@pytest.mark.parametrize(("typed", "code"), [("y\n", 0), ("\n", 130), (None, 2)])
+def test_a_removal_shows_its_effect_and_asks(
+    *,
+    node: Any,
+    kvorum: Run,
+    monkeypatch: pytest.MonkeyPatch,
+    arguments: tuple[str, ...],
+    typed: str | None,
+    code: int,
+) -> None:
+    """Only the answer yes removes a member. Without a terminal, the command needs --yes."""
+    terminal = io.StringIO(typed)
+    monkeypatch.setattr(terminal, "isatty", lambda: typed is not None)
+    monkeypatch.setattr("sys.stdin", terminal)
+    node.documents["/v1/cluster/preview"] = {
+        "possible": True,
+        "summary": "n4 leaves the cluster.",
+        "warnings": ["No voter may fail."],
+        "before": {"voters": 3, "quorum": 2, "spare_voters": 1},
+        "after": {"voters": 2, "quorum": 2, "spare_voters": 0},
+    }
+    ran = kvorum("member", *arguments)
+    assert ran.err.startswith("n4 leaves the cluster.\nwarning: No voter may fail.\n")
+    assert "Node losses it can survive 1 0" in " ".join(ran.err.split())
+    assert node.requests[0] == ("GET", f"/v1/cluster/preview?action={arguments[0]}&member=n4")
+    assert (ran.code, len(node.requests)) == (code, 1 if code else 2)
+
+
+def test_an_impossible_removal_is_not_offered(node: Any, kvorum: Run) -> None:
+    """The command names the obstacle, and sends no change."""
+    node.documents["/v1/cluster/preview"] = {"possible": False, "summary": "Too few voters."}
+    ran = kvorum("member", "remove", "n4")
+    assert (ran.code, len(node.requests)) == (1, 1)
+    assert "Too few voters. Nothing was changed." in ran.err
