@@ -17,6 +17,7 @@ from service.api.http import Environ, Headers
 from service.api.params import Params
 from service.api.reads import Query, Result, StateReads
 from service.api.response_cache import Basis
+from service.api.responses import FILTERED
 from service.api.writes import Writes
 from service.ipc.client import AgentClient
 from service.ipc.page import place_of
@@ -83,8 +84,10 @@ class Access:
     def headers(self, result: Result, params: Params) -> Headers:
         """The headers of the response to a query."""
         if result.local is None:
-            return self.index_headers(result.index, params.stale)
-        return self.index_headers(result.index, result.local) + effective(result.local)
+            headers = self.index_headers(result.index, params.stale)
+        else:
+            headers = self.index_headers(result.index, result.local) + effective(result.local)
+        return [*headers, FILTERED] if result.filtered else headers
 
     def index_headers(self, index: int, local: bool) -> Headers:
         """Create the headers that every response to a read has.

@@ -33,7 +33,6 @@ from service.domain.acl.rules import READ
 from service.domain.commands import TxnOperation
 from service.domain.entries import Row
 from service.domain.events import NO_EVENTS_INDEX, index_of, is_for
-from service.domain.keys import fold
 from service.domain.txn import Outcome
 from service.errors import BackendError, RequestRejected, StateUnreadable
 from service.ipc.client import REQUEST_SECONDS_MAX, AgentClient
@@ -121,6 +120,7 @@ class Result(Discreet, msgspec.Struct, frozen=True):
     :ivar found: events, servers, the autopilot's configuration or the whole ACL.
     :ivar local: whether this node read the result without asking the leader; None if the parameters
         of the request already determine this.
+    :ivar filtered: whether the client's permissions cover only a part of the query.
     """
 
     index: int
@@ -130,6 +130,7 @@ class Result(Discreet, msgspec.Struct, frozen=True):
     found: Any = None
     local: bool | None = None
     as_of: int = 0
+    filtered: bool = False
 
 
 class Evaluated(NamedTuple):
@@ -406,24 +407,17 @@ class StateReads:
     def _list(self, query: Query, may: Authorizer) -> Result:
         if query.kind in TABLES:
             return self._read_table(query, may)
-        if query.kind is Kind.TREE:
-            listing, may_see = self._state.list(query.key), may.keys(query.key)
-            rows = (
-                listing.rows
-                if may_see is None
-                else [row for row in listing.rows if may_see(row.key)]
-            )
-            body = entries(rows, exact=query.exact) if rows else None
-            return Result(listing.index, listing.applied, None, body)
-        if query.kind is not Kind.NAMES:
+        if query.kind not in {Kind.TREE, Kind.NAMES}:
             return self._sessions(query, may)
-        may_see = may.keys(query.key)
-        # Keys that the client may not read must not appear as folders either.
-        names = self._state.keys(query.key, query.separator if may_see is None else b"")
-        seen = names.keys if may_see is None else _folded(names.keys, may_see, query)
-        # A listing of all keys is never "not found", even if there are no keys.
-        body = texts(seen, exact=query.exact) if seen or not query.key else None
-        return Result(names.index, names.applied, None, body)
+        ranges, filtered = may.ranges(query.key), not may.may_on_all(READ, query.key)
+        if query.kind is Kind.TREE:
+            rows, index, applied = self._state.list(query.key, ranges=ranges)
+            body = entries(rows, exact=query.exact) if rows else None
+        else:
+            names, index, applied = self._state.keys(query.key, query.separator, ranges=ranges)
+            # A listing of all keys is never "not found", even if there are no keys.
+            body = texts(names, exact=query.exact) if names or not query.key else None
+        return Result(index, applied, None, body, filtered=filtered)
 
     def _read_table(self, query: Query, may: Authorizer) -> Result:
         match query.kind:
@@ -457,12 +451,3 @@ class StateReads:
         found = self._state.sessions(id_, name if query.kind is Kind.NODE_SESSIONS else None)
         seen = [session for session in found.sessions if may.may(READ, "session", session.node)]
         return Result(found.index, found.applied, None, sessions(seen))
-
-
-def _folded(names: Sequence[bytes], may_see: Callable[[bytes], bool], query: Query) -> list[bytes]:
-    """Return the names of the keys that the client may see. Each name is cut after the separator,
-    and duplicates are removed.
-    """
-    return list(
-        dict.fromkeys(fold(name, query.key, query.separator) for name in names if may_see(name))
-    )

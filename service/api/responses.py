@@ -21,6 +21,10 @@ RAW_HEADERS: Headers = [
     ("X-Content-Type-Options", "nosniff"),
     ("Content-Security-Policy", "sandbox"),
 ]
+FILTERED = ("X-Consul-Results-Filtered-By-ACLs", "true")
+"""Says that the token's rules don't cover all that the request asks for. The header depends only on
+the rules, so it does not reveal whether hidden keys exist.
+"""
 REQUEST_ID = "X-Request-Id"
 INDENT = 4
 

@@ -21,6 +21,7 @@ from threading import Lock
 from time import monotonic
 from typing import Any, NamedTuple, TypeVar
 
+from service.domain.acl.authorizer import Range
 from service.domain.commands import TxnOperation
 from service.domain.entries import Row, Session
 from service.domain.keys import after_folded, fold, upper_bound
@@ -178,29 +179,43 @@ class Reader:
         """
         return self._retry(self._connections, _versions)
 
-    def list(self, prefix: bytes, *, seconds_max: float = 30.0) -> Listing:
+    def list(
+        self, prefix: bytes, *, ranges: Sequence[Range] | None = None, seconds_max: float = 30.0
+    ) -> Listing:
         """Read all keys with the prefix, and their values.
 
+        :param ranges: the parts of the prefix that the client may read, in byte order; None for the
+            whole prefix. Other keys are not read, and have no effect on the index.
         :param seconds_max: the maximum duration of the read. There is a limit because the
             write-ahead log keeps growing during a long read.
         :raises TimeoutError: when the read took longer than ``seconds_max``.
         :raises StateUnreadable: when the state can't be opened or read.
         """
+        parts = _parts(prefix, ranges)
         return self._retry(
-            self._connections, lambda opened: _list(opened, prefix, monotonic() + seconds_max)
+            self._connections, lambda opened: _list(opened, parts, monotonic() + seconds_max)
         )
 
-    def keys(self, prefix: bytes, separator: bytes = b"", *, seconds_max: float = 30.0) -> Keys:
+    def keys(
+        self,
+        prefix: bytes,
+        separator: bytes = b"",
+        *,
+        ranges: Sequence[Range] | None = None,
+        seconds_max: float = 30.0,
+    ) -> Keys:
         """Return the names of all keys with the prefix. Each name ends after the first separator
         that follows the prefix. Equal names appear only once.
 
+        :param ranges: as in :meth:`list`.
         :param seconds_max: as in :meth:`list`.
         :raises TimeoutError: when the read took longer than ``seconds_max``.
         :raises StateUnreadable: when the state can't be opened or read.
         """
+        parts = _parts(prefix, ranges)
         return self._retry(
             self._connections,
-            lambda opened: _keys(opened, prefix, separator, monotonic() + seconds_max),
+            lambda opened: _keys(opened, parts, prefix, separator, monotonic() + seconds_max),
         )
 
     def sessions(self, id_: str | None = None, node: str | None = None) -> Sessions:
@@ -351,50 +366,51 @@ def _found(columns: tuple[Any, ...]) -> Found:
     return Found(row if columns[5] >= 0 else _unsigned(row), columns[9], columns[0])
 
 
-def _list(opened: _Connections, prefix: bytes, deadline: float) -> Listing:
-    bounded, bounds = _bounds(prefix)
+def _list(opened: _Connections, parts: Sequence[Range], deadline: float) -> Listing:
     with opened.borrow() as connection:
         applied, kv_index = _position(opened, connection)
         rows: list[Row] = []
-        cursor = connection.execute(statements.rows_in_range(bounded), bounds)
-        while page := cursor.fetchmany(_ROWS_A_PAGE):
-            rows += [_row_of(row) if row[2] >= 0 else _unsigned(_row_of(row)) for row in page]
-            _check_deadline(deadline)
+        for part in parts:
+            cursor = connection.execute(statements.rows_in_range(part.bounded), part.bounds)
+            while page := cursor.fetchmany(_ROWS_A_PAGE):
+                rows += [_row_of(row) if row[2] >= 0 else _unsigned(_row_of(row)) for row in page]
+                _check_deadline(deadline)
         newest = max((row.modify_index for row in rows), default=0)
-        buried = _buried(connection, bounded, bounds)
+        buried = _highest(connection, statements.newest_tombstone_in_range, parts)
     return Listing(rows, max(newest, buried) or kv_index or 1, applied)
 
 
-def _keys(opened: _Connections, prefix: bytes, separator: bytes, deadline: float) -> Keys:
-    bounded, bounds = _bounds(prefix)
+def _keys(
+    opened: _Connections, parts: Sequence[Range], prefix: bytes, separator: bytes, deadline: float
+) -> Keys:
     with opened.borrow() as connection:
         applied, kv_index = _position(opened, connection)
-        newest = connection.execute(statements.newest_in_range(bounded), bounds).fetchone()[0] or 0
-        buried = _buried(connection, bounded, bounds)
-        names = _folded(connection, prefix, separator, deadline) if newest else []
+        newest = _highest(connection, statements.newest_in_range, parts)
+        buried = _highest(connection, statements.newest_tombstone_in_range, parts)
+        names = _folded(connection, parts, prefix, separator, deadline) if newest else []
     return Keys(names, max(newest, buried) or kv_index or 1, applied)
 
 
 def _folded(
-    connection: Connection, prefix: bytes, separator: bytes, deadline: float
+    connection: Connection, parts: Sequence[Range], prefix: bytes, separator: bytes, deadline: float
 ) -> list[bytes]:
     """Read the names of keys page by page, and shorten the names of keys in folders to the names of
     these folders. If a page ends within a folder, the next page begins after this folder. So most
     keys in a large folder are never read.
     """
     names: list[bytes] = []
-    end = upper_bound(prefix)
-    statement = statements.keys_in_range(end is not None)
-    start: bytes | None = prefix
-    while start is not None:
-        bounds = (start,) if end is None else (start, end)
-        page = connection.execute(statement, (*bounds, _ROWS_A_PAGE)).fetchall()
-        for (key,) in page:
-            name = fold(key, prefix, separator)
-            if not names or names[-1] != name:
-                names.append(name)
-        start = after_folded(page[-1][0], names[-1]) if len(page) == _ROWS_A_PAGE else None
-        _check_deadline(deadline)
+    for part in parts:
+        statement = statements.keys_in_range(part.bounded)
+        start: bytes | None = part.first
+        while start is not None:
+            bounds = Range(start, part.end).bounds
+            page = connection.execute(statement, (*bounds, _ROWS_A_PAGE)).fetchall()
+            for (key,) in page:
+                name = fold(key, prefix, separator)
+                if not names or names[-1] != name:
+                    names.append(name)
+            start = after_folded(page[-1][0], names[-1]) if len(page) == _ROWS_A_PAGE else None
+            _check_deadline(deadline)
     return names
 
 
@@ -443,16 +459,16 @@ def _position(opened: _Connections, connection: Connection) -> tuple[int, int]:
     return applied, kv_index
 
 
-def _buried(connection: Connection, bounded: bool, bounds: tuple[bytes, ...]) -> int:
-    newest: int | None = connection.execute(
-        statements.newest_tombstone_in_range(bounded), bounds
-    ).fetchone()[0]
-    return newest or 0
+def _highest(
+    connection: Connection, statement: Callable[[bool], str], parts: Sequence[Range]
+) -> int:
+    """Return the highest index that a statement finds in any of the ranges; 0 if it finds none."""
+    found = (connection.execute(statement(one.bounded), one.bounds).fetchone()[0] for one in parts)
+    return max((index or 0 for index in found), default=0)
 
 
-def _bounds(prefix: bytes) -> tuple[bool, tuple[bytes, ...]]:
-    end = upper_bound(prefix)
-    return (False, (prefix,)) if end is None else (True, (prefix, end))
+def _parts(prefix: bytes, ranges: Sequence[Range] | None) -> Sequence[Range]:
+    return [Range(prefix, upper_bound(prefix))] if ranges is None else ranges
 
 
 def _unsigned(row: Row) -> Row:

@@ -20,9 +20,10 @@ from service.api.errors import RequestRefused
 from service.api.http import Answer, Environ
 from service.api.native import bytes_of, limit_of, query_route
 from service.api.params import Params
-from service.api.responses import JSON, OK, entries, pretty
+from service.api.responses import FILTERED, JSON, OK, entries, pretty
 from service.api.routing import Route
 from service.domain.acl.authorizer import Authorizer
+from service.domain.acl.rules import READ
 from service.ipc.client import AgentClient
 from service.store import scans
 
@@ -45,8 +46,11 @@ def routes(backend: AgentClient, access: Access) -> list[Route]:
             exact=params.exact_keys,
         )
         token = access.permissions.token(environ)
-        (page, body), local = evaluate(backend, params, partial(access.reads.look_as, token, read))
+        found, local = evaluate(backend, params, partial(access.reads.look_as, token, read))
+        page, body, filtered = found
         headers = [JSON, *access.index_headers(page.index, local), *effective(local)]
+        if filtered:
+            headers.append(FILTERED)
         return OK, headers, pretty(body) if params.pretty else body
 
     return [query_route("/v1/scan", scan)]
@@ -62,7 +66,8 @@ def _refuse_waiting(params: Params) -> None:
 
 def _read(
     prefix: bytes, start: bytes, limit: int, who: Authorizer, connection: Connection, *, exact: bool
-) -> tuple[scans.Page, bytes]:
+) -> tuple[scans.Page, bytes, bool]:
     page = scans.read(connection, who.ranges(prefix), start, limit)
     following = b"null" if page.next is None else b'"%b"' % quote(page.next, safe="").encode()
-    return page, b'{"entries":%b,"next":%b}' % (entries(page.rows, exact=exact), following)
+    body = b'{"entries":%b,"next":%b}' % (entries(page.rows, exact=exact), following)
+    return page, body, not who.may_on_all(READ, prefix)

@@ -26,6 +26,16 @@ class Range(NamedTuple):
     first: bytes
     end: bytes | None
 
+    @property
+    def bounded(self) -> bool:
+        """Whether the range has an upper limit."""
+        return self.end is not None
+
+    @property
+    def bounds(self) -> tuple[bytes, ...]:
+        """The limits of the range, as the parameters of an SQL statement."""
+        return (self.first,) if self.end is None else (self.first, self.end)
+
 
 class _Table:
     """The rules for one resource. Each name or prefix is mapped to the access level of its rule."""

@@ -72,10 +72,10 @@ def test_listings_leave_the_hub_free(worker: Any, monkeypatch: pytest.MonkeyPatc
     entered, leave = threading.Event(), threading.Event()
     list_ = worker.reader.list
 
-    def slow(prefix: bytes) -> Any:
+    def slow(prefix: bytes, **options: Any) -> Any:
         entered.set()
         assert leave.wait(10)
-        return list_(prefix)
+        return list_(prefix, **options)
 
     monkeypatch.setattr(worker.reader, "list", slow)
     job = gevent.spawn(worker.call, "GET", "/v1/kv/?recurse")
@@ -90,7 +90,7 @@ def test_listings_leave_the_hub_free(worker: Any, monkeypatch: pytest.MonkeyPatc
 def test_a_listing_that_takes_too_long(worker: Any) -> None:
     """A listing that was given up is an error with a text."""
 
-    def give_up(_: bytes) -> Any:
+    def give_up(_: bytes, **_options: Any) -> Any:
         raise TimeoutError("the listing was stopped, because it took too long")
 
     worker.reader.list = give_up
