@@ -18,7 +18,7 @@ from service.logs import JsonLines, TextLines
 from service.open_files import connections_that_fit
 from service.reloading import WORKER_VARIABLE
 from service.settings import load
-from service.worker.certificate import Files
+from service.settings.rules import https_files
 from service.worker.drain import BACKLOG, STOP_SECONDS
 from service.worker.gunicorn_worker import Worker
 from service.worker.parser import TARGET_LINE_BYTES_MAX
@@ -26,7 +26,7 @@ from service.worker.stock import StockWorker
 
 _settings = load(os.environ)
 
-_https = _settings.https_files
+_https = https_files(_settings)
 bind = [_settings.api_bind] if _settings.api_http else []
 if _https is not None:
     bind.append(_settings.api_tls_bind)
@@ -108,4 +108,4 @@ def post_fork(_server: Any, worker: Any) -> None:
     """
     die_with_parent(worker.ppid)
     os.environ[WORKER_VARIABLE] = str(worker.number)
-    worker.https_files = None if _https is None else Files(*_https)
+    worker.https_files = _https

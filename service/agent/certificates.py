@@ -1,27 +1,23 @@
-"""Loads this node's certificate, and loads it again when the files have changed.
+"""Loads this node's certificate, loads it again when the files have changed, and warns about it.
 
 Certificates are replaced before they expire, while the node runs. The node then finds the new files
-within :data:`LOOK_SECONDS`. If it can't read them, it logs the problem and keeps its present
-certificate.
+within :data:`LOOK_SECONDS`. If they don't work, it warns and keeps its present certificate. The web
+workers load the certificate for HTTPS themselves, and this module only reports its problems.
 """
 
 import asyncio
 import logging
-import ssl
 from collections.abc import Callable
-from contextlib import suppress
-from pathlib import Path
-
-from cryptography.x509 import load_pem_x509_certificate
 
 from raft.core.model import NodeId
 from raft.errors import NodeStopped
 from raft.runtime.server import RaftServer
 from raft.transport.security import Contexts, Security, load_contexts, refuse_everyone
+from service.certificates.checks import Files
+from service.certificates.watched import Watched
 from service.errors import SettingsInvalid
-from service.file_versions import versions
 from service.settings import Settings
-from service.settings.rules import needs_certificate
+from service.settings.rules import https_files, needs_certificate, peer_files
 
 log = logging.getLogger(__name__)
 
@@ -34,39 +30,40 @@ class Certificates:
     :ivar server: returns the Raft server; None while the node does not take part in a cluster.
     :ivar security: the TLS settings of the node; None if the setting ``peer_tls`` is ``off``.
     :ivar numbers: the values for ``/metrics``.
-    :raises SettingsInvalid: when a file can't be used. The error names the settings.
+    :ivar warnings: one sentence for each problem of a certificate, as ``cause; remedy``.
+    :raises SettingsInvalid: when a certificate can't work at any time. The error names the setting.
     """
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
         self.server: Callable[[], RaftServer | None] = lambda: None
         self._election_seconds = settings.raft_values["election_timeout_ms"] / 1000
-        self._seen = versions(self._paths)
         self.numbers: dict[str, float] = {}
+        self.warnings: list[str] = []
+        own, https = peer_files(settings), https_files(settings)
+        self._own = Watched(own, self._load) if own else None
+        self._https = Watched(https, lambda _files: None) if https else None
         self.security: Security | None = None
         if settings.peer_tls != "off":
-            try:
-                contexts = self._load()
-            except OSError as error:  # ssl.SSLError is an OSError
-                raise SettingsInvalid((self._problem(error),)) from error
-            self.security = Security(contexts, self._owns, optional=settings.peer_tls == "optional")
+            optional = settings.peer_tls == "optional"
+            self.security = Security(refuse_everyone(), self._owns, optional=optional)
+        self._reload()
+        for setting, watched in (("peer_tls_cert", self._own), ("api_tls_cert", self._https)):
+            if watched and watched.refusal:
+                raise SettingsInvalid((f"{setting}: {watched.refusal}",))
+        self._report()
 
     async def watch(self) -> None:
-        """Look for new files until the task is cancelled."""
-        problem = ""
-        while self.security is not None and self._is_set:
+        """Call :meth:`look` regularly, until the task is cancelled."""
+        while True:
             await asyncio.sleep(LOOK_SECONDS)
-            seen = versions(self._paths)
-            if seen == self._seen:
-                continue
-            try:
-                self.security.replace(self._load())
-            except OSError as error:
-                if problem != (problem := self._problem(error)):
-                    log.warning("the node keeps its present certificate: %s", problem)
-            else:
-                self._seen, problem = seen, ""
-                log.info("new connections to other nodes use the new certificate")
+            self.look()
+
+    def look(self) -> None:
+        """Use new files if they work, and update the warnings."""
+        if self._reload():
+            log.info("new connections to other nodes use the new certificate")
+        self._report()
 
     def check_members(self, others: int) -> None:
         """Refuse to run a node that has peers, but no certificate.
@@ -74,27 +71,31 @@ class Certificates:
         :param others: the number of other members in the configuration of the cluster.
         :raises SettingsInvalid: when a certificate is missing.
         """
-        if others and self.security is not None and not self._is_set:
+        if others and self.security is not None and self._own is None:
             raise SettingsInvalid((needs_certificate(self._settings.name),))
 
-    @property
-    def _is_set(self) -> bool:
-        return self._settings.peer_tls_cert != Path()
+    def _reload(self) -> bool:
+        """Look at all files. Return whether connections between nodes use a new certificate."""
+        if self._https:
+            self._https.look()
+        contexts = self._own.look() if self._own else None
+        if contexts and self.security:
+            self.security.replace(contexts)
+        return contexts is not None
 
-    def _load(self) -> Contexts:
-        if not self._is_set:
-            return refuse_everyone()
-        contexts = load_contexts(*self._paths)
-        with suppress(ValueError):  # OpenSSL accepts some files that this parser refuses
-            certificate = load_pem_x509_certificate(self._paths[0].read_bytes())
-            expiry = certificate.not_valid_after_utc.timestamp()
-            self.numbers = {"certificate_expiry_timestamp_seconds": expiry}
-        return contexts
+    def _load(self, files: Files) -> Contexts:
+        return load_contexts(files.certificate, files.key, self._settings.peer_tls_ca)
 
-    @property
-    def _paths(self) -> tuple[Path, Path, Path]:
-        settings = self._settings
-        return settings.peer_tls_cert, settings.peer_tls_key, settings.peer_tls_ca
+    def _report(self) -> None:
+        """Publish the warnings and the earliest expiry, and log each new warning."""
+        watched = [one for one in (self._own, self._https) if one]
+        warnings = list(dict.fromkeys(text for one in watched for text in one.warnings()))
+        for text in warnings:
+            if text not in self.warnings:
+                log.warning("%s", text)
+        self.warnings = warnings
+        if ends := [period.end for one in watched for period in one.periods]:
+            self.numbers = {"certificate_expiry_timestamp_seconds": float(min(ends))}
 
     def _owns(self, name: str, node: NodeId) -> bool:
         """Whether the node with this name may use an id.
@@ -117,13 +118,3 @@ class Certificates:
             and server.leader in configuration.voter_ids
             and server.silence_seconds < self._election_seconds
         )
-
-    def _problem(self, error: OSError) -> str:
-        reason = error.reason if isinstance(error, ssl.SSLError) else error.strerror
-        names = ", ".join(
-            f"{name} {str(path)!r}"
-            for name, path in zip(
-                ("peer_tls_cert", "peer_tls_key", "peer_tls_ca"), self._paths, strict=True
-            )
-        )
-        return f"{names}: {reason or error}"

@@ -5,6 +5,7 @@ lasts, because the node logs every new text.
 """
 
 import re
+import ssl
 
 from kvorum.errors import causes
 from raft.core.model import Member, NodeId
@@ -21,6 +22,9 @@ def of_error(error: Exception) -> str:
     for cause in causes(error):
         if message := getattr(cause, "verify_message", ""):
             return f"this node refuses its certificate: {message}; check clocks and certificates"
+        if isinstance(cause, ssl.SSLError) and (reason := getattr(cause, "reason", "")):
+            told = reason.rpartition("ALERT_")[2].replace("_", " ").lower()
+            return f"the TLS handshake fails: {told}; check certificates and the setting peer_tls"
     if isinstance(error, ConnectionRefusedError):
         return "connection refused; check that it runs and has disk space"
     if isinstance(error, ConnectionError):

@@ -25,6 +25,7 @@ import msgspec
 
 from raft.transport.http_answer import PLAIN, Origin
 from service.addresses import Member
+from service.agent import diagnosis
 from service.agent.identity import Cluster, FormedMember, Identity
 from service.domain.levels import FEATURE_LEVEL, FIRST
 from service.errors import FormationFailed
@@ -96,6 +97,7 @@ class Formation:
         self._initial = sorted(f"{name}={address}" for name, address in self._members.items())
         self._call = call
         self._warned: dict[str, str] = {}  # the last warning for each address
+        self._causes: dict[str, str] = {}  # why the last request to an address has failed
 
     def hello(self) -> Hello:
         """The description of this node."""
@@ -146,9 +148,13 @@ class Formation:
         }
 
     async def _ask(self, address: str) -> Hello | None:
+        self._causes.pop(address, None)
         try:
             hello = await ask_hello(self._call, address)
-        except OSError:
+        except OSError as error:
+            # A member that has not started yet is no problem. One that ends the connection is.
+            if isinstance(error, ConnectionError) and not isinstance(error, ConnectionRefusedError):
+                self._causes[address] = diagnosis.of_error(error)
             return None
         except FormationFailed as error:
             self._warn(address, str(error))
@@ -209,7 +215,11 @@ class Formation:
             return None
         missing = sorted(set(self._members) - set(hellos) - {self._identity.name})
         if missing:
-            self.waiting_for = f"waiting for {', '.join(missing)} to form the cluster"
+            self.waiting_for = f"waiting for {', '.join(missing)} to form the cluster" + "".join(
+                f" ({name}: {cause})"
+                for name in missing
+                if (cause := self._causes.get(self._members[name]))
+            )
             return None
         if self._identity.name != min(self._members):
             self.waiting_for = f"waiting for {min(self._members)} to form the cluster"
@@ -232,7 +242,7 @@ async def ask_hello(call: Call, address: str) -> Hello:
     """
     status, body = await call(address, PATH, b"", ASK_SECONDS)
     if status != 200:
-        raise ConnectionError(f"{address} answered with status {status}")
+        raise ConnectionRefusedError(f"{address} answered with status {status}")
     try:
         hello = msgspec.json.decode(body, type=Hello)
     except (ValueError, RecursionError) as error:

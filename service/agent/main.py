@@ -201,6 +201,7 @@ class Agent:
         )
         http.add_sync_route(survey.PATH, surveyor.answer_peer)
         desk.surveyor, desk.warnings = surveyor, reporter.warnings
+        reporter.certificate_warnings = lambda: self._certificates.warnings
         reporter.numbers = lambda: (
             self._reloading.numbers | self._certificates.numbers | surveyor.numbers
         )

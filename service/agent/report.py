@@ -42,6 +42,7 @@ class Reporter:
         self.levels: Levels | None = None
         self.locator: Locator | None = None
         self.numbers: Callable[[], dict[str, float]] = dict
+        self.certificate_warnings: Callable[[], list[str]] = list
         self.formation = formation
         self.upgrade = ""
         self._tick_ms = tick_ms
@@ -81,6 +82,7 @@ class Reporter:
         now, server = now_ms(), self.running
         started = now - int((time.monotonic() - self._started) * 1000)
         base = Vitals(now, started, self._version, url, self.machine.free_bytes(), self.waits_for)
+        base = msgspec.structs.replace(base, certificate_warnings=self.certificate_warnings())
         if server is None:
             return base
         status = server.status()
@@ -101,8 +103,8 @@ class Reporter:
         )
 
     def warnings(self) -> list[str]:
-        """One sentence for each other member that has a problem."""
-        return self.locator.warnings if self.locator else []
+        """One sentence for each problem of this node's certificates or of another member."""
+        return self.certificate_warnings() + (self.locator.warnings if self.locator else [])
 
     def measure(self, kind: Measured, seconds: float) -> None:
         """Count a duration. Each kind is reported by only one thread, so no lock is needed."""

@@ -94,7 +94,7 @@ METRICS = {
     ),
     "certificate_expiry_timestamp_seconds": (
         GAUGE,
-        "The time at which this node's certificate expires.",
+        "The earliest expiry of this node's certificates, including HTTPS and authorities.",
     ),
     "commands_failed_total": (COUNTER, "Commands that could not be applied and were rolled back."),
     "commands_failed_last_index": (

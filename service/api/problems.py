@@ -161,6 +161,13 @@ def wrong_address(warning: str) -> Problem:
     return Problem("address", BEHIND, None, title, f"Reason: {cause}.", f"To fix it, {remedy}.")
 
 
+def certificate(name: str, warning: str) -> Problem:
+    """A warning of :mod:`service.certificates.checks`, which has the form ``cause; remedy``."""
+    cause, _, remedy = warning.rpartition("; ")
+    title = f"A certificate of {name} needs attention"
+    return Problem("certificate", BEHIND, name, title, f"Reason: {cause}.", f"To fix it, {remedy}.")
+
+
 def wrong_clock(warning: str) -> Problem:
     """A warning of :class:`service.agent.diagnosis.Clocks`."""
     return Problem(

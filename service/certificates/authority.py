@@ -28,6 +28,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from kvorum.errors import KvorumError
+from service.certificates.checks import Period
 
 CERTIFICATE = "authority.pem"
 KEY = "authority.key"
@@ -78,7 +79,11 @@ class Issued(NamedTuple):
 class Authority:
     """See the module's docstring. Use :meth:`create` or :meth:`load`."""
 
-    def __init__(self, certificate: x509.Certificate, key: _Key, trusted: bytes = b"") -> None:
+    def __init__(
+        self, path: Path, certificate: x509.Certificate, key: _Key, trusted: bytes = b""
+    ) -> None:
+        self.period = period_of(path.with_name(CERTIFICATE), certificate, is_authority=True)
+        """The time in which this authority is valid. Outside of it, the authority signs nothing."""
         self._certificate = certificate
         self._key = key
         self.trusted = trusted or certificate.public_bytes(serialization.Encoding.PEM)
@@ -120,7 +125,7 @@ class Authority:
             (directory / CERTIFICATE).read_bytes() != trusted
         ):
             write(directory / CERTIFICATE, trusted)
-        return cls(*current, trusted)
+        return cls(directory / KEY, *current, trusted)
 
     @classmethod
     def begin_replacement(cls, directory: Path, lifetime: timedelta = AUTHORITY_LIFETIME) -> None:
@@ -173,9 +178,17 @@ class Authority:
             .add_extension(_AUTHORITY_USAGE, critical=True)
             .sign(key, hashes.SHA256())
         )
-        made = cls(certificate, key)
+        made = cls(path, certificate, key)
         write(path, _key_pem(key) + made.trusted)
         return made
+
+    def require_valid(self) -> None:
+        """Make sure that a certificate of this authority can work now.
+
+        :raises AuthorityUnusable: when the authority has expired, or is not valid yet.
+        """
+        if problem := self.period.problem():
+            raise AuthorityUnusable(problem)
 
     def has_signed(self, certificate: x509.Certificate) -> bool:
         """Whether this authority has signed a certificate."""
@@ -212,6 +225,7 @@ class Authority:
         usages: list[x509.ObjectIdentifier],
         *extensions: x509.ExtensionType,
     ) -> Issued:
+        self.require_valid()
         key = ec.generate_private_key(ec.SECP256R1())
         builder = _builder(
             _named(name), self._certificate.subject, key.public_key(), lifetime
@@ -222,6 +236,12 @@ class Authority:
             builder = builder.add_extension(extension, critical=False)
         certificate = builder.sign(self._key, hashes.SHA256())
         return Issued(certificate.public_bytes(serialization.Encoding.PEM), _key_pem(key))
+
+
+def period_of(path: Path, certificate: x509.Certificate, *, is_authority: bool) -> Period:
+    """The time in which a certificate from the file ``path`` is valid."""
+    begin, end = certificate.not_valid_before_utc, certificate.not_valid_after_utc
+    return Period(path, begin.timestamp(), end.timestamp(), is_authority)
 
 
 def has_signed(authority: x509.Certificate, certificate: x509.Certificate) -> bool:

@@ -18,6 +18,7 @@ from service.certificates.authority import (
     now,
     write,
 )
+from service.certificates.checks import CertificateUnusable, Files, check, problem_of
 
 CERTIFICATE = "node.pem"
 KEY = "node.key"
@@ -34,13 +35,14 @@ def provide(
     lifetime: timedelta = NODE_LIFETIME,
     hosts: Iterable[str] = (),
 ) -> bool:
-    """Make sure that a directory contains a valid certificate for a node. A certificate is replaced
-    when less than a third of its lifetime remains, when another authority has signed it, or when
-    one of the hosts is missing. The new certificate keeps all hosts of the old one.
+    """Make sure that a directory contains a working certificate for a node. A certificate is
+    replaced when it does not work now, when less than a third of its lifetime remains, when another
+    authority has signed it, or when one of the hosts is missing. The new certificate keeps all
+    hosts of the old one.
 
     :param hosts: see :meth:`Authority.for_node`.
     :returns: whether there is a new certificate.
-    :raises AuthorityUnusable: when a file can't be written.
+    :raises AuthorityUnusable: when the authority is not valid now, or a file can't be written.
     """
     try:
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -52,11 +54,10 @@ def provide(
     known = hosts_of(present) if present is None or name_of(present) == name else set()
     if (
         present is not None
-        and (directory / KEY).exists()
         and authority.has_signed(present)
-        and name_of(present) == name
         and known.issuperset(hosts)
         and _is_fresh(present)
+        and not problem_in(directory, name)
     ):
         return False
     issued = authority.for_node(name, lifetime, sorted(known.union(hosts)))
@@ -64,6 +65,15 @@ def provide(
     write(directory / KEY, issued.key)
     write(directory / CERTIFICATE, issued.certificate)
     return True
+
+
+def problem_in(directory: Path, name: str) -> str:
+    """The reason why the files in a directory don't work for a node now; empty if they work."""
+    files = Files(directory / CERTIFICATE, directory / KEY, None, directory / AUTHORITY, name)
+    try:
+        return problem_of(check(files))
+    except CertificateUnusable as error:
+        return str(error)
 
 
 def forget(directory: Path) -> None:

@@ -9,10 +9,10 @@ from typing import Any, TypeVar
 
 import click
 from cryptography import x509
-from cryptography.x509.oid import ExtensionOID, NameOID
+from cryptography.x509.oid import ExtensionOID
 
 from kvorum.cli.commands import Group
-from kvorum.cli.console import output_option, print_result, say
+from kvorum.cli.console import FAILED, leave, output_option, print_result, say
 from service.addresses import NAME, NAME_RULE
 from service.certificates import folder
 from service.certificates.authority import (
@@ -24,6 +24,7 @@ from service.certificates.authority import (
     Authority,
     AuthorityUnusable,
     now,
+    period_of,
     write,
 )
 
@@ -104,12 +105,12 @@ def node(
 ) -> None:
     """Create or renew the certificates of nodes.
 
-    A certificate that is valid for more than a third of its lifetime stays as it is. So you can run
-    this command regularly, and then copy the directory of each node to the node.
+    A certificate stays as it is if it works, and more than a third of its lifetime remains. So you
+    can run this command regularly, and then copy the directory of each node to the node.
     """
     for name in names:
         _check_name(name)
-    authority = Authority.load(directory)
+    authority = _signing(directory)
     results, lines = [], []
     for name in names:
         place = directory / name
@@ -134,7 +135,7 @@ def client(name: str, directory: Path, days: float, output: str) -> None:
     A client certificate can't be used by a node.
     """
     _check_name(name)
-    issued = Authority.load(directory).for_client(name, _lifetime(days))
+    issued = _signing(directory).for_client(name, _lifetime(days))
     place = directory / "clients" / name
     place.mkdir(mode=0o700, parents=True, exist_ok=True)
     write(place / "client.key", issued.key)
@@ -151,7 +152,10 @@ def client(name: str, directory: Path, days: float, output: str) -> None:
 @tls.command(examples=["", "--dir /etc/kvorum-tls"])
 @output_option
 def show(directory: Path, output: str) -> None:
-    """Show all certificates in a directory, with their expiry dates, authorities and hosts."""
+    """Show all certificates in a directory, with their expiry dates, authorities and hosts.
+
+    The exit code is 1 if a certificate does not work now.
+    """
     found = sorted(directory.rglob("*.pem"))
     if not found:
         raise AuthorityUnusable(f"{directory} contains no certificates")
@@ -162,7 +166,8 @@ def show(directory: Path, output: str) -> None:
         for certificate in _certificates(path):
             end = certificate.not_valid_after_utc
             days = (end - now()) / _DAY
-            left = f"{days:.0f} days left" if days > 0 else "EXPIRED"
+            problem = _problem(path, certificate)
+            left = "EXPIRED" if days <= 0 else "UNUSABLE" if problem else f"{days:.0f} days left"
             name = _described(certificate)
             issuer = certificate.issuer.rfc4514_string().removeprefix("CN=")
             hosts = sorted(folder.hosts_of(certificate))
@@ -173,12 +178,16 @@ def show(directory: Path, output: str) -> None:
                     "file": str(path),
                     "issuer": issuer,
                     "hosts": hosts,
+                    "problem": problem,
                 }
             )
             if output != "json":
                 details = f"{path}  from {issuer}  {' '.join(hosts)}".rstrip()
                 click.echo(f"{name:<28} {end:%Y-%m-%d %H:%M} UTC  {left:<16} {details}")
     print_result(output, results)
+    if problems := dict.fromkeys(str(one["problem"]) for one in results if one["problem"]):
+        say("\n".join(problems))
+        leave(FAILED)
 
 
 @directory_option
@@ -227,14 +236,33 @@ def keep(places: tuple[str, ...], directory: Path, days: float, output: str) -> 
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     if not (directory / KEY).exists():
         Authority.create(directory)
-    pause = threading.Event()
+    pause, said = threading.Event(), ""
     while True:
         authority = Authority.load(directory)
-        for name, place in nodes.items():
+        if said != (said := authority.period.warning()) and said:
+            say(f"warning: {said}")
+        # This command outlasts a wrong clock, and an expired authority until it is replaced.
+        for name, place in () if authority.period.problem() else nodes.items():
             if folder.provide(authority, name, place, _lifetime(days)):
                 print_result(output, {"name": name, "directory": str(place)})
                 say(f"{name}: created a certificate in {place}")
         pause.wait(min(RENEW_SECONDS, _lifetime(days).total_seconds() / 10))
+
+
+def _signing(directory: Path) -> Authority:
+    """Load an authority that must sign now, and warn if it expires soon."""
+    authority = Authority.load(directory)
+    authority.require_valid()
+    if warning := authority.period.warning():
+        say(f"warning: {warning}")
+    return authority
+
+
+def _problem(path: Path, certificate: x509.Certificate) -> str:
+    """The reason why a certificate from a file does not work now; empty if it works."""
+    if path.name == folder.CERTIFICATE:
+        return folder.problem_in(path.parent, folder.name_of(_certificates(path)[0]))
+    return period_of(path, certificate, is_authority=path.name == CERTIFICATE).problem()
 
 
 def _outdated(directory: Path, pattern: str) -> str:
@@ -281,7 +309,7 @@ def _certificates(path: Path) -> list[x509.Certificate]:
 
 
 def _described(certificate: x509.Certificate) -> str:
-    name = str(certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)[0].value)
+    name = folder.name_of(certificate)
     oids = {extension.oid for extension in certificate.extensions}
     if ExtensionOID.BASIC_CONSTRAINTS in oids:
         return name

@@ -56,6 +56,7 @@ class Vitals(msgspec.Struct, frozen=True):
     :param silence_ms: the time since the last Raft message from a member, by the member's id. A
         leader reports its followers, and a follower reports its leader.
     :param matched: on the leader, the index of each follower's last confirmed entry, by id.
+    :param certificate_warnings: one sentence for each problem of the node's certificates.
     """
 
     at_ms: int
@@ -73,6 +74,7 @@ class Vitals(msgspec.Struct, frozen=True):
     applied_index: int = 0
     silence_ms: dict[str, int] = {}
     matched: dict[str, int] = {}
+    certificate_warnings: list[str] = []
 
 
 class Surveyed(msgspec.Struct, frozen=True):

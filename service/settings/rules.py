@@ -10,6 +10,7 @@ from tempfile import gettempdir
 
 from kvorum.addresses import WILDCARDS, Address, parse_address
 from service.addresses import parse_members
+from service.certificates.checks import Files
 from service.settings.node_name import host_name
 from service.settings.table import SETTINGS, Settings
 
@@ -69,6 +70,26 @@ def derive(settings: Settings) -> Settings:
         api_advertise=api,
         **files,
     )
+
+
+def peer_files(s: Settings) -> Files | None:
+    """The certificate for connections between nodes; None if the node uses none."""
+    if s.peer_tls == "off" or s.peer_tls_cert == Path():
+        return None
+    return Files(s.peer_tls_cert, s.peer_tls_key, authority=s.peer_tls_ca, node=s.name)
+
+
+def https_files(s: Settings) -> Files | None:
+    """The certificate for HTTPS; None without HTTPS. If it is also the certificate for connections
+    between nodes, it must pass the same checks.
+    """
+    if not s.api_tls_bind:
+        return None
+    files = Files(s.api_tls_cert, s.api_tls_key)
+    if (own := peer_files(s)) and own.certificate == files.certificate:
+        files = own._replace(key=files.key)
+    clients = None if s.api_tls_client_ca == Path() else s.api_tls_client_ca
+    return files._replace(client_authority=clients)
 
 
 def _reachable(bind: str, host: str) -> str:

@@ -447,16 +447,6 @@ class Settings:
         return parse_targets(self.join)
 
     @property
-    def https_files(self) -> tuple[Path, Path, Path | None] | None:
-        """The certificate and the key for HTTPS, and the certificate of the authority for clients.
-        None if the node does not use HTTPS.
-        """
-        if not self.api_tls_bind:
-            return None
-        authority = None if self.api_tls_client_ca == Path() else self.api_tls_client_ca
-        return self.api_tls_cert, self.api_tls_key, authority
-
-    @property
     def raft_values(self) -> dict[str, int]:
         """The arguments for the Raft library's configuration. The times are multiplied by
         ``time_scale`` and remain multiples of the Raft tick.

@@ -17,13 +17,14 @@ import signal
 import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from kvorum.addresses import Address
 from kvorum.errors import KvorumError
-from service.certificates.authority import KEY, RENEW_SECONDS, Authority
+from service.certificates.authority import KEY, RENEW_SECONDS, Authority, AuthorityUnusable
 from service.certificates.folder import provide, settings_of
 from service.settings import Settings, load, to_environ
 from service.supervisor.child import Child, describe_end
@@ -304,7 +305,8 @@ class LoopbackCluster:
             # If several signals are pending, the signal to stop may be handled first. So report
             # ended nodes even if this process must stop.
             stopping = self._stop_asked(RENEW_SECONDS)
-            self._provide_certificates()
+            with suppress(AuthorityUnusable):  # the nodes continue, and warn before the expiry
+                self._provide_certificates()
             known = set(self._told_dead)
             for name, child in self._nodes.items():
                 code = child.ended()

@@ -27,7 +27,6 @@ soon as the agent has started.
 import logging
 import os
 import signal
-import ssl
 import sys
 import time
 from collections.abc import Callable, Sequence
@@ -36,14 +35,12 @@ from typing import NamedTuple
 
 from kvorum.addresses import parse_address
 from service import logs, open_files
-from service.errors import SettingsInvalid
 from service.reloading import REPORT_VARIABLE, Live, Sources
 from service.settings import Settings, to_environ
 from service.settings.sources import PREFIX
 from service.supervisor.child import Child, describe_end, reap_strangers
 from service.supervisor.listening import accepts, require_free
 from service.supervisor.told import Told
-from service.worker.certificate import Files, load_context
 
 CLEAN = 0
 FAILED = 1
@@ -273,24 +270,6 @@ class Supervisor:
         reap_strangers(())
 
 
-def _check_certificate(settings: Settings) -> None:
-    """Check that the web workers will be able to use the certificate for HTTPS.
-
-    :raises SettingsInvalid: when a file can't be used.
-    """
-    if settings.https_files is None:
-        return
-    files = Files(*settings.https_files)
-    try:
-        load_context(files)
-    except OSError as error:  # ssl.SSLError is an OSError
-        reason = error.reason if isinstance(error, ssl.SSLError) else error.strerror
-        paths = [path for path in files if path is not None]
-        unreadable = [path for path in paths if not os.access(path, os.R_OK)]
-        used = ", ".join(map(str, unreadable or paths))
-        raise SettingsInvalid((f"HTTPS can't use the files {used}: {reason or error}",)) from error
-
-
 def run_node(sources: Sources) -> int:
     """Run a node in the foreground; the implementation of ``kvorum server``.
 
@@ -299,5 +278,4 @@ def run_node(sources: Sources) -> int:
     """
     settings = sources.read()
     logs.configure(settings.log_level, settings.log_format, settings.name)
-    _check_certificate(settings)
     return Supervisor(settings, sources).run()

@@ -2,24 +2,13 @@
 
 import logging
 import ssl
-from pathlib import Path
-from typing import Any, NamedTuple
+from functools import partial
+from typing import Any
 
-from service.file_versions import versions
+from service.certificates.checks import Files
+from service.certificates.watched import Watched
 
 log = logging.getLogger(__name__)
-
-
-class Files(NamedTuple):
-    """The files for HTTPS, in PEM format.
-
-    :ivar client_authority: the certificate of the authority that has signed the certificates of the
-        clients. If this is None, clients need no certificate.
-    """
-
-    certificate: Path
-    key: Path
-    client_authority: Path | None
 
 
 def load_context(files: Files, kind: type[ssl.SSLContext] = ssl.SSLContext) -> ssl.SSLContext:
@@ -43,31 +32,21 @@ class Certificate:
     """The certificate of a running server, which can be replaced without a restart."""
 
     def __init__(self, files: Files, kind: type[ssl.SSLContext] = ssl.SSLContext) -> None:
-        self._files = files
-        self._kind = kind
-        self._seen: object = None
+        self._watched = Watched(files, partial(load_context, kind=kind))
         self._context: ssl.SSLContext | None = None
-        self._problem = ""
         self.look()
 
     def look(self) -> None:
-        """Load the files if they have changed. If this fails, keep the present certificate and log
-        the problem once.
+        """Load the files if they have changed. If they don't work, keep the present certificate and
+        log the problem once.
         """
-        seen = versions(path for path in self._files if path is not None)
-        if seen == self._seen:
-            return
-        is_first = self._seen is None
-        try:
-            self._context = load_context(self._files, self._kind)
-        except OSError as error:
-            if self._problem != (told := str(error)):
-                self._problem = told
-                log.warning("HTTPS can't use the new certificate: %s", told)
-        else:
-            self._seen, self._problem = seen, ""
-            if not is_first:
+        earlier = self._watched.refusal
+        if (context := self._watched.look()) is not None:
+            if self._context is not None:
                 log.info("new HTTPS connections use the new certificate")
+            self._context = context
+        elif self._watched.refusal not in {"", earlier}:
+            log.warning("HTTPS can't use the new certificate: %s", self._watched.refusal)
 
     def protect(self, client: Any) -> Any:
         """Turn the socket of a new connection into one that uses TLS. The handshake takes place

@@ -35,7 +35,8 @@ from gevent.pool import Pool
 from gevent.server import StreamServer
 from gunicorn.workers.ggevent import GeventWorker
 
-from service.worker.certificate import Certificate, Files
+from service.certificates.checks import Files
+from service.worker.certificate import Certificate
 
 log = logging.getLogger(__name__)
 

@@ -8,6 +8,7 @@ import urllib.error
 import urllib.request
 import uuid
 from pathlib import Path
+from shutil import copytree
 
 import consul
 import consul_kv
@@ -81,6 +82,7 @@ def test_clients_with_certificates_and_tokens(tmp_path: Path, server: str) -> No
             [KVORUM, "healthcheck"], env=os.environ | node.environ, check=False
         )
         assert healthy.returncode == 0
+        _check_health_as_if_invited(node.environ, tmp_path)
         _use_programs(environ)
         _use_py_consul(environ, port)
         _use_consul_kv(environ)
@@ -155,6 +157,23 @@ def _is_ready(client: Client) -> bool:
         return False
 
 
+def _check_health_as_if_invited(environ: dict[str, str], directory: Path) -> None:
+    """The health check finds the port in a settings file, and the certificate of an invitation. The
+    node refuses the certificate that the check tries first.
+    """
+    copytree(directory / "tls/n1", directory / "invited/tls")
+    provide(Authority.create(directory / "invited"), "web", directory / "web")
+    (directory / "kvorum.toml").write_text(
+        f'api_http = false\napi_tls_bind = "{environ["KVORUM_API_TLS_BIND"]}"\n'
+        f'api_tls_cert = "{directory}/web/node.pem"\napi_tls_key = "{directory}/web/node.key"\n'
+    )
+    subprocess.run(
+        [KVORUM, "healthcheck", "--timeout", "60", "--config-file", directory / "kvorum.toml"],
+        env={"KVORUM_DATA_DIR": str(directory / "invited")},
+        check=True,
+    )
+
+
 def test_a_certificate_that_can_not_be_used_stops_the_start(tmp_path: Path) -> None:
     """The error names the files."""
     cluster = Cluster(
@@ -169,4 +188,4 @@ def test_a_certificate_that_can_not_be_used_stops_the_start(tmp_path: Path) -> N
     node = cluster.nodes[0]
     node.start()
     assert node.wait() == 2
-    assert f"HTTPS can't use the files {tmp_path}/none.pem, {tmp_path}/none.key" in node.log()
+    assert f"api_tls_cert: {tmp_path}/none.pem can't be read" in node.log()

@@ -1,7 +1,10 @@
 """``kvorum healthcheck``: asks the local node whether it runs, or whether it is ready."""
 
 import os
+from collections.abc import Iterator, Mapping
+from contextlib import closing
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
+from pathlib import Path
 
 import click
 
@@ -19,7 +22,14 @@ _REASON_CHARACTERS_MAX = 500
     "--addr",
     "address",
     metavar="HOST:PORT",
-    help="The address of the node. Default: the local one (KVORUM_API_BIND, or 127.0.0.1:8500).",
+    help="The address of the node. Default: the local one (api_bind, or 127.0.0.1:8500).",
+)
+@click.option(
+    "--config-file",
+    metavar="FILE",
+    envvar="KVORUM_CONFIG_FILE",
+    type=click.Path(path_type=Path),
+    help="The TOML file with the settings of the local node. Default: KVORUM_CONFIG_FILE.",
 )
 @click.option(
     "--ready",
@@ -35,49 +45,87 @@ _REASON_CHARACTERS_MAX = 500
     help="Seconds to wait for the response.",
 )
 @output_option
-def healthcheck(address: str | None, ready: bool, seconds: float, output: str) -> None:
+def healthcheck(
+    address: str | None, config_file: Path | None, ready: bool, seconds: float, output: str
+) -> None:
     """Check the local node. The exit code is 0 if the node is healthy, and 1 if not."""
+    settings = _settings(config_file)
     needs_tls = (
-        os.environ.get("KVORUM_API_HTTP", "") in NO
-        if address is None
-        else address.startswith("https://")
+        settings.get("api_http", "") in NO if address is None else address.startswith("https://")
     )
-    bound = os.environ.get("KVORUM_API_TLS_BIND" if needs_tls else "KVORUM_API_BIND")
+    bound = settings.get("api_tls_bind" if needs_tls else "api_bind")
     target = _target(address or bound or f"127.0.0.1:{API_PORT}")
     path = "/readyz" if ready else "/livez"
-    connect = _connect_with_tls if needs_tls else HTTPConnection
-    connection = connect(target.host, target.port, timeout=seconds)
     try:
-        connection.request("GET", path)
-        answer = connection.getresponse()
-        text = answer.read(_REASON_CHARACTERS_MAX).decode("utf-8", "replace").strip()
+        if needs_tls:
+            status, text = _get_with_tls(target, path, seconds, settings)
+        else:
+            status, text = _get(HTTPConnection(*target, timeout=seconds), path)
     except (OSError, HTTPException) as error:
         healthy, result = False, str(error) or type(error).__name__
     else:
-        healthy, result = answer.status == 200, f"{answer.status} {text}"
-    finally:
-        connection.close()
+        healthy, result = status == 200, f"{status} {text}"
     say(f"{path} of {target}: {result}")
     print_result(output, {"healthy": healthy, "result": result})
     leave(0 if healthy else FAILED)
 
 
-def _connect_with_tls(host: str, port: int, timeout: float) -> HTTPConnection:
-    """Prepare a connection to a local node that accepts only HTTPS. There is no need to verify the
-    certificate of the node, because this command sends no secrets. The node may want a certificate,
-    so show the certificate of the node itself.
+def _settings(file: Path | None) -> dict[str, str]:
+    """The settings of the local node, from the environment and from its settings file."""
+    found = {}
+    if file is not None:
+        import tomllib  # noqa: PLC0415 - containers need no file, and run this command often
+
+        try:
+            found = {name: str(value) for name, value in tomllib.loads(file.read_text()).items()}
+        except ValueError as error:
+            raise click.UsageError(f"{file} is not a valid settings file: {error}") from error
+    return found | {
+        name.removeprefix("KVORUM_").lower(): value
+        for name, value in os.environ.items()
+        if name.startswith("KVORUM_") and value
+    }
+
+
+def _get(connection: HTTPConnection, path: str) -> tuple[int, str]:
+    with closing(connection):
+        connection.request("GET", path)
+        answer = connection.getresponse()
+        return answer.status, answer.read(_REASON_CHARACTERS_MAX).decode("utf-8", "replace").strip()
+
+
+def _get_with_tls(
+    target: Address, path: str, seconds: float, settings: Mapping[str, str]
+) -> tuple[int, str]:
+    """Ask a node that accepts only HTTPS. There is no need to verify the certificate of the node,
+    because this command sends no secrets. The node may want a certificate of a certain authority,
+    so try each certificate on this machine.
     """
     import ssl  # noqa: PLC0415 - slow to import, and few nodes accept only HTTPS
 
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname = False
-    context.verify_mode = ssl.CERT_NONE
-    for prefix in ("KVORUM_API_TLS", "KVORUM_PEER_TLS"):
-        certificate, key = os.environ.get(f"{prefix}_CERT"), os.environ.get(f"{prefix}_KEY")
-        if certificate and key:
-            context.load_cert_chain(certificate, key)
-            break
-    return HTTPSConnection(host, port, timeout=timeout, context=context)
+    failures = []
+    for files in (*_certificates(settings), None):
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
+        try:
+            if files is not None:
+                context.load_cert_chain(*files, password="")
+            return _get(HTTPSConnection(*target, timeout=seconds, context=context), path)
+        except (ssl.SSLError, ConnectionError) as error:
+            failures.append(error)
+    raise failures[0]
+
+
+def _certificates(settings: Mapping[str, str]) -> Iterator[tuple[str, str]]:
+    """The readable certificates and keys of a client, of the node, and of its invitation."""
+    data = Path(settings.get("data_dir", "kvorum-data")).absolute()
+    places = [
+        (settings.get(f"{kind}_cert", ""), settings.get(f"{kind}_key", ""))
+        for kind in ("client", "peer_tls", "api_tls")
+    ]
+    places += [(f"{data}{end}/node.pem", f"{data}{end}/node.key") for end in ("-tls", "/tls")]
+    return (files for files in places if all(os.access(file, os.R_OK) for file in files))
 
 
 def _target(text: str) -> Address:

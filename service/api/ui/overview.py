@@ -162,6 +162,8 @@ class Overview:
         for one in responding:
             if one.vitals and one.vitals.disk_free_bytes < DISK_FREE_BYTES_MIN:
                 yield problems.low_disk(one.name, one.vitals.disk_free_bytes)
+            for warning in one.vitals.certificate_warnings if one.vitals else ():
+                yield problems.certificate(one.name, warning)
         yield from map(problems.wrong_address, self._survey.warnings)
         yield from map(problems.wrong_clock, self._survey.clock_warnings)
         versions = {one.vitals.version if one.vitals else "an older version" for one in responding}

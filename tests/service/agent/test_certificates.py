@@ -91,13 +91,6 @@ def test_an_id_belongs_to_one_name(
     assert not may_send((), "new")
 
 
-def test_unusable_files_are_named(directory: Path) -> None:
-    """The node does not start with them."""
-    (directory / "node.pem").unlink()
-    with pytest.raises(SettingsInvalid, match=r"peer_tls_cert .*node.pem.*No such file"):
-        Certificates(settings(directory))
-
-
 def test_without_tls(tmp_path: Path) -> None:
     """An open cluster needs no certificates."""
     assert Certificates(settings(tmp_path, peer_tls="off")).security is None

@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import ssl
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any
 
@@ -295,6 +296,32 @@ def test_a_server_that_refuses_counts_as_missing() -> None:
         return node.waiting_for
 
     assert run(scenario()) == "waiting for n2 to form the cluster"
+
+
+@pytest.mark.parametrize(
+    ("attribute", "value", "text"),
+    [
+        ("verify_message", "certificate has expired", "refuses its certificate: certificate has"),
+        ("reason", "TLSV1_ALERT_UNKNOWN_CA", "the TLS handshake fails: unknown ca"),
+    ],
+)
+def test_a_tls_error_is_named(attribute: str, value: str, text: str) -> None:
+    """A node that waits for another member says why it can't connect to this member."""
+
+    async def call(*_: object) -> tuple[int, bytes]:
+        cause = ssl.SSLError()
+        setattr(cause, attribute, value)
+        raise ConnectionError from cause
+
+    async def scenario() -> str:
+        node = Network().start("n1")
+        node._call = call
+        task = asyncio.create_task(node.find())
+        await rounds()
+        task.cancel()
+        return node.waiting_for
+
+    assert text in run(scenario()).partition("to form the cluster (n2: ")[2]
 
 
 def test_what_a_node_tells() -> None:

@@ -200,3 +200,12 @@ def test_older_and_newer_agents() -> None:
     assert report.read({}) == report.NodeReport()
     assert report.read({"name": "n1", "surprise": [1]}).name == "n1"
     assert set(msgspec.to_builtins(report.NodeReport())) >= {"peers", "members", "numbers"}
+
+
+def test_warnings_about_certificates_are_reported(tmp_path: Path) -> None:
+    """They reach ``/readyz``, ``kvorum status`` and the overview of the other nodes."""
+    found = reporter(tmp_path)
+    found.certificate_warnings = lambda: ["it expires; renew it"]
+    assert found.describe()["warnings"] == ["it expires; renew it"]
+    assert found.vitals("http://n1").certificate_warnings == ["it expires; renew it"]
+    found.machine.store.close()

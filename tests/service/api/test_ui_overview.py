@@ -51,6 +51,12 @@ def seen_by_b(silent: str = "", **changes: dict[str, Any]) -> Overview:
         ("", {"c": {"term": 8, "leader": None}}, "The nodes are choosing a leader.", "election"),
         ("", {"c": {"waits_for": "an upgrade"}}, "c is not ready.", "waiting"),
         ("", {"c": {"disk_free_bytes": 1}}, "The disk of c is nearly full.", "disk"),
+        (
+            "",
+            {"c": {"certificate_warnings": ["it expires; renew it"]}},
+            "A certificate of c needs attention.",
+            "certificate",
+        ),
         ("", {"c": {"version": "2.0"}}, "The nodes run different versions.", "versions"),
     ],
 )

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from service.certificates import authority, folder
-from service.certificates.authority import now
+from service.certificates.authority import Authority, AuthorityUnusable, now
 
 Kvorum = Callable[..., Any]
 
@@ -35,7 +35,7 @@ def test_an_authority_and_its_certificates(kvorum: Kvorum, tmp_path: Path) -> No
 def test_an_expired_certificate_is_shown(kvorum: Kvorum, tmp_path: Path) -> None:
     """So that an operator finds it."""
     expired = timedelta(minutes=-1)
-    folder.provide(authority.Authority.create(tmp_path), "n1", tmp_path / "n1", expired)
+    folder.provide(Authority.create(tmp_path), "n1", tmp_path / "n1", expired)
     assert "EXPIRED" in kvorum("tls", "show", "--dir", str(tmp_path)).out
 
 
@@ -92,3 +92,28 @@ def test_keep_creates_and_renews(
     )
     assert ran.code == 130
     assert len(set(seen)) == 3
+
+
+@pytest.mark.parametrize(("days", "reason"), [(-3660, "expired on"), (1, "is not valid before")])
+def test_an_authority_signs_only_while_it_is_valid(
+    kvorum: Kvorum, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, days: int, reason: str
+) -> None:
+    """``keep`` continues to run, and signs again after the authority has been replaced."""
+    with monkeypatch.context() as patch:
+        patch.setattr(authority, "now", lambda: now() + timedelta(days=days))
+        invalid = Authority.create(tmp_path)
+    with pytest.raises(AuthorityUnusable, match=reason):
+        invalid.for_client("app")
+    for command in ("node n1", "client app", "show"):
+        ran = kvorum("tls", *command.split(), "--dir", str(tmp_path))
+        assert (ran.code, f"authority.pem {reason}" in ran.err) == (1, True)
+
+    def wait(_event: threading.Event, _seconds: float) -> None:
+        if (tmp_path / "n1").exists():
+            raise KeyboardInterrupt
+        Authority.begin_replacement(tmp_path)
+
+    monkeypatch.setattr(authority, "SETTLED_SECONDS", -1.0)
+    monkeypatch.setattr(threading.Event, "wait", wait)
+    assert reason in kvorum("tls", "keep", "--dir", str(tmp_path), f"n1={tmp_path}/n1").err
+    assert not folder.problem_in(tmp_path / "n1", "n1")

@@ -12,8 +12,9 @@ import gevent.ssl
 import pytest
 
 from service.certificates.authority import Authority
+from service.certificates.checks import Files
 from service.certificates.folder import provide
-from service.worker.certificate import Certificate, Files
+from service.worker.certificate import Certificate
 from service.worker.https import TlsSocket
 from service.worker.response import Complete
 from tests.service.worker.serving import GET, LAST, Application, Own, Stock, connected, receive_all

@@ -1,0 +1,212 @@
+"""Decides whether a certificate works. The tools that keep certificates, the start of a node and
+each reload all use :func:`check`.
+
+The check is a real TLS handshake in memory. So it accepts the same files as the other nodes do, and
+it needs no parser of its own.
+
+Problems have the form ``cause; remedy``. A text stays the same while its cause lasts, because nodes
+log each new text.
+"""
+
+import ssl
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from kvorum.errors import KvorumError
+
+WARNING_SECONDS = 14 * 86_400
+"""A warning begins this long before a certificate expires."""
+
+_RENEW = "renew it, for example with 'kvorum tls'"
+_REPLACE = "replace the authority, for example with 'kvorum tls replace'"
+# OpenSSL's numbers, for which Python has no names: the flag X509_V_FLAG_NO_CHECK_TIME, and errors.
+_ANY_TIME = 0x200000
+_WRONG_TIME = (9, 10)
+_UNKNOWN_AUTHORITY = (2, 7, 18, 19, 20, 21)
+_WRONG_PURPOSE = 26
+
+
+class CertificateUnusable(KvorumError):
+    """The files can't work at any time. The text names the file, the cause and the remedy."""
+
+
+class Files(NamedTuple):
+    """The PEM files of a certificate.
+
+    :ivar client_authority: for HTTPS, the authorities of the clients; None if clients need no
+        certificate.
+    :ivar authority: for the certificate of a node, the authorities of the cluster; otherwise None.
+    :ivar node: the name of this node.
+    """
+
+    certificate: Path
+    key: Path
+    client_authority: Path | None = None
+    authority: Path | None = None
+    node: str = ""
+
+    @property
+    def paths(self) -> list[Path]:
+        """All files."""
+        return [path for path in self if isinstance(path, Path)]
+
+
+class Period(NamedTuple):
+    """The time in which one certificate is valid, in seconds since 1970.
+
+    :ivar file: the file that contains the certificate.
+    """
+
+    file: Path
+    begin: float
+    end: float
+    is_authority: bool = False
+
+    def problem(self) -> str:
+        """The reason why the certificate is not valid now; empty if it is valid."""
+        if time.time() < self.begin:
+            return self._text("is not valid before", self.begin, "correct the clock, or ")
+        return self._text("expired on", self.end) if time.time() >= self.end else ""
+
+    def warning(self) -> str:
+        """The problem, or a warning if the certificate expires soon; otherwise empty."""
+        ends_soon = time.time() > self.end - WARNING_SECONDS
+        return self.problem() or (self._text("expires on", self.end) if ends_soon else "")
+
+    def _text(self, verb: str, moment: float, first_remedy: str = "") -> str:
+        what, remedy = ("authority", _REPLACE) if self.is_authority else ("certificate", _RENEW)
+        when = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(moment))
+        return f"the {what} in {self.file} {verb} {when}; {first_remedy}{remedy}"
+
+
+def problem_of(periods: list[Period]) -> str:
+    """The reason why the certificates from :func:`check` do not work now; empty if they work. An
+    authority comes first, because a new certificate would not solve its problem.
+    """
+    return next(filter(None, (period.problem() for period in reversed(periods))), "")
+
+
+def check(files: Files) -> list[Period]:
+    """Check everything that does not depend on the time: the key, the permitted uses, and for a
+    node also the authority and the name.
+
+    :returns: the periods of the certificate and of the authorities on which it depends. The files
+        work only within all of these periods; see :func:`problem_of`.
+    :raises CertificateUnusable: when the files can't work at any time.
+    """
+    try:
+        try:
+            own, *issuers = _shake_hands(files, 0)
+        except ssl.SSLCertVerificationError as error:
+            if error.verify_code not in _WRONG_TIME:
+                raise
+            own, *issuers = _shake_hands(files, _ANY_TIME)
+    except ssl.SSLError as error:
+        raise CertificateUnusable(_explain(files, error)) from error
+    if files.authority is not None:
+        _check_name(files, own)
+    periods = [_period(files.certificate, own, is_authority=False)]
+    periods += [_period(files.certificate, one) for one in issuers[:-1]]
+    periods += [_period(files.authority or files.certificate, one) for one in issuers[-1:]]
+    if files.client_authority is not None:
+        trusting = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        _trust(trusting, files.client_authority)
+        found = [_period(files.client_authority, one) for one in trusting.get_ca_certs()]
+        # One valid authority is enough, because such files often keep retired authorities.
+        periods += sorted(found, key=lambda one: (not one.problem(), one.end))[-1:]
+    return periods
+
+
+def _shake_hands(files: Files, flags: int) -> list[Mapping[str, Any]]:
+    """Let a server and a client that both have these files connect to each other.
+
+    :returns: the verified chain, from the certificate to its last authority.
+    """
+    server = _context(ssl.PROTOCOL_TLS_SERVER, files, flags)
+    client = _context(ssl.PROTOCOL_TLS_CLIENT, files, flags)
+    if files.authority is None:
+        # The authority of an HTTPS certificate is known only to the clients.
+        server.verify_mode = ssl.CERT_NONE
+        client.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
+    calling = client.wrap_bio(back, there)
+    called = server.wrap_bio(there, back, server_side=True)
+    for side in (calling, called) * 3:
+        with suppress(ssl.SSLWantReadError):
+            side.do_handshake()
+    inner = vars(calling)["_sslobj"]  # the public object has no chain before Python 3.13
+    chain = inner.get_verified_chain()
+    return [one.get_info() for one in chain]
+
+
+def _context(protocol: int, files: Files, flags: int) -> ssl.SSLContext:
+    context = ssl.SSLContext(protocol)
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_REQUIRED
+    context.verify_flags |= flags
+    _trust(ssl.SSLContext(protocol), files.certificate)  # names this file if it is the wrong one
+    _trust(context, files.authority or files.certificate)
+    try:
+        # The empty password keeps OpenSSL from asking for a password on the terminal.
+        context.load_cert_chain(files.certificate, files.key, password="")
+    except ssl.SSLError as error:
+        raise CertificateUnusable(
+            f"the key in {files.key} can't be used with the certificate in {files.certificate}"
+            f" ({error.reason or 'no key without a password'}); install a certificate together with"
+            " its own key"
+        ) from error
+    except OSError as error:
+        raise _unreadable(files.key, error) from error
+    return context
+
+
+def _trust(context: ssl.SSLContext, path: Path) -> None:
+    try:
+        context.load_verify_locations(path)
+    except ssl.SSLError as error:
+        raise CertificateUnusable(
+            f"{path} contains no valid certificate; install a certificate in PEM format"
+        ) from error
+    except OSError as error:
+        raise _unreadable(path, error) from error
+
+
+def _unreadable(path: Path, error: OSError) -> CertificateUnusable:
+    return CertificateUnusable(
+        f"{path} can't be read ({error.strerror}); check the path and the owner of the file"
+    )
+
+
+def _explain(files: Files, error: ssl.SSLError) -> str:
+    subject = f"the certificate in {files.certificate}"
+    code, reason = getattr(error, "verify_code", 0), getattr(error, "verify_message", error.reason)
+    if code == _WRONG_PURPOSE:
+        needed = "serverAuth and clientAuth" if files.authority else "serverAuth"
+        return f"{subject} is not permitted for this use; issue it with the key usage {needed}"
+    if code in _UNKNOWN_AUTHORITY and files.authority:
+        return (
+            f"{subject} does not come from an authority in {files.authority} ({reason}); put the"
+            " root authority into that file, and intermediate authorities after the certificate"
+        )
+    return f"{subject} fails a TLS handshake ({reason}); issue a new certificate"
+
+
+def _check_name(files: Files, certificate: Mapping[str, Any]) -> None:
+    """Check the name in the way of the other nodes (:func:`raft.transport.security.names_of`)."""
+    names = [value for kind, value in certificate.get("subjectAltName", ()) if kind == "DNS"]
+    common = dict(part for parts in certificate["subject"] for part in parts).get("commonName")
+    names = [common] if common in names else names
+    if files.node not in names:
+        raise CertificateUnusable(
+            f"the certificate in {files.certificate} is for {', '.join(names) or 'no node'}, not"
+            f" for {files.node}; issue it with exactly {files.node} as its common name and as a DNS"
+            " name"
+        )
+
+
+def _period(file: Path, certificate: Mapping[str, Any], *, is_authority: bool = True) -> Period:
+    begin, end = (ssl.cert_time_to_seconds(certificate[name]) for name in ("notBefore", "notAfter"))
+    return Period(file, begin, end, is_authority)
