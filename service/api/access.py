@@ -3,15 +3,17 @@ worker's endpoints check permissions, read the state with the requested consiste
 writes.
 """
 
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
 from msgspec import structs
 
 from service.api.acl.permissions import Permissions
+from service.api.acl.recheck import check_again
 from service.api.acl.resolver import Resolver
 from service.api.blocking import Blocking
-from service.api.consistency import Freshness, contact, effective, evaluate
+from service.api.consistency import Freshness, contact, effective, evaluate, has_lost_contact
 from service.api.errors import REASON, RequestRefused
 from service.api.http import Environ, Headers
 from service.api.params import Params
@@ -62,6 +64,9 @@ class Access:
         """
         if params.available or params.max_stale_ms:
             result, local = evaluate(self._backend, params, partial(self._read, query, params))
+            if params.index and has_lost_contact(self._backend, params):
+                # The mode and the maximum age apply to the moment of the response.
+                return self.read(query, replace(params, index=0))
             return structs.replace(result, local=local)
         if params.index:
             return self._read(query, params, Freshness(not params.stale, params.consistent))
@@ -78,13 +83,20 @@ class Access:
 
     def _read(self, query: Query, params: Params, freshness: Freshness) -> Result:
         if params.index:
-            return self.blocking.wait(query, params.index, params.wait_seconds, freshness)
+            return self.blocking.wait(
+                query,
+                params.index,
+                params.wait_seconds,
+                freshness,
+                needs_leader=not params.accepts_old_data,
+            )
         return self.reads.read(query, **freshness._asdict())
 
     def headers(self, result: Result, params: Params) -> Headers:
         """The headers of the response to a query."""
         if result.local is None:
-            headers = self.index_headers(result.index, params.stale)
+            lost = bool(params.index) and has_lost_contact(self._backend, params)
+            headers = self.index_headers(result.index, params.stale or lost)
         else:
             headers = self.index_headers(result.index, result.local) + effective(result.local)
         return [*headers, FILTERED] if result.filtered else headers
@@ -102,12 +114,19 @@ class Access:
 
 
 def read_body(environ: Environ, bytes_max: int, setting: str = "", in_consul: str = "") -> bytes:
-    """The whole body of a request, unchanged.
+    """The whole body of a request, unchanged. A body can arrive slowly, so the permissions that
+    the request has passed are checked again afterwards.
 
     :param setting: the setting that contains ``bytes_max``; empty if the limit is fixed.
     :param in_consul: Consul's name for the limit; empty if Consul has no limit for this request.
-    :raises RequestRefused: when the body is too long or incomplete.
+    :raises RequestRefused: when the body is too long or incomplete, or a permission has ended.
     """
+    body = _whole_body(environ, bytes_max, setting, in_consul)
+    check_again(environ)
+    return body
+
+
+def _whole_body(environ: Environ, bytes_max: int, setting: str, in_consul: str) -> bytes:
     stream = environ["wsgi.input"]
     if length := environ.get("CONTENT_LENGTH"):
         expected = int(length)

@@ -179,7 +179,7 @@ def create_app(backend: AgentClient, state: Reader, settings: Settings) -> Flask
         *leadership.routes(about),
         *check.routes(about),
         *openapi.routes(),
-        *overview.routes(about, services.access.permissions),
+        *overview.routes(about),
         *browse.routes(backend, services.access),
         *rights.routes(about, services.access),
         *validate.routes(services.access.permissions),

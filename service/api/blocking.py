@@ -13,6 +13,7 @@ as a query for events, is evaluated again after every change of the table that i
 
 After a reconnection to the agent, the worker evaluates all queries again. When the node opens
 another state file, restores an archive or stops, all waiting requests get a response at once.
+When the node is cut off, the requests that need a leader fail (:mod:`service.api.cut_off`).
 """
 
 import logging
@@ -26,6 +27,7 @@ from gevent.lock import BoundedSemaphore
 
 from service.api.acl.resolver import DENIED, FORBIDDEN
 from service.api.consistency import Freshness
+from service.api.cut_off import CutOffAlarm
 from service.api.errors import RequestRefused
 from service.api.interests import Interests
 from service.api.latch import Latch
@@ -94,6 +96,7 @@ class Blocking:
         three quarters of the allowed connections. At the limit, the client with the most waiting
         requests must give way: its further requests are refused with status 429. For a request of
         another client, one of its waiting requests gets its response early.
+    :ivar alarm: reports that the node is cut off. Streams of changes can subscribe to it too.
     """
 
     def __init__(self, backend: AgentClient, state: Reader, reads: StateReads, live: Live) -> None:
@@ -101,6 +104,7 @@ class Blocking:
         self._state = state
         self._reads = reads
         self._live = live
+        self.alarm = CutOffAlarm(backend)
         connections = connections_that_fit(live.now.connections_max)
         self._room = (
             live.now.connections_max
@@ -128,13 +132,23 @@ class Blocking:
         """The number of waiting requests."""
         return self._waiting
 
-    def wait(self, query: Query, index: int, wait_seconds: float, freshness: Freshness) -> Result:
+    def wait(
+        self,
+        query: Query,
+        index: int,
+        wait_seconds: float,
+        freshness: Freshness,
+        *,
+        needs_leader: bool = True,
+    ) -> Result:
         """Evaluate a query now and after each change, until the index of the result is higher than
         ``index``, or until ``wait_seconds`` have passed.
 
         :param freshness: how recent the result of the first evaluation must be.
+        :param needs_leader: if False, the request keeps waiting while the node is cut off.
         :returns: the latest result, even if nothing has changed.
-        :raises RequestRefused: when too many queries are waiting.
+        :raises RequestRefused: when too many queries are waiting, or the token lacks a permission.
+        :raises BackendError: when the first evaluation failed, or the node is cut off.
         """
         if self._quitting:
             return self._reads.read(query, **freshness._asdict())
@@ -150,15 +164,19 @@ class Blocking:
             first = self._reads.read(query, **freshness._asdict())
             if query.is_news(first.index, index):
                 return first
+            if needs_leader:
+                self.alarm.subscribe(waiter.answer.fail)
             waiter.answer.wait(wait_seconds * (1 + random.random() * JITTER_FRACTION))  # noqa: S311 - spreads load, guards nothing
-            if waiter.answer.ready:
-                return waiter.answer.value or group.latest or first
+            if waiter.answer.value is not None:
+                return _newer(waiter.answer.value, first)
             if query.kind in {Kind.KEY, Kind.SESSION}:
                 return self._reads.read(query, fresh=False)
             # Don't evaluate the query again. For a listing, this would be expensive, and the latest
             # known result is current, because every change updates it.
-            return group.latest or first
+            self._reads.check_token(query)  # a token can expire without any change of the state
+            return _newer(group.latest or first, first)
         finally:
+            self.alarm.unsubscribe(waiter.answer.fail)
             del self._waiters[greenlet]
             self._forget_client(waiter)
             self._unregister(group, waiter)
@@ -372,6 +390,13 @@ class Blocking:
                 self._backend.watch(on=False)
             except BackendError as error:
                 log.debug("the worker could not unsubscribe from key changes: %s", error)
+
+
+def _newer(shared: Result, own: Result) -> Result:
+    """Choose between a group's result and the first result of a request. The evaluation for the
+    group may have begun before the request arrived.
+    """
+    return shared if shared.applied >= own.applied else own
 
 
 def _overlaps(query: Query, deleted: Prefixes) -> bool:

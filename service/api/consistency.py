@@ -24,6 +24,11 @@ AVAILABLE_SECONDS = 1.0
 leader, it takes about this long until an election begins.
 """
 
+SILENCE_MILLISECONDS = 1_000
+"""After this time without a message from the leader, the response to a blocking query no longer
+says that the leader has confirmed the result.
+"""
+
 NEVER_MILLISECONDS = 9_223_372_036_854
 """The number of milliseconds that a node reports as the time since its last contact with the leader
 if it had no contact yet. Go's ``time.Since`` returns this value for a time that was never set.
@@ -71,6 +76,12 @@ def contact(backend: AgentClient) -> Contact:
     return Contact(
         known, max(0, int((time.clock_gettime(time.CLOCK_BOOTTIME) - state.contact) * 1000))
     )
+
+
+def has_lost_contact(backend: AgentClient, params: Params) -> bool:
+    """Whether a result that was recent enough when a request began may be too old now."""
+    known, milliseconds = contact(backend)
+    return known == "false" or milliseconds > SILENCE_MILLISECONDS or _is_too_old(backend, params)
 
 
 def evaluate(

@@ -86,13 +86,12 @@ class KeyValue:
         return _one(result.row, self._access.headers(result, params), params, environ)
 
     def _get_cached(self, cache: "Cache", key: bytes, params: Params, environ: Environ) -> Answer:
-        if self._access.permissions.enabled and not self._access.permissions.local(environ).may(
-            READ, "key", key
-        ):
-            raise RequestRefused(FORBIDDEN, DENIED)
+        require = partial(self._access.permissions.require_local, environ, READ, "key", key)
+        require()
         found, headers = cache.read(
             key, parameters.max_age_seconds(environ), lambda: self._access.reads.read_one(key)
         )
+        require()  # the result may be newer than the permissions of the first check
         hit = len(headers) > 1
         return _one(
             found.row, self._access.index_headers(found.index, hit) + headers, params, environ

@@ -7,11 +7,13 @@ import logging
 import time
 from collections import deque
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from datetime import UTC, datetime
 
 from gevent.event import Event
 
 from service.api.errors import RequestRefused
+from service.errors import BackendError
 from service.ipc.client import AgentClient
 from service.ipc.protocol import Logged
 
@@ -68,7 +70,8 @@ class Monitoring:
 
     def follow(self, level: int, form: Format, is_over: Callable[[], bool]) -> Iterator[bytes]:
         """Stream all log lines from now on. The first element of the stream is empty, so that the
-        headers are sent at once. The stream ends when the node stops or the client disconnects.
+        headers are sent at once. The stream ends when the node stops, the client disconnects,
+        or the token loses its permission.
 
         :param is_over: returns whether the client has disconnected.
         :raises RequestRefused: when there are too many streams.
@@ -85,10 +88,10 @@ class Monitoring:
         self._followers.add(follower)
         self._ask()
         try:
-            yield b""
-            while not (self._backend.node_state.quitting or is_over()):
-                if piece := follower.take(LOOK_SECONDS):
-                    yield piece
+            with suppress(BackendError, RequestRefused):  # the permission has ended
+                yield b""
+                while not (self._backend.node_state.quitting or is_over()):
+                    yield follower.take(LOOK_SECONDS)
         finally:
             self._followers.discard(follower)
             self._ask()

@@ -76,6 +76,14 @@ class Params:
     max_stale_ms: float = 0.0
 
     @property
+    def accepts_old_data(self) -> bool:
+        """Whether the client has asked for a mode that works without a leader. A list of events
+        is a stale read even if the client has not asked for this.
+        """
+        asked = any(name in self.query for name in ("stale", "max_stale", "consistency"))
+        return asked and (self.stale or self.available)
+
+    @property
     def exact_keys(self) -> bool:
         """Whether a listing must keep the bytes of keys that are not UTF-8."""
         return "exact-keys" in self.query

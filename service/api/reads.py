@@ -233,6 +233,13 @@ class StateReads:
         except (StateUnreadable, TimeoutError) as error:
             raise unreadable(self._backend, error) from error
 
+    def check_token(self, query: Query) -> None:
+        """Refuse a query if its token no longer exists, or has expired."""
+        try:
+            self._granted(query.token)
+        except (StateUnreadable, TimeoutError) as error:
+            raise unreadable(self._backend, error) from error
+
     @property
     def leader_known(self) -> bool:
         """Whether this node knows a leader, so that a barrier will probably succeed."""

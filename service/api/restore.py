@@ -27,6 +27,7 @@ from kvorum.archive.msgpack import Unpacker
 from kvorum.archive.state_bin import Record
 from service.api import params as parameters
 from service.api.access import Access
+from service.api.acl.recheck import check_again
 from service.api.archived_acl import AclOfArchive
 from service.api.errors import RequestRefused
 from service.api.go import parse_duration
@@ -119,7 +120,8 @@ class Restoring:
                 raise RequestRejected(
                     f"the archive can't be written to the disk for verification: {error.strerror}"
                 ) from error
-            _Restore(self._backend, parts).carry_out(parameters.origin(environ))
+            restore = _Restore(self._backend, parts, partial(check_again, environ))
+            restore.carry_out(parameters.origin(environ))
         skipped = ", ".join(f"{count} {name}" for (_, name), count in sorted(parts.skipped.items()))
         log.info("restored an archive with %s; ignored: %s", parts.summary, skipped or "nothing")
         return 200, [(SKIPPED, skipped)] if skipped else [], b""
@@ -311,26 +313,32 @@ class Parts:
 
 
 class _Restore:
-    """Proposes the commands of one restore."""
+    """Proposes the commands of one restore.
 
-    def __init__(self, backend: AgentClient, parts: Parts) -> None:
+    :param check: checks the permission of the request again.
+    """
+
+    def __init__(self, backend: AgentClient, parts: Parts, check: Callable[[], None]) -> None:
+        self._check = check
         self._backend = backend
         self._parts = parts
 
     def carry_out(self, origin: Origin) -> None:
         """Propose all commands in order.
 
-        :raises RequestRefused: when another restore began in the meantime. In this case, the state
-            has not changed.
+        :raises RequestRefused: when another restore began in the meantime, or the permission has
+            ended. In these cases, the state has not changed.
         :raises BackendError: when a command failed. The outcome of the restore is unknown only if
             the outcome of the last command is unknown.
         """
         parts = self._parts
         commit = self._prepare_commit(origin)
         try:
+            self._check()
             self._step(encode(RestoreBegin(parts.id)), STEP_SECONDS_MAX)
             for part in parts.written():
                 self._step(part, STEP_SECONDS_MAX)
+            self._check()
         except OutcomeUnknown as error:
             self._abandon()
             raise RequestRejected(
@@ -339,7 +347,17 @@ class _Restore:
         except (BackendError, RequestRefused):
             self._abandon()
             raise
-        self._step(encode(commit), COMMIT_SECONDS_MAX)
+        self._step(encode(commit), COMMIT_SECONDS_MAX, self._abandon_unless_permitted)
+
+    def _abandon_unless_permitted(self) -> None:
+        """Prepare the repetition of the last command. Its first attempt may have replaced the ACL,
+        so a failed check does not show that the restore has failed. After the parts are removed,
+        the repeated command only reports whether an earlier attempt was applied.
+        """
+        try:
+            self._check()
+        except RequestRefused:
+            self._backend.propose(encode(RestoreAbandon(self._parts.id)))
 
     def _prepare_commit(self, origin: Origin) -> RestoreCommit:
         """Create the last command, or refuse the restore before any part is sent.
@@ -369,12 +387,19 @@ class _Restore:
             gevent.sleep(RETRY_SECONDS)
         return commit
 
-    def _step(self, command: bytes, timeout: float) -> None:
-        """Propose a command, and repeat the proposal while the outcome is unknown."""
+    def _step(
+        self, command: bytes, timeout: float, prepare: Callable[[], None] = lambda: None
+    ) -> None:
+        """Propose a command, and repeat the proposal while the outcome is unknown.
+
+        :param prepare: called before each repetition.
+        """
         deadline = time.monotonic() + timeout
         unknown: OutcomeUnknown | None = None
         while True:
             try:
+                if unknown is not None:
+                    prepare()
                 result = decode(self._backend.propose(command, timeout))
             except OutcomeUnknown as error:
                 unknown = error

@@ -18,6 +18,7 @@ from kvorum.archive.container import CONTENT_TYPE, Writer
 from service.api import archived_acl
 from service.api import params as parameters
 from service.api.access import Access
+from service.api.acl.recheck import check_again
 from service.api.consistency import evaluate
 from service.api.http import Environ
 from service.api.routing import Stream
@@ -64,6 +65,7 @@ class Saving:
         try:
             read = partial(self._access.reads.look, partial(_write, spool, self._may_tell_secrets))
             (heads, writer, left_out), local = evaluate(self._backend, params, read)
+            check_again(environ)  # here, so that a refusal closes the file
         except BaseException:
             spool.close()
             raise

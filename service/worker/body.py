@@ -34,7 +34,7 @@ _BARE_LF = re.compile(rb"(?<!\r)\n")
 
 class BodyBroken(OSError):
     """The body is incomplete or malformed. An application that reads the body as a stream gets this
-    error.
+    error. An application raises it to close the connection in the middle of a response.
     """
 
 

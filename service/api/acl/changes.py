@@ -6,6 +6,7 @@ no effect. The worker then checks and proposes the change again.
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
+from service.api.acl.recheck import check_again
 from service.api.errors import RequestRefused
 from service.api.params import origin
 from service.api.reads import Kind, Query, StateReads
@@ -59,6 +60,7 @@ class Changes:
         who = origin(environ, actor)
         for _ in range(ATTEMPTS):
             found: Everything = self._reads.read(Query(Kind.ACL), fresh=True).found
+            check_again(environ)  # the other request may have removed the permission
             builtin = _missing(found)
             for record in builtin:
                 found.add(record)

@@ -150,19 +150,20 @@ class Endpoints:
             ),
             None,
         )
-        headers = self._access.index_headers(result.index, params.stale)
+        headers = self._access.headers(result, params)
         if found is None or not secret:
             raise RequestRefused(FORBIDDEN, NOT_FOUND, tuple(headers))
         data = json(documents.token(found, result.found, secret))
         return OK, [JSON, *headers], pretty(data) if params.pretty else data
 
     def _read_token(self, environ: Environ, accessor: str) -> Answer:
-        may_write = self._access.permissions.for_read(environ).may(WRITE, "acl")
+        self._access.permissions.for_read(environ)  # refuse an unknown token before it waits
 
         def view(acl: Everything, _: Params) -> Any:
             found = acl.tokens.get(links.check_id(accessor, "token"))
             if found is None or is_expired(found):
                 return None
+            may_write = self._access.permissions.local(environ).may(WRITE, "acl")
             return documents.token(
                 found, acl, documents.shown_secret(found) if may_write else documents.HIDDEN
             )
@@ -352,9 +353,7 @@ class Endpoints:
     # -- shared parts --
 
     def _body(self, environ: Environ) -> bytes:
-        """Read the body of a request that may change the ACL. The caller must check the permission
-        again, because a token can lose its permission while a slow body arrives.
-        """
+        """Read the body of a request that may change the ACL."""
         self._access.permissions.require(environ, WRITE, "acl")
         return read_body(environ, BODY_BYTES_MAX)
 
@@ -372,7 +371,7 @@ class Endpoints:
             told = view(result.found, params)
         except RequestRefused as refused:
             raise RequestRefused(refused.status, refused.text, NO_INDEX) from None
-        headers = self._access.index_headers(result.index, params.stale)
+        headers = self._access.headers(result, params)
         if told is None:
             raise RequestRefused(FORBIDDEN, NOT_FOUND, tuple(headers))
         data = json(told)

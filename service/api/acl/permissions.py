@@ -10,13 +10,17 @@ Once the removal of a permission is acknowledged, no node grants this permission
 * For a read, the worker takes the permissions and the result from the same state. These permissions
   can be outdated only if the request accepts outdated results, for example with ``?stale``.
 
+Long requests and streams repeat their checks (:mod:`service.api.acl.recheck`).
+
 If access control is off, a check costs only one comparison.
 """
 
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Any, TypeVar
 
+from service.api.acl.recheck import check_and_record, rechecking
 from service.api.acl.resolver import DENIED, FORBIDDEN, Resolver
 from service.api.errors import RequestRefused
 from service.api.http import Environ
@@ -191,13 +195,13 @@ class Permissions:
         :raises RequestRefused: when the write is not permitted, or the token is unknown.
         :raises BackendError: when the barrier failed.
         """
-        return _checked(self.fresh(environ), level, resource, name)
+        return _require(self.fresh, environ, level, resource, name)
 
     def require_local(
         self, environ: Environ, level: str, resource: str, name: str | bytes = b""
     ) -> Authorizer:
         """Refuse a request that lacks a permission. The token is looked up with :meth:`local`."""
-        return _checked(self.local(environ), level, resource, name)
+        return _require(self.local, environ, level, resource, name)
 
     def for_read(self, environ: Environ) -> Authorizer:
         """Return the permissions of a read request, using :meth:`local`. If the request is
@@ -209,13 +213,15 @@ class Permissions:
             raise RequestRefused(refused.status, refused.text, NO_INDEX) from None
 
     def guard(self, route: Route) -> Route:
-        """Add the permission check to a route whose view does not check permissions itself."""
+        """Add the permission check to a route whose view does not check permissions itself. Let
+        every route repeat its checks.
+        """
         if route.path in OPEN | _ASKING or route.path.startswith(_ASKING_PREFIXES):
-            return route
+            return route._replace(view=rechecking(route.view))
         needs = next(
             (needed for path, needed in _GUARDED.items() if route.path.startswith(path)), None
         )
-        return route._replace(view=self._guarded(route.view, needs))
+        return route._replace(view=rechecking(self._guarded(route.view, needs)))
 
     def require_management(self, environ: Environ, *, local: bool = False) -> None:
         """Refuse a request unless its token is a management token.
@@ -223,6 +229,9 @@ class Permissions:
         :param local: use this node's own state without a barrier, for requests that must work
             without a leader.
         """
+        check_and_record(environ, "management", partial(self._check_management, environ, local))
+
+    def _check_management(self, environ: Environ, local: bool) -> None:
         if not (self.enabled or local):
             self._confirm_that_it_is_off()
         who = self.local(environ) if local else self.fresh(environ)
@@ -240,21 +249,16 @@ class Permissions:
         self, view: Callable[[Environ], Any], needs: tuple[str, str, str] | None
     ) -> Callable[[Environ], Any]:
         def ask_first(environ: Environ) -> Any:
-            if not self.enabled:
-                return view(environ)
             reads_only = environ["REQUEST_METHOD"] == "GET"
             if needs is None:
                 self.require_management(environ, local=reads_only)
                 return view(environ)
             resource, to_read, to_write = needs
-            who = self.local(environ) if reads_only else self.fresh(environ)
-            if resource:
-                _checked(
-                    who,
-                    to_read if reads_only else to_write,
-                    resource,
-                    self._node if resource == "agent" else b"",
-                )
+            name = self._node if resource == "agent" else b""
+            if reads_only:
+                self.require_local(environ, to_read, resource, name)
+            else:
+                self.require(environ, to_write, resource, name)
             return view(environ)
 
         return ask_first
@@ -266,10 +270,22 @@ class Permissions:
             raise RequestRejected(str(error)) from error
 
 
-def _checked(who: Authorizer, level: str, resource: str, name: str | bytes) -> Authorizer:
-    if not who.may(level, resource, name):
-        raise RequestRefused(FORBIDDEN, DENIED)
-    return who
+def _require(
+    find: Callable[[Environ], Authorizer],
+    environ: Environ,
+    level: str,
+    resource: str,
+    name: str | bytes,
+) -> Authorizer:
+    """Check and record a permission. An empty ``resource`` accepts every known token."""
+
+    def check() -> Authorizer:
+        who = find(environ)
+        if resource and who is not EVERYTHING and not who.may(level, resource, name):
+            raise RequestRefused(FORBIDDEN, DENIED)
+        return who
+
+    return check_and_record(environ, (level, resource, name), check)
 
 
 def secret_of(environ: Environ) -> str:

@@ -11,6 +11,7 @@ import msgspec
 
 from kvorum.errors import UNKNOWN
 from service.api.access import Access, read_body
+from service.api.acl.resolver import FORBIDDEN
 from service.api.errors import OUTCOME, READ_METHODS, RequestRefused
 from service.api.http import Answer, Environ
 from service.api.params import parse
@@ -48,6 +49,8 @@ def routes(node: Node, access: Access) -> list[Route]:
                 *membership.problem(membership.MALFORMED, f"the body can't be used: {error}"),
             )
         except RequestRefused as refused:
+            if refused.status == FORBIDDEN:
+                raise
             return problem_answer(environ, *membership.problem(membership.MALFORMED, refused.text))
         return _ask(node, environ, wanted)
 

@@ -73,8 +73,7 @@ def _configure(node: Node, access: Access, environ: Environ) -> Answer:
     params = parameters.parse_for_write(environ["QUERY_STRING"])
     if params.datacenter and params.datacenter != node.settings.datacenter:
         raise RequestRefused(500, "No path to datacenter")
-    # Check before and after the body, because the permission can end while a slow body arrives.
-    access.permissions.require(environ, WRITE, "operator")
+    actor = access.permissions.require(environ, WRITE, "operator").accessor
     wanted = autopilot_body.parse(read_body(environ, BODY_BYTES_MAX))
     cas = None
     if "cas" in params.query:
@@ -82,7 +81,6 @@ def _configure(node: Node, access: Access, environ: Environ) -> Answer:
             cas = parse_uint64(params.query["cas"][0])
         except ValueError as error:
             raise RequestRefused(400, f"Bad request: Error parsing cas value: {error}") from None
-    actor = access.permissions.require(environ, WRITE, "operator").accessor
     result = decode(
         node.backend.propose(encode(SetAutopilot(wanted, cas, parameters.origin(environ, actor))))
     )

@@ -10,7 +10,6 @@ from typing import Any
 import gevent
 import msgspec
 
-from service.api.acl.permissions import Permissions
 from service.api.errors import RequestRefused
 from service.api.http import Environ
 from service.api.native import choice_of, query_route, text_of
@@ -20,7 +19,6 @@ from service.api.routes.node import Node
 from service.api.routing import Route, Stream
 from service.api.ui.overview import Overview
 from service.api.ui.preview import EFFECTS, preview
-from service.domain.acl.rules import READ
 from service.errors import BackendError
 from service.ipc.client import REQUEST_SECONDS_MAX
 from service.ipc.protocol import AskNews
@@ -40,7 +38,7 @@ _STREAM_HEADERS = (
 )
 
 
-def routes(node: Node, permissions: Permissions) -> list[Route]:
+def routes(node: Node) -> list[Route]:
     """The routes of this module."""
 
     def overview(_environ: Environ, _params: Params) -> dict[str, Any]:
@@ -54,7 +52,7 @@ def routes(node: Node, permissions: Permissions) -> list[Route]:
 
     return [
         query_route("/v1/cluster/overview", overview),
-        query_route("/v1/cluster/events", _Streams(node, permissions).open),
+        query_route("/v1/cluster/events", _Streams(node).open),
         query_route("/v1/cluster/preview", change),
     ]
 
@@ -64,18 +62,17 @@ class _Streams:
     lines. So nothing is queued for a slow client; such a client misses events instead.
     """
 
-    def __init__(self, node: Node, permissions: Permissions) -> None:
+    def __init__(self, node: Node) -> None:
         self._node = node
-        self._permissions = permissions
         self._count = 0
 
-    def open(self, environ: Environ, _params: Params) -> Stream:
+    def open(self, _environ: Environ, _params: Params) -> Stream:
         """Start a stream. It ends when the node stops, or the token loses its permission."""
         first = _news(self._node, 0, STEPS_KEPT)
         if self._count >= STREAMS_MAX:
             text = f"Too many requests follow the events; the limit is {STREAMS_MAX}."
             raise RequestRefused(429, text, (("Retry-After", "1"),))
-        return 200, list(_STREAM_HEADERS), self._counted(self._lines(environ, first))
+        return 200, list(_STREAM_HEADERS), self._counted(self._lines(first))
 
     def _counted(self, lines: Iterator[bytes]) -> Iterator[bytes]:
         self._count += 1
@@ -85,14 +82,13 @@ class _Streams:
         finally:
             self._count -= 1
 
-    def _lines(self, environ: Environ, news: News) -> Iterator[bytes]:
+    def _lines(self, news: News) -> Iterator[bytes]:
         node, due = self._node, 0.0
         while not node.backend.node_state.quitting:
             lines: list[dict[str, Any]] = []
             if news.events:
                 lines.append({"type": "raft", "events": [_flat(one) for one in news.events]})
             if news.survey:
-                self._permissions.require_local(environ, READ, "operator")
                 lines.append({"type": "overview", **_overview(node, news).document()})
                 due = time.monotonic() + OVERVIEW_SECONDS
             if lines:

@@ -1,0 +1,98 @@
+"""Repeats the permission checks of a request, because a token can lose its permission while the
+request is in progress.
+
+Every ``require`` method of :class:`~service.api.acl.permissions.Permissions` records its check in
+the request, even while access control is off. :func:`check_again` repeats the recorded checks.
+This happens without further code in a view:
+
+* after the body of a request has arrived (:func:`service.api.access.read_body`),
+* before the response to a GET, and
+* before each piece of a stream.
+
+A write that waits for anything else calls :func:`check_again` itself before it takes effect.
+"""
+
+import errno
+from collections.abc import Callable, Generator, Hashable, Iterator
+from contextlib import suppress
+from typing import TypeVar
+
+from service.api.errors import RequestRefused
+from service.api.http import Answer, Environ
+from service.api.routing import Stream
+from service.errors import BackendError
+from service.worker.body import BodyBroken
+
+_CHECKS = "kvorum.checks"
+
+Checked = TypeVar("Checked")
+View = Callable[[Environ], Answer | Stream]
+
+
+def check_and_record(environ: Environ, name: Hashable, check: Callable[[], Checked]) -> Checked:
+    """Run a check, and record it for :func:`check_again`.
+
+    :param name: the check replaces an earlier check with the same name.
+    :param check: raises :class:`RequestRefused` if the request lacks the permission.
+    """
+    result = check()
+    if _CHECKS in environ:
+        environ[_CHECKS][name] = check
+    return result
+
+
+def check_again(environ: Environ) -> None:
+    """Repeat all permission checks that the request has passed.
+
+    :raises RequestRefused: when the token has lost a permission, or no longer exists.
+    :raises BackendError: when a check needs a barrier, and the barrier failed.
+    """
+    if _CHECKS in environ:
+        for check in list(environ[_CHECKS].values()):
+            check()
+
+
+def rechecking(view: View) -> View:
+    """Let a view record its checks, and repeat them before its response sends data."""
+
+    def answer(request: Environ) -> Answer | Stream:
+        environ = {**request, _CHECKS: {}}
+        status, headers, body = view(environ)
+        if environ["REQUEST_METHOD"] == "GET":
+            check_again(environ)
+        if isinstance(body, bytes):
+            return status, headers, body
+        return status, headers, _checked_pieces(environ, body)
+
+    return answer
+
+
+def _checked_pieces(environ: Environ, pieces: Iterator[bytes]) -> Iterator[bytes]:
+    """Pass on the pieces of a stream while the request has its permissions. An idle stream yields
+    empty pieces, so that it is checked too.
+    """
+    try:
+        for number, piece in enumerate(pieces):
+            try:
+                check_again(environ)
+            except (RequestRefused, BackendError) as error:
+                yield from _end(pieces, error)
+                return
+            if piece or not number:
+                yield piece
+    finally:
+        if hasattr(pieces, "close"):
+            pieces.close()
+
+
+def _end(pieces: Iterator[bytes], error: Exception) -> Iterator[bytes]:
+    """Raise an error inside a stream. A stream that catches the error ends normally, and may yield
+    a last piece with the reason. Otherwise the connection is closed, so that the client can't
+    mistake a part of the response for the whole.
+    """
+    if isinstance(pieces, Generator):
+        with suppress(RequestRefused, BackendError):
+            with suppress(StopIteration):
+                yield pieces.throw(error)
+            return
+    raise BodyBroken(errno.ECONNRESET, str(error))  # web servers log no traceback for this number

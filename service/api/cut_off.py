@@ -1,0 +1,69 @@
+"""Tells waiting requests that this node no longer follows the cluster.
+
+A node that is cut off receives no changes, so its waiting clients would believe that nothing has
+changed. While any request waits, the worker therefore executes one barrier a second. A barrier
+passes only if a leader responds and this node has applied the leader's entries. So this test also
+detects an agent that hangs, and a node that receives heartbeats but can't store entries.
+"""
+
+import time
+from collections.abc import Callable
+
+import gevent
+
+from service.errors import BackendError, NoLeader
+from service.ipc.client import AgentClient
+
+PAUSE_SECONDS = 1.0
+CUT_OFF_SECONDS = 7.0
+"""How long barriers must fail before the waiting requests end. An election takes less time."""
+
+Listener = Callable[[NoLeader], None]
+
+
+class CutOffAlarm:
+    """Ends the blocking queries and streams of a worker when the node is cut off."""
+
+    def __init__(self, backend: AgentClient) -> None:
+        self._backend = backend
+        self._listeners: set[Listener] = set()
+        self._running = False
+
+    def subscribe(self, listener: Listener) -> None:
+        """Call ``listener`` once no barrier has passed for :data:`CUT_OFF_SECONDS`.
+
+        :param listener: gets the error for the client. It must not block.
+        """
+        self._listeners.add(listener)
+        if not self._running:
+            self._running = True
+            gevent.spawn_later(PAUSE_SECONDS, self._run)
+
+    def unsubscribe(self, listener: Listener) -> None:
+        """Remove a listener, if it is subscribed."""
+        self._listeners.discard(listener)
+
+    def _run(self) -> None:
+        try:
+            while self._listeners:
+                if error := self._confirm():
+                    listeners, self._listeners = self._listeners, set()
+                    for listener in listeners:
+                        listener(error)
+                gevent.sleep(PAUSE_SECONDS)
+        finally:
+            self._running = False
+
+    def _confirm(self) -> NoLeader | None:
+        """Repeat a barrier until it passes. Return the error if the time is over first."""
+        deadline = time.monotonic() + CUT_OFF_SECONDS
+        reason = ""
+        while (left := deadline - time.monotonic()) > 0:
+            try:
+                self._backend.barrier(left, lease=True)
+            except BackendError as error:
+                reason = error.reason if isinstance(error, NoLeader) else str(error)
+                gevent.sleep(min(PAUSE_SECONDS, max(0, deadline - time.monotonic())))
+            else:
+                return None
+        return NoLeader(self._backend.node_state.reason or reason)

@@ -1,0 +1,140 @@
+"""A waiting client learns that its node is cut off, and gets no result older than its request."""
+
+import time
+from typing import Any
+
+import gevent
+import gevent.event
+import pytest
+
+from service.api import cut_off
+from service.errors import NoLeader
+from tests.service.api.acl_keeper import Keeper
+
+FUTURE = "index=1000000&wait=60s"
+NEED_A_LEADER = (
+    "/v1/kv/a?",
+    "/v1/kv/a?consistent&",
+    "/v1/kv/a?consistency=default&",
+    "/v1/kv/?recurse&",
+    "/v1/kv/?keys&",
+    "/v1/session/list?",
+    "/v1/catalog/nodes?",
+    "/v1/health/state/any?",
+    "/v1/acl/tokens?",
+    "/v1/acl/token/self?",
+)
+
+
+def begin(worker: Any, uri: str, **headers: str) -> Any:
+    """Send a blocking query, and return when its first evaluation is over."""
+    reads, evaluated = worker.blocking._reads, gevent.event.Event()
+    original = reads.read
+
+    def read(*arguments: Any, **options: Any) -> Any:
+        result = original(*arguments, **options)
+        evaluated.set()
+        return result
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(reads, "read", read)
+        job = gevent.spawn(worker.call, "GET", uri, **headers)
+        assert evaluated.wait(30)
+    return job
+
+
+def lose_leader(worker: Any) -> None:
+    """Let the node report that it has heard no leader for five seconds."""
+    worker.agent.failing = "no-leader"
+    contact = time.clock_gettime(time.CLOCK_BOOTTIME) - 5
+    worker.agent.tell(leader_known=False, leading=False, contact=contact)
+    worker.until(lambda: not worker.client.node_state.leader_known)
+
+
+@pytest.mark.parametrize("fault", ["no leader", "the agent hangs", "the agent has ended"])
+def test_waiting_queries_end(acl: Keeper, monkeypatch: pytest.MonkeyPatch, fault: str) -> None:
+    """Every kind of query ends with Consul's error, unless the client accepts old data."""
+    worker = acl.worker
+    monkeypatch.setattr(cut_off, "PAUSE_SECONDS", 0.005)
+    uris = [uri + FUTURE for uri in NEED_A_LEADER] + ["/v1/event/list?index=1&wait=60s"]
+    ending = [begin(worker, uri, X_Consul_Token=acl.secret) for uri in uris]
+    staying = [
+        begin(worker, f"/v1/kv/a?{mode}&{FUTURE}", X_Consul_Token=acl.secret)
+        for mode in ("stale", "consistency=stale", "consistency=available")
+    ]
+    monkeypatch.setattr(cut_off, "CUT_OFF_SECONDS", 0.02)
+    if fault == "no leader":
+        lose_leader(worker)
+    elif fault == "the agent hangs":
+        worker.agent.mute = True
+    else:
+        worker.agent.stop()
+    worker.until(lambda: all(job.ready() for job in ending), 30)
+    assert {(job.value.status, job.value.body) for job in ending} == {(500, b"No cluster leader")}
+    assert worker.blocking.waiting == len(staying)
+    gevent.killall(staying)
+
+
+def test_an_election_ends_nothing(worker: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Barriers that fail for less than the limit raise no alarm."""
+    monkeypatch.setattr(cut_off, "PAUSE_SECONDS", 0.005)
+    monkeypatch.setattr(cut_off, "CUT_OFF_SECONDS", 600)
+    errors: list[NoLeader] = []
+    worker.blocking.alarm.subscribe(errors.append)
+    for failing in ("no-leader", ""):
+        worker.agent.failing = failing
+        worker.agent.frames.clear()
+        worker.until(lambda: len(worker.agent.frames) >= 3)
+    assert not errors
+    worker.blocking.alarm.unsubscribe(errors.append)
+    worker.until(lambda: not worker.blocking.alarm._running)
+
+
+@pytest.mark.parametrize(
+    ("mode", "consistency"), [("", None), ("consistent", None), ("consistency=available", "stale")]
+)
+def test_headers_describe_the_end_of_the_wait(
+    worker: Any, monkeypatch: pytest.MonkeyPatch, mode: str, consistency: str | None
+) -> None:
+    """A query that ends before the alarm does not claim that a leader has confirmed it."""
+    monkeypatch.setattr(cut_off, "CUT_OFF_SECONDS", 600)
+    worker.put("a")
+    job = begin(worker, f"/v1/kv/a?{mode}&{FUTURE}")
+    lose_leader(worker)
+    worker.fast.gone(job)
+    headers = job.get(timeout=30).headers
+    assert headers["X-Consul-Knownleader"] == "false"
+    assert int(headers["X-Consul-Lastcontact"]) >= 5000
+    assert headers.get("X-Kvorum-Consistency") == consistency
+
+
+@pytest.mark.parametrize("mode", ["stale", "consistency=available"])
+def test_the_maximum_age_applies_to_the_response(worker: Any, mode: str) -> None:
+    """A result that has become too old during the wait is not returned."""
+    worker.put("a")
+    job = begin(worker, f"/v1/kv/a?{mode}&max_stale=2s&{FUTURE}")
+    lose_leader(worker)
+    worker.fast.gone(job)
+    assert job.get(timeout=30).body == b"No cluster leader"
+
+
+@pytest.mark.parametrize("ending", ["time is over", "client has gone", "worker stops"])
+def test_a_shared_result_is_not_older_than_the_request(worker: Any, ending: str) -> None:
+    """A slow evaluation for other clients can't hide a write that preceded the request."""
+    reads, uri = worker.blocking._reads, "/v1/kv/?keys&index=1000000&wait="
+    other = begin(worker, uri + "60s")
+    (group,) = worker.blocking._groups.values()
+    worker.put("a")
+    worker.until(lambda: group.latest is not None and not group.evaluating)
+    old, go = group.latest, gevent.event.Event()
+    reads.local = lambda _: go.wait() and old
+    worker.put("b")
+    job = begin(worker, uri + ("1ms" if ending == "time is over" else "60s"))
+    if ending == "client has gone":
+        worker.fast.gone(job)
+    elif ending == "worker stops":
+        worker.fast.release()
+        go.set()
+    assert job.get(timeout=30).body == b'["a","b"]'
+    other.kill()
+    go.set()

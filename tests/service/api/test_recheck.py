@@ -1,0 +1,199 @@
+"""A token that loses its permission during a long request or a stream has no power left."""
+
+import io
+import json
+import time
+from collections.abc import Callable
+from contextlib import closing
+from typing import Any
+
+import gevent
+import pytest
+
+from service.api.acl import resolver
+from service.domain import commands
+from service.domain.levels import FEATURE_LEVEL
+from service.errors import OutcomeUnknown
+from service.ipc import protocol
+from service.worker.body import BodyBroken
+from tests.service.api.acl_keeper import Keeper
+from tests.service.api.test_cut_off import FUTURE, begin
+
+MANAGER = 'acl = "write"\noperator = "write"\nagent_prefix "" { policy = "read" }'
+SNAPSHOT = "/v1/snapshot"
+
+
+class Doomed:
+    """A token with many permissions, which the test deletes."""
+
+    def __init__(self, acl: Keeper) -> None:
+        self._acl = acl
+        self._token = acl.token(MANAGER)
+        self.header = {"X_Consul_Token": self._token["SecretID"]}
+        acl.worker.agent.tell(level=FEATURE_LEVEL)
+        acl.worker.until(lambda: acl.worker.client.node_state.level == FEATURE_LEVEL)
+
+    def delete(self) -> None:
+        """Delete the token."""
+        assert self._acl.call("DELETE", f"/v1/acl/token/{self._token['AccessorID']}").status == 200
+
+    def delete_at(self, kind: type, *, lose: str = "") -> None:
+        """Delete the token just before the worker proposes the first command of a kind.
+
+        :param lose: "request" or "response": the part of this proposal that gets lost. If the
+            response gets lost, the token is deleted after the command.
+        """
+        client = self._acl.worker.client
+        propose = client.propose
+
+        def intercept(command: bytes, *rest: float) -> Any:
+            if not isinstance(commands.decode(commands.stamp(command, 1))[1], kind):
+                return propose(command, *rest)
+            client.propose = propose
+            if lose == "response":
+                propose(command, *rest)
+            self.delete()
+            if lose:
+                raise OutcomeUnknown("lost")
+            return propose(command, *rest)
+
+        client.propose = intercept
+
+
+@pytest.fixture
+def doomed(acl: Keeper) -> Doomed:
+    """A token that still exists."""
+    return Doomed(acl)
+
+
+def slowly(worker: Any, meanwhile: Callable[[], None]) -> Callable[..., Any]:
+    """Wrap the application, so that something happens while the body of a request arrives."""
+
+    class Body(io.BytesIO):
+        def read(self, count: int | None = -1) -> bytes:
+            if not self.tell():
+                meanwhile()
+            return super().read(count)
+
+    return lambda environ, start: worker.fast(
+        environ | {"wsgi.input": Body(environ["wsgi.input"].read())}, start
+    )
+
+
+@pytest.mark.parametrize(
+    ("method", "uri", "body"),
+    [
+        ("PUT", SNAPSHOT, b""),
+        ("POST", "/v1/cluster/acl", b'{"enabled": false}'),
+        ("POST", "/v1/cluster/members", b'{"name": "n2", "address": "http://127.0.0.1:1"}'),
+        ("PUT", "/v1/operator/autopilot/configuration", b"{}"),
+        ("PUT", "/v1/acl/token", b"{}"),
+    ],
+)
+def test_a_slow_body(acl: Keeper, doomed: Doomed, method: str, uri: str, body: bytes) -> None:
+    """After the deletion of the token, the request sends nothing to the agent."""
+    body = body or acl.call("GET", SNAPSHOT).body
+    worker = acl.worker
+
+    def delete() -> None:
+        doomed.delete()
+        worker.agent.frames.clear()
+
+    reply = worker.call(method, uri, body, app=slowly(worker, delete), **doomed.header)
+    assert (reply.status, reply.headers["X-Kvorum-Outcome"]) == (403, "rejected")
+    assert not worker.agent.received(protocol.AskMembers)
+    proposed = [one for frame in worker.agent.received(protocol.Propose) for one in frame.commands]
+    kinds = {type(commands.decode(commands.stamp(one, 1))[1]) for one in proposed}
+    assert kinds <= {commands.RestoreAbandon}
+
+
+def test_access_control_begins_during_an_upload(worker: Any) -> None:
+    """A request that needed no token when it began needs one when it takes effect."""
+    archive = worker.call("GET", SNAPSHOT).body
+    worker.put("a")
+    on = protocol.Configured({"acl_enabled": True, "acl_default_policy": "deny"})
+    app = slowly(worker, lambda: worker.client.on_configured(on))
+    assert worker.call("PUT", SNAPSHOT, archive, app=app).status == 403
+    assert worker.reader.get(b"a").row is not None
+
+
+@pytest.mark.parametrize(
+    ("kind", "lose", "status"),
+    [
+        (commands.RestorePart, "", 403),
+        (commands.RestoreCommit, "request", 500),
+        (commands.RestoreCommit, "response", 200),
+    ],
+)
+def test_a_restore_in_progress(
+    acl: Keeper, doomed: Doomed, kind: type, lose: str, status: int
+) -> None:
+    """The restore takes effect only if it did so before the deletion, and reports the truth."""
+    archive = acl.call("GET", SNAPSHOT).body
+    acl.put("/v1/kv/later", b"v")
+    doomed.delete_at(kind, lose=lose)
+    assert acl.worker.call("PUT", SNAPSHOT, archive, **doomed.header).status == status
+    assert acl.get("/v1/kv/later")[0] == (404 if status == 200 else 200)
+
+
+def test_a_change_of_the_acl_is_not_repeated(acl: Keeper, doomed: Doomed) -> None:
+    """A token can't create a successor by racing with its own deletion."""
+    doomed.delete_at(commands.AclChange)
+    assert acl.worker.call("PUT", "/v1/acl/token", b"{}", **doomed.header).status == 403
+
+
+def test_a_backup_at_a_node_that_lags(acl: Keeper, doomed: Doomed) -> None:
+    """The token is checked against the state after the barrier."""
+    client = acl.worker.client
+    barrier = client.barrier
+
+    def catch_up(**options: Any) -> Any:
+        client.barrier = barrier
+        doomed.delete()
+        return barrier(**options)
+
+    client.barrier = catch_up
+    assert acl.worker.call("GET", SNAPSHOT, **doomed.header).status == 403
+
+
+def test_a_download_breaks_off(acl: Keeper, doomed: Doomed) -> None:
+    """The client can't mistake the part that it has received for a complete backup."""
+    with closing(acl.worker.open("GET", SNAPSHOT, **doomed.header)) as pieces:
+        next(pieces)
+        doomed.delete()
+        with pytest.raises(BodyBroken):
+            next(pieces)
+
+
+@pytest.mark.parametrize("lines", [0, 1])
+def test_the_log_ends(acl: Keeper, doomed: Doomed, lines: int) -> None:
+    """The stream sends no further line, and also ends while it is idle."""
+    with closing(acl.worker.open("GET", "/v1/agent/monitor", **doomed.header)) as pieces:
+        next(pieces)
+        doomed.delete()
+        for _ in range(lines):
+            acl.worker.agent.send(protocol.Logged(30, 1, "raft", "secret"))
+        with gevent.Timeout(10):
+            assert next(pieces, None) is None
+
+
+def test_a_waiting_query_shows_no_secret(acl: Keeper) -> None:
+    """The permission to see secrets is read after the wait."""
+    token = acl.token('acl = "write"')
+    uri = f"/v1/acl/token/{acl.first['AccessorID']}?{FUTURE}"
+    job = begin(acl.worker, uri, X_Consul_Token=token["SecretID"])
+    weaker = {"Name": "p", "Rules": 'acl = "read"'}
+    assert acl.put(f"/v1/acl/policy/{token['Policies'][0]['ID']}", weaker)[0] == 200
+    acl.worker.fast.gone(job)
+    assert json.loads(job.get(timeout=30).body)["SecretID"] == "<hidden>"
+
+
+def test_a_token_expires_during_a_wait(acl: Keeper, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The listing is refused, although the state has not changed."""
+    wanted = {"Policies": acl.first["Policies"], "ExpirationTTL": "1h"}
+    secret = json.loads(acl.put("/v1/acl/token", wanted)[1])["SecretID"]
+    job = begin(acl.worker, f"/v1/kv/?keys&{FUTURE}", X_Consul_Token=secret)
+    later = time.time_ns() + 2 * 3600 * 10**9
+    monkeypatch.setattr(f"{resolver.__name__}.time.time_ns", lambda: later)
+    acl.worker.fast.gone(job)
+    assert job.get(timeout=30).status == 403
