@@ -25,6 +25,7 @@ from service.ipc.client import AgentClient
 from service.ipc.page import place_of
 from service.reloading import Live
 from service.store.reader import Reader
+from service.worker.body import NoRoom
 
 _LEADER_HEADERS: Headers = [("X-Consul-Knownleader", "true"), ("X-Consul-Lastcontact", "0")]
 
@@ -152,6 +153,8 @@ def _read(stream: Any, count: int) -> bytes:
     """
     try:
         found: bytes = stream.read(count)
+    except NoRoom as error:
+        raise RequestRefused(429, str(error), (("Retry-After", "1"),)) from None
     except OSError as error:
         raise RequestRefused(400, str(error)) from None
     return found

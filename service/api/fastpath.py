@@ -39,11 +39,13 @@ class FastPath:
     """The application for the web server.
 
     :param app: the complete application from :func:`service.api.app.create_app`.
+    :ivar directory: where the web server keeps responses that don't fit into its memory.
     """
 
     def __init__(self, app: Flask) -> None:
         self._app = app.wsgi_app
         services: Services = app.extensions[EXTENSION]
+        self.directory = services.live.now.data_dir
         self._kv = services.kv
         self._blocking = services.access.blocking
         self._permissions = services.access.permissions

@@ -17,6 +17,7 @@ PIECE_BYTES = 32 * 1024
 SIZE_LINE_BYTES_MAX = FIELD_BYTES_MAX
 SIZE_DIGITS_MAX = 16
 TRAILERS_BYTES_MAX = 16 * 1024
+NO_ROOM = "The node has no room for this request at the moment. Send fewer long requests at once."
 
 _TOKEN = rb"[!#$%&'*+\-.^_`|~0-9A-Za-z]+"
 _QUOTED = rb'"(?:[\t !#-\[\]-~\x80-\xff]|\\[\t -~\x80-\xff])*"'
@@ -36,6 +37,17 @@ class BodyBroken(OSError):
     """The body is incomplete or malformed. An application that reads the body as a stream gets this
     error. An application raises it to close the connection in the middle of a response.
     """
+
+    status = HTTPStatus.BAD_REQUEST
+
+
+class NoRoom(BodyBroken):
+    """The body can't be read, because the worker's buffers are full."""
+
+    status = HTTPStatus.TOO_MANY_REQUESTS
+
+    def __init__(self) -> None:
+        super().__init__(NO_ROOM)
 
 
 class Decoder(Protocol):
@@ -178,13 +190,22 @@ class Body(io.RawIOBase):
 
     :param begun: the part of the body that has already been decoded.
     :param receive: returns the next data from the client, or empty bytes at the end.
+    :param reserve: called with a number of bytes before the application reads that many more at
+        once than before. Both functions can raise :class:`NoRoom`.
     :ivar failed: whether the body can't be read to its end. In this case, it is unknown where the
         next request begins.
     """
 
-    def __init__(self, decoder: Decoder, begun: bytes, receive: Callable[[], bytes]) -> None:
+    def __init__(
+        self,
+        decoder: Decoder,
+        begun: bytes,
+        receive: Callable[[], bytes],
+        reserve: Callable[[int], None],
+    ) -> None:
         super().__init__()
         self.failed = False
+        self.reserve = reserve
         self._decoder = decoder
         self._decoded = memoryview(begun)
         self._receive = receive
@@ -196,7 +217,7 @@ class Body(io.RawIOBase):
 
     def stream(self) -> io.BufferedReader:
         """The stream for the application."""
-        return io.BufferedReader(self, PIECE_BYTES)
+        return _Stream(self)
 
     def readable(self) -> bool:
         """Always True."""
@@ -231,9 +252,10 @@ class Body(io.RawIOBase):
     def _next(self) -> bytes:
         if self.failed:
             raise BodyBroken("the request's body can't be read")
+        self.failed = True  # unless data arrive
         data = self._receive()
+        self.failed = not data
         if not data:
-            self.failed = True
             if self._decoder.must_be_whole:
                 raise BodyBroken("the request's body ended early")
             return b""
@@ -242,3 +264,22 @@ class Body(io.RawIOBase):
         except Refused as refused:
             self.failed = True
             raise BodyBroken(f"the request's body is malformed: {refused}") from refused
+
+
+class _Stream(io.BufferedReader):
+    """Reserves room for the largest piece of a body that the application reads."""
+
+    def __init__(self, body: Body) -> None:
+        super().__init__(body, PIECE_BYTES)
+        self._body = body
+        self._reserved = 0
+
+    def read(self, size: int | None = -1, /) -> bytes:
+        if size is not None and size > self._reserved:
+            try:
+                self._body.reserve(size - self._reserved)
+            except NoRoom:
+                self._body.failed = True
+                raise
+            self._reserved = size
+        return super().read(size)

@@ -2,11 +2,17 @@
 
 Each connection has its own greenlet and I/O watchers, but no timers. :mod:`service.worker.watch`
 finds slow clients by the connection's state and the time of its last progress.
+
+Sending never blocks. The channel keeps what the kernel has not accepted, and sends it when the
+response is complete. At that time, the objects that made the response need no memory any longer.
+:mod:`service.worker.buffers` limits what all channels keep.
 """
 
 import logging
+import math
 import socket
 import time
+from collections.abc import Hashable
 from enum import IntEnum
 from http import HTTPStatus
 from typing import Any
@@ -15,6 +21,9 @@ import gevent
 import gevent.socket
 
 from service.worker.body import PIECE_BYTES
+from service.worker.buffers import COPIES, SMALL_BYTES, Buffers
+from service.worker.shared import client_of
+from service.worker.spool import Spool
 
 log = logging.getLogger(__name__)
 
@@ -59,13 +68,17 @@ class Channel:
     """
 
     __slots__ = (
+        "_buffers",
+        "_held",
         "_hub",
         "_io",
+        "_lingers",
         "_overdue",
         "_parked",
         "_readable",
         "_reads",
         "_sock",
+        "_unsent",
         "_writable",
         "greenlet",
         "since",
@@ -73,14 +86,17 @@ class Channel:
         "watched",
     )
 
-    def __init__(self, sock: Any) -> None:
+    def __init__(self, sock: Any, buffers: Buffers) -> None:
         self._sock = sock
+        self._buffers = buffers
+        self._held = 0
+        self._unsent: tuple[bytes | memoryview | Spool, ...] = ()
         # This class waits by itself, so it can bypass gevent's slower wrapper of a plain socket.
         self._io = getattr(sock, "_sock", sock) if type(sock) is gevent.socket.socket else sock
         self._hub: Any = gevent.get_hub()
         self._readable: Any = self._hub.loop.io(sock.fileno(), _READ)
         self._writable: Any = None
-        self._reads = self._parked = False
+        self._reads = self._parked = self._lingers = False
         self._overdue: HTTPStatus | None = None
         self.greenlet: Any = gevent.getcurrent()
         self.state = IDLE
@@ -92,6 +108,20 @@ class Channel:
         """The file descriptor."""
         number: int = self._sock.fileno()
         return number
+
+    @property
+    def client(self) -> str:
+        """The address of the client."""
+        return client_of(self.greenlet)
+
+    @property
+    def stalled_since(self) -> float:
+        """See :class:`service.worker.buffers.Holder`."""
+        return math.inf if self.state is ANSWERING else self.since
+
+    def drop(self) -> None:
+        """See :class:`service.worker.buffers.Holder`."""
+        self.cut(HTTPStatus.TOO_MANY_REQUESTS)
 
     def end_reading(self) -> None:
         """Stop reading from the client. Requests that have already arrived are still served."""
@@ -110,7 +140,32 @@ class Channel:
         except OSError as error:
             log.debug("the connection to a client was already closed: %s", error)
 
+    def _hold(self, size: int) -> bool:
+        """Count more bytes until :meth:`_release`. Return False if there is no room for them."""
+        self._held += size
+        if self._held > SMALL_BYTES:
+            return self._buffers.memory.hold(self, self._held)
+        self._buffers.memory.release(self)
+        return True
+
+    def _hold_file(self, file: Hashable, size: int) -> None:
+        """Count a file until :meth:`_release`. If there is no room, end the connection."""
+        self._held += 1  # so that the file is released
+        if not self._buffers.hold_file(self, file, size):
+            self._give_up()
+
+    def _release(self) -> None:
+        self._held = 0
+        self._buffers.release(self)
+
+    def _give_up(self) -> None:
+        """Discard the response, because there is no room for it. Further sending fails."""
+        self._unsent = (b" ",)
+        self._shut(socket.SHUT_RDWR)
+
     def _close(self) -> None:
+        self._unsent = ()
+        self._release()
         self._readable.close()
         if self._writable is not None:
             self._writable.close()
@@ -164,49 +219,87 @@ class Channel:
             self._readable.stop()
 
     def _send(self, data: bytes) -> None:
+        """Send data without waiting. :meth:`_flush` sends the rest, and reports errors."""
         try:
-            sent = self._io.send(data)
-        except BlockingIOError:
+            sent = 0 if self._unsent else self._io.send(data)
+        except OSError:
             sent = 0
-        except OSError as error:
-            raise ClientGone(str(error)) from error
         if sent < len(data):
-            self._send_rest(memoryview(data)[sent:])
+            self._keep(memoryview(data)[sent:])
 
-    def _send_rest(self, data: memoryview) -> None:
+    def _keep(self, rest: memoryview | Spool) -> None:
+        """Keep data for :meth:`_flush`: in memory if there is room, and otherwise in a file."""
+        if isinstance(rest, Spool):
+            self._unsent += (rest,)
+            self._hold_file(rest, len(rest))
+        elif self._buffers.has_room(len(rest)):
+            self._unsent += (bytes(rest),)
+            self._hold(len(rest))
+        else:
+            try:
+                spool = Spool(self._buffers.directory)
+                spool.write(rest)
+            except OSError as error:
+                log.debug("a response can't be written to a file: %s", error)
+                self._unsent += (bytes(rest),)
+                if not self._hold(len(rest)):
+                    self._give_up()
+            else:
+                self._keep(spool)
+
+    def _flush(self) -> None:
+        """Wait until all data are sent."""
         if self._writable is None:
             self._writable = self._hub.loop.io(self._sock.fileno(), _WRITE)
         before = self.state
         self.state, self.since = SENDING, time.monotonic()
-        while data:
-            self._hub.wait(self._writable)
-            try:
-                sent = self._io.send(data)
-            except BlockingIOError:
-                continue
-            except OSError as error:
-                raise ClientGone(str(error)) from error
-            self._credit(sent)
-            data = data[sent:]
-        self.state, self.since = before, time.monotonic()
+        for part in self._unsent:
+            offset = 0
+            while offset < len(part):
+                self._hub.wait(self._writable)
+                try:
+                    sent = self._io.send(
+                        part.read(offset) if isinstance(part, Spool) else memoryview(part)[offset:]
+                    )
+                except BlockingIOError:
+                    continue
+                except OSError as error:
+                    raise ClientGone(str(error)) from error
+                self._credit(sent)
+                offset += sent
+        self._unsent, self.state, self.since = (), before, time.monotonic()
+
+    def _send_piece(self, data: bytes) -> None:
+        """Send data that more data will follow, and wait until they are sent."""
+        try:
+            sent = 0 if self._unsent else self._io.send(data)
+        except OSError:
+            sent = 0
+        if sent < len(data):
+            self._unsent += (memoryview(data)[sent:],)
+            size = COPIES * len(data)
+            if not self._hold(size):
+                self._give_up()
+            self._flush()
+            self._hold(-size)
 
     def _send_last(self, data: bytes) -> bool:
-        """Send the last data, and tell the client that no more data will follow. Then wait until
-        the client closes the connection.
+        """Send the last data. The connection then ends with :meth:`_linger`.
 
         :returns: always False, because no further request may follow.
         """
-        self._overdue = None
-        try:
-            if data:
-                self._send(data)
-            self.state, self.since = ENDING, time.monotonic()
-            self._shut(socket.SHUT_WR)
-            while self._receive(PIECE_BYTES):
-                pass
-        except ClientGone as gone:
-            log.debug("a client has disconnected: %s", gone)
+        self._lingers = True
+        if data:
+            self._send(data)
         return False
+
+    def _linger(self) -> None:
+        """Tell the client that no more data will follow, and wait until it disconnects."""
+        self._overdue = None
+        self.state, self.since = ENDING, time.monotonic()
+        self._shut(socket.SHUT_WR)
+        while self._receive(PIECE_BYTES):
+            pass
 
     def _credit(self, count: int) -> None:
         """Give the client more time, because it has received or sent ``count`` bytes. The

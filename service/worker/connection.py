@@ -32,12 +32,13 @@ from typing import Any
 import gevent
 
 from service.worker import parser
-from service.worker.body import PIECE_BYTES, Body, BodyBroken, Decoder, decoder
+from service.worker.body import NO_ROOM, PIECE_BYTES, Body, BodyBroken, Decoder, NoRoom, decoder
+from service.worker.buffers import COPIES, HOLD_FILE
 from service.worker.channel import ANSWERING, BODY, HEAD, HEAD_BYTES, ClientGone
 from service.worker.parser import Fields, Head, Refused
 from service.worker.response import CONTINUE, FAILED, Complete, Response, refusal
 from service.worker.shared import Service
-from service.worker.short_path import ShortPathChannel
+from service.worker.short_path import SHORT_BYTES, ShortPathChannel
 
 log = logging.getLogger(__name__)
 
@@ -66,18 +67,36 @@ class Connection(ShortPathChannel):
     def serve(self) -> None:
         """Serve requests until the connection ends."""
         try:
-            while (head := self._next_head()) is not None and self._answer(head):
-                pass
-        except Refused as refused:
-            if refused.status != HTTPStatus.TOO_MANY_REQUESTS:  # these would fill the log
-                log.info("rejected a request with status %d: %s", refused.status, refused)
-            self._send_last(refusal(refused.status))
-        except ClientGone as gone:
+            keeps = True
+            while keeps:
+                try:
+                    keeps = self._answer(self._next_head())
+                except Refused as refused:
+                    if refused.status != HTTPStatus.TOO_MANY_REQUESTS:  # these would fill the log
+                        log.info("rejected a request with status %d: %s", refused.status, refused)
+                    keeps = self._send_last(refusal(refused.status))
+                if self._unsent:
+                    self._flush()
+                if self._held:
+                    self._release()
+            if self._lingers:
+                self._buffer = b""
+                self._linger()
+        except (ClientGone, Refused) as gone:
             log.debug("a client has disconnected: %s", gone)
         finally:
             if self.watched:
                 self._service.finished(self)
             self._close()
+
+    def drop(self) -> None:
+        """See :class:`service.worker.buffers.Holder`. A request that the application is handling
+        still gets its response, and stops waiting if it is a blocking query.
+        """
+        if self.state is not ANSWERING:
+            super().drop()
+        elif gone := getattr(self._service.application, "gone", None):
+            gone(self.greenlet)
 
     def give_way(self, *, refuse: bool) -> None:
         """End the connection after its next response.
@@ -128,6 +147,7 @@ class Connection(ShortPathChannel):
             if begun and gathered.find(b"\r\n\r\n", max(0, searched - 3)) >= 0:
                 return bytes(gathered)
             parser.check_beginning(gathered, searched)
+            self._require_room(len(gathered) - searched)
             searched = len(gathered)
             received = self._receive(HEAD_BYTES)
             if not received:
@@ -136,13 +156,23 @@ class Connection(ShortPathChannel):
                 return b""
             gathered += received
 
-    def _answer(self, raw: bytes) -> bool:
+    def _require_room(self, size: int) -> None:
+        """Count more bytes of a request, or refuse the request."""
+        if not self._hold(size):
+            raise Refused(HTTPStatus.TOO_MANY_REQUESTS, NO_ROOM)
+
+    def _answer(self, raw: bytes | None) -> bool:
         """Serve a request.
 
-        :param raw: the request line and the headers, before they are parsed.
+        :param raw: the request line and the headers, before they are parsed; None if there is no
+            further request.
         :returns: whether another request may follow on the connection.
         """
+        if raw is None:
+            return False
         self.state, self.since = ANSWERING, time.monotonic()
+        if (size := len(raw) + len(self._buffer)) > SHORT_BYTES:
+            self._require_room(COPIES * size)
         service = self._service
         recalled, self._recalled = self._recalled, None
         if service.admit is not None:
@@ -186,11 +216,13 @@ class Connection(ShortPathChannel):
             log.exception("a request failed")
             return self._send_last(FAILED)
         self._send(data)
+        if answer.spool is not None:
+            self._keep(answer.spool)
         return keeps or self._end(head)
 
     def _answer_wsgi(self, head: Head, body: bytes | Body) -> bool:
         service = self._service
-        response = Response(head, service.date, self._send, self._is_last)
+        response = Response(head, service.date, self._send_piece, self._send, self._is_last)
         stream = io.BytesIO(body) if isinstance(body, bytes) else body.stream()
         try:
             pieces = service.application(self._make_environ(head, stream), response.start_response)
@@ -204,7 +236,7 @@ class Connection(ShortPathChannel):
         except BodyBroken as broken:
             if response.started:
                 return False
-            raise Refused(HTTPStatus.BAD_REQUEST, str(broken)) from broken
+            raise Refused(broken.status, str(broken)) from broken
         except Exception:
             log.exception("a request failed")
             # If a part of the response was already sent, don't send an error response, because the
@@ -214,6 +246,8 @@ class Connection(ShortPathChannel):
             return response.keeps or self._end(head)
         if not response.keeps:
             return self._send_last(b"")
+        if self._unsent:
+            self._flush()
         if not body.discard():
             return False
         self._buffer = body.rest
@@ -245,6 +279,7 @@ class Connection(ShortPathChannel):
             "SERVER_PROTOCOL": f"HTTP/1.{head.minor}",
             "wsgi.input": stream,
             "gunicorn.socket": self._sock,
+            HOLD_FILE: self._hold_file,
         }
 
     # -- bodies --
@@ -253,7 +288,7 @@ class Connection(ShortPathChannel):
         """Return the body of a request: as bytes if it is short, and otherwise as a stream."""
         fields = head.fields
         if fields.expects and head.minor:
-            self._send(CONTINUE)
+            self._send_piece(CONTINUE)
         length = fields.length
         if length is None and not fields.chunked:
             return b""
@@ -270,7 +305,7 @@ class Connection(ShortPathChannel):
         found = decoder(fields)
         begun, self._buffer = found.feed(self._buffer), b""
         if not fields.chunked and (fields.length or 0) > WHOLE_BODY_BYTES_MAX:
-            return Body(found, begun, self._receive_body)
+            return Body(found, begun, self._receive_more, self._reserve)
         return self._gather(found, begun)
 
     def _gather(self, found: Decoder, begun: bytes) -> bytes | Body:
@@ -278,6 +313,7 @@ class Connection(ShortPathChannel):
         while not found.done and len(gathered) <= WHOLE_BODY_BYTES_MAX:
             data = self._receive_body()
             if data:
+                self._require_room(COPIES * len(data))
                 gathered += found.feed(data)
                 continue
             if self._overdue:
@@ -286,9 +322,24 @@ class Connection(ShortPathChannel):
                 raise Refused(HTTPStatus.BAD_REQUEST, "the request's body ended early")
             break
         if not found.done:
-            return Body(found, bytes(gathered), self._receive_body)
+            return Body(found, bytes(gathered), self._receive_more, self._reserve)
         self._buffer = found.rest
         return bytes(gathered)
+
+    def _reserve(self, size: int) -> None:
+        """Wait for room, because the application wants to read ``size`` bytes of a body at once."""
+        granted = size <= WHOLE_BODY_BYTES_MAX or self._buffers.await_room(self, COPIES * size)
+        if not (granted and self._hold(COPIES * size)):
+            self.give_way(refuse=False)
+            raise NoRoom
+
+    def _receive_more(self) -> bytes:
+        """Like :meth:`_receive_body`, for a body that the application reads."""
+        data = self._receive_body()
+        if not data and self._overdue is HTTPStatus.TOO_MANY_REQUESTS:
+            self.give_way(refuse=False)
+            raise NoRoom
+        return data
 
     def _receive_body(self) -> bytes:
         """Return the next data of a body. Return empty bytes if the client has closed the

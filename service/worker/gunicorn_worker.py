@@ -7,11 +7,13 @@ The setting ``worker_connections`` limits the number of open connections. Above 
 queue.
 """
 
+import socket
 from typing import Any
 
 import gevent
 from gunicorn.http.wsgi import base_environ
 
+from service.worker.buffers import Buffers
 from service.worker.channel import State
 from service.worker.connection import Connection
 from service.worker.drain import DrainingWorker
@@ -20,6 +22,10 @@ from service.worker.shared import Service
 from service.worker.shares import Shares
 from service.worker.watch import Watch
 
+UNSENT_BYTES_MAX = 128 * 1024
+"""The most unsent bytes that the kernel keeps for a connection. By default it keeps megabytes,
+which count towards a container's memory but not towards the limit of the worker's buffers.
+"""
 _INTERRUPTED = (State.IDLE, State.HEAD, State.ENDING)
 
 
@@ -36,7 +42,10 @@ class Worker(DrainingWorker):
             environ=environ,
             is_last=self.is_last,
             finished=self._watch.finished,
+            buffers=Buffers(getattr(self.wsgi, "directory", None)),
         )
+        for sock in self.sockets:  # the connections inherit the option
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, UNSENT_BYTES_MAX)
         # Read the addresses of the listening sockets now. They are still needed for open
         # connections after the sockets have been closed.
         self._names = {id(sock): server_environ(sock.getsockname()) for sock in self.sockets}

@@ -15,6 +15,7 @@ from typing import Any
 from gunicorn import SERVER
 
 from service.worker.parser import Head
+from service.worker.spool import Spool
 
 Headers = list[tuple[str, str]]
 ExcInfo = tuple[type[BaseException], BaseException, TracebackType] | tuple[None, None, None]
@@ -92,15 +93,17 @@ class Complete:
 
     :param status: the status code with the reason phrase, such as ``200 OK``.
     :param headers: all headers, including ``Content-Length``.
+    :ivar spool: the body if it is in a file; otherwise None. The sender must send it after the
+        result of :meth:`to_bytes`. Such a response must not be cached.
     :ivar status: the status code with the reason phrase, as bytes.
     :ivar lines: the encoded header lines.
     :raises AnswerInvalid: when clients could misinterpret a header.
     """
 
-    __slots__ = ("body", "lines", "status")
+    __slots__ = ("body", "lines", "spool", "status")
 
-    def __init__(self, status: str, headers: Headers, body: bytes) -> None:
-        self.body = body
+    def __init__(self, status: str, headers: Headers, body: bytes | Spool) -> None:
+        self.body, self.spool = (b"", body) if isinstance(body, Spool) else (body, None)
         self.status = status.encode("latin-1")
         lines = "".join([f"{name}: {value}\r\n" for name, value in headers])
         if lines.count("\n") != len(headers) or lines.count("\r") != len(headers):
@@ -117,7 +120,7 @@ class Complete:
         faster than creating a response. ``new`` is not checked, so it must not come from a client.
         """
         copy = object.__new__(Complete)
-        copy.body, copy.status = self.body, self.status
+        copy.body, copy.spool, copy.status = self.body, None, self.status
         copy.lines = self.lines.replace(old, new, 1)
         return copy
 
@@ -156,7 +159,8 @@ class Response:
     """Sends the response of a WSGI application (PEP 3333).
 
     :param request: the request.
-    :param send: sends bytes to the client.
+    :param send: sends bytes to the client, and waits until they are sent.
+    :param send_end: sends the end of the response, and does not wait.
     :param is_last: returns whether the server must close the connection after this response, even
         if the client wants to keep it open. This function is called when the headers are sent.
     :ivar started: whether any part of the response was sent.
@@ -165,13 +169,19 @@ class Response:
     """
 
     def __init__(
-        self, request: Head, date: Date, send: Callable[[bytes], None], is_last: Callable[[], bool]
+        self,
+        request: Head,
+        date: Date,
+        send: Callable[[bytes], None],
+        send_end: Callable[[bytes], None],
+        is_last: Callable[[], bool],
     ) -> None:
         self.started = False
         self.keeps = request.keeps
         self._request = request
         self._date = date
         self._send = send
+        self._send_end = send_end
         self._is_last = is_last
         self._status = ""
         self._headers: Headers = []
@@ -220,6 +230,8 @@ class Response:
         if not isinstance(data, bytes):
             raise AnswerInvalid("the body must be of type bytes")
         piece = self._framed(data)
+        if self._sent == self._length:
+            self._send = self._send_end
         if self.started:
             if piece:
                 self._send(piece)
@@ -236,6 +248,7 @@ class Response:
         self._finish(b"")
 
     def _finish(self, piece: bytes) -> None:
+        self._send = self._send_end
         if self._chunked:
             piece += b"0\r\n\r\n"
         if not self.started:

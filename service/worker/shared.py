@@ -4,6 +4,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from service.worker.buffers import Buffers
 from service.worker.response import Complete, Date
 
 
@@ -24,6 +25,7 @@ class Service:
     is_last: Callable[[], bool]
     finished: Callable[[Any], None] = lambda _: None
     date: Date = field(default_factory=Date)
+    buffers: Buffers = field(default_factory=Buffers)
     fast: Callable[[str, str, Mapping[str, str], bytes, Any], Complete | None] | None = None
     recall: Callable[[bytes], Any] | None = None
     take: Callable[[bytes, Any], Any] | None = None

@@ -24,6 +24,7 @@ from typing import Any, Protocol
 
 from gevent import getcurrent
 
+from service.worker.buffers import COPIES, SMALL_BYTES
 from service.worker.channel import ANSWERING, HEAD_BYTES, IDLE, Channel
 from service.worker.response import FAILED, Complete
 from service.worker.shared import Service
@@ -31,6 +32,8 @@ from service.worker.shared import Service
 log = logging.getLogger(__name__)
 
 PENDING = object()
+SHORT_BYTES = SMALL_BYTES // COPIES
+"""A request of this size does not count towards the limit of the worker's buffers."""
 
 Step = Callable[[], bytes | None]
 """Work for the greenlet. A step returns the data of a request, None to wait for the next request,
@@ -61,7 +64,7 @@ class ShortPathChannel(Channel):
     __slots__ = ("_recalled", "_request", "_service", "_step")
 
     def __init__(self, service: Service, sock: Any) -> None:
-        super().__init__(sock)
+        super().__init__(sock, service.buffers)
         self._service = service
         self._request = b""
         self._recalled: Any = None
@@ -87,9 +90,9 @@ class ShortPathChannel(Channel):
                 return data
         return b""
 
-    def _end_with(self, data: bytes) -> bytes:
-        self._send_last(data)
-        return b""
+    def _send_rest(self) -> None:
+        self._flush()
+        self._release()
 
     # -- in callbacks, which must not block --
 
@@ -113,7 +116,10 @@ class ShortPathChannel(Channel):
             # Further data must not wake the greenlet, because responses must keep their order.
             self._parked = False
             self._request, self.state, self.since = data, ANSWERING, monotonic()
-            self._consult(service.take, data, self)
+            if len(data) <= SHORT_BYTES or self._hold(COPIES * len(data)):
+                self._consult(service.take, data, self)
+            else:
+                self._consult(lambda: None)  # the greenlet refuses the request
 
     def _consult(self, function: Callable[..., Any], *arguments: Any) -> None:
         """Call a function of the application, and act on its result."""
@@ -121,11 +127,13 @@ class ShortPathChannel(Channel):
             result = function(*arguments)
         except Exception:
             log.exception("a request failed")
-            self._hand_over(partial(self._end_with, FAILED))
+            self._end_with(FAILED)
             return
         if result is PENDING:
             return
         request, self._request = self._request, b""
+        if self._held:
+            self._release()
         if isinstance(result, Complete):
             self._respond(result)
         else:
@@ -135,9 +143,7 @@ class ShortPathChannel(Channel):
     def _respond(self, response: Complete) -> None:
         service = self._service
         if service.is_last():
-            self._hand_over(
-                partial(self._end_with, response.to_bytes(service.date, 1, keeps=False))
-            )
+            self._end_with(response.to_bytes(service.date, 1, keeps=False))
             return
         data = response.to_bytes(service.date, 1, keeps=True)
         try:
@@ -145,11 +151,16 @@ class ShortPathChannel(Channel):
         except OSError:
             sent = 0  # the greenlet tries again, and handles the error
         if sent < len(data):
-            self._hand_over(partial(self._send_rest, memoryview(data)[sent:]))
+            self._keep(memoryview(data)[sent:])
+            self._hand_over(self._send_rest)
             return
         self._parked, self.state, self.since = True, IDLE, monotonic()
         if not self._reads:
             self._start_reading()
+
+    def _end_with(self, data: bytes) -> None:
+        self._send_last(data)
+        self._hand_over(lambda: b"")
 
     def _hand_over(self, step: Step) -> None:
         """Let the greenlet continue with a step."""

@@ -1,0 +1,216 @@
+"""Limits the bytes that a worker keeps for its clients: requests, and responses that a client has
+not read yet.
+
+Each connection reports what it keeps, unless this is less than :data:`SMALL_BYTES`. So short
+requests and responses are served at every limit. The worker avoids the limit in two ways:
+
+* A long body is read only when there is room for all of it. Until then, the request waits.
+* A response that does not fit waits in a file. The files have a limit of their own.
+
+If a limit is exceeded nevertheless, the client that keeps the most bytes loses connections. So one
+client can use all the room while no other client needs it, but it can't keep others out.
+"""
+
+import logging
+import math
+import time
+from collections import Counter
+from collections.abc import Hashable
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Protocol
+
+from gevent.event import Event
+
+log = logging.getLogger(__name__)
+
+MEMORY_BYTES_MAX = 24 * 1024 * 1024
+FILE_BYTES_MAX = 1024 * 1024 * 1024
+SMALL_BYTES = 4 * 1024
+COPIES = 2
+"""A request is in memory this many times: as it arrived, and decoded or as a command."""
+WAIT_SECONDS_MAX = 10.0
+"""The longest time that a body waits for room."""
+UPLOAD_SECONDS = 2.0
+"""While other bodies wait for room, a body may take this long to arrive."""
+HOLD_FILE = "kvorum.hold_file"
+"""The name of a function in WSGI's environment. The application calls it with a file and its size
+in bytes if the response is sent from this file.
+"""
+_LOOK_SECONDS = 0.5
+_REMIND_SECONDS = 60.0
+
+
+class Holder(Protocol):
+    """Keeps bytes for a client."""
+
+    @property
+    def client(self) -> str:
+        """The address of the client."""
+
+    @property
+    def stalled_since(self) -> float:
+        """The time of the client's last progress; infinite if the holder waits for the worker."""
+
+    def drop(self) -> None:
+        """Free the bytes as soon as possible. Never blocks."""
+
+
+class Budget:
+    """Counts the bytes of all holders, and keeps their sum within ``limit``."""
+
+    def __init__(self, limit: int) -> None:
+        self.limit = limit
+        self.total = 0
+        self._clients: dict[str, dict[Holder, int]] = {}
+        self._sums: Counter[str] = Counter()
+        self._told_at = -math.inf
+
+    def hold(self, holder: Holder, size: int) -> bool:
+        """Record that a holder now keeps ``size`` bytes. Above the limit, drop other holders.
+
+        A holder counts as at most a quarter of the limit, so that no single request or response is
+        too large.
+
+        :returns: False if there is no room, so that this holder must end.
+        """
+        client, size = holder.client, min(size, self.limit // 4)
+        holders = self._clients.setdefault(client, {})
+        more, holders[holder] = size - holders.get(holder, 0), size
+        self._sums[client] += more
+        self.total += more
+        if self.total <= self.limit or more <= 0:
+            return True
+        greediest = self._make_room(holder)
+        # Other clients need not wait until the dropped requests have ended.
+        return self.total <= (self.limit if client == greediest else self.limit * 5 // 4)
+
+    def release(self, holder: Holder) -> None:
+        """Record that a holder keeps nothing."""
+        client = holder.client
+        holders = self._clients.get(client, {})
+        if size := holders.pop(holder, 0):
+            self.total -= size
+            self._sums[client] -= size
+            if not holders:
+                del self._clients[client], self._sums[client]
+
+    def _make_room(self, newcomer: Holder) -> str:
+        """Drop holders of the client that keeps the most, and return its address. Drop more than
+        necessary, so that the next holder need not search again.
+        """
+        ((client, _),) = self._sums.most_common(1)
+        holders, excess = self._clients[client], self.total - self.limit * 7 // 8
+        for holder in sorted(holders.keys() - {newcomer}, key=lambda one: one.stalled_since):
+            if excess <= 0:
+                break
+            excess -= holders[holder]
+            if holder.stalled_since < math.inf:  # it ends in the next turn of the event loop
+                self.release(holder)
+            holder.drop()
+        if (now := time.monotonic()) > self._told_at + _REMIND_SECONDS:
+            self._told_at = now
+            log.warning(
+                "requests and unread responses need more than %d bytes; the worker closes"
+                " connections of %s, which needs the most",
+                self.limit,
+                client,
+            )
+        return client
+
+
+@dataclass(eq=False)
+class _File:
+    """A file that counts once, even if several connections send it."""
+
+    client: str
+    senders: set[Holder] = field(default_factory=set)
+
+    @property
+    def stalled_since(self) -> float:
+        return max(sender.stalled_since for sender in self.senders)
+
+    def drop(self) -> None:
+        for sender in self.senders:
+            sender.drop()
+
+
+class Buffers:
+    """The buffers of a worker; see the module's docstring.
+
+    :param directory: the directory for files; None for the system's temporary directory.
+    """
+
+    def __init__(self, directory: Path | None = None) -> None:
+        self.directory = directory
+        self.memory = Budget(MEMORY_BYTES_MAX)
+        self.disk = Budget(FILE_BYTES_MAX)
+        self._files: dict[Hashable, _File] = {}
+        self._sent: dict[Holder, list[Hashable]] = {}
+        self._uploads: dict[Holder, tuple[int, float]] = {}  # the size, and since when
+        self._waiting: dict[Holder, tuple[int, Event]] = {}
+
+    def has_room(self, size: int) -> bool:
+        """Whether a response may wait in memory. Half of the limit stays free for requests."""
+        return size <= SMALL_BYTES or self.memory.total + size <= self.memory.limit // 2
+
+    def hold_file(self, holder: Holder, file: Hashable, size: int) -> bool:
+        """Record that a connection sends a file of ``size`` bytes; see :meth:`Budget.hold`."""
+        found = self._files.setdefault(file, _File(holder.client))
+        if holder not in found.senders:
+            found.senders.add(holder)
+            self._sent.setdefault(holder, []).append(file)
+        return self.disk.hold(found, size)
+
+    def await_room(self, holder: Holder, size: int) -> bool:
+        """Wait until a connection may read a body that needs ``size`` bytes.
+
+        :returns: False if there was no room within :data:`WAIT_SECONDS_MAX`.
+        """
+        granted, deadline = Event(), time.monotonic() + WAIT_SECONDS_MAX
+        self._uploads.pop(holder, None)
+        self._waiting[holder] = min(size, self.memory.limit // 4), granted
+        self._grant()
+        while not granted.wait(_LOOK_SECONDS) and time.monotonic() < deadline:
+            self._drop_slow_uploads()
+        return self._waiting.pop(holder, None) is None
+
+    def release(self, holder: Holder) -> None:
+        """Record that a connection keeps nothing any longer."""
+        self.memory.release(holder)
+        for file in self._sent.pop(holder, ()):
+            found = self._files[file]
+            found.senders.discard(holder)
+            if not found.senders:
+                self.disk.release(self._files.pop(file))
+        if self._uploads.pop(holder, None) and self._waiting:
+            self._grant()
+
+    def _uploading(self) -> Counter[str]:
+        """The room for bodies that each client has."""
+        sums: Counter[str] = Counter()
+        for holder, (size, _) in self._uploads.items():
+            sums[holder.client] += size
+        return sums
+
+    def _grant(self) -> None:
+        """Give room to waiting bodies, first to the clients that have the least. One client gets at
+        most half of the limit, so that another client rarely waits.
+        """
+        sums, limit = self._uploading(), self.memory.limit
+        for holder in sorted(self._waiting, key=lambda one: sums[one.client]):
+            size, granted = self._waiting[holder]
+            if sums[holder.client] + size > limit // 2 or sums.total() + size > limit * 3 // 4:
+                break
+            sums[holder.client] += size
+            self._uploads[holder] = size, time.monotonic()
+            del self._waiting[holder]
+            granted.set()
+
+    def _drop_slow_uploads(self) -> None:
+        """Drop the slow bodies of the client that has the most room."""
+        oldest = time.monotonic() - UPLOAD_SECONDS
+        for client, _ in self._uploading().most_common(1):
+            for holder, (_, since) in self._uploads.items():
+                if holder.client == client and since < oldest and holder.stalled_since < math.inf:
+                    holder.drop()

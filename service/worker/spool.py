@@ -1,0 +1,47 @@
+"""Keeps a long response in an unnamed file, so that it needs no memory until it is sent."""
+
+import errno
+import os
+import weakref
+from collections.abc import Iterator
+from pathlib import Path
+from tempfile import TemporaryFile
+
+PIECE_BYTES = 64 * 1024
+FREE_BYTES_MIN = 64 * 1024 * 1024
+"""Responses never use this last part of the disk, because the node needs it for its data."""
+
+
+class Spool:
+    """Bytes in a file. Several connections can send the same spool at the same time. The system
+    removes the file when no code refers to the spool any longer.
+
+    :param directory: the directory for the file; None for the system's temporary directory.
+    :raises OSError: when the file can't be created.
+    """
+
+    def __init__(self, directory: Path | None) -> None:
+        self._file = TemporaryFile(prefix="response-", suffix=".tmp", dir=directory)  # noqa: SIM115 - closed below
+        self._bytes = 0
+        weakref.finalize(self, self._file.raw.close)
+
+    def write(self, data: bytes | memoryview) -> None:
+        """Append data.
+
+        :raises OSError: when the data can't be written, or when the disk is almost full.
+        """
+        disk = os.fstatvfs(self._file.fileno())
+        if disk.f_bavail * disk.f_frsize < FREE_BYTES_MIN + len(data):
+            raise OSError(errno.ENOSPC, f"fewer than {FREE_BYTES_MIN} bytes would remain free")
+        self._bytes += self._file.write(data)
+        self._file.flush()
+
+    def read(self, offset: int) -> bytes:
+        """Return the piece that begins at ``offset``; empty at the end."""
+        return os.pread(self._file.fileno(), PIECE_BYTES, offset)
+
+    def __len__(self) -> int:
+        return self._bytes
+
+    def __iter__(self) -> Iterator[bytes]:
+        return map(self.read, range(0, self._bytes, PIECE_BYTES))
