@@ -28,7 +28,7 @@ from service.api.metrics import Requests
 from service.api.monitoring import Monitoring
 from service.api.params import request_id
 from service.api.request_log import RequestLog
-from service.api.responses import REQUEST_ID, respond
+from service.api.responses import REQUEST_ID, from_file, respond
 from service.api.restore import Restoring
 from service.api.routes import (
     acl,
@@ -69,6 +69,7 @@ from service.ipc.report import read
 from service.reloading import Live
 from service.settings import Settings
 from service.store.reader import Reader
+from service.worker.spool import Spool
 
 if TYPE_CHECKING:
     from service.api.cache import Cache
@@ -209,12 +210,14 @@ def _flask_view(route: Route, audit: Audit, compression: Compression) -> Callabl
         if was_open and audit.permissions.enabled and environ["REQUEST_METHOD"] == "GET":
             answer = route.answer(environ)  # access control was turned on while the request waited
         path = environ["PATH_INFO"] + environ.get(paths.KEY, b"").decode("latin-1")
-        if isinstance(answer[2], bytes):
-            answer = audit.complete(environ, environ["REQUEST_METHOD"], path, answer)
-            answer = compression.apply(environ, answer)
-        else:  # a stream, such as a snapshot, is only logged
-            audit.complete(environ, environ["REQUEST_METHOD"], path, (answer[0], [], b""))
         status, headers, body = answer
+        if isinstance(body, bytes):
+            whole = audit.complete(environ, environ["REQUEST_METHOD"], path, (status, headers, body))
+            status, headers, body = compression.apply(environ, whole)
+        else:  # a stream, such as a snapshot, is only logged
+            audit.complete(environ, environ["REQUEST_METHOD"], path, (status, [], b""))
+        if isinstance(body, Spool):
+            headers, body = [*headers, ("Content-Length", str(len(body)))], from_file(environ, body)
         return PlainResponse(body, status, headers)
 
     return view

@@ -10,7 +10,7 @@ import zlib
 
 import gevent
 
-from service.api.http import Answer, Environ
+from service.api.http import Environ, LongAnswer
 
 BYTES_MIN = 1_400
 """A shorter body fits into one network packet anyway."""
@@ -32,11 +32,12 @@ class Compression:
     def __init__(self) -> None:
         self._paid_at = 0.0  # the time at which the budget has covered all work so far
 
-    def apply(self, environ: Environ, answer: Answer) -> Answer:
+    def apply(self, environ: Environ, answer: LongAnswer) -> LongAnswer:
         """Return the compressed response, or ``answer`` if compression does not pay."""
         status, headers, body = answer
         if (
-            len(body) < BYTES_MIN
+            not isinstance(body, bytes)
+            or len(body) < BYTES_MIN
             or status != 200
             or not _ACCEPTS.search(environ.get("HTTP_ACCEPT_ENCODING", ""))
             or _HEADERS[0] in headers  # already compressed

@@ -19,7 +19,7 @@ from service.api.app import EXTENSION, Services, failure
 from service.api.audit import REFUSALS
 from service.api.compression import BYTES_MIN
 from service.api.errors import RequestRefused
-from service.api.http import Answer
+from service.api.http import LongAnswer
 from service.api.params import NO_PARAMS, Params, parse
 from service.api.plain_writes import PlainWrites
 from service.api.response_cache import Basis, ResponseCache
@@ -147,7 +147,7 @@ class FastPath:
 
     def _answer(
         self, method: str, target: str, environ: Mapping[str, Any], basis: Basis | None
-    ) -> Answer | None:
+    ) -> LongAnswer | None:
         """Respond to a request if the fast path supports it. Otherwise, return None."""
         path, _, query = target.partition("?")
         if (
@@ -174,7 +174,7 @@ class FastPath:
         except Exception as error:  # noqa: BLE001 - Flask also handles every exception of a view
             answer = failure(error, method)
         if answer[0] in REFUSALS:
-            answer = self._audit.complete(environ, method, path, answer)
+            answer = self._audit.complete(environ, method, path, answer)  # type: ignore[arg-type]  # a refusal is never in a file
         if len(answer[2]) >= BYTES_MIN:  # saves the call for most responses
             answer = self._compress(environ, answer)
         if self._log.on:
@@ -189,7 +189,7 @@ class FastPath:
         params: Params,
         environ: Mapping[str, Any],
         basis: Basis | None,
-    ) -> Answer:
+    ) -> LongAnswer:
         if path == _TXN:
             return self._txn.put(environ)
         key = path[len(_PREFIX) :].encode("ascii")

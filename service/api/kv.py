@@ -21,7 +21,7 @@ from service.api.conditions import (
     written,
 )
 from service.api.errors import RequestRefused, backend_failure
-from service.api.http import Answer, Environ, Headers
+from service.api.http import Answer, Environ, Headers, LongAnswer
 from service.api.params import Params
 from service.api.reads import Kind, Query
 from service.api.response_cache import Basis
@@ -48,7 +48,6 @@ if TYPE_CHECKING:
 _OfKeys = KvPut | KvDelete | KvDeleteTree | KvLock
 
 METHODS = ("OPTIONS", "GET", "PUT", "DELETE")
-PRETTY_ON_HUB_BYTES_MAX = 256 * 1024
 
 
 class KeyValue:
@@ -99,7 +98,7 @@ class KeyValue:
 
     def get_many(
         self, prefix: bytes, params: Params, environ: Environ, basis: Basis | None = None
-    ) -> Answer:
+    ) -> LongAnswer:
         """GET: list all keys with a prefix. With ``?keys``, the list contains only the names of the
         keys. With ``?recurse``, the list also contains the values. For ``basis`` see
         :meth:`get_one`.
@@ -110,7 +109,14 @@ class KeyValue:
             self._access.check_datacenter(params)
             token = self._access.permissions.token(environ)
             result = self._access.read(
-                Query(kind, prefix, separator, token=token, exact=params.exact_keys),
+                Query(
+                    kind,
+                    prefix,
+                    separator,
+                    token=token,
+                    exact=params.exact_keys,
+                    pretty=params.pretty,
+                ),
                 params,
                 basis,
             )
@@ -121,7 +127,7 @@ class KeyValue:
         headers = self._access.headers(result, params)
         if result.body is None:
             return NOT_FOUND, headers, b""
-        return OK, [JSON, *headers], pretty(result.body) if params.pretty else result.body
+        return OK, [JSON, *headers], result.body
 
     # -- PUT and DELETE --
 

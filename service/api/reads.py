@@ -20,9 +20,9 @@ from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
 import gevent
 import msgspec
-from gevent.threadpool import ThreadPool
 from msgspec import structs
 
+from service.api import listings
 from service.api.acl.resolver import DENIED, FORBIDDEN, Resolver
 from service.api.consistency import Freshness
 from service.api.errors import RequestRefused
@@ -40,8 +40,8 @@ from service.ipc.page import place_of
 from service.store import acl_rows, autopilot_rows, event_rows, server_rows
 from service.store.reader import Found, Reader
 from service.summary import Discreet, summary
+from service.worker.spool import Spool
 
-LISTING_THREADS = 4
 OWN_WRITES_SECONDS = 1.0
 """How long a ``?stale`` read on the leader waits until the acknowledged entries are applied.
 Normally, entries are applied within a millisecond.
@@ -88,6 +88,7 @@ class Query(NamedTuple):
     :ivar token: the client's secret, if the result depends on the client's permissions; otherwise
         None. Each evaluation of the query checks the token again.
     :ivar exact: whether a listing keeps the bytes of keys that are not UTF-8.
+    :ivar pretty: whether a listing of keys is indented.
     """
 
     kind: Kind
@@ -96,6 +97,7 @@ class Query(NamedTuple):
     node: str = ""
     token: str | None = None
     exact: bool = False
+    pretty: bool = False
 
     def __repr__(self) -> str:
         return summary(self)
@@ -116,7 +118,7 @@ class Result(Discreet, msgspec.Struct, frozen=True):
     :ivar as_of: the result and the client's permissions are as they were at this log index. If the
         result also depends on something other than the state, such as the time, the value is 0.
     :ivar row: a single key; None if the key does not exist.
-    :ivar body: compact JSON of a listing or of sessions; None for an empty result.
+    :ivar body: the JSON of a listing or of sessions; None for an empty result.
     :ivar found: events, servers, the autopilot's configuration or the whole ACL.
     :ivar local: whether this node read the result without asking the leader; None if the parameters
         of the request already determine this.
@@ -126,7 +128,7 @@ class Result(Discreet, msgspec.Struct, frozen=True):
     index: int
     applied: int
     row: Row | None = None
-    body: bytes | None = None
+    body: bytes | Spool | None = None
     found: Any = None
     local: bool | None = None
     as_of: int = 0
@@ -186,7 +188,7 @@ class StateReads:
         self._state = state
         self._resolver = resolver
         self.required = RequiredIndex(backend, state)
-        self._threads = ThreadPool(LISTING_THREADS)
+        self._threads = listings.Threads()
 
     def read(
         self,
@@ -417,13 +419,16 @@ class StateReads:
         if query.kind not in {Kind.TREE, Kind.NAMES}:
             return self._sessions(query, may)
         ranges, filtered = may.ranges(query.key), not may.may_on_all(READ, query.key)
+        encode = partial(entries if query.kind is Kind.TREE else texts, exact=query.exact)
+        collect = partial(listings.array, encode, self._state.data_dir, query.pretty)
         if query.kind is Kind.TREE:
-            rows, index, applied = self._state.list(query.key, ranges=ranges)
-            body = entries(rows, exact=query.exact) if rows else None
+            body, index, applied = self._state.list(query.key, ranges=ranges, collect=collect)
         else:
-            names, index, applied = self._state.keys(query.key, query.separator, ranges=ranges)
-            # A listing of all keys is never "not found", even if there are no keys.
-            body = texts(names, exact=query.exact) if names or not query.key else None
+            body, index, applied = self._state.keys(
+                query.key, query.separator, ranges=ranges, collect=collect
+            )
+            if body is None and not query.key:  # a listing of all keys is never "not found"
+                body = b"[]\n" if query.pretty else b"[]"
         return Result(index, applied, None, body, filtered=filtered)
 
     def _read_table(self, query: Query, may: Authorizer) -> Result:

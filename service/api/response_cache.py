@@ -195,7 +195,7 @@ class ResponseCache:
 
         :param variables: the headers of the request; see :class:`Entry`.
         """
-        if not basis.as_of or basis.epoch != self._epoch:
+        if not basis.as_of or basis.epoch != self._epoch or response.spool is not None:
             return
         if self._clients.get(id(variables)) is not variables:
             if len(self._clients) >= CLIENTS_MAX:

@@ -2,16 +2,18 @@
 
 import re
 from binascii import b2a_base64
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 from wsgiref.types import StartResponse
 
 import msgspec
 
 from service.api.errors import reason_phrase
-from service.api.http import Answer, Headers
+from service.api.http import Answer, Headers, LongAnswer
 from service.api.params import request_id
 from service.domain.entries import Row, Session
+from service.worker.buffers import hold_file
+from service.worker.spool import Spool
 
 JSON = ("Content-Type", "application/json")
 OK, NOT_MODIFIED, NOT_FOUND = 200, 304, 404
@@ -165,15 +167,21 @@ def json_answer(data: bytes, *, indent: bool) -> Answer:
 
 
 def respond(
-    environ: Mapping[str, Any], start_response: StartResponse, answer: Answer
-) -> list[bytes]:
+    environ: Mapping[str, Any], start_response: StartResponse, answer: LongAnswer
+) -> Iterable[bytes]:
     """Return a response through WSGI."""
     status, headers, body = complete(environ, answer)
     start_response(status, headers)
-    return [body]
+    return [body] if isinstance(body, bytes) else from_file(environ, body)
 
 
-def complete(environ: Mapping[str, Any], answer: Answer) -> tuple[str, Headers, bytes]:
+def from_file(environ: Mapping[str, Any], body: Spool) -> Iterator[bytes]:
+    """Return a body piece by piece, and report its file to the web server."""
+    hold_file(environ, body, len(body))
+    return iter(body)
+
+
+def complete(environ: Mapping[str, Any], answer: LongAnswer) -> tuple[str, Headers, bytes | Spool]:
     """Complete a response for the web server: add the reason phrase to the status, and add the
     missing headers.
     """

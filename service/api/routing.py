@@ -2,17 +2,17 @@
 environment and returns a response.
 """
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple
 
 from service.api.errors import TEXT, RequestRefused
-from service.api.http import Answer, Headers
+from service.api.http import Headers, LongAnswer
 from service.api.params import check_query
 
 READ_ONLY = ("OPTIONS", "GET")
 WRITE_ONLY = ("OPTIONS", "PUT")
 
-Stream = tuple[int, Headers, Iterator[bytes]]
+Stream = tuple[int, Headers, Iterable[bytes]]
 """A streaming response. Each piece of the body is sent as soon as the iterator returns it. If the
 first piece is empty, only the headers are sent at first.
 """
@@ -27,9 +27,9 @@ class Route(NamedTuple):
 
     path: str
     methods: tuple[str, ...] | None
-    view: Callable[[Mapping[str, Any]], Answer | Stream]
+    view: Callable[[Mapping[str, Any]], LongAnswer | Stream]
 
-    def answer(self, environ: Mapping[str, Any]) -> Answer | Stream:
+    def answer(self, environ: Mapping[str, Any]) -> LongAnswer | Stream:
         """Check the method of a request, and call the view. As in Consul, the syntax of the query
         is checked first, then the method, and then everything else.
         """

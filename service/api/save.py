@@ -28,6 +28,7 @@ from service.ipc.client import AgentClient
 from service.settings import Settings
 from service.store import acl_rows, archive_rows, autopilot_rows, session_rows
 from service.store.archive_rows import Heads
+from service.worker.buffers import hold_file
 
 LEFT_OUT = "X-Kvorum-Left-Out"
 _OK = 200
@@ -69,6 +70,7 @@ class Saving:
         except BaseException:
             spool.close()
             raise
+        hold_file(environ, spool, spool.tell())
         headers = [("Content-Type", CONTENT_TYPE), *self._access.index_headers(heads.index, local)]
         headers += [(LEFT_OUT, left_out)] if left_out else []
         return (

@@ -86,7 +86,7 @@ class Sessions:
             return refused.answer("GET")
         except BackendError as error:
             return backend_failure(error, "GET")
-        body = result.body or b"[]"
+        body = result.body if isinstance(result.body, bytes) else b"[]"
         return (
             OK,
             [JSON, *self._access.headers(result, params)],

@@ -5,14 +5,13 @@ from sqlite3 import Connection
 from typing import NamedTuple
 
 from service.domain.entries import Row
-from service.store import index_offset, session_rows, statements
+from service.store import index_offset, scans, session_rows, statements
 from service.store.schema import to_unsigned
 
-PAGE_ROWS = 512
 _KEYS = (
     "SELECT key, value, flags, lock_index, session, create_index, modify_index FROM kv ORDER BY key"
 )
-_TOMBSTONES = "SELECT key, modify_index FROM tombstones ORDER BY key"
+_TOMBSTONES = "SELECT key, x'', modify_index FROM tombstones ORDER BY key"
 
 
 class Heads(NamedTuple):
@@ -39,13 +38,11 @@ def heads(connection: Connection) -> Heads:
 
 def keys(connection: Connection) -> Iterator[list[Row]]:
     """All keys in byte order."""
-    cursor = connection.execute(_KEYS)
-    while page := cursor.fetchmany(PAGE_ROWS):
+    for page in scans.pieces(connection.execute(_KEYS)):
         yield [Row(key, value, to_unsigned(flags), *rest) for key, value, flags, *rest in page]
 
 
 def tombstones(connection: Connection) -> Iterator[list[tuple[bytes, int]]]:
     """Return the tombstones page by page: each deleted key with the index of its deletion."""
-    cursor = connection.execute(_TOMBSTONES)
-    while page := cursor.fetchmany(PAGE_ROWS):
-        yield page
+    for page in scans.pieces(connection.execute(_TOMBSTONES)):
+        yield [(key, index) for key, _, index in page]

@@ -27,7 +27,7 @@ from service.domain.entries import Row, Session
 from service.domain.keys import after_folded, fold, upper_bound
 from service.domain.txn import Outcome, evaluate
 from service.errors import StateUnreadable
-from service.store import acl_rows, engine, files, session_rows, statements
+from service.store import acl_rows, engine, files, scans, session_rows, statements
 from service.store.schema import to_unsigned
 from service.store.txn_reads import Moment
 
@@ -35,10 +35,16 @@ _ROWS_A_PAGE = 512
 _KEPT_CONNECTIONS_MAX = 4
 
 Result = TypeVar("Result")
+Collect = Callable[[Iterator[list[Any]]], Any]
+"""Makes one result of all pages of a listing. No page is empty."""
 
 
 _row_of = partial(tuple.__new__, Row)
 """Creates a Row from a tuple of its columns. This is faster than Row's own constructor."""
+
+
+def _in_one_list(pages: Iterator[list[Result]]) -> list[Result]:
+    return [item for page in pages for item in page]
 
 
 class Found(NamedTuple):
@@ -58,7 +64,7 @@ class Found(NamedTuple):
 class Listing(NamedTuple):
     """All keys with a given prefix, in byte order. For the other fields, see :class:`Found`."""
 
-    rows: list[Row]
+    rows: Any
     index: int  # type: ignore[assignment]  # hides tuple.index, which is not needed
     applied: int
 
@@ -66,7 +72,7 @@ class Listing(NamedTuple):
 class Keys(NamedTuple):
     """The names of keys and folders. For the other fields, see :class:`Found`."""
 
-    keys: list[bytes]
+    keys: Any
     index: int  # type: ignore[assignment]  # hides tuple.index, which is not needed
     applied: int
 
@@ -148,11 +154,11 @@ class Reader:
     The state file is opened at the first read, so a worker can start before the agent has created
     the file.
 
-    :param data_dir: the node's directory.
+    :ivar data_dir: the node's directory.
     """
 
     def __init__(self, data_dir: Path) -> None:
-        self._data_dir = data_dir
+        self.data_dir = data_dir
         self._connections: _Connections | None = None
         self._lock = Lock()
 
@@ -180,12 +186,19 @@ class Reader:
         return self._retry(self._connections, _versions)
 
     def list(
-        self, prefix: bytes, *, ranges: Sequence[Range] | None = None, seconds_max: float = 30.0
+        self,
+        prefix: bytes,
+        *,
+        ranges: Sequence[Range] | None = None,
+        collect: Collect = _in_one_list,
+        seconds_max: float = 30.0,
     ) -> Listing:
         """Read all keys with the prefix, and their values.
 
         :param ranges: the parts of the prefix that the client may read, in byte order; None for the
             whole prefix. Other keys are not read, and have no effect on the index.
+        :param collect: gets the rows page by page; its result becomes ``rows``. It is called again
+            if the state file is replaced in the meantime.
         :param seconds_max: the maximum duration of the read. There is a limit because the
             write-ahead log keeps growing during a long read.
         :raises TimeoutError: when the read took longer than ``seconds_max``.
@@ -193,7 +206,8 @@ class Reader:
         """
         parts = _parts(prefix, ranges)
         return self._retry(
-            self._connections, lambda opened: _list(opened, parts, monotonic() + seconds_max)
+            self._connections,
+            lambda opened: _list(opened, parts, collect, monotonic() + seconds_max),
         )
 
     def keys(
@@ -202,21 +216,24 @@ class Reader:
         separator: bytes = b"",
         *,
         ranges: Sequence[Range] | None = None,
+        collect: Collect = _in_one_list,
         seconds_max: float = 30.0,
     ) -> Keys:
         """Return the names of all keys with the prefix. Each name ends after the first separator
         that follows the prefix. Equal names appear only once.
 
         :param ranges: as in :meth:`list`.
+        :param collect: as in :meth:`list`.
         :param seconds_max: as in :meth:`list`.
         :raises TimeoutError: when the read took longer than ``seconds_max``.
         :raises StateUnreadable: when the state can't be opened or read.
         """
         parts = _parts(prefix, ranges)
-        return self._retry(
-            self._connections,
-            lambda opened: _keys(opened, parts, prefix, separator, monotonic() + seconds_max),
-        )
+
+        def names(connection: Connection) -> Any:
+            return collect(_folded(connection, parts, prefix, separator, monotonic() + seconds_max))
+
+        return self._retry(self._connections, lambda opened: _keys(opened, parts, names))
 
     def sessions(self, id_: str | None = None, node: str | None = None) -> Sessions:
         """Read sessions.
@@ -269,7 +286,7 @@ class Reader:
         :returns: the generation of the open file.
         """
         connections = self._connections
-        if connections is not None and connections.generation == files.read_current(self._data_dir):
+        if connections is not None and connections.generation == files.read_current(self.data_dir):
             return connections.generation
         return self._replace(connections).generation
 
@@ -300,7 +317,7 @@ class Reader:
             except _FAILURES as error:
                 if opened.generation == failed:
                     raise engine.failure(
-                        f"the state in {self._data_dir} can't be read", error
+                        f"the state in {self.data_dir} can't be read", error
                     ) from error
             failed = opened.generation
             connections = self._replace(opened)
@@ -313,7 +330,7 @@ class Reader:
         with self._lock:
             if self._connections is not None and self._connections is not old:
                 return self._connections
-            opened = _open_current(self._data_dir)
+            opened = _open_current(self.data_dir)
             self._connections = opened
             if old is not None:
                 old.retire()
@@ -366,52 +383,58 @@ def _found(columns: tuple[Any, ...]) -> Found:
     return Found(row if columns[5] >= 0 else _unsigned(row), columns[9], columns[0])
 
 
-def _list(opened: _Connections, parts: Sequence[Range], deadline: float) -> Listing:
-    with opened.borrow() as connection:
-        applied, kv_index = _position(opened, connection)
-        rows: list[Row] = []
+def _list(
+    opened: _Connections, parts: Sequence[Range], collect: Collect, deadline: float
+) -> Listing:
+    newest = 0
+
+    def pages() -> Iterator[list[Row]]:
+        nonlocal newest
         for part in parts:
             cursor = connection.execute(statements.rows_in_range(part.bounded), part.bounds)
-            while page := cursor.fetchmany(_ROWS_A_PAGE):
-                rows += [_row_of(row) if row[2] >= 0 else _unsigned(_row_of(row)) for row in page]
+            for page in scans.pieces(cursor):
+                newest = max(newest, *[row[6] for row in page])
+                yield [_row_of(row) if row[2] >= 0 else _unsigned(_row_of(row)) for row in page]
                 _check_deadline(deadline)
-        newest = max((row.modify_index for row in rows), default=0)
+
+    with opened.borrow() as connection:
+        applied, kv_index = _position(opened, connection)
+        rows = collect(pages())
         buried = _highest(connection, statements.newest_tombstone_in_range, parts)
     return Listing(rows, max(newest, buried) or kv_index or 1, applied)
 
 
-def _keys(
-    opened: _Connections, parts: Sequence[Range], prefix: bytes, separator: bytes, deadline: float
-) -> Keys:
+def _keys(opened: _Connections, parts: Sequence[Range], names: Callable[[Connection], Any]) -> Keys:
     with opened.borrow() as connection:
         applied, kv_index = _position(opened, connection)
         newest = _highest(connection, statements.newest_in_range, parts)
         buried = _highest(connection, statements.newest_tombstone_in_range, parts)
-        names = _folded(connection, parts, prefix, separator, deadline) if newest else []
-    return Keys(names, max(newest, buried) or kv_index or 1, applied)
+        return Keys(names(connection), max(newest, buried) or kv_index or 1, applied)
 
 
 def _folded(
     connection: Connection, parts: Sequence[Range], prefix: bytes, separator: bytes, deadline: float
-) -> list[bytes]:
+) -> Iterator[list[bytes]]:
     """Read the names of keys page by page, and shorten the names of keys in folders to the names of
     these folders. If a page ends within a folder, the next page begins after this folder. So most
     keys in a large folder are never read.
     """
-    names: list[bytes] = []
+    last = None
     for part in parts:
         statement = statements.keys_in_range(part.bounded)
         start: bytes | None = part.first
         while start is not None:
-            bounds = Range(start, part.end).bounds
-            page = connection.execute(statement, (*bounds, _ROWS_A_PAGE)).fetchall()
-            for (key,) in page:
-                name = fold(key, prefix, separator)
-                if not names or names[-1] != name:
-                    names.append(name)
-            start = after_folded(page[-1][0], names[-1]) if len(page) == _ROWS_A_PAGE else None
+            cursor = connection.execute(statement, (*Range(start, part.end).bounds, _ROWS_A_PAGE))
+            page = next(scans.pieces((key, b"") for (key,) in cursor), [])
+            cursor.close()
+            names = []
+            for key, _ in page:
+                if (name := fold(key, prefix, separator)) != last:
+                    names.append(last := name)
+            if names:
+                yield names
+            start = after_folded(key, name) if page else None
             _check_deadline(deadline)
-    return names
 
 
 def _sessions(id_: str | None, node: str | None, opened: _Connections) -> Sessions:

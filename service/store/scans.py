@@ -1,18 +1,20 @@
 """Reads keys and values page by page, in byte order."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from sqlite3 import Connection
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from service.domain.acl.authorizer import Range
 from service.domain.entries import Row
 from service.store import statements
 from service.store.schema import to_unsigned
 
-PAGE_BYTES = 4 * 1024 * 1024
+PAGE_BYTES = 1024 * 1024
 """The size in bytes at which a page ends. The row that reaches this size still belongs to the page,
 so even a very large row fits into a page.
 """
+PIECE_ROWS = 512
+PIECE_BYTES = 256 * 1024
 
 
 class Page(NamedTuple):
@@ -25,6 +27,23 @@ class Page(NamedTuple):
     rows: list[Row]
     next: bytes | None
     index: int  # type: ignore[assignment]  # hides tuple.index, which is not needed
+
+
+def pieces(rows: Iterable[Any]) -> Iterator[list[Any]]:
+    """Split the result of a statement into lists that need little memory. A list ends with the row
+    that reaches :data:`PIECE_ROWS` or :data:`PIECE_BYTES`.
+
+    :param rows: rows whose first two columns are a key and a value.
+    """
+    piece, size = [], 0
+    for row in rows:
+        piece.append(row)
+        size += len(row[0]) + len(row[1])
+        if size >= PIECE_BYTES or len(piece) == PIECE_ROWS:
+            yield piece
+            piece, size = [], 0
+    if piece:
+        yield piece
 
 
 def read(connection: Connection, ranges: Sequence[Range], start: bytes, limit: int) -> Page:

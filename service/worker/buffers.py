@@ -15,10 +15,10 @@ import logging
 import math
 import time
 from collections import Counter
-from collections.abc import Hashable
+from collections.abc import Hashable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Protocol
+from typing import Any, Protocol
 
 from gevent.event import Event
 
@@ -34,11 +34,15 @@ WAIT_SECONDS_MAX = 10.0
 UPLOAD_SECONDS = 2.0
 """While other bodies wait for room, a body may take this long to arrive."""
 HOLD_FILE = "kvorum.hold_file"
-"""The name of a function in WSGI's environment. The application calls it with a file and its size
-in bytes if the response is sent from this file.
-"""
+"""The name of the function in WSGI's environment that :func:`hold_file` calls."""
 _LOOK_SECONDS = 0.5
 _REMIND_SECONDS = 60.0
+
+
+def hold_file(environ: Mapping[str, Any], file: Hashable, size: int) -> None:
+    """Tell the web server that the response to a request is sent from a file of ``size`` bytes."""
+    if hold := environ.get(HOLD_FILE):
+        hold(file, size)
 
 
 class Holder(Protocol):

@@ -103,7 +103,10 @@ class Complete:
     __slots__ = ("body", "lines", "spool", "status")
 
     def __init__(self, status: str, headers: Headers, body: bytes | Spool) -> None:
-        self.body, self.spool = (b"", body) if isinstance(body, Spool) else (body, None)
+        self.spool: Spool | None = None
+        if not isinstance(body, bytes):
+            body, self.spool = b"", body
+        self.body = body
         self.status = status.encode("latin-1")
         lines = "".join([f"{name}: {value}\r\n" for name, value in headers])
         if lines.count("\n") != len(headers) or lines.count("\r") != len(headers):

@@ -1,6 +1,6 @@
 """``/v1/kv/``: the Flask view of :mod:`service.api.kv`."""
 
-from service.api.http import Answer, Environ
+from service.api.http import Environ, LongAnswer
 from service.api.kv import METHODS, KeyValue
 from service.api.params import parse
 from service.api.paths import KEY
@@ -10,7 +10,7 @@ from service.api.routing import Route
 def routes(kv: KeyValue) -> list[Route]:
     """The routes of this module."""
 
-    def view(environ: Environ) -> Answer:
+    def view(environ: Environ) -> LongAnswer:
         key, params = environ[KEY], parse(environ["QUERY_STRING"])
         match environ["REQUEST_METHOD"]:
             case "GET":

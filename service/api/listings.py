@@ -1,0 +1,90 @@
+"""Creates the JSON array of a listing page by page, so that a listing of any length needs little
+memory.
+
+A long array is written to a file, and the response is sent from this file. If it came directly from
+the read transaction, a slow client would keep the transaction open, and the node could not compact
+its log.
+"""
+
+from collections.abc import Callable, Iterable, Iterator
+from itertools import chain
+from pathlib import Path
+from typing import Any, TypeVar
+from weakref import WeakValueDictionary
+
+import gevent
+from gevent.lock import BoundedSemaphore
+from gevent.threadpool import ThreadPool
+
+from service.api.responses import pretty
+from service.errors import RequestRejected
+from service.worker.shared import client_of
+from service.worker.spool import Spool
+
+IN_MEMORY_BYTES_MAX = 1024 * 1024
+THREADS = 3
+
+Page = TypeVar("Page")
+Read = TypeVar("Read")
+
+
+class Threads:
+    """The threads for long reads. Their number limits the memory for such reads. One client never
+    gets all of them, so its reads can't delay those of another client for long.
+    """
+
+    def __init__(self) -> None:
+        self._pool = ThreadPool(THREADS)
+        self._turns: WeakValueDictionary[str, BoundedSemaphore] = WeakValueDictionary()
+
+    def apply(self, read: Callable[..., Read], arguments: tuple[Any, ...]) -> Read:
+        """Call a function in a thread, and wait for its result."""
+        client = client_of(gevent.getcurrent())
+        turns = self._turns.setdefault(client, BoundedSemaphore(THREADS - 1))
+        with turns:
+            result: Read = self._pool.apply(read, arguments)
+        return result
+
+
+def array(
+    encode: Callable[[Page], bytes], directory: Path, indent: bool, pages: Iterable[Page]
+) -> bytes | Spool | None:
+    """Join the items of all pages into one JSON array. Return None if there are no pages.
+
+    :param encode: converts a page that is not empty to a compact JSON array.
+    :param directory: the directory for the file.
+    :param indent: whether the request has ``?pretty``.
+    :raises RequestRejected: when the file can't be written.
+    """
+    pieces = _joined(map(encode, pages), indent)
+    first: list[bytes] = []
+    size = 0
+    for piece in pieces:
+        first.append(piece)
+        size += len(piece)
+        if size > IN_MEMORY_BYTES_MAX:
+            return _spooled(chain(first, pieces), directory)
+    return b"".join(first) or None
+
+
+def _joined(arrays: Iterable[bytes], indent: bool) -> Iterator[bytes]:
+    opening = b"["
+    for one in arrays:
+        yield opening
+        yield (pretty(one) if indent else one).rstrip()[1:-1].rstrip()
+        opening = b","
+    if opening == b",":
+        yield b"\n]\n" if indent else b"]"
+
+
+def _spooled(pieces: Iterable[bytes], directory: Path) -> Spool:
+    try:
+        spool = Spool(directory)
+        for piece in pieces:
+            spool.write(piece)
+    except OSError as error:
+        raise RequestRejected(
+            f"a listing of more than {IN_MEMORY_BYTES_MAX} bytes needs a file in {directory}, which"
+            f" can't be written: {error.strerror}; /v1/scan lists keys without a file"
+        ) from error
+    return spool

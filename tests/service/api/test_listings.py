@@ -1,0 +1,84 @@
+"""Listings and archives are complete, and need little memory however long they are."""
+
+import json
+import random
+import tracemalloc
+from typing import Any
+
+import gevent
+import pytest
+from gevent.monkey import get_original
+
+from service.api import listings
+from service.store import scans
+from service.worker import spool
+
+VALUE_BYTES, KEYS = 100_000, 120
+
+
+@pytest.mark.parametrize("uri", ["/v1/kv/k?recurse", "/v1/kv/%6b?recurse&pretty", "/v1/snapshot"])
+def test_a_long_response_needs_little_memory(worker: Any, uri: str) -> None:
+    """A response with 12 MB of values needs less than a third of that."""
+    for number in range(KEYS):
+        worker.put(f"k{number}", random.Random(number).randbytes(VALUE_BYTES))
+    size = 0
+    tracemalloc.start()
+    try:
+        for piece in worker.open("GET", uri):
+            size += len(piece)
+        peak = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+    assert size > KEYS * VALUE_BYTES > 3 * peak
+
+
+@pytest.mark.parametrize("query", ["recurse", "keys", "keys&separator=/"])
+@pytest.mark.parametrize("pretty", ["", "&pretty"])
+@pytest.mark.parametrize("prefix", ["k", "%6b"], ids=["fast path", "Flask"])
+def test_pieces_and_files_change_nothing(
+    worker: Any, monkeypatch: pytest.MonkeyPatch, query: str, pretty: str, prefix: str
+) -> None:
+    """A listing has the same headers and bytes if it is read in pieces and sent from a file."""
+    for key in ("k", "k/", "k/a", "k/b/c", "k1", "k2/x", "k2/y", "k3"):
+        worker.put(key, b"<v>")
+    uri = f"/v1/kv/{prefix}?{query}{pretty}"
+    whole = worker.call("GET", uri)
+    if pretty:
+        assert whole.body.decode() == json.dumps(json.loads(whole.body), indent=4) + "\n"
+    monkeypatch.setattr(scans, "PIECE_BYTES", 1)
+    assert worker.call("GET", uri) == whole
+    monkeypatch.setattr(listings, "IN_MEMORY_BYTES_MAX", 10)
+    assert worker.call("GET", uri) == whole
+
+
+def test_a_file_is_not_cached(worker: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The cache of responses would keep the headers without the body."""
+    monkeypatch.setattr(listings, "IN_MEMORY_BYTES_MAX", 10)
+    worker.put("k")
+    head, variables = b"GET /v1/kv/k?recurse HTTP/1.1", {}
+    for _ in range(3):
+        made = worker.fast.fast("GET", "/v1/kv/k?recurse", variables, b"", worker.fast.recall(head))
+        assert json.loads(b"".join(made.spool))[0]["Key"] == "k"
+
+
+def test_a_listing_does_not_fill_the_disk(worker: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Without free space, a long listing fails and names an alternative."""
+    monkeypatch.setattr(listings, "IN_MEMORY_BYTES_MAX", 10)
+    monkeypatch.setattr(spool, "FREE_BYTES_MIN", 2**62)
+    worker.put("k")
+    reply = worker.call("GET", "/v1/kv/k?recurse")
+    assert (reply.status, b"/v1/scan" in reply.body) == (500, True)
+
+
+def test_one_client_does_not_get_all_threads() -> None:
+    """A client's read is served while many reads of another client are stuck."""
+    threads, gate = listings.Threads(), get_original("threading", "Event")()
+    stuck = [gevent.Greenlet(threads.apply, gate.wait, (60,)) for _ in range(10)]
+    for one in stuck:
+        one.client = "a"
+        one.start()
+    gevent.idle()
+    assert threads.apply(gate.is_set, ()) is False
+    assert not any(one.dead for one in stuck)
+    gate.set()
+    gevent.joinall(stuck, raise_error=True)

@@ -1,0 +1,215 @@
+"""A worker limits the bytes that it keeps for clients. The client that keeps the most pays."""
+
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import gevent
+import gevent.event
+import gevent.socket
+import pytest
+
+sys.path.insert(0, str(Path(__file__).parents[3]))
+
+from service.api.access import read_body
+from service.api.errors import RequestRefused
+from service.api.responses import respond
+from service.worker import buffers, spool
+from service.worker.connection import Connection
+from service.worker.response import Complete
+from service.worker.shared import Service
+from service.worker.spool import Spool
+from tests.service.worker.serving import ENVIRON, PATIENCE_SECONDS, receive_all
+from tests.service.worker.test_room import until
+
+KIB = 1024
+LIMIT = 2048 * KIB
+LONG = bytes(range(256)) * 2 * KIB
+PUT = b"PUT / HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: %d\r\n\r\n"
+GET = b"GET %b HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"
+COOKIE = b"GET /wait HTTP/1.1\r\nHost: x\r\nConnection: close\r\nCookie: " + b"c" * 60 * KIB
+
+
+class Application:
+    """Reads a body, returns a long response, or waits like a blocking query."""
+
+    def __init__(self, directory: Path) -> None:
+        self.waiting: dict[Any, gevent.event.Event] = {}
+        self.shared = Spool(directory)
+        self.shared.write(LONG)
+
+    def fast(self, _method: str, target: str, *_: Any) -> Complete | None:
+        """Handle the requests that have a path."""
+        if target == "/wait":
+            self.waiting.setdefault(gevent.getcurrent(), gevent.event.Event()).wait()
+        body = {"/long": LONG, "/shared": self.shared, "/wait": b"over"}.get(target)
+        return body and Complete("200 OK", [("Content-Length", str(len(body)))], body)
+
+    def gone(self, greenlet: Any) -> None:
+        """End a wait."""
+        if greenlet in self.waiting:
+            self.waiting.pop(greenlet).set()
+
+    def __call__(self, environ: dict[str, Any], start_response: Any) -> Any:
+        """Return the length of the body, or a stream."""
+        if environ["PATH_INFO"] == "/stream":
+            start_response("200 OK", [])
+            return (LONG[: 128 * KIB] for _ in range(8))
+        try:
+            answer = 200, [], b"%d" % len(read_body(environ, len(LONG)))
+        except RequestRefused as refused:
+            answer = refused.answer("PUT")
+        return respond(environ, start_response, answer)
+
+
+class Server:
+    """Serves clients over pairs of sockets, with small limits."""
+
+    def __init__(self, directory: Path) -> None:
+        self.application = Application(directory)
+        self.buffers = buffers.Buffers(directory)
+        self._service = Service(
+            application=self.application, environ={}, is_last=bool, buffers=self.buffers
+        )
+        self.clients: list[Any] = []
+        self.served: list[Any] = []
+        self._senders: list[Any] = []
+
+    def send(self, address: str, data: bytes) -> Any:
+        """Send data on a new connection, as far as the server accepts them."""
+        ours, theirs = gevent.socket.socketpair()
+        theirs.setsockopt(gevent.socket.SOL_SOCKET, gevent.socket.SO_SNDBUF, 16 * KIB)
+        ours.settimeout(PATIENCE_SECONDS)
+        self.clients.append(ours)
+        self.served.append(gevent.spawn(lambda: Connection(self._service, theirs, ENVIRON).serve()))
+        self.served[-1].client = address
+        self._senders.append(gevent.spawn(_send, ours, data))
+        gevent.idle()
+        return ours
+
+    def ask(self, address: str, data: bytes) -> bytes:
+        """Send a request, and return the body of its successful response."""
+        head, _, body = receive_all(self.send(address, data)).partition(b"\r\n\r\n")
+        assert head.startswith(b"HTTP/1.1 200 ")
+        return body
+
+    def close(self) -> None:
+        """End all connections."""
+        gevent.killall(self._senders)
+        for client in self.clients:
+            client.close()
+        for greenlet in list(self.application.waiting):
+            self.application.gone(greenlet)
+        gevent.joinall(self.served, PATIENCE_SECONDS, raise_error=True)
+
+
+def _send(sock: Any, data: bytes) -> None:
+    try:
+        sock.sendall(data)
+    except OSError:
+        return
+
+
+@pytest.fixture
+def server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Server]:
+    """A server. After each test, all bytes must have been released."""
+    monkeypatch.setattr(buffers, "MEMORY_BYTES_MAX", LIMIT)
+    monkeypatch.setattr(buffers, "FILE_BYTES_MAX", 2 * LIMIT)
+    monkeypatch.setattr(buffers, "WAIT_SECONDS_MAX", PATIENCE_SECONDS)
+    monkeypatch.setattr(buffers, "UPLOAD_SECONDS", PATIENCE_SECONDS)
+    monkeypatch.setattr(buffers, "_LOOK_SECONDS", 0.01)
+    made = Server(tmp_path)
+    yield made
+    made.close()
+    assert (made.buffers.memory.total, made.buffers.disk.total) == (0, 0)
+
+
+def is_refusal(response: bytes) -> bool:
+    """Whether a response says that the request had no effect and may be repeated."""
+    lines = (b"HTTP/1.1 429 ", b"Retry-After: 1\r\n", b"Outcome: rejected", b"Connection: close")
+    return all(line in response for line in lines)
+
+
+def test_unfinished_bodies_wait_for_room(server: Server) -> None:
+    """Long bodies are read only while there is room. Another client does not wait, and the waiting
+    bodies are served in turn.
+    """
+    request = PUT % (200 * KIB) + LONG[: 200 * KIB]
+    hoarders = [server.send("a", request[:-1]) for _ in range(12)]
+    until(lambda: len(server.buffers._waiting) == 10)
+    assert server.buffers.memory.total <= LIMIT
+    assert server.ask("b", request) == b"204800"
+
+    def finish(client: Any, sender: Any) -> bytes:
+        sender.join()
+        client.sendall(b"x")
+        return receive_all(client)
+
+    finishing = [gevent.spawn(finish, *one) for one in zip(hoarders, server._senders, strict=False)]
+    assert all(one.get().endswith(b"\r\n204800") for one in finishing)
+
+
+def test_a_slow_body_gives_way(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Stalled bodies don't block a request from the same address, as behind a load balancer."""
+    monkeypatch.setattr(buffers, "UPLOAD_SECONDS", 0.0)
+    request = PUT % len(LONG) + LONG
+    hoarders = [server.send("a", request[: 20 * KIB]) for _ in range(2)]
+    until(lambda: len(server.buffers._uploads) == 2)
+    assert server.ask("a", request) == b"524288"
+    assert is_refusal(receive_all(hoarders[0]))
+
+
+def test_a_body_does_not_wait_without_end(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A body that gets no room is refused."""
+    monkeypatch.setattr(buffers, "WAIT_SECONDS_MAX", 0.0)
+    clients = [server.send("a", PUT % len(LONG) + b"x") for _ in range(3)]
+    assert is_refusal(receive_all(clients[2]))
+
+
+@pytest.mark.parametrize(
+    "data",
+    [COOKIE, COOKIE + b"\r\n\r\n", PUT % (60 * KIB) + LONG[: 59 * KIB], GET % b"/stream"],
+    ids=["heads", "waiting requests", "short bodies", "unread streams"],
+)
+def test_the_hoarding_client_pays(server: Server, data: bytes) -> None:
+    """At the limit, only the client with the most bytes loses connections."""
+    modest = server.send("b", COOKIE)
+    for _ in range(60):
+        server.send("a", data)
+        assert server.buffers.memory.total <= LIMIT * 5 // 4
+    until(lambda: server.served[1].dead or server.served[1] not in server.application.waiting)
+    assert not receive_all(server.clients[1]).endswith(b"\r\n0\r\n\r\n")
+    assert server.ask("c", PUT % (100 * KIB) + LONG[: 100 * KIB]) == b"102400"
+    modest.sendall(b"\r\n\r\n")
+    until(lambda: server.served[0] in server.application.waiting)
+
+
+def test_unread_responses_wait_in_files(server: Server) -> None:
+    """Responses that don't fit into the memory still arrive completely."""
+    clients = [server.send("a", GET % b"/long") for _ in range(8)]
+    assert server.buffers.memory.total <= LIMIT // 2 < server.buffers.disk.total
+    assert all(receive_all(client).endswith(b"\r\n" + LONG) for client in clients)
+
+
+@pytest.mark.parametrize("disk_is_full", [False, True])
+def test_unread_responses_have_a_limit(
+    server: Server, monkeypatch: pytest.MonkeyPatch, disk_is_full: bool
+) -> None:
+    """A client that reads no responses loses connections, and other clients get their responses."""
+    monkeypatch.setattr(spool, "FREE_BYTES_MIN", 2**62 * disk_is_full)
+    modest = server.send("b", GET % b"/long")
+    for _ in range(30):
+        server.send("a", GET % b"/long")
+        assert server.buffers.memory.total <= LIMIT
+        assert server.buffers.disk.total <= 2 * LIMIT * (not disk_is_full)
+    until(lambda: sum(one.dead for one in server.served) >= 15)
+    assert server.ask("c", GET % b"/long") == LONG
+    assert receive_all(modest).endswith(LONG)
+
+
+def test_a_shared_file_counts_once(server: Server) -> None:
+    """Any number of blocking queries can get the same long listing."""
+    clients = [server.send("a", GET % b"/shared") for _ in range(20)]
+    assert server.buffers.disk.total == len(LONG)
+    assert all(receive_all(client).endswith(b"\r\n" + LONG) for client in clients)
