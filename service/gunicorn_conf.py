@@ -21,7 +21,7 @@ from service.settings import load
 from service.settings.rules import https_files
 from service.worker.drain import BACKLOG, STOP_SECONDS
 from service.worker.gunicorn_worker import Worker
-from service.worker.parser import TARGET_LINE_BYTES_MAX
+from service.worker.parser import FIELDS_BYTES_MAX, TARGET_LINE_BYTES_MAX
 from service.worker.stock import StockWorker
 
 _settings = load(os.environ)
@@ -45,6 +45,7 @@ permit_unconventional_http_method = True
 http_parser = "python"
 # gunicorn's own limit is 8190; see service.worker.stock.
 limit_request_line = TARGET_LINE_BYTES_MAX
+limit_request_field_size = FIELDS_BYTES_MAX
 # No header may change the address, the path or the scheme of a request.
 forwarded_allow_ips = ""
 forwarder_headers = ""

@@ -212,7 +212,9 @@ def _flask_view(route: Route, audit: Audit, compression: Compression) -> Callabl
         path = environ["PATH_INFO"] + environ.get(paths.KEY, b"").decode("latin-1")
         status, headers, body = answer
         if isinstance(body, bytes):
-            whole = audit.complete(environ, environ["REQUEST_METHOD"], path, (status, headers, body))
+            whole = audit.complete(
+                environ, environ["REQUEST_METHOD"], path, (status, headers, body)
+            )
             status, headers, body = compression.apply(environ, whole)
         else:  # a stream, such as a snapshot, is only logged
             audit.complete(environ, environ["REQUEST_METHOD"], path, (status, [], b""))

@@ -11,10 +11,10 @@ from collections.abc import Callable
 from http import HTTPStatus
 from typing import Protocol
 
-from service.worker.parser import FIELD_BYTES_MAX, Fields, Refused, check_trailers
+from service.worker.parser import Fields, Refused, check_trailers
 
 PIECE_BYTES = 32 * 1024
-SIZE_LINE_BYTES_MAX = FIELD_BYTES_MAX
+SIZE_LINE_BYTES_MAX = 8190
 SIZE_DIGITS_MAX = 16
 TRAILERS_BYTES_MAX = 16 * 1024
 NO_ROOM = "The node has no room for this request at the moment. Send fewer long requests at once."

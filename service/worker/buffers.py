@@ -105,7 +105,8 @@ class Budget:
         """
         ((client, _),) = self._sums.most_common(1)
         holders, excess = self._clients[client], self.total - self.limit * 7 // 8
-        for holder in sorted(holders.keys() - {newcomer}, key=lambda one: one.stalled_since):
+        others = [one for one in holders if one is not newcomer]
+        for holder in sorted(others, key=lambda one: one.stalled_since):
             if excess <= 0:
                 break
             excess -= holders[holder]

@@ -23,10 +23,9 @@ TARGET_LINE_BYTES_MAX = 64 * 1024
 percent-encoded.
 """
 FIELDS_MAX = 100
-FIELD_BYTES_MAX = 8190
-FIELDS_BYTES_MAX = 64 * 1024
-"""The largest size of all header lines together. Headers with the same name are joined, so this is
-also the largest size of a value.
+FIELDS_BYTES_MAX = 72 * 1024
+"""The largest size of all header lines together. Login proxies add long cookies, so there is room
+for a value of 64 KiB beside the other headers.
 """
 HEAD_BYTES_MAX = TARGET_LINE_BYTES_MAX + FIELDS_BYTES_MAX + 6
 LENGTH_MAX = 2**63 - 1
@@ -242,11 +241,6 @@ def _values(block: bytes) -> dict[str, str]:
         # Folded lines begin with a space, so they are refused here, too.
         if not colon or not _TOKEN.fullmatch(name):
             raise Refused(HTTPStatus.BAD_REQUEST, "a header line is invalid")
-        if len(line) + 2 > FIELD_BYTES_MAX:
-            raise Refused(
-                HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE,
-                f"a header has {len(line)} bytes; the limit is {FIELD_BYTES_MAX}",
-            )
         value = value.strip(" \t")
         if _NO_VALUE.search(value):
             raise Refused(HTTPStatus.BAD_REQUEST, "a header contains a control character")

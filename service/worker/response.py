@@ -105,7 +105,7 @@ class Complete:
     def __init__(self, status: str, headers: Headers, body: bytes | Spool) -> None:
         self.spool: Spool | None = None
         if not isinstance(body, bytes):
-            body, self.spool = b"", body
+            self.spool, body = body, b""
         self.body = body
         self.status = status.encode("latin-1")
         lines = "".join([f"{name}: {value}\r\n" for name, value in headers])

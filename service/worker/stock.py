@@ -13,7 +13,7 @@ import gunicorn.http.wsgi
 import gunicorn.util
 
 from service.worker.drain import DrainingWorker
-from service.worker.parser import TARGET_LINE_BYTES_MAX
+from service.worker.parser import FIELDS_BYTES_MAX, TARGET_LINE_BYTES_MAX
 
 log = logging.getLogger(__name__)
 
@@ -69,10 +69,14 @@ def relax_parser() -> None:
     """Change gunicorn's parser so that it accepts two kinds of requests that Consul's server
     accepts: UTF-8 in the path, and request lines longer than 8190 bytes.
 
-    gunicorn has no settings for this.
+    gunicorn has no settings for this. Also limit the size of all headers together, which gunicorn
+    would set to a hundred times the limit for one header.
     """
     gunicorn.http.message.RFC9112_TARGET_INVALID = re.compile(r"[\x00-\x20\x7f]")
     gunicorn.http.message.MAX_REQUEST_LINE = TARGET_LINE_BYTES_MAX
+    gunicorn.http.message.Message.max_buffer_headers = property(
+        lambda _: FIELDS_BYTES_MAX + 4, lambda _, _value: None
+    )
 
 
 def write_error(sock: Any, status: int, reason: str, _detail: str) -> None:

@@ -15,6 +15,7 @@ import gevent.socket
 from gunicorn.config import Config
 
 from service.worker.connection import Connection
+from service.worker.parser import FIELDS_BYTES_MAX
 from service.worker.response import Complete
 from service.worker.shared import Service
 from service.worker.stock import StockWorker, relax_parser, write_error
@@ -200,6 +201,7 @@ def _stock_settings() -> Config:
         ("permit_unconventional_http_method", True),
         ("http_parser", "python"),
         ("limit_request_line", 65536),
+        ("limit_request_field_size", FIELDS_BYTES_MAX),
         ("forwarded_allow_ips", ""),
         ("forwarder_headers", ""),
         ("secure_scheme_headers", {}),

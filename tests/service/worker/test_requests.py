@@ -14,7 +14,6 @@ sys.path.insert(0, str(Path(__file__).parents[3]))
 
 from service.worker.body import BodyBroken, ChunkedDecoder
 from service.worker.parser import (
-    FIELD_BYTES_MAX,
     FIELDS_BYTES_MAX,
     FIELDS_MAX,
     REMEMBERED_BYTES_MAX,
@@ -27,6 +26,7 @@ from tests.service.worker.serving import (
     Own,
     Remembering,
     Seen,
+    Stock,
     connected,
     exchange,
     receive_all,
@@ -100,7 +100,7 @@ REFUSED = {
     ),
     "a target without an end": (b"GET /" + b"a" * TARGET_LINE_BYTES_MAX * 2, 414),
     "many headers": (HEAD + b"X-A: b\r\n" * FIELDS_MAX + b"\r\n", 431),
-    "a long header": (HEAD + b"X-A: " + b"b" * FIELD_BYTES_MAX + b"\r\n\r\n", 431),
+    "a long header": (HEAD + b"X-A: " + b"b" * FIELDS_BYTES_MAX + b"\r\n\r\n", 431),
     "long headers together": (
         HEAD + (b"X-A: " + b"b" * 8_000 + b"\r\n") * (FIELDS_BYTES_MAX // 8_000 + 1) + b"\r\n",
         431,
@@ -159,6 +159,14 @@ def test_bad_chunks_are_refused(name: str) -> None:
     behind = b"" if name == "an early end" else NEXT
     assert statuses(exchange(Own(application), [CHUNKED + BAD_CHUNKS[name] + behind])) == [400]
     assert application.seen == []
+
+
+@pytest.mark.parametrize("server", [Own, Stock])
+def test_a_long_cookie_is_accepted(server: Any) -> None:
+    """Login proxies send long cookies. Headers that are longer together are refused."""
+    cookie = b"Cookie: " + b"c" * 65_536 + b"\r\n"
+    assert statuses(exchange(server(Application()), [HEAD + cookie + b"\r\n"])) == [200]
+    assert statuses(exchange(server(Application()), [HEAD + cookie * 2 + b"\r\n"])) == [431]
 
 
 def test_a_refusal_reaches_a_client_that_goes_on_sending() -> None:
