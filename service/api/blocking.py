@@ -56,6 +56,9 @@ PREFIX_BYTES_MAX = 256
 For each changed key, the index is searched once for every length that occurs in the index, so the
 number of lengths must be limited.
 """
+KEPT_BYTES_MAX = 2 * 1024
+"""A waiting request keeps a result only up to this size. A longer result is read again."""
+_NOT_KEPT = object()
 _LISTINGS = (Kind.TREE, Kind.NAMES)
 
 
@@ -164,17 +167,19 @@ class Blocking:
             first = self._reads.read(query, **freshness._asdict())
             if query.is_news(first.index, index):
                 return first
+            first = _to_keep(first)
             if needs_leader:
                 self.alarm.subscribe(waiter.answer.fail)
             waiter.answer.wait(wait_seconds * (1 + random.random() * JITTER_FRACTION))  # noqa: S311 - spreads load, guards nothing
-            if waiter.answer.value is not None:
-                return _newer(waiter.answer.value, first)
-            if query.kind in {Kind.KEY, Kind.SESSION}:
+            latest = _newer(waiter.answer.value or group.latest or first, first)
+            if latest is waiter.answer.value:
+                return latest
+            if query.kind in {Kind.KEY, Kind.SESSION} or latest.found is _NOT_KEPT:
                 return self._reads.read(query, fresh=False)
             # Don't evaluate the query again. For a listing, this would be expensive, and the latest
             # known result is current, because every change updates it.
             self._reads.check_token(query)  # a token can expire without any change of the state
-            return _newer(group.latest or first, first)
+            return latest
         finally:
             self.alarm.unsubscribe(waiter.answer.fail)
             del self._waiters[greenlet]
@@ -297,7 +302,10 @@ class Blocking:
         try:
             while group.dirty and group.waiters:
                 forced, group.dirty, group.forced = group.forced, False, False
-                result = group.latest = self._reads.local(group.query)
+                # The work counts as that of the first waiting client, like its first evaluation.
+                gevent.getcurrent().client = next(iter(group.waiters)).client  # type: ignore[attr-defined]  # gevent allows further attributes
+                result = self._reads.local(group.query)
+                group.latest = _to_keep(result)
                 self._answer(group, result, forced=forced)
         except RequestRefused as refused:
             for waiter in group.waiters:
@@ -390,6 +398,14 @@ class Blocking:
                 self._backend.watch(on=False)
             except BackendError as error:
                 log.debug("the worker could not unsubscribe from key changes: %s", error)
+
+
+def _to_keep(result: Result) -> Result:
+    """Return a short result unchanged, and only the indexes of any other result."""
+    data = result.row.value if result.row else result.body
+    if result.found is None and len(data or b"") <= KEPT_BYTES_MAX:
+        return result
+    return Result(result.index, result.applied, found=_NOT_KEPT)
 
 
 def _newer(shared: Result, own: Result) -> Result:

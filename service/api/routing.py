@@ -2,7 +2,7 @@
 environment and returns a response.
 """
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any, NamedTuple
 
 from service.api.errors import TEXT, RequestRefused
@@ -12,7 +12,7 @@ from service.api.params import check_query
 READ_ONLY = ("OPTIONS", "GET")
 WRITE_ONLY = ("OPTIONS", "PUT")
 
-Stream = tuple[int, Headers, Iterable[bytes]]
+Stream = tuple[int, Headers, Iterator[bytes]]
 """A streaming response. Each piece of the body is sent as soon as the iterator returns it. If the
 first piece is empty, only the headers are sent at first.
 """

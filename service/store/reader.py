@@ -222,11 +222,7 @@ class Reader:
         """Return the names of all keys with the prefix. Each name ends after the first separator
         that follows the prefix. Equal names appear only once.
 
-        :param ranges: as in :meth:`list`.
-        :param collect: as in :meth:`list`.
-        :param seconds_max: as in :meth:`list`.
-        :raises TimeoutError: when the read took longer than ``seconds_max``.
-        :raises StateUnreadable: when the state can't be opened or read.
+        For the other parameters and the errors, see :meth:`list`.
         """
         parts = _parts(prefix, ranges)
 
@@ -391,8 +387,8 @@ def _list(
     def pages() -> Iterator[list[Row]]:
         nonlocal newest
         for part in parts:
-            cursor = connection.execute(statements.rows_in_range(part.bounded), part.bounds)
-            for page in scans.pieces(cursor):
+            statement = statements.rows_in_range(part.bounded)
+            for page in scans.pieces(connection.execute(statement, part.bounds)):
                 newest = max(newest, *[row[6] for row in page])
                 yield [_row_of(row) if row[2] >= 0 else _unsigned(_row_of(row)) for row in page]
                 _check_deadline(deadline)

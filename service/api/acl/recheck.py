@@ -18,15 +18,16 @@ from contextlib import suppress
 from typing import TypeVar
 
 from service.api.errors import RequestRefused
-from service.api.http import Answer, Environ
+from service.api.http import Environ, LongAnswer
 from service.api.routing import Stream
 from service.errors import BackendError
 from service.worker.body import BodyBroken
+from service.worker.spool import Spool
 
 _CHECKS = "kvorum.checks"
 
 Checked = TypeVar("Checked")
-View = Callable[[Environ], Answer | Stream]
+View = Callable[[Environ], LongAnswer | Stream]
 
 
 def check_and_record(environ: Environ, name: Hashable, check: Callable[[], Checked]) -> Checked:
@@ -55,12 +56,12 @@ def check_again(environ: Environ) -> None:
 def rechecking(view: View) -> View:
     """Let a view record its checks, and repeat them before its response sends data."""
 
-    def answer(request: Environ) -> Answer | Stream:
+    def answer(request: Environ) -> LongAnswer | Stream:
         environ = {**request, _CHECKS: {}}
         status, headers, body = view(environ)
         if environ["REQUEST_METHOD"] == "GET":
             check_again(environ)
-        if isinstance(body, bytes):
+        if isinstance(body, bytes | Spool):
             return status, headers, body
         return status, headers, _checked_pieces(environ, body)
 

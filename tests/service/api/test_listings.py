@@ -82,3 +82,23 @@ def test_one_client_does_not_get_all_threads() -> None:
     assert not any(one.dead for one in stuck)
     gate.set()
     gevent.joinall(stuck, raise_error=True)
+
+
+@pytest.mark.parametrize("query", ["", "recurse&"])
+def test_waiting_requests_keep_no_long_results(worker: Any, query: str) -> None:
+    """Thirty blocking queries need less memory than ten results, and still get their result."""
+    index = worker.put("k", b"v" * VALUE_BYTES)
+    expected = worker.call("GET", f"/v1/kv/k?{query}")
+    tracemalloc.start()
+    try:
+        uri = f"/v1/kv/k?{query}index={index}"
+        waiting = [gevent.spawn(worker.call, "GET", uri) for _ in range(30)]
+        waiters = worker.blocking._waiters
+        worker.until(lambda: sum(bool(one.answer._greenlet) for one in waiters.values()) == 30)
+        used = tracemalloc.get_traced_memory()[0]
+    finally:
+        tracemalloc.stop()
+    for one in waiting:
+        worker.blocking.gone(one)
+    assert all(one.get() == expected for one in waiting)
+    assert used < 10 * VALUE_BYTES
