@@ -18,9 +18,8 @@ from raft.core.model import Member
 from raft.core.status import PeerStatus, Status
 from raft.errors import RaftError
 from raft.runtime.server import RaftServer
-from service.domain.autopilot import DEFAULT, removable
+from service.domain.autopilot import DEFAULT, AutopilotConfiguration, removable
 from service.domain.commands import (
-    AutopilotConfiguration,
     Command,
     RecordServers,
     SetAutopilot,

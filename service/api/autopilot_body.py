@@ -7,8 +7,7 @@ from service.api.errors import RequestRefused
 from service.api.go import format_duration, parse_duration
 from service.api.gojson import JsonRefused, Number, Pairs
 from service.api.long_input import in_thread_when_long
-from service.domain.autopilot import Stored
-from service.domain.commands import AutopilotConfiguration
+from service.domain.autopilot import AutopilotConfiguration, Stored
 from service.domain.quoting import quote
 
 _STRUCT = "Go struct field AutopilotConfiguration"

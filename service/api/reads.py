@@ -11,7 +11,7 @@ this key (:mod:`service.ipc.page`).
 
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import suppress
 from enum import Enum
 from functools import partial
@@ -30,10 +30,8 @@ from service.api.required_index import RequiredIndex, unreadable
 from service.api.responses import entries, sessions, texts
 from service.domain.acl.authorizer import EVERYTHING, Authorizer
 from service.domain.acl.rules import READ
-from service.domain.commands import TxnOperation
 from service.domain.entries import Row
 from service.domain.events import NO_EVENTS_INDEX, index_of, is_for
-from service.domain.txn import Outcome
 from service.errors import BackendError, RequestRejected, StateUnreadable
 from service.ipc.client import REQUEST_SECONDS_MAX, AgentClient
 from service.ipc.page import place_of
@@ -133,13 +131,6 @@ class Result(Discreet, msgspec.Struct, frozen=True):
     local: bool | None = None
     as_of: int = 0
     filtered: bool = False
-
-
-class Evaluated(NamedTuple):
-    """The result of a transaction that only reads. ``applied`` is as in :class:`Result`."""
-
-    outcome: Outcome
-    applied: int
 
 
 Read = TypeVar("Read")
@@ -264,14 +255,6 @@ class StateReads:
             return [session.node for session in self._state.sessions(id_).sessions]
         except (StateUnreadable, TimeoutError) as error:
             raise RequestRejected(str(error)) from error
-
-    def transaction(self, operations: Sequence[TxnOperation], freshness: Freshness) -> Outcome:
-        """Evaluate a transaction that only reads. All its operations see the same state. For
-        ``freshness`` see :meth:`read`.
-        """
-        return self._evaluate(
-            partial(self._threads.apply, self._transaction, (operations,)), freshness
-        ).outcome
 
     def look(self, read: Callable[[Connection], Read], freshness: Freshness) -> Read:
         """In a separate thread, call a function that reads the state in one transaction. For
@@ -409,9 +392,6 @@ class StateReads:
             return self._sessions(query, may)
         listed: Result = self._threads.apply(self._list, (query, may))
         return structs.replace(listed, as_of=min(as_of, listed.applied))
-
-    def _transaction(self, operations: Sequence[TxnOperation]) -> Evaluated:
-        return Evaluated(*self._state.transaction(operations))
 
     def _list(self, query: Query, may: Authorizer) -> Result:
         if query.kind in TABLES:

@@ -3,10 +3,17 @@
 A transaction with writes becomes one log entry. A transaction that only reads needs no log entry:
 the worker evaluates it on a consistent view of the local state, after the same barrier as for any
 other read.
+
+A transaction never reads keys that the token may not read. Such a read is dropped before the
+transaction is evaluated or proposed, so it costs nothing, and does not show whether the key exists.
 """
 
 from collections.abc import Iterable, Sequence
 from functools import partial
+from sqlite3 import Connection
+from typing import NamedTuple
+
+import msgspec
 
 from service.api import params as parameters
 from service.api import txn_body
@@ -17,23 +24,38 @@ from service.api.consistency import ASKED, contact, effective, evaluate
 from service.api.errors import RequestRefused, backend_failure
 from service.api.http import Answer, Environ, Headers
 from service.api.params import Params
-from service.api.responses import JSON, each_entry, pretty, text
+from service.api.responses import FILTERED, JSON, each_entry, pretty, text
+from service.domain import levels, txn
 from service.domain.acl.authorizer import EVERYTHING, Authorizer
 from service.domain.acl.rules import READ, WRITE
-from service.domain.commands import Txn, TxnOperation
+from service.domain.commands import BoundedTxn, Txn, TxnOperation
 from service.domain.entries import Row
 from service.domain.quoting import quote_key
 from service.domain.results import decode_txn
-from service.domain.txn import Outcome, only_reads
+from service.domain.txn import GETTING, only_reads
 from service.errors import BackendError
 from service.ipc.client import AgentClient
 from service.reloading import Live
+from service.store.txn_reads import Moment
 
 METHODS = ("OPTIONS", "PUT")
 _DONE, _CONFLICT = 200, 409
 _NANOSECONDS_A_MILLISECOND = 1_000_000
-_FILTERED = frozenset({"get", "get-tree"})
 _READING = frozenset({"check-index", "check-session"})
+
+
+class _Narrowed(NamedTuple):
+    """A transaction without the reads that the token does not permit.
+
+    :ivar positions: the position in the request of each remaining operation.
+    :ivar readable: see :class:`service.domain.commands.BoundedTxn`.
+    :ivar headers: the header that marks a partial result, if anything was left out.
+    """
+
+    operations: list[TxnOperation]
+    positions: Sequence[int]
+    readable: dict[bytes, list[tuple[bytes, bytes | None]]]
+    headers: Headers
 
 
 class Transactions:
@@ -78,40 +100,41 @@ class Transactions:
         def write(who: Authorizer, seen_index: int | None) -> Answer:
             # With seen_index, carry_out has already checked these permissions.
             if seen_index is None and (objections := _objections(who, operations)):
-                return _answer(objections, [], params, [], b"")
-            command = Txn(operations, parameters.origin(environ, who.accessor))
-            done = self._access.writes.propose(command, environ, seen_index=seen_index)
-            result = decode_txn(done.result)
-            return _answer(
-                result.failures,
-                _seen(who, operations, result.rows),
-                params,
-                [(INDEX, str(result.index)), *done.headers],
-                b"",
+                return _answer(_CONFLICT, _failures(objections), params, [])
+            requested = Txn(operations, parameters.origin(environ, who.accessor))
+            narrowed = _narrow(who, operations)
+            # The positions are stored with the result, because a repeated request gets the failures
+            # of the first attempt, even if the token's rules have changed.
+            memo = msgspec.msgpack.encode(narrowed.positions) if narrowed.headers else b""
+            done = self._access.writes.propose(
+                self._command(requested, narrowed), environ, memo, seen_index, requested=requested
             )
+            result = decode_txn(done.result)
+            headers = [(INDEX, str(result.index)), *done.headers, *narrowed.headers]
+            if result.failures:
+                positions = msgspec.msgpack.decode(done.memo) if done.memo else None
+                return _answer(_CONFLICT, _failures(result.failures, positions), params, headers)
+            return _answer(_DONE, _results(_seen(who, operations, result.rows)), params, headers)
 
         return self._access.permissions.carry_out(
             environ, lambda who: not _objections(who, operations), write
         )
 
+    def _command(self, requested: Txn, narrowed: _Narrowed) -> Txn:
+        """Choose the command. Older nodes know only :class:`Txn`, which reads whole prefixes."""
+        verbs = {operation.verb for operation in narrowed.operations}
+        supported = self._backend.node_state.level >= levels.COMMANDS[BoundedTxn.__name__]
+        if verbs & levels.VERBS.keys() or (supported and verbs & GETTING):
+            return BoundedTxn(narrowed.operations, requested.origin, narrowed.readable)
+        return Txn(narrowed.operations, requested.origin)
+
     def _read(self, operations: list[TxnOperation], environ: Environ) -> Answer:
         params = parameters.parse(environ["QUERY_STRING"])
         parameters.check_cache_control(environ)
         self._access.check_datacenter(params)
-        permissions = self._access.permissions
-        who = (
-            permissions.local(environ)
-            if params.stale or params.available
-            else permissions.fresh(environ)
-        )
-        objections = _objections(who, operations)
-        outcome, local = evaluate(
-            self._backend,
-            params,
-            partial(self._access.reads.transaction, [] if objections else operations),
-        )
-        if objections:
-            outcome = Outcome(objections, [], [])
+        token = self._access.permissions.token(environ)
+        look = partial(self._access.reads.look_as, token, partial(_evaluate, operations))
+        (status, parts, more), local = evaluate(self._backend, params, look)
         known, milliseconds = contact(self._backend) if local else ASKED
         headers = [("X-Consul-Knownleader", known), ("X-Consul-Lastcontact", str(milliseconds))]
         if params.available or params.max_stale_ms:
@@ -120,14 +143,51 @@ class Transactions:
             milliseconds * _NANOSECONDS_A_MILLISECOND,
             known.encode(),
         )
-        return _answer(
-            outcome.failures, _seen(who, operations, outcome.rows), params, headers, about
+        return _answer(status, [*parts, about], params, [*headers, *more])
+
+
+def _evaluate(
+    operations: list[TxnOperation], who: Authorizer, connection: Connection
+) -> tuple[int, list[bytes], Headers]:
+    """Evaluate a transaction that only reads. Return the status, the body's parts and headers."""
+    if objections := _objections(who, operations):
+        return _CONFLICT, _failures(objections), []
+    narrowed = _narrow(who, operations)
+    outcome = txn.evaluate(Moment(connection, narrowed.readable), 0, narrowed.operations)
+    if outcome.failures:
+        return _CONFLICT, _failures(outcome.failures, narrowed.positions), narrowed.headers
+    return _DONE, _results(outcome.rows), narrowed.headers
+
+
+def _narrow(who: Authorizer, operations: list[TxnOperation]) -> _Narrowed:
+    """Drop the forbidden reads, and restrict each ``get-tree`` to the permitted keys."""
+    if who is EVERYTHING:
+        return _Narrowed(operations, range(len(operations)), {}, [])
+    prefixes = {one.key for one in operations if one.verb == "get-tree" and one.key}
+    ranges = {one: who.ranges(one) for one in prefixes if not who.may_on_all(READ, one)}
+
+    def stays(operation: TxnOperation) -> bool:
+        if operation.verb == "get-tree":
+            return ranges.get(operation.key) != []
+        # An operation without a key stays, so that it fails as usual.
+        return (
+            operation.verb not in GETTING
+            or not operation.key
+            or who.may(READ, "key", operation.key)
         )
+
+    positions = [number for number, operation in enumerate(operations) if stays(operation)]
+    return _Narrowed(
+        [operations[number] for number in positions],
+        positions,
+        {prefix: list(parts) for prefix, parts in ranges.items() if parts},
+        [FILTERED] if ranges or len(positions) < len(operations) else [],
+    )
 
 
 def _objections(who: Authorizer, operations: Sequence[TxnOperation]) -> list[tuple[int, str]]:
     """Check the permissions for all operations. The result contains the position and the error text
-    of each refused operation. As in Consul, ``get`` and ``get-tree`` are never refused: their
+    of each refused operation. As in Consul, operations that return values are never refused: their
     results contain only the keys that the client may read. If any operation is refused, the result
     also contains all operations that need a key but have none.
     """
@@ -145,7 +205,7 @@ def _objections(who: Authorizer, operations: Sequence[TxnOperation]) -> list[tup
 
 
 def _is_denied(who: Authorizer, operation: TxnOperation) -> bool:
-    if operation.verb in _FILTERED:
+    if operation.verb in GETTING:
         return False
     if operation.verb == "delete-tree":
         return not who.may_on_all(WRITE, operation.key)
@@ -155,10 +215,10 @@ def _is_denied(who: Authorizer, operation: TxnOperation) -> bool:
 def _seen(
     who: Authorizer, operations: Sequence[TxnOperation], rows: Sequence[Row]
 ) -> Sequence[Row]:
-    """Remove the rows that the client may not read. Only ``get`` and ``get-tree`` can return such
-    rows, because the permission for any other verb includes reading.
+    """Remove the rows that the client may not read. Such rows can come from a :class:`Txn`, or from
+    the stored result of a request whose token has since lost a permission.
     """
-    if who is EVERYTHING or _FILTERED.isdisjoint([operation.verb for operation in operations]):
+    if who is EVERYTHING or GETTING.isdisjoint([operation.verb for operation in operations]):
         return rows
     return [row for row in rows if who.may(READ, "key", row.key)]
 
@@ -174,30 +234,32 @@ def _check_values(operations: Iterable[TxnOperation], bytes_max: int) -> None:
             )
 
 
-def _answer(
-    failures: Sequence[tuple[int, str]],
-    rows: Sequence[Row],
-    params: Params,
-    headers: Headers,
-    about: bytes,
-) -> Answer:
-    """Create the response to a transaction.
+def _failures(
+    failures: Sequence[tuple[int, str]], positions: Sequence[int] | None = None
+) -> list[bytes]:
+    """Encode the members of a failed transaction's response.
 
-    :param about: additional members of the JSON object, already encoded.
+    :param positions: see :class:`_Narrowed`; None if no operation was dropped.
     """
-    if failures:
-        errors = b",".join(
-            b'{"OpIndex":%d,"What":%b}' % (number, text(what.encode("utf-8", "surrogateescape")))
-            for number, what in failures
+    errors = b",".join(
+        b'{"OpIndex":%d,"What":%b}'
+        % (
+            positions[number] if positions else number,
+            text(what.encode("utf-8", "surrogateescape")),
         )
-        body = b'{"Results":null,"Errors":[%b]%b}' % (errors, about)
-    else:
-        body = b'{"Results":[%b],"Errors":null%b}' % (
-            b",".join([b'{"KV":%b}' % entry for entry in each_entry(rows)]),
-            about,
-        )
-    return (
-        _CONFLICT if failures else _DONE,
-        [JSON, *headers],
-        pretty(body) if params.pretty else body,
+        for number, what in failures
     )
+    return [b'"Results":null,"Errors":[', errors, b"]"]
+
+
+def _results(rows: Sequence[Row]) -> list[bytes]:
+    """Encode the members of a successful transaction's response."""
+    if not rows:
+        return [b'"Results":[],"Errors":null']
+    return [b'"Results":[{"KV":', b'},{"KV":'.join(each_entry(rows)), b'}],"Errors":null']
+
+
+def _answer(status: int, parts: Sequence[bytes], params: Params, headers: Headers) -> Answer:
+    """Create the response to a transaction from the encoded members of its JSON object."""
+    body = b"".join([b"{", *parts, b"}"])
+    return status, [JSON, *headers], pretty(body) if params.pretty else body

@@ -102,6 +102,8 @@ class Writes:
         environ: Mapping[str, Any],
         memo: bytes = b"",
         seen_index: int | None = None,
+        *,
+        requested: Write | None = None,
     ) -> Done:
         """Replicate a command. If the request has an idempotency key, the command is applied only
         once, even if the client repeats the request.
@@ -111,6 +113,8 @@ class Writes:
         :param seen_index: when the permission was checked, the last change of the ACL had this
             index. If the ACL has changed again since the check, the command is not applied. With
             None, a later change of the ACL does not matter.
+        :param requested: the command as the client has requested it, if ``command`` also depends on
+            the permissions or the feature level. These can change between two attempts.
         :raises PermissionOutdated: when the ACL has changed since ``seen_index``.
         :raises BackendError: when the command was not applied, or its outcome is unknown.
         :raises RequestRefused: when the idempotency key can't be used.
@@ -120,9 +124,8 @@ class Writes:
         key, since = _key(environ[IDEMPOTENCY_KEY]), _since(environ)
         settings = self._live.now
         limits = settings.idempotency_entries, settings.idempotency_bytes
-        result = decode_once(
-            self._send(Once(key, _digest(command), command, memo, since, *limits), seen_index)
-        )
+        once = Once(key, _digest(requested or command), command, memo, since, *limits)
+        result = decode_once(self._send(once, seen_index))
         _check(key, result)
         return Done(
             result.result, result.memo, [REPLAYED] if result.verdict is Verdict.AGAIN else []

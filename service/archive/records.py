@@ -25,7 +25,7 @@ from kvorum.archive.state_bin import (
     Given,
     Record,
 )
-from service.domain.commands import AutopilotConfiguration
+from service.domain.autopilot import AutopilotConfiguration
 from service.domain.entries import Row, ServiceCheck, Session
 
 KVS_INDEX, SESSIONS_INDEX, TOMBSTONES_INDEX = b"kvs", b"sessions", b"tombstones"

@@ -7,7 +7,23 @@ with an empty data directory.
 
 from typing import NamedTuple
 
-from service.domain.commands import AutopilotConfiguration
+import msgspec
+
+from service.summary import Discreet
+
+
+class AutopilotConfiguration(Discreet, msgspec.Struct, array_like=True, frozen=True):
+    """The autopilot's configuration, with Consul's fields. Durations are in nanoseconds."""
+
+    cleanup_dead_servers: bool = False
+    last_contact_threshold_ns: int = 0
+    max_trailing_logs: int = 0
+    min_quorum: int = 0
+    server_stabilization_time_ns: int = 0
+    redundancy_zone_tag: str = ""
+    disable_upgrade_migration: bool = False
+    upgrade_version_tag: str = ""
+
 
 DEFAULT = AutopilotConfiguration(
     cleanup_dead_servers=False,

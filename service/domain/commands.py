@@ -16,6 +16,7 @@ from typing import Annotated, get_args
 import msgspec
 
 from service.domain.acl.records import Record
+from service.domain.autopilot import AutopilotConfiguration
 from service.domain.conditions import Condition
 from service.domain.entries import Row, Session
 from service.domain.levels import FEATURE_LEVEL, FIRST, may_need_more, needed
@@ -120,6 +121,16 @@ class Txn(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=6):
     origin: Origin = NOBODY
 
 
+class BoundedTxn(Txn, frozen=True, tag=13):
+    """A transaction whose reads have the limit of :mod:`service.store.txn_reads`.
+
+    :param readable: maps a prefix of ``get-tree`` to the ranges of keys that the client may read.
+        The client may read all keys of any other prefix.
+    """
+
+    readable: dict[bytes, list[tuple[bytes, bytes | None]]] = {}
+
+
 EventId = Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}\Z")]
 """The code that reads events relies on this format. A command with another format is invalid."""
 
@@ -147,19 +158,6 @@ class RecordServers(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=
     """
 
     servers: list[ServerRecord]
-
-
-class AutopilotConfiguration(Discreet, msgspec.Struct, array_like=True, frozen=True):
-    """The autopilot's configuration, with Consul's fields. Durations are in nanoseconds."""
-
-    cleanup_dead_servers: bool = False
-    last_contact_threshold_ns: int = 0
-    max_trailing_logs: int = 0
-    min_quorum: int = 0
-    server_stabilization_time_ns: int = 0
-    redundancy_zone_tag: str = ""
-    disable_upgrade_migration: bool = False
-    upgrade_version_tag: str = ""
 
 
 class SetAutopilot(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=22):
@@ -363,7 +361,7 @@ class RaiseLevel(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=50)
 
 AclCommand = AclChange | ReapTokens | SwitchAcl
 RestoreCommand = RestoreBegin | RestorePart | RestoreCommit | RestoreAbandon
-KeyCommand = KvPut | KvDelete | KvDeleteTree | KvLock | Txn | KvConditional
+KeyCommand = KvPut | KvDelete | KvDeleteTree | KvLock | Txn | BoundedTxn | KvConditional
 SessionCommand = SessionCreate | SessionDestroy | SessionRenew | SessionExpire | EndLockDelay
 
 
@@ -425,8 +423,15 @@ def encode(command: Command) -> bytes:
     """Encode a command for a proposal. The first byte is the feature level that the command needs.
     The leader later adds the stamp.
     """
-    prefix = bytes([needed(command)]) if type(command) in _LATER else _FIRST_PREFIX
+    prefix = bytes([_level(command)]) if type(command) in _LATER else _FIRST_PREFIX
     return prefix + _encoder.encode(command)
+
+
+def _level(command: Command) -> int:
+    """Like :func:`needed`, but fast for the wrappers around each write of a client."""
+    while type(command) is Permitted or type(command) is Once:
+        command = command.command
+    return needed(command) if type(command) in _LATER else FIRST
 
 
 def stamp(data: bytes, milliseconds: int) -> bytes:
@@ -482,7 +487,7 @@ def _read(data: bytes, start: int) -> Command:
         command: Command = _decoder.decode(body)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
         raise CommandInvalid(f"the command is invalid: {error}") from error
-    if type(command) in _LATER and needed(command) > level:
+    if type(command) in _LATER and _level(command) > level:
         raise CommandInvalid(
             f"the command is marked with feature level {level}, but needs level {needed(command)}"
         )

@@ -7,6 +7,7 @@ explains how to add a command, a field or a table.
 """
 
 from collections.abc import Iterator
+from functools import cache
 from typing import Any
 
 import msgspec
@@ -15,7 +16,7 @@ FIRST = 1
 FEATURE_LEVEL = 3
 """The highest level that this version supports."""
 
-COMMANDS = {"RaiseLevel": 2, "SwitchAcl": 2, "KeepNote": 2}
+COMMANDS = {"RaiseLevel": 2, "SwitchAcl": 2, "KeepNote": 2, "BoundedTxn": 3}
 """Maps the name of a command's class, or of a class that is used in commands, to the level that
 added the class.
 """
@@ -25,6 +26,11 @@ FIELDS = {"RestoreCommit.last_index": 2, "RestoreCommit.members": 2}
 
 A command in which the field has its default value does not need this level, because a node without
 support for the field behaves in the same way.
+"""
+
+VERBS = {"get-or-empty": 3}
+"""Maps a verb of transactions to the level that added it. Only a command of at least this level
+knows the verb.
 """
 
 TABLES: dict[str, int] = {"notes": 2}
@@ -44,7 +50,7 @@ def needed(value: object) -> int:
         return FIRST
     name = type(value).__name__
     level = max(COMMANDS.get(name, FIRST), getattr(value, "needs_level", FIRST))
-    for field in msgspec.structs.fields(value):
+    for field in _fields(type(value)):
         found = getattr(value, field.name)
         level = max(level, needed(found))
         if f"{name}.{field.name}" in FIELDS and found != _default(field):
@@ -57,6 +63,11 @@ def may_need_more(kind: type[msgspec.Struct]) -> bool:
     later = COMMANDS.keys() | {field.partition(".")[0] for field in FIELDS}
     found = list(_classes(msgspec.inspect.type_info(kind)))
     return any(one.__name__ in later or hasattr(one, "needs_level") for one in found)
+
+
+@cache
+def _fields(kind: type[msgspec.Struct]) -> tuple[msgspec.structs.FieldInfo, ...]:
+    return msgspec.structs.fields(kind)
 
 
 def _default(field: msgspec.structs.FieldInfo) -> object:

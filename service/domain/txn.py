@@ -15,10 +15,13 @@ from typing import NamedTuple, Protocol
 from service.domain.commands import TxnOperation
 from service.domain.entries import Row
 from service.domain.keys import Prefixes, range_of
+from service.domain.levels import FEATURE_LEVEL, VERBS
 from service.domain.quoting import quote, quote_key
 
 WRITING = frozenset({"set", "cas", "lock", "unlock", "delete", "delete-cas", "delete-tree"})
 """The verbs that need a log entry. All others, even unknown ones, only read."""
+GETTING = frozenset({"get", "get-or-empty", "get-tree"})
+"""The verbs that return values."""
 
 
 class Base(Protocol):
@@ -43,6 +46,13 @@ class Base(Protocol):
         """All keys with the prefix, in byte order.
 
         :raises OperationFailed: when the keys and values are too large for a response.
+        """
+        ...
+
+    def count(self, key: bytes, value: bytes) -> None:
+        """Count a result that comes from an earlier operation instead of the state.
+
+        :raises OperationFailed: when the results are too large for a response.
         """
         ...
 
@@ -111,10 +121,13 @@ def only_reads(operations: Sequence[TxnOperation]) -> bool:
     return not any(operation.verb in WRITING for operation in operations)
 
 
-def evaluate(base: Base, index: int, operations: Sequence[TxnOperation]) -> Outcome:
+def evaluate(
+    base: Base, index: int, operations: Sequence[TxnOperation], level: int = FEATURE_LEVEL
+) -> Outcome:
     """Evaluate a transaction.
 
     :param index: the index of the transaction's log entry; 0 if the transaction only reads.
+    :param level: the feature level of the command. Verbs of later levels are unknown.
     :returns: all failures, or the rows to return and the effects to apply.
     """
     failures = [
@@ -128,6 +141,8 @@ def evaluate(base: Base, index: int, operations: Sequence[TxnOperation]) -> Outc
     rows: list[Row] = []
     for number, operation in enumerate(operations):
         try:
+            if VERBS.get(operation.verb, level) > level:
+                raise _unknown(operation)
             rows += workspace.carry_out(operation)
         except OperationFailed as failure:
             failures.append((number, str(failure)))
@@ -172,7 +187,7 @@ class Workspace:
         """
         verb = _VERBS.get(operation.verb)
         if verb is None:
-            raise OperationFailed(f"unknown KV verb {quote(operation.verb)}")
+            raise _unknown(operation)
         return verb(self, operation)
 
     def row(self, key: bytes) -> Row | None:
@@ -231,11 +246,16 @@ class Workspace:
         row = self.row(operation.key)
         if row is None:
             raise OperationFailed(f"key {quote_key(operation.key)} doesn't exist")
-        return [
-            row
-            if operation.key in self._changed
-            else row._replace(value=self._base.value(operation.key))
-        ]
+        if operation.key not in self._changed:
+            return [row._replace(value=self._base.value(operation.key))]
+        self._base.count(row.key, row.value)
+        return [row]
+
+    def get_or_empty(self, operation: TxnOperation) -> list[Row]:
+        """Return the key with its value. A missing key has no value, and its indexes are 0."""
+        if self.row(operation.key) is None:
+            return [Row(operation.key, b"", 0, 0, None, 0, 0)]
+        return self.get(operation)
 
     def get_tree(self, operation: TxnOperation) -> list[Row]:
         """Return all keys with a prefix, with their values."""
@@ -246,6 +266,7 @@ class Workspace:
         for key in self._order[slice(*range_of(self._order, prefix))]:
             found.pop(key, None)
             if (row := self._changed[key]) is not None:
+                self._base.count(key, row.value)
                 found[key] = row
         return sorted(found.values())
 
@@ -352,6 +373,10 @@ class Workspace:
         self._changed[key] = row
 
 
+def _unknown(operation: TxnOperation) -> OperationFailed:
+    return OperationFailed(f"unknown KV verb {quote(operation.verb)}")
+
+
 def _without_value(row: Row) -> Row:
     return Row(row.key, b"", *row[2:])
 
@@ -362,6 +387,7 @@ _VERBS: dict[str, Callable[[Workspace, TxnOperation], list[Row]]] = {
     "lock": Workspace.lock,
     "unlock": Workspace.unlock,
     "get": Workspace.get,
+    "get-or-empty": Workspace.get_or_empty,
     "get-tree": Workspace.get_tree,
     "check-index": Workspace.check_index,
     "check-session": Workspace.check_session,

@@ -224,7 +224,7 @@ class Settings:
         live=True,
     )
     txn_operations_max: int = _row(
-        64,
+        128,
         "The most operations in a transaction.",
         unit="operations",
         range=(1, 1_000_000),

@@ -4,8 +4,7 @@ from sqlite3 import Connection
 
 import msgspec
 
-from service.domain.autopilot import Stored
-from service.domain.commands import AutopilotConfiguration
+from service.domain.autopilot import AutopilotConfiguration, Stored
 
 TABLE = "autopilot"
 

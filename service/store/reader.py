@@ -22,14 +22,11 @@ from time import monotonic
 from typing import Any, NamedTuple, TypeVar
 
 from service.domain.acl.authorizer import Range
-from service.domain.commands import TxnOperation
 from service.domain.entries import Row, Session
 from service.domain.keys import after_folded, fold, upper_bound
-from service.domain.txn import Outcome, evaluate
 from service.errors import StateUnreadable
 from service.store import acl_rows, engine, files, scans, session_rows, statements
 from service.store.schema import to_unsigned
-from service.store.txn_reads import Moment
 
 _ROWS_A_PAGE = 512
 _KEPT_CONNECTIONS_MAX = 4
@@ -240,15 +237,6 @@ class Reader:
         """
         return self._retry(self._connections, partial(_sessions, id_, node))
 
-    def transaction(self, operations: Sequence[TxnOperation]) -> tuple[Outcome, int]:
-        """Evaluate a transaction that only reads. All its operations read the same state.
-
-        :returns: the result of the transaction, and the index of the last entry in the state that
-            was read.
-        :raises StateUnreadable: when the state can't be opened or read.
-        """
-        return self._retry(self._connections, partial(_transaction, operations))
-
     def tables(self, read: Callable[[Connection], Result]) -> tuple[Result, int]:
         """Call a function that reads one or more tables, in one read transaction.
 
@@ -443,12 +431,6 @@ def _sessions(id_: str | None, node: str | None, opened: _Connections) -> Sessio
             one = session_rows.find(connection, id_)
             found = [] if one is None else [one]
     return Sessions(found, index, applied)
-
-
-def _transaction(operations: Sequence[TxnOperation], opened: _Connections) -> tuple[Outcome, int]:
-    with opened.borrow() as connection:
-        applied, _ = _position(opened, connection)
-        return evaluate(Moment(connection), 0, operations), applied
 
 
 def _read_tables(read: Callable[[Connection], Result], opened: _Connections) -> tuple[Result, int]:

@@ -15,8 +15,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from service.domain.acl.records import Record
-from service.domain.autopilot import Stored
-from service.domain.commands import AutopilotConfiguration
+from service.domain.autopilot import AutopilotConfiguration, Stored
 from service.domain.entries import Session
 from service.errors import CommandInvalid
 from service.store import acl_rows, autopilot_rows, session_rows

@@ -371,7 +371,7 @@ class Transaction:
 
     def open(self) -> Connection:
         """Write the collected puts, begin the transaction if necessary, and return the connection.
-        The caller may use this connection for all tables except the table of keys.
+        The caller may use this connection to write all tables except the table of keys.
         """
         self._flush_inside()
         self._begin()

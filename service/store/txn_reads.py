@@ -1,27 +1,39 @@
-"""Evaluates transactions that only read, in one read transaction on the local state."""
+"""Reads keys for a transaction, and limits the work and the memory that its reads can cause."""
 
+from collections.abc import Mapping, Sequence
+from contextlib import closing
 from sqlite3 import Connection
 
+from service.domain.acl.authorizer import Range
 from service.domain.entries import Row
 from service.domain.keys import upper_bound
 from service.domain.txn import OperationFailed
 from service.store import statements
 from service.store.schema import to_unsigned
 
-ANSWER_BYTES_MAX = 256 * 1024 * 1024
-"""The maximum total size of the keys and values that the ``get-tree`` operations of one transaction
-can return. Without this limit, each operation could return the whole state.
+ANSWER_BYTES_MAX = 16 * 1024 * 1024
+"""The maximum total size of all that one transaction reads. Without this limit, each operation
+could return the whole state.
+"""
+ROW_BYTES = 256
+"""Each row counts as this many bytes in addition to its key and value, because many tiny rows also
+cost time and memory. All nodes must compute the same result, so a change of this number or of
+:data:`ANSWER_BYTES_MAX` needs a new feature level.
 """
 
 
 class Moment:
-    """Reads the state in a read transaction. Implements :class:`service.domain.txn.Base`.
+    """Reads the state at one moment. Implements :class:`service.domain.txn.Base`.
 
-    :param connection: a connection with an open read transaction.
+    :param connection: a connection with an open transaction.
+    :param readable: see :class:`service.domain.commands.BoundedTxn`.
     """
 
-    def __init__(self, connection: Connection) -> None:
+    def __init__(
+        self, connection: Connection, readable: Mapping[bytes, Sequence[tuple[bytes, bytes | None]]]
+    ) -> None:
         self._connection = connection
+        self._readable = readable
         self._bytes = 0
 
     def row(self, key: bytes) -> Row | None:
@@ -30,33 +42,39 @@ class Moment:
         return _row(found) if found else None
 
     def value(self, key: bytes) -> bytes:
-        """The value of an existing key."""
+        """See :class:`service.domain.txn.Base`."""
         found: bytes = self._connection.execute(statements.VALUE, (key,)).fetchone()[0]
+        self.count(key, found)
         return found
 
     def tree(self, prefix: bytes) -> list[Row]:
-        """All keys with a prefix.
+        """Read the keys with a prefix that the client may read. The read stops at the limit.
 
-        :raises OperationFailed: when the results of this operation and all earlier ones together
-            are too large.
+        :raises OperationFailed: as :meth:`count`.
         """
-        end = upper_bound(prefix)
-        bounds = (prefix,) if end is None else (prefix, end)
-        rows = list(
-            map(
-                _row,
-                self._connection.execute(
-                    statements.rows_in_range(end is not None), bounds
-                ).fetchall(),
-            )
-        )
-        self._bytes += sum(len(row.key) + len(row.value) for row in rows)
+        rows = []
+        for first, end in self._readable.get(prefix, [(prefix, upper_bound(prefix))]):
+            self.count(b"", b"")  # an empty range also costs a statement
+            part = Range(first, end)
+            statement = statements.rows_in_range(part.bounded)
+            with closing(self._connection.execute(statement, part.bounds)) as cursor:
+                for columns in cursor:
+                    self.count(columns[0], columns[1])
+                    rows.append(_row(columns))
+        return rows
+
+    def count(self, key: bytes, value: bytes) -> None:
+        """Count a row towards the limit.
+
+        :raises OperationFailed: when this row and all earlier ones together exceed the limit.
+        """
+        self._bytes += ROW_BYTES + len(key) + len(value)
         if self._bytes > ANSWER_BYTES_MAX:
             raise OperationFailed(
                 f"the results are longer than {ANSWER_BYTES_MAX} bytes, the limit for one"
-                " transaction"
+                f" transaction (each key counts {ROW_BYTES} more bytes); to read more, use"
+                " ?recurse or /v1/scan"
             )
-        return rows
 
     def session_problem(self, _session: str) -> str:
         """Never used, because a read-only transaction can't lock keys."""

@@ -17,7 +17,8 @@ import pytest
 
 from service.domain import levels
 from service.domain.acl.records import Record
-from service.domain.commands import AutopilotConfiguration, Command
+from service.domain.autopilot import AutopilotConfiguration
+from service.domain.commands import Command
 from service.domain.levels import FIRST
 from service.domain.results import Result
 from service.domain.txn import _VERBS
@@ -40,7 +41,7 @@ def listing(level: int) -> str:
         "commands": _classes([Command], level, fields=levels.FIELDS),
         "kept in the state": _classes(kept, level, fields={}),
         "archives on their way": [f"{name}: {_told(one.type, level)}" for name, one in kinds],
-        "verbs of transactions": list(_VERBS),
+        "verbs of transactions": [one for one in _VERBS if levels.VERBS.get(one, FIRST) <= level],
         "tables": [repr(sql or name) for _, name, _, sql in engine.schema_text_of(level)],
     }
     told = [[f"[{title}]", *sorted(lines), ""] for title, lines in parts.items()]

@@ -14,7 +14,7 @@ from kvorum.archive.errors import ArchiveInvalid
 from kvorum.archive.msgpack import FALSE, NIL, TRUE, Unpacker, integer, mapping, sequence, text
 from service.archive import acl_records, records
 from service.domain.acl.records import Policy, Role, Token, secret_hash
-from service.domain.commands import AutopilotConfiguration
+from service.domain.autopilot import AutopilotConfiguration
 from service.domain.entries import Row, Session
 from tests.fuzz.inputs import ARCHIVE, LEADER, Input
 from tests.fuzz.values import (

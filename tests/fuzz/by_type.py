@@ -12,7 +12,7 @@ Maker = Callable[[Random], Any]
 
 _VERBS = (
     *("set", "cas", "lock", "unlock", "get", "get-tree", "check-index", "check-session"),
-    *("check-not-exists", "delete", "delete-tree", "delete-cas"),
+    *("check-not-exists", "delete", "delete-tree", "delete-cas", "get-or-empty"),
 )
 _TEXTS = {
     "id": SESSIONS,

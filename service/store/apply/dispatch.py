@@ -6,6 +6,7 @@ from typing import Any, Protocol
 
 from service.domain.commands import (
     AclChange,
+    BoundedTxn,
     CheckState,
     Command,
     EndLockDelay,
@@ -89,6 +90,7 @@ _HANDLERS: dict[type[Command | CommandInvalid], Callable[[Any, int, int, Any], b
     ReapTombstones: _reap,
     CheckState: _check_state,
     Txn: txn.carry_out,
+    BoundedTxn: txn.carry_out,
     KvLock: sessions.lock,
     SessionCreate: sessions.create,
     SessionDestroy: sessions.destroy,

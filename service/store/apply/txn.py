@@ -5,17 +5,19 @@ state. If all operations succeed, this module then writes their effects.
 from collections.abc import Mapping, Sequence
 from typing import Protocol
 
-from service.domain.commands import Txn, TxnOperation
+from service.domain.commands import BoundedTxn, Txn, TxnOperation
 from service.domain.entries import Row, Session
+from service.domain.levels import FIRST
 from service.domain.results import TxnResult
 from service.domain.sessions import SessionIdRefused, canonical_id, unknown
 from service.domain.txn import Delete, DeleteTree, OperationFailed, Put, PutLock, evaluate
 from service.store.apply import kv
+from service.store.apply.tables import Tables
+from service.store.txn_reads import Moment
 
 ANSWER_BYTES_MAX = 16 * 1024 * 1024
-"""The maximum size of all keys and values that a transaction with writes can return. The result is
-sent between nodes in one message. A transaction that only reads has a higher limit, because its
-result comes from the local state.
+"""The maximum size of all keys and values that a :class:`Txn` can return. From feature level 3 on,
+workers send a transaction that returns values as a :class:`BoundedTxn`, which also counts rows.
 """
 
 _TOO_LONG = (
@@ -26,7 +28,7 @@ _STORING = frozenset({"set", "cas", "lock", "unlock"})
 _TREES = frozenset({"get-tree", "delete-tree"})
 
 
-class View(kv.View, Protocol):
+class View(kv.View, Tables, Protocol):
     """The state to which a command is applied. It includes the effects of all earlier entries, even
     of those in the same batch.
     """
@@ -102,6 +104,9 @@ class Found:
         self._count(sum(len(row.key) + len(row.value) for row in rows))
         return rows
 
+    def count(self, key: bytes, value: bytes) -> None:
+        """Count nothing, as at feature level 1."""
+
     def session_problem(self, session: str) -> str:
         """See :class:`service.domain.txn.Base`."""
         try:
@@ -120,11 +125,34 @@ class Found:
             raise OperationFailed(_TOO_LONG)
 
 
+class Bounded(Found):
+    """Like :class:`Found`, but reads only permitted keys, and counts every row of the result."""
+
+    def __init__(self, view: View, command: BoundedTxn) -> None:
+        super().__init__(view, command.operations)
+        self._reads = Moment(view.open(), command.readable)
+
+    def value(self, key: bytes) -> bytes:
+        """See :class:`service.domain.txn.Base`."""
+        return self._reads.value(key)
+
+    def tree(self, prefix: bytes) -> list[Row]:
+        """See :class:`service.domain.txn.Base`."""
+        return self._reads.tree(prefix)
+
+    def count(self, key: bytes, value: bytes) -> None:
+        """See :class:`service.domain.txn.Base`."""
+        self._reads.count(key, value)
+
+
 def carry_out(view: View, index: int, stamp_ms: int, command: Txn) -> TxnResult:
     """Apply either all operations of a transaction or none of them."""
     if _only_sets(command.operations):
         return TxnResult(index, [], view.set_all(index, command.operations))
-    outcome = evaluate(Found(view, command.operations), index, command.operations)
+    if isinstance(command, BoundedTxn):
+        outcome = evaluate(Bounded(view, command), index, command.operations)
+    else:
+        outcome = evaluate(Found(view, command.operations), index, command.operations, FIRST)
     for effect in outcome.effects:
         match effect:
             case Put(row):

@@ -16,8 +16,8 @@ from raft.core.status import PeerStatus, Status
 from raft.errors import NotLeader
 from service.agent.caretaker import DEAD_MS, FAILED_MS, Caretaker
 from service.domain import commands
-from service.domain.autopilot import DEFAULT, removable
-from service.domain.commands import AutopilotConfiguration, SetAutopilot
+from service.domain.autopilot import DEFAULT, AutopilotConfiguration, removable
+from service.domain.commands import SetAutopilot
 from service.store import autopilot_rows, server_rows
 from service.store.machine import KvMachine
 from service.store.reader import Reader

@@ -116,15 +116,15 @@ def test_the_whole_state_many_times(worker: Any, monkeypatch: pytest.MonkeyPatch
     """A transaction that reads can't have more than a limit put together, by naming the same keys
     in each of its operations.
     """
-    monkeypatch.setattr(txn_reads, "ANSWER_BYTES_MAX", 2_500)
+    monkeypatch.setattr(txn_reads, "ANSWER_BYTES_MAX", 3_500)
     worker.put("a", b"x" * 1_000)
     tree = b'{"KV":{"Verb":"get-tree","Key":"a"}}'
     assert worker.call("PUT", "/v1/txn", b"[%b,%b]" % (tree, tree)).status == 200
     reply = worker.call("PUT", "/v1/txn", b"[%b,%b,%b]" % (tree, tree, tree))
     assert reply.status == 409
     assert (
-        b'"What":"the results are longer than 2500 bytes, the limit for one'
-        b' transaction"' in reply.body
+        b'"What":"the results are longer than 3500 bytes, the limit for one transaction'
+        in reply.body
     )
 
 

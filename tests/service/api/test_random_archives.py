@@ -18,7 +18,7 @@ from service.domain.acl.records import (
     Token,
     secret_hash,
 )
-from service.domain.commands import AutopilotConfiguration
+from service.domain.autopilot import AutopilotConfiguration
 from service.domain.entries import Row, ServiceCheck, Session
 
 SNAPSHOT = "/v1/snapshot"

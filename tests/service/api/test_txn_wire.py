@@ -278,9 +278,9 @@ def test_limits(make_worker: Callable[..., Any]) -> None:
     is a setting.
     """
     worker = make_worker()
-    many = "[" + ",".join(['{"KV":{"Verb":"set","Key":"a"}}'] * 65) + "]"
-    assert put(worker, many)[::2] == (413, b"Transaction contains too many operations (65 > 64)")
-    assert put(worker, "[" + ",".join(["{}"] * 65) + "]").status == 413
+    many = "[" + ",".join(['{"KV":{"Verb":"set","Key":"a"}}'] * 129) + "]"
+    assert put(worker, many)[::2] == (413, b"Transaction contains too many operations (129 > 128)")
+    assert put(worker, "[" + ",".join(["{}"] * 129) + "]").status == 413
     assert put(worker, b" " * 524289)[::2] == (
         413,
         f"Request body(524289 bytes) too large, max size: 524288 bytes. {SEE}".encode(),
@@ -288,7 +288,7 @@ def test_limits(make_worker: Callable[..., Any]) -> None:
     chunked = put(worker, b" " * 524289, Transfer_Encoding="chunked")
     assert chunked[::2] == (413, f"Request body too large, max size: 524288 bytes. {SEE}".encode())
     assert not worker.agent.received(protocol.Propose)
-    raised = make_worker(txn_operations_max=65, kv_value_bytes_max=1000)
+    raised = make_worker(txn_operations_max=129, kv_value_bytes_max=1000)
     assert put(raised, many).status == 200
     value = kv(Verb="set", Key='a"', Value="MTEx" * 500)
     assert put(raised, value)[::2] == (

@@ -25,15 +25,23 @@ def test_a_command_needs_the_level_of_what_it_holds(monkeypatch: pytest.MonkeyPa
     field at its default does not, because older nodes do then what newer ones do.
     """
     assert encode(KvPut(b"k", b"v"))[0] == levels.FIRST
-    assert not levels.may_need_more(Permitted)
+    assert not levels.may_need_more(KvPut)
     monkeypatch.setitem(levels.COMMANDS, "KvPut", 2)
     monkeypatch.setitem(levels.FIELDS, "KvPut.flags", 3)
-    assert levels.may_need_more(Permitted)
+    assert levels.may_need_more(commands.KvConditional)
     assert not levels.may_need_more(commands.SessionRenew)
     assert levels.needed(Permitted(1, KvPut(b"k", b"v"))) == 2
     assert levels.needed(Permitted(1, KvPut(b"k", b"v", flags=1))) == 3
     assert levels.needed([KvPut(b"k", b"v", flags=1)]) == 3
     assert levels.needed(commands.SessionRenew("s")) == levels.FIRST
+
+
+def test_a_wrapper_has_the_level_of_its_command() -> None:
+    """The encoder looks only at the innermost command, so a wrapper must not get a later field."""
+    assert not [one for one in levels.FIELDS if one.startswith(("Permitted.", "Once."))]
+    for command, level in ((KvPut(b"k", b"v"), 1), (commands.BoundedTxn([]), 3)):
+        wrapped = Permitted(1, commands.Once("k", b"", command, b"", None, 1, 1))
+        assert encode(wrapped)[0] == levels.needed(wrapped) == level
 
 
 def test_an_entry_can_not_claim_a_lower_level_than_it_needs(

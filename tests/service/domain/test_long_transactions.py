@@ -34,6 +34,9 @@ class Nothing:
         """None."""
         return []
 
+    def count(self, _key: bytes, _value: bytes) -> None:
+        """There is no limit."""
+
     def session_problem(self, _session: str) -> str:
         """None."""
         return ""

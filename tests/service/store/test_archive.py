@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from service.domain.autopilot import AutopilotConfiguration
 from service.domain.commands import (
-    AutopilotConfiguration,
     KvDelete,
     KvLock,
     KvPut,

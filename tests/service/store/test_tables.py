@@ -6,8 +6,8 @@ import sqlite3
 from typing import TYPE_CHECKING
 
 from service.domain import autopilot
+from service.domain.autopilot import AutopilotConfiguration
 from service.domain.commands import (
-    AutopilotConfiguration,
     FireEvent,
     KvPut,
     RecordServers,
