@@ -53,6 +53,19 @@ describes the features that Consul does not have.
   30 s. It does this only if fewer than half of the voters are dead and at least `MinQuorum` voters
   remain. A server counts as healthy for at least one election timeout after its last message.
 
+## Clients for newer versions of Consul
+
+kvorum also has these features of later versions: 128 operations in a transaction, the verb
+`get-or-empty`, the rules `mesh` and `peering`, and the header
+[`X-Consul-Results-Filtered-By-ACLs`](http-extensions.md#listings-that-may-be-incomplete). In these
+points, it still behaves like Consul 1.8.7:
+
+* A read of a missing token or policy gets `403 ACL not found`, not 404.
+* A new cluster has no policy `builtin/global-read-only`.
+* A token or a role with `TemplatedPolicies` is refused with 400.
+* Rules for other new resources, such as `identity`, are accepted and have no effect.
+* Responses have no header `X-Consul-Default-ACL-Policy`.
+
 ## Endpoints
 
 | verdict | meaning |

@@ -8,8 +8,9 @@ share one evaluation. A request gets its response when the index of the result i
 index that the client sent.
 
 A query for keys or sessions is evaluated again only when its own result may have changed. For
-example, a query for a missing key ignores writes of all other keys. Any other kind of query, such
-as a query for events, is evaluated again after every change of the table that it reads.
+example, a query for a missing key ignores writes of all other keys, and a listing ignores keys that
+its token may not read. Any other kind of query, such as a query for events, is evaluated again
+after every change of the table that it reads.
 
 After a reconnection to the agent, the worker evaluates all queries again. When the node opens
 another state file, restores an archive or stops, all waiting requests get a response at once.
@@ -32,6 +33,7 @@ from service.api.errors import RequestRefused
 from service.api.interests import Interests
 from service.api.latch import Latch
 from service.api.reads import TABLES, Kind, Query, Result, StateReads
+from service.domain.acl.rules import READ
 from service.domain.keys import Prefixes
 from service.errors import BackendError, StateUnreadable
 from service.ipc.client import AgentClient
@@ -250,7 +252,7 @@ class Blocking:
             self._mark(self._touched(key))
         if message.prefixes:
             deleted = Prefixes(message.prefixes)
-            self._mark(group for group in self._groups.values() if _overlaps(group.query, deleted))
+            self._mark(one for one in self._groups.values() if self._overlaps(one.query, deleted))
         for table in message.tables:
             self._mark(
                 group for group in self._groups.values() if TABLES.get(group.query.kind) == table
@@ -287,8 +289,22 @@ class Blocking:
                 yield from (
                     group
                     for group in self._prefixes.get(key[:length], ())
-                    if key.startswith(group.query.key)
+                    if key.startswith(group.query.key) and self._may_see(group.query, key)
                 )
+
+    def _may_see(self, query: Query, key: bytes) -> bool:
+        """Whether a listing can show a key. A response after the change of a hidden key would
+        reveal a part of its name.
+        """
+        return query.token is None or self._reads.last_known(query.token).may(READ, "key", key)
+
+    def _overlaps(self, query: Query, deleted: Prefixes) -> bool:
+        """Whether deleting all keys with certain prefixes can change the result of a query."""
+        if query.kind not in _LISTINGS:
+            return query.kind is Kind.KEY and deleted.cover(query.key)
+        return deleted.overlap(query.key) and any(
+            deleted.meet(*part) for part in self._reads.last_known(query.token).ranges(query.key)
+        )
 
     def _mark(self, groups: Iterable[_Group], *, forced: bool = False) -> None:
         for group in list(groups):
@@ -413,13 +429,6 @@ def _newer(shared: Result, own: Result) -> Result:
     group may have begun before the request arrived.
     """
     return shared if shared.applied >= own.applied else own
-
-
-def _overlaps(query: Query, deleted: Prefixes) -> bool:
-    """Whether deleting all keys with certain prefixes can change the result of a query."""
-    if query.kind not in _LISTINGS:
-        return query.kind is Kind.KEY and deleted.cover(query.key)
-    return deleted.overlap(query.key)
 
 
 def _is_about(query: Query, sessions: set[bytes]) -> bool:

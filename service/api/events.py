@@ -63,6 +63,7 @@ class Events:
         if self._access.permissions.enabled:
             who = self._may_fire(environ, name)
             event = msgspec.structs.replace(event, origin=parameters.origin(environ, who.accessor))
+        _check_filters(event)
         decode(self._backend.propose(encode(event)))
         return json_answer(
             _json(Event(0, event.id, name, body, node, service, tag)), indent=params.pretty
@@ -110,6 +111,10 @@ def _check(event: FireEvent) -> None:
     # The size comes first, because RE2 needs seconds and hundreds of MB to parse a long filter.
     if not fits(event):
         raise RequestRefused(_FAILED, _TOO_LONG)
+
+
+def _check_filters(event: FireEvent) -> None:
+    """Compile the filters. This takes time, so the permission is checked first."""
     for name, given in zip(
         _FILTERS, (event.node_filter, event.service_filter, event.tag_filter), strict=True
     ):

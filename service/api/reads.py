@@ -23,12 +23,13 @@ import msgspec
 from msgspec import structs
 
 from service.api import listings
-from service.api.acl.resolver import DENIED, FORBIDDEN, Resolver
+from service.api.acl.resolver import DENIED, FORBIDDEN, Resolver, own_records
 from service.api.consistency import Freshness
 from service.api.errors import RequestRefused
 from service.api.required_index import RequiredIndex, unreadable
 from service.api.responses import entries, sessions, texts
 from service.domain.acl.authorizer import EVERYTHING, Authorizer
+from service.domain.acl.records import TOKENS
 from service.domain.acl.rules import READ
 from service.domain.entries import Row
 from service.domain.events import NO_EVENTS_INDEX, index_of, is_for
@@ -36,7 +37,7 @@ from service.errors import BackendError, RequestRejected, StateUnreadable
 from service.ipc.client import REQUEST_SECONDS_MAX, AgentClient
 from service.ipc.page import place_of
 from service.store import acl_rows, autopilot_rows, event_rows, server_rows
-from service.store.reader import Found, Reader
+from service.store.reader import Found, Reader, Sessions
 from service.summary import Discreet, summary
 from service.worker.spool import Spool
 
@@ -63,6 +64,7 @@ class Kind(Enum):
     SESSIONS = "sessions"
     NODE_SESSIONS = "sessions of a node"
     ACL = "acl"
+    OWN_TOKEN = "own token"  # noqa: S105 - not a secret
 
 
 TABLES = {
@@ -72,6 +74,7 @@ TABLES = {
     Kind.HEALTH: server_rows.TABLE,
     Kind.AUTOPILOT: autopilot_rows.TABLE,
     Kind.ACL: acl_rows.TABLE,
+    Kind.OWN_TOKEN: acl_rows.TABLE,
 }
 """Maps each kind of query to the table that it reads, except for queries of keys and sessions."""
 
@@ -80,7 +83,7 @@ class Query(NamedTuple):
     """A query. Equal queries have equal results.
 
     :ivar key: depends on the kind: the key or prefix, the name of the events, the id of the
-        session, the name of the node, or the kind of ACL records.
+        session, the name of the node, the kind of ACL records, or the hash of a token's secret.
     :ivar separator: the separator of ``?keys``.
     :ivar node: for a query of events: the name of the node that receives the request.
     :ivar token: the client's secret, if the result depends on the client's permissions; otherwise
@@ -245,14 +248,13 @@ class StateReads:
         """
         self._evaluate(lambda: Looked(None, self._state.applied()), Freshness(fresh=True))
 
-    def nodes_of_session(self, id_: str) -> list[str]:
-        """Return a list with the name of the node that a session belongs to; empty if the session
-        does not exist.
+    def session(self, id_: str) -> Sessions:
+        """Read a session from this node's own state, whatever the client may read.
 
         :raises BackendError: when the state can't be read.
         """
         try:
-            return [session.node for session in self._state.sessions(id_).sessions]
+            return self._state.sessions(id_)
         except (StateUnreadable, TimeoutError) as error:
             raise RequestRejected(str(error)) from error
 
@@ -299,6 +301,17 @@ class StateReads:
             used, granted = granted.may, self._granted(token)
             if granted.may is used or granted.may.rules == used.rules:
                 return result
+
+    def last_known(self, token: str | None) -> Authorizer:
+        """Return a token's permissions, from the cache if possible. If the token can't be resolved,
+        return all permissions, so that the caller evaluates its query and finds the error.
+        """
+        if token is not None and self._resolver and (known := self._resolver.remembered(token)):
+            return known[0]
+        try:
+            return self._granted(token).may
+        except (RequestRefused, StateUnreadable, TimeoutError):
+            return EVERYTHING
 
     def _granted(self, token: str | None) -> _Granted:
         if token is None or self._resolver is None:
@@ -390,6 +403,8 @@ class StateReads:
             return Result(index, applied, row, as_of=min(as_of, applied))
         if query.kind is Kind.SESSION:
             return self._sessions(query, may)
+        if query.kind is Kind.ACL and not may.may(READ, "acl"):
+            raise RequestRefused(FORBIDDEN, DENIED)
         listed: Result = self._threads.apply(self._list, (query, may))
         return structs.replace(listed, as_of=min(as_of, listed.applied))
 
@@ -427,6 +442,9 @@ class StateReads:
             case Kind.AUTOPILOT:
                 stored, applied = self._state.tables(autopilot_rows.find)
                 return Result(stored.modify_index if stored else 1, applied, found=stored)
+            case Kind.OWN_TOKEN:
+                own, applied = self._state.tables(partial(own_records, query.key))
+                return Result(own.indexes.get(TOKENS, 1), applied, found=own)
             case Kind.ACL:
                 everything, applied = self._state.tables(acl_rows.everything)
                 return Result(
@@ -440,6 +458,9 @@ class StateReads:
     def _sessions(self, query: Query, may: Authorizer) -> Result:
         name = query.key.decode("utf-8", "replace")  # SQLite accepts only valid text
         id_ = name if query.kind is Kind.SESSION else None
+        if not may.may_on_any(READ, "session"):
+            id_ = ""  # reads only the index
         found = self._state.sessions(id_, name if query.kind is Kind.NODE_SESSIONS else None)
         seen = [session for session in found.sessions if may.may(READ, "session", session.node)]
-        return Result(found.index, found.applied, None, sessions(seen))
+        filtered = query.kind is Kind.SESSIONS and not may.may_on_all(READ, b"", "session")
+        return Result(found.index, found.applied, None, sessions(seen), filtered=filtered)

@@ -14,9 +14,11 @@ from service.api.params import Params
 from service.api.paths import KEY
 from service.api.reads import Kind, Query
 from service.api.responses import JSON, OK, json, json_answer, pretty, sessions
+from service.api.writes import IDEMPOTENCY_KEY
+from service.domain.acl.authorizer import EVERYTHING, Authorizer
 from service.domain.acl.rules import WRITE
 from service.domain.commands import SessionCreate, SessionDestroy, SessionRenew, encode
-from service.domain.results import decode, decode_session
+from service.domain.results import WriteResult, decode, decode_session
 from service.domain.sessions import SessionIdRefused, canonical_id
 from service.errors import BackendError
 from service.ipc.client import AgentClient
@@ -149,42 +151,46 @@ class Sessions:
 
     def _destroy(self, environ: Environ, params: Params, name: str) -> Answer:
         self._access.check_datacenter(params)
-        actor = self._may_write(environ, name, "Session lookup failed: ")
+        who, gone_at = self._may_write(environ, name, "Session lookup failed: ")
+        # A client that repeats its request gets the stored result, which needs a log entry.
+        if gone_at and not (IDEMPOTENCY_KEY in environ and who.may_on_any(WRITE, "session")):
+            return written(WriteResult(ok=True, index=gone_at), params, [])
         done = self._access.writes.propose(
-            SessionDestroy(_canonical(name), parameters.origin(environ, actor)), environ
+            SessionDestroy(_canonical(name), parameters.origin(environ, who.accessor)), environ
         )
         return written(decode(done.result), params, done.headers)
 
     def _renew(self, environ: Environ, params: Params, name: str) -> Answer:
         self._access.check_datacenter(params)
-        self._may_write(environ, name)
-        result = decode_session(self._backend.propose(encode(SessionRenew(_canonical(name)))))
-        if result.session is None:
-            raise RequestRefused(404, f"Session id '{name}' not found")
-        return _applied(
-            result.index, json_answer(sessions([result.session]), indent=params.pretty), []
-        )
+        _, gone_at = self._may_write(environ, name)
+        if not gone_at:
+            result = decode_session(self._backend.propose(encode(SessionRenew(_canonical(name)))))
+            if result.session is not None:
+                answer = json_answer(sessions([result.session]), indent=params.pretty)
+                return _applied(result.index, answer, [])
+        raise RequestRefused(404, f"Session id '{name}' not found")
 
-    def _may_write(self, environ: Environ, name: str, prefix: str = "") -> str:
+    def _may_write(self, environ: Environ, name: str, prefix: str = "") -> tuple[Authorizer, int]:
         """Refuse a change of a session if the client may not write the sessions of the node to
-        which this session belongs.
+        which this session belongs. No rule applies to a missing session, so such a request has no
+        permission for a log entry.
 
         :param prefix: the beginning of the error text for an invalid session id.
-        :returns: the accessor of the client's token.
+        :returns: the client's permissions, and an index at which the session is missing. The index
+            is 0 if the session exists, or if access control is off.
         """
         permissions = self._access.permissions
         if not permissions.enabled:
-            return ""
+            return EVERYTHING, 0
         who = permissions.fresh(environ)
         try:
             id_ = canonical_id(name)
         except SessionIdRefused as refused:
             raise RequestRefused(500, f"{prefix}{refused}") from None
-        if not all(
-            who.may(WRITE, "session", node) for node in self._access.reads.nodes_of_session(id_)
-        ):
+        found = self._access.reads.session(id_)
+        if not all(who.may(WRITE, "session", session.node) for session in found.sessions):
             raise RequestRefused(FORBIDDEN, DENIED)
-        return who.accessor
+        return who, 0 if found.sessions else found.index
 
     def _is_node(self, name: str) -> bool:
         """Whether a node of the cluster has this name, ignoring case."""

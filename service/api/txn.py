@@ -4,8 +4,7 @@ A transaction with writes becomes one log entry. A transaction that only reads n
 the worker evaluates it on a consistent view of the local state, after the same barrier as for any
 other read.
 
-A transaction never reads keys that the token may not read. Such a read is dropped before the
-transaction is evaluated or proposed, so it costs nothing, and does not show whether the key exists.
+A read that the token does not permit is dropped before the transaction is evaluated or proposed.
 """
 
 from collections.abc import Iterable, Sequence
@@ -153,9 +152,17 @@ def _evaluate(
     if objections := _objections(who, operations):
         return _CONFLICT, _failures(objections), []
     narrowed = _narrow(who, operations)
-    outcome = txn.evaluate(Moment(connection, narrowed.readable), 0, narrowed.operations)
-    if outcome.failures:
-        return _CONFLICT, _failures(outcome.failures, narrowed.positions), narrowed.headers
+    state = Moment(connection, narrowed.readable)
+    outcome = txn.evaluate(state, 0, narrowed.operations)
+    failures = [(narrowed.positions[number], what) for number, what in outcome.failures]
+    # As in Consul, a forbidden ``get`` still fails if its key is missing.
+    failures += [
+        (number, txn.missing(operations[number].key))
+        for number in set(range(len(operations))).difference(narrowed.positions)
+        if operations[number].verb == "get" and not state.exists(operations[number].key)
+    ]
+    if failures:
+        return _CONFLICT, _failures(sorted(failures)), narrowed.headers
     return _DONE, _results(outcome.rows), narrowed.headers
 
 

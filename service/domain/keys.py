@@ -70,8 +70,15 @@ class Prefixes:
 
     def overlap(self, prefix: bytes) -> bool:
         """Whether a key can begin with ``prefix`` and also with a prefix in the set."""
-        first, end = range_of(self._sorted, prefix)
-        return first < end or self.cover(prefix)
+        return self.meet(prefix, upper_bound(prefix))
+
+    def meet(self, first: bytes, end: bytes | None) -> bool:
+        """Whether a key from ``first`` up to before ``end`` can begin with a prefix in the set. If
+        ``end`` is None, the range has no upper limit.
+        """
+        at = bisect_left(self._sorted, first)
+        inside = at < len(self._sorted) and (end is None or self._sorted[at] < end)
+        return inside or self.cover(first)
 
 
 def range_of(keys: Sequence[bytes], prefix: bytes) -> tuple[int, int]:

@@ -151,6 +151,11 @@ def evaluate(
     return Outcome([], rows, workspace.effects)
 
 
+def missing(key: bytes) -> str:
+    """Return the error text for a ``get`` of a missing key."""
+    return f"key {quote_key(key)} doesn't exist"
+
+
 def _objection(base: Base, operation: TxnOperation) -> str:
     """Return the reason why an operation is impossible; empty if there is none. As in Consul, all
     operations are checked before the first operation is evaluated.
@@ -245,7 +250,7 @@ class Workspace:
         """Return the key with its value."""
         row = self.row(operation.key)
         if row is None:
-            raise OperationFailed(f"key {quote_key(operation.key)} doesn't exist")
+            raise OperationFailed(missing(operation.key))
         if operation.key not in self._changed:
             return [row._replace(value=self._base.value(operation.key))]
         self._base.count(row.key, row.value)

@@ -113,10 +113,13 @@ def search(
 
 def locks(connection: Connection, who: Authorizer, prefix: bytes, start: bytes, limit: int) -> Page:
     """List the locked keys that begin with ``prefix``. The work grows with the number of locks."""
-    page = Page(limit)
-    with closing(connection.execute(_LOCKED, (max(prefix, start),))) as locked:
+    page, ranges = Page(limit), who.ranges(prefix)
+    if not ranges:
+        return page
+    end = ranges[-1].end
+    with closing(connection.execute(_LOCKED, (max(ranges[0].first, start),))) as locked:
         for (key,) in locked:
-            if not key.startswith(prefix):
+            if end is not None and key >= end:
                 break
             if who.may(READ, "key", key) and not page.add(_summary(connection, key)):
                 break

@@ -4,6 +4,11 @@ The primary key of a row is the index of its log entry. Two limits apply: the ag
 total size of all rows. If a limit is exceeded, the oldest rows are removed. To find these rows
 quickly, each row contains the total size of all rows up to and including this row. The index of the
 newest removed row is stored in the table of indexes.
+
+The id of a row is the idempotency key, followed by a line feed and the owner, which is the accessor
+id of a token. The owner comes last, so that keys that rise with time are neighbours in the index,
+whichever tokens send them. A row from before feature level 3, or from a time without access
+control, has no owner. Its id is only the idempotency key.
 """
 
 from sqlite3 import Connection
@@ -15,6 +20,7 @@ TABLE = "requests"
 ROW_BYTES = 128
 """The assumed size of a row without its idempotency key, result and memo."""
 
+_FIND = "SELECT first_index, digest, result, memo FROM requests WHERE "
 _FIRST_FITTING = (
     "SELECT first_index FROM requests WHERE end_bytes - length(id) - length(result) - length(memo)"
     " - ? >= ? ORDER BY first_index LIMIT 1"
@@ -37,28 +43,41 @@ class Remembered(NamedTuple):
         return summary(self)
 
 
-def find(connection: Connection, key: str) -> Remembered | None:
-    """Find the request with an idempotency key; None if there is no such request."""
-    found = connection.execute(
-        "SELECT first_index, digest, result, memo FROM requests WHERE id = ?", (key,)
-    ).fetchone()
+def find(connection: Connection, key: str, owner: str = "") -> Remembered | None:
+    """Find the request with an idempotency key; None if there is no such request.
+
+    A row or a request without an owner matches every owner. So a write is not applied twice if the
+    cluster is upgraded, or access control is turned on or off, between two attempts.
+
+    :param owner: the accessor id of the client's token; empty if there is none.
+    """
+    if owner:
+        condition, parameters = "id IN (?, ?)", (key, _id(key, owner))
+    else:  # an idempotency key has only printable characters, which all follow the line feed
+        condition, parameters = "id >= ? AND id < ?", (key, key + "\v")
+    found = connection.execute(f"{_FIND}{condition} ORDER BY id LIMIT 1", parameters).fetchone()
     return Remembered(*found) if found else None
 
 
-def remember(connection: Connection, key: str, request: Remembered) -> None:
-    """Store a request with a new idempotency key."""
+def remember(connection: Connection, key: str, request: Remembered, owner: str = "") -> None:
+    """Store a request with a new idempotency key. For ``owner`` see :func:`find`."""
+    id_ = _id(key, owner)
     found = connection.execute(
         "SELECT end_bytes FROM requests ORDER BY first_index DESC LIMIT 1"
     ).fetchone()
     end_bytes = (
-        (found[0] if found else 0) + ROW_BYTES + len(key) + len(request.result) + len(request.memo)
+        (found[0] if found else 0) + ROW_BYTES + len(id_) + len(request.result) + len(request.memo)
     )
-    columns = (request.first_index, key, request.digest, request.result, request.memo, end_bytes)
+    columns = (request.first_index, id_, request.digest, request.result, request.memo, end_bytes)
     connection.execute(
         "INSERT INTO requests (first_index, id, digest, result, memo, end_bytes) VALUES (?, ?, ?,"
         " ?, ?, ?)",
         columns,
     )
+
+
+def _id(key: str, owner: str) -> str:
+    return f"{key}\n{owner}" if owner else key
 
 
 def forget(connection: Connection, before: int, bytes_max: int) -> None:

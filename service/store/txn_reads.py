@@ -41,6 +41,10 @@ class Moment:
         found = self._connection.execute(statements.ROW, (key,)).fetchone()
         return _row(found) if found else None
 
+    def exists(self, key: bytes) -> bool:
+        """Whether a key exists. Its value is not read."""
+        return bool(self._connection.execute("SELECT 1 FROM kv WHERE key = ?", (key,)).fetchone())
+
     def value(self, key: bytes) -> bytes:
         """See :class:`service.domain.txn.Base`."""
         found: bytes = self._connection.execute(statements.VALUE, (key,)).fetchone()[0]

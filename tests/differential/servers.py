@@ -119,7 +119,8 @@ class Pair:
             )
         )
         self.consul = Consul(consul, self._directory)
-        self._cluster = Cluster(self._directory, 1)
+        # Consul 1.8.7 allows fewer operations than later versions.
+        self._cluster = Cluster(self._directory, 1, {"KVORUM_TXN_OPERATIONS_MAX": "64"})
         self.ports = (self.consul.port, int(self._cluster.nodes[0].url.rpartition(":")[2]))
 
     def __enter__(self) -> Self:

@@ -17,7 +17,7 @@ KEYS = tuple(f"{PREFIX}{number}" for number in range(12))
 TREE = f"{PREFIX}tree/"
 TOO_LONG = 512 * 1024 + 1
 """Bytes of a value that no node takes."""
-OPERATIONS_TOO_MANY = 65
+OPERATIONS_TOO_MANY = 129
 ATTEMPTS_MAX = 6
 PATIENT_SECONDS, IMPATIENT_SECONDS = 4.0, 0.05
 """How long a client waits for its answer before it goes away; and now and then."""

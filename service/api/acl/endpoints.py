@@ -16,6 +16,7 @@ from service.api.acl import body, documents, links, policies, tokens
 from service.api.acl.changes import Changes, Draft
 from service.api.acl.permissions import NO_INDEX, secret_of
 from service.api.acl.resolver import FORBIDDEN, NOT_FOUND, is_expired
+from service.api.consistency import Freshness
 from service.api.errors import RequestRefused
 from service.api.http import Answer, Environ
 from service.api.params import Params
@@ -39,7 +40,7 @@ from service.domain.acl.records import (
 from service.domain.acl.rules import READ, WRITE
 from service.domain.results import AclResult
 from service.settings import Settings
-from service.store.acl_rows import BOOTSTRAP, Everything
+from service.store.acl_rows import BOOTSTRAP, Everything, indexes
 
 log = logging.getLogger(__name__)
 
@@ -78,17 +79,20 @@ class Endpoints:
         )
 
         def judge(acl: Everything) -> Draft:
-            used = acl.indexes.get(BOOTSTRAP, 0)
-            if used or self._has_initial:
-                self._check_reset(used)
+            self._check_bootstrap(acl.indexes)
             return Draft([token], bootstraps=True)
 
+        # This request needs no token, so refuse it before the whole ACL is read.
+        self._check_bootstrap(self._access.reads.look(indexes, Freshness(fresh=True)))
         acl, done = self._changes.carry_out(environ, token.accessor, judge)
         (self._data_dir / RESET_FILE).unlink(missing_ok=True)
         told = documents.token(_now(token, None, done), acl, secret)
         return json_answer(json({"ID": secret} | told), indent=params.pretty)
 
-    def _check_reset(self, used: int) -> None:
+    def _check_bootstrap(self, changed_at: dict[str, int]) -> None:
+        used = changed_at.get(BOOTSTRAP, 0)
+        if not used and not self._has_initial:
+            return
         wanted = _reset_index(self._data_dir / RESET_FILE)
         if not wanted:
             raise RequestRefused(
@@ -140,16 +144,9 @@ class Endpoints:
         """GET: return the token that the request was sent with."""
         params = _read_params(environ)
         secret = secret_of(environ)
-        result = self._access.read(Query(Kind.ACL, TOKENS.encode()), params)
         hashed = secret_hash(secret or ANONYMOUS_SECRET)
-        found = next(
-            (
-                one
-                for one in result.found.tokens.values()
-                if one.secret_hash == hashed and not is_expired(one)
-            ),
-            None,
-        )
+        result = self._access.read(Query(Kind.OWN_TOKEN, hashed), params)
+        found = next((one for one in result.found.tokens.values() if not is_expired(one)), None)
         headers = self._access.headers(result, params)
         if found is None or not secret:
             raise RequestRefused(FORBIDDEN, NOT_FOUND, tuple(headers))
@@ -366,7 +363,9 @@ class Endpoints:
         params = _read_params(environ)
         try:
             self._access.check_datacenter(params)
-            result = self._access.read(Query(Kind.ACL, kind.encode()), params)
+            self._access.permissions.local(environ)  # finds a new token even with ``?stale``
+            token = self._access.permissions.token(environ)
+            result = self._access.read(Query(Kind.ACL, kind.encode(), token=token), params)
             self._access.permissions.require_local(environ, READ, "acl")
             told = view(result.found, params)
         except RequestRefused as refused:

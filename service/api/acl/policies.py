@@ -17,9 +17,9 @@ _BUILTIN = "the builtin global-management policy"
 
 
 @in_thread_when_long
-def read_rules(text: str) -> tuple[Rule, ...]:
+def read_rules(text: str, *, strict: bool = False) -> tuple[Rule, ...]:
     """Parse rules; see :func:`service.domain.acl.rules.read`."""
-    return read(text)
+    return read(text, strict=strict)
 
 
 def policy(id_: str, given: dict[str, Any], acl: Everything) -> Policy:
@@ -53,7 +53,7 @@ def policy(id_: str, given: dict[str, Any], acl: Everything) -> Policy:
                 links.FAILED, f"Changing the Rules for {_BUILTIN} is not permitted"
             )
     try:
-        read_rules(rules)
+        read_rules(rules, strict=True)
     except RulesRefused as refused:
         raise RequestRefused(links.FAILED, str(refused)) from None
     return Policy(

@@ -199,6 +199,17 @@ def _find(wanted: bytes, connection: Connection) -> TokenRecords:
     return _with_links(acl_rows.find_token(connection, wanted), connection)
 
 
+def own_records(hashed: bytes, connection: Connection) -> acl_rows.Everything:
+    """Read only the token whose secret has this hash, and its roles and policies."""
+    found = _find(hashed, connection)
+    own = acl_rows.Everything({}, {}, {}, acl_rows.indexes(connection))
+    if found.token is not None:
+        own.add(found.token)
+        own.roles.update({role.id: role for role in found.roles})
+        own.policies.update({policy.id: policy for policy in found.policies})
+    return own
+
+
 def find_by_accessor(accessor: str, connection: Connection) -> TokenRecords:
     """Read the token with this accessor id, and its roles and policies."""
     token = acl_rows.find(connection, row_id(TOKENS, accessor))

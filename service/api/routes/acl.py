@@ -17,7 +17,7 @@ from service.api.params import parse, parse_for_write
 from service.api.responses import json, json_answer
 from service.api.routing import READ_ONLY, WRITE_ONLY, Route
 from service.domain.acl.authorizer import Authorizer
-from service.domain.acl.rules import LIST, READ, WRITE
+from service.domain.acl.rules import LIST, READ, SCALARS, WRITE
 from service.domain.quoting import quote
 from service.ipc.client import AgentClient
 from service.settings import Settings
@@ -35,7 +35,6 @@ _OLDER = (
 )
 _NO_METHODS = "This server does not support auth methods. Create tokens with PUT /v1/acl/token."
 _NEVER = "0001-01-01T00:00:00Z"
-_SCALARS = ("acl", "keyring", "operator")
 _SEGMENTED = ("agent", "event", "intention", "key", "node", "query", "service", "session")
 
 
@@ -200,7 +199,7 @@ def _authorize(access: Access, environ: Environ) -> Answer:
 
 def _allows(who: Authorizer, question: dict[str, str]) -> bool:
     resource, access, segment = question["Resource"], question["Access"], question["Segment"]
-    if resource not in (*_SCALARS, *_SEGMENTED):
+    if resource not in (*SCALARS, *_SEGMENTED):
         raise RequestRefused(400, f"Bad request: Invalid ACL resource requested: {quote(resource)}")
     if resource == "key" and access == "write-prefix":
         return who.may_on_all(WRITE, segment.encode())

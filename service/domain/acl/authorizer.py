@@ -10,7 +10,17 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import pairwise
 from typing import NamedTuple
 
-from service.domain.acl.rules import DENY, LEVELS, LIST, NAMED, READ, SCALARS, WRITE, Rule
+from service.domain.acl.rules import (
+    DENY,
+    FOLLOW_OPERATOR,
+    LEVELS,
+    LIST,
+    NAMED,
+    READ,
+    SCALARS,
+    WRITE,
+    Rule,
+)
 from service.domain.keys import upper_bound
 
 _ENOUGH = {READ: (READ, LIST, WRITE), LIST: (LIST, WRITE), WRITE: (WRITE,)}
@@ -117,6 +127,8 @@ class Authorizer:
         raw = name.encode("utf-8", "surrogateescape") if isinstance(name, str) else name
         found = self._tables[resource].find(raw)
         if found is None:
+            if resource in FOLLOW_OPERATOR:
+                return self.may(level, "operator")
             return self._default and resource not in _MANAGED
         return found in _ENOUGH[level]
 
@@ -126,11 +138,18 @@ class Authorizer:
         """
         return self.may(WRITE, "acl")
 
-    def may_on_all(self, level: str, prefix: bytes) -> bool:
-        """Whether the client has the permission ``level`` for every possible key that begins with
+    def may_on_any(self, level: str, resource: str) -> bool:
+        """Whether the client has the permission ``level`` for at least one name of a resource."""
+        table = self._tables[resource]
+        if self._default and b"" not in table.prefixes:
+            return True
+        return any(policy in _ENOUGH[level] for policy in table.below(b""))
+
+    def may_on_all(self, level: str, prefix: bytes, resource: str = "key") -> bool:
+        """Whether the client has the permission ``level`` for every possible name that begins with
         ``prefix``.
         """
-        table = self._tables["key"]
+        table = self._tables[resource]
         above = table.find_prefix(prefix)
         if above is not None and above not in _ENOUGH[level]:
             return False

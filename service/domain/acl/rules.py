@@ -15,7 +15,9 @@ LEVELS = {READ: 1, LIST: 2, WRITE: 3, DENY: 4}
 """The access levels of rules, with their priorities. If there are several rules for the same name,
 the rule with the highest priority applies.
 """
-SCALARS = ("acl", "keyring", "operator")
+FOLLOW_OPERATOR = ("mesh", "peering")
+"""The resources to which the rule for ``operator`` applies if they have no rule of their own."""
+SCALARS = ("acl", "keyring", "operator", *FOLLOW_OPERATOR)
 _ENTERPRISE = ", EnterpriseRule:acl.EnterpriseRule{}"
 _KINDS = {
     "agent": ("AgentRule", "Node", ""),
@@ -55,14 +57,22 @@ class Rule(NamedTuple):
 
 
 @lru_cache(maxsize=_CACHED_POLICIES)
-def read(text: str) -> tuple[Rule, ...]:
+def read(text: str, *, strict: bool = False) -> tuple[Rule, ...]:
     """Parse the rules in a text.
 
+    :param strict: refuse an invalid rule for one of :data:`FOLLOW_OPERATOR`, instead of ignoring
+        it. kvorum 1.0 stored such rules without a check, and their policies must keep working.
     :raises RulesRefused: when the text or one of the rules is invalid.
     """
     try:
         items = parse(text)
-        found = [*_scalars(items)]
+        found: list[Rule] = []
+        for resource in SCALARS:
+            try:
+                found += _scalar(items, resource)
+            except (HclRefused, RulesRefused):
+                if strict or resource not in FOLLOW_OPERATOR:
+                    raise
         for resource in NAMED:
             for is_prefix in (False, True):
                 found += _named(items, resource, is_prefix=is_prefix)
@@ -93,17 +103,18 @@ def _shown(rule: Rule) -> str:
     )
 
 
-def _scalars(items: list[Item]) -> Iterator[Rule]:
-    for resource in SCALARS:
-        policy = ""
-        for keys, value in _of(items, resource):
-            if keys:
-                raise HclRefused(
-                    f"At {_place(value)}: root.{resource}: unknown type for string *ast.ObjectList"
-                )
-            policy = _text(value, f"root.{resource}")
-        if policy:
-            yield Rule(resource, "", is_prefix=False, policy=policy)
+def _scalar(items: list[Item], resource: str) -> list[Rule]:
+    policy = ""
+    for keys, value in _of(items, resource):
+        if keys:
+            raise HclRefused(
+                f"At {_place(value)}: root.{resource}: unknown type for string *ast.ObjectList"
+            )
+        policy = _text(value, f"root.{resource}")
+    rule = Rule(resource, "", is_prefix=False, policy=policy)
+    if resource in FOLLOW_OPERATOR:
+        _check(rule)
+    return [rule] if policy else []
 
 
 def _named(items: list[Item], resource: str, *, is_prefix: bool) -> Iterator[Rule]:

@@ -1,5 +1,7 @@
 """Applies a command with an idempotency key only once, even if the client sends the command several
 times.
+
+From feature level 3 on, an idempotency key belongs to the token of its command.
 """
 
 from collections.abc import Callable
@@ -7,15 +9,30 @@ from typing import Protocol
 
 import msgspec
 
-from service.domain.commands import Command, KvConditional, KvPut, Once
+from service.domain.commands import (
+    Command,
+    KvConditional,
+    KvDelete,
+    KvDeleteTree,
+    KvLock,
+    KvPut,
+    Once,
+    SessionCreate,
+    SessionDestroy,
+    Txn,
+)
 from service.domain.results import OnceResult, Result, Verdict, WriteResult, encode
 from service.store import once_rows
 from service.store.apply import kv
 from service.store.apply.tables import Tables
 
+OWNERS_LEVEL = 3
+
 
 class View(kv.View, Tables, Protocol):
     """The methods of the state that this module uses."""
+
+    level: int
 
     def keep_results(self) -> None:
         """From now on, create complete results even if no caller waits for them. Every node stores
@@ -32,8 +49,9 @@ def carry_out(
 
     :param apply: applies the command in the :class:`service.domain.commands.Once` to the state.
     """
+    owner = _inner(command).origin.actor if view.level >= OWNERS_LEVEL else ""
     once_rows.forget(view.open(), index - command.entries_max, command.bytes_max)
-    known = once_rows.find(view.open(), command.key)
+    known = once_rows.find(view.open(), command.key, owner)
     if known is not None:
         if known.digest != command.digest:
             return OnceResult(index, Verdict.OTHER, first_index=known.first_index)
@@ -43,10 +61,21 @@ def carry_out(
     view.keep_results()
     result = encode(_settled(view, command, apply(command.command)))
     once_rows.remember(
-        view.open(), command.key, once_rows.Remembered(index, command.digest, result, command.memo)
+        view.open(),
+        command.key,
+        once_rows.Remembered(index, command.digest, result, command.memo),
+        owner,
     )
     once_rows.forget(view.open(), index - command.entries_max, command.bytes_max)
     return OnceResult(index, Verdict.FIRST, result, command.memo, index)
+
+
+def _inner(
+    command: Once,
+) -> KvPut | KvDelete | KvDeleteTree | KvLock | Txn | SessionCreate | SessionDestroy:
+    """Return the write of a command, without its condition."""
+    write = command.command
+    return write.command if isinstance(write, KvConditional) else write
 
 
 def _settled(view: View, command: Once, result: Result) -> Result:
@@ -54,9 +83,7 @@ def _settled(view: View, command: Once, result: Result) -> Result:
     so it must be the same on every node. Without this correction, the result would depend on how a
     node has divided the log into batches.
     """
-    inner = (
-        command.command.command if isinstance(command.command, KvConditional) else command.command
-    )
+    inner = _inner(command)
     if isinstance(inner, KvPut) and isinstance(result, WriteResult) and result.ok:
         return msgspec.structs.replace(result, modify_index=view.modify_index(inner.key))
     return result

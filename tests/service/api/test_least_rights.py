@@ -3,8 +3,16 @@
 import json
 from typing import Any
 
+import gevent
 import pytest
 
+from service.domain import commands
+from service.domain.acl import rules
+from service.domain.results import decode_txn
+from service.store import acl_rows, engine, session_rows, txn_reads
+
+SESSION = "12345678-1234-1234-1234-123456789012"
+REPLAYED = "Idempotency-Replayed"
 FILTERED = "X-Consul-Results-Filtered-By-ACLs"
 APP = 'key_prefix "app/" { policy = "write" } key_prefix "app/hidden/" { policy = "deny" }'
 
@@ -57,3 +65,262 @@ def test_a_folder_appears_once_although_hidden_keys_divide_it(acl: Any) -> None:
     store(acl, "app/a", "app/hidden/a", "app/z/a", "other/a")
     assert json.loads(acl.get("/v1/kv/?keys&separator=/", secret)[1]) == ["app/"]
     assert json.loads(acl.get("/v1/kv/app/?keys&separator=/", secret)[1]) == ["app/a", "app/z/"]
+
+
+# -- listings and blocking queries --
+
+
+@pytest.mark.parametrize("uri", ["/v1/kv/?recurse", "/v1/kv/?keys&separator=x", "/v1/txn"])
+def test_hidden_keys_cost_no_work(acl: Any, monkeypatch: pytest.MonkeyPatch, uri: str) -> None:
+    """SQLite executes as many steps for a read with many hidden keys as with few."""
+    secret = acl.token(APP)["SecretID"]
+    steps: list[None] = []
+    open_reader = engine.open_reader
+
+    def counting(path: Any) -> Any:
+        connection = open_reader(path)
+        connection.set_progress_handler(lambda: steps.append(None), 1)
+        return connection
+
+    def work() -> int:
+        steps.clear()
+        for token in (secret, ""):
+            method = "PUT" if uri == "/v1/txn" else "GET"
+            assert acl.call(method, uri, [kv("get-tree", "a")], token).status in {200, 404}
+        return len(steps)
+
+    monkeypatch.setattr(engine, "open_reader", counting)
+    acl.worker.reader.close()
+    store(acl, "app/a", "app/hidden/a", "azure/a")
+    work()  # opens the connections
+    before = work()
+    for prefix in ("app/hidden/", "azure/"):
+        acl.put("/v1/txn", [kv("set", f"{prefix}{number}") for number in range(100)])
+    assert 0 < work() <= before
+
+
+def test_a_change_of_hidden_keys_wakes_no_listing(
+    acl: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The query is not even evaluated, but it still sees the changes of permitted keys."""
+    secret = acl.token(APP)["SecretID"]
+    reads = acl.worker.app.extensions["kvorum"].access.reads
+    store(acl, "app/a")
+    evaluated: list[Any] = []
+    local = reads.local
+    monkeypatch.setattr(reads, "local", lambda query: evaluated.append(query.token) or local(query))
+
+    def watch(token: str) -> Any:
+        index = acl.call("GET", "/v1/kv/?keys", token=token).headers["X-Consul-Index"]
+        return gevent.spawn(acl.get, f"/v1/kv/?keys&index={index}", token)
+
+    anonymous, limited = watch(""), watch(secret)
+    acl.worker.until(lambda: acl.worker.blocking.waiting == 2)
+    store(acl, "app/hidden/a", "other/a")
+    acl.call("DELETE", "/v1/kv/app/hidden/?recurse")
+    acl.get("/v1/kv/?keys")  # the barrier passes after the reports of these changes
+    assert evaluated == []
+    acl.call("DELETE", "/v1/kv/a?recurse")
+    assert limited.get(timeout=60) == (200, "[]")
+    assert "" not in evaluated
+    anonymous.kill()
+
+
+# -- transactions --
+
+
+def kv(verb: str, key: str, **fields: Any) -> dict[str, Any]:
+    """An operation of a transaction."""
+    return {"KV": {"Verb": verb, "Key": key, **fields}}
+
+
+def upgrade(worker: Any) -> None:
+    """Raise the feature level to 3."""
+    worker.agent.apply(commands.stamp(commands.encode(commands.RaiseLevel(3)), 1))
+    worker.agent.tell(level=3)
+    worker.until(lambda: worker.client.node_state.level == 3)
+
+
+def proposed(acl: Any) -> list[Any]:
+    """A list that gets each further command, without its wrappers."""
+    found: list[Any] = []
+
+    def note(command: Any) -> None:
+        while isinstance(command, commands.Permitted | commands.Once):
+            command = command.command
+        found.append(command)
+
+    acl.worker.agent.on_command = note
+    return found
+
+
+def keys_of(reply: Any) -> list[str]:
+    """The keys in the results of a transaction."""
+    return [one["KV"]["Key"] for one in json.loads(reply.body)["Results"]]
+
+
+@pytest.mark.parametrize("upgraded", [False, True])
+def test_forbidden_reads_are_dropped_before_the_proposal(acl: Any, upgraded: bool) -> None:
+    """The errors of other operations keep their positions. As in Consul, a transaction that only
+    reads also reports a forbidden key that is missing.
+    """
+    if upgraded:
+        upgrade(acl.worker)
+    secret = acl.token(APP)["SecretID"]
+    store(acl, "secret/a")
+    sent = proposed(acl)
+    forbidden = [kv("get-tree", "s"), kv("get", "secret/a"), kv("get", "secret/missing")]
+    reply = acl.call("PUT", "/v1/txn", [*forbidden, kv("set", "app/x")], secret)
+    assert (keys_of(reply), reply.headers[FILTERED]) == (["app/x"], "true")
+    assert [[one.key for one in command.operations] for command in sent] == [[b"app/x"]]
+    assert keys_of(acl.call("PUT", "/v1/txn", forbidden[:2], secret)) == []
+    assert FILTERED not in acl.call("PUT", "/v1/txn", [kv("get", "app/x")], secret).headers
+    for more, failed in (([], [2, 3]), ([kv("set", "app/x")], [3])):
+        reply = acl.call("PUT", "/v1/txn", [*forbidden, kv("get", "app/none"), *more], secret)
+        assert [one["OpIndex"] for one in json.loads(reply.body)["Errors"]] == failed
+
+
+@pytest.mark.parametrize("more", [[], [kv("delete", "app/none")]], ids=["reads", "writes"])
+def test_rows_count_towards_the_limit_unless_they_are_hidden(
+    acl: Any, monkeypatch: pytest.MonkeyPatch, more: list[Any]
+) -> None:
+    """Many tiny keys exceed the limit, but only for a token that may read them."""
+    upgrade(acl.worker)
+    secret = acl.token(APP)["SecretID"]
+    store(acl, "app/a", *(f"app/hidden/{number}" for number in range(20)), "app/z")
+    monkeypatch.setattr(txn_reads, "ANSWER_BYTES_MAX", 10 * txn_reads.ROW_BYTES)
+    operations = [kv("get-tree", "a"), *more]
+    assert keys_of(acl.call("PUT", "/v1/txn", operations, secret)) == ["app/a", "app/z"]
+    status, body = acl.put("/v1/txn", operations)
+    assert (status, "the results are longer than 2560 bytes" in body) == (409, True)
+
+
+@pytest.mark.parametrize("verb", ["get", "get-tree"])
+def test_values_that_a_transaction_has_written_count_too(
+    acl: Any, monkeypatch: pytest.MonkeyPatch, verb: str
+) -> None:
+    """A transaction can't multiply its own value without a limit."""
+    upgrade(acl.worker)
+    monkeypatch.setattr(txn_reads, "ANSWER_BYTES_MAX", 10_000)
+    write = kv("set", "a", Value="eHh4" * 1_000)
+    assert acl.put("/v1/txn", [write, *[kv(verb, "a")] * 4])[0] == 409
+    assert acl.put("/v1/txn", [write, *[kv(verb, "a")] * 2])[0] == 200
+
+
+def test_get_or_empty(acl: Any) -> None:
+    """A missing key is an empty entry. Together with a write, the verb needs feature level 3."""
+    store(acl, "a")
+    reads = [kv("get-or-empty", "a"), kv("get-or-empty", "b")]
+
+    def entries(operations: list[Any]) -> list[Any]:
+        results = json.loads(acl.put("/v1/txn", operations)[1])["Results"]
+        return [(one["KV"]["Value"], one["KV"]["ModifyIndex"] > 0) for one in results]
+
+    assert entries(reads) == [("dg==", True), (None, False)]
+    assert acl.put("/v1/txn", [*reads, kv("delete", "c")])[0] == 501
+    older = commands.Txn([commands.TxnOperation("get-or-empty", b"a")])
+    result = decode_txn(acl.worker.agent.apply(commands.stamp(commands.encode(older), 1)))
+    assert result.failures == [(0, 'unknown KV verb "get-or-empty"')]
+    upgrade(acl.worker)
+    assert entries([*reads, kv("delete", "c")]) == [("dg==", True), (None, False)]
+
+
+# -- log entries and idempotency keys --
+
+
+def test_no_log_entry_without_a_right(acl: Any) -> None:
+    """A missing session is no excuse, with or without an idempotency key."""
+    secret = acl.token(APP)["SecretID"]
+    sent = proposed(acl)
+    for token in ("", secret):
+        for headers in ({}, {"Idempotency_Key": "k"}):
+            reply = acl.call("PUT", f"/v1/session/destroy/{SESSION}", token=token, **headers)
+            assert (reply.status, reply.body) == (200, b"true")
+        assert acl.put(f"/v1/session/renew/{SESSION}", token=token)[0] == 404
+    assert sent == []
+
+
+def test_a_repeated_destruction_gets_the_stored_result(acl: Any) -> None:
+    """The session is missing at the second attempt, but the token may write sessions."""
+    secret = acl.token('session "n1" { policy = "write" }')["SecretID"]
+    uri = "/v1/session/destroy/" + json.loads(acl.put("/v1/session/create", token=secret)[1])["ID"]
+    first, again = (acl.call("PUT", uri, token=secret, Idempotency_Key="k") for _ in range(2))
+    assert again.headers == first.headers | {REPLAYED: "true"}
+
+
+def attempt(acl: Any, token: str, value: bytes) -> tuple[int, bool]:
+    """Write with the idempotency key "k". Return the status, and whether it was a replay."""
+    reply = acl.call("PUT", "/v1/kv/app/a", value, token, Idempotency_Key="k")
+    return reply.status, REPLAYED in reply.headers
+
+
+def test_idempotency_keys_belong_to_their_token(acl: Any) -> None:
+    """Two tokens use the same idempotency key, and neither notices the other."""
+    upgrade(acl.worker)
+    secret = acl.token(APP)["SecretID"]
+    for replayed in (False, True):
+        assert attempt(acl, secret, b"1") == attempt(acl, acl.secret, b"2") == (200, replayed)
+    assert attempt(acl, secret, b"2") == (422, False)
+
+
+def test_a_write_is_not_repeated_across_the_upgrade(acl: Any) -> None:
+    """The stored result is found, although the row has no owner and the command has changed."""
+    secret = acl.token(APP)["SecretID"]
+    operations = [kv("get-tree", "s"), kv("get-tree", "a"), kv("set", "app/b")]
+    first = acl.call("PUT", "/v1/txn", operations, secret, Idempotency_Key="t")
+    assert attempt(acl, secret, b"1") == (200, False)
+    upgrade(acl.worker)
+    assert attempt(acl, secret, b"1") == (200, True)
+    again = acl.call("PUT", "/v1/txn", operations, secret, Idempotency_Key="t")
+    assert (again.body, again.headers[REPLAYED]) == (first.body, "true")
+
+
+def test_a_write_is_not_repeated_after_access_control_was_turned_off(acl: Any) -> None:
+    """A request without an owner finds the idempotency keys of all tokens."""
+    upgrade(acl.worker)
+    assert attempt(acl, acl.secret, b"1") == (200, False)
+    acl.worker.app.extensions["kvorum"].access.permissions.enabled = False
+    assert attempt(acl, acl.secret, b"1") == (422, False)
+
+
+# -- other routes --
+
+
+def test_the_whole_acl_is_read_only_with_a_right(acl: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Other requests are refused first, or read only their own token. Sessions are alike."""
+    token = acl.token(APP)
+    monkeypatch.setattr(acl_rows, "everything", None)
+    monkeypatch.setattr(session_rows, "find_all", None)
+    for secret in ("", token["SecretID"], SESSION):
+        for uri in ("tokens", "policies?index=999", "roles", f"token/{token['AccessorID']}"):
+            assert acl.get(f"/v1/acl/{uri}", secret)[0] == 403
+        assert acl.put("/v1/acl/bootstrap", token=secret)[0] == 403
+    assert acl.get("/v1/acl/token/self", SESSION)[0] == 403
+    assert json.loads(acl.get("/v1/acl/token/self", token["SecretID"])[1]) == token
+    reply = acl.call("GET", "/v1/session/list", token="")
+    assert (reply.body, reply.headers[FILTERED]) == (b"[]", "true")
+
+
+def test_the_filters_of_an_event_are_compiled_only_with_a_right(acl: Any) -> None:
+    """The permission is checked before the invalid filter is found."""
+    assert acl.put("/v1/event/fire/e?node=(", token="")[0] == 403
+
+
+@pytest.mark.parametrize("resource", ["mesh", "peering"])
+def test_the_rules_of_newer_versions_of_consul(acl: Any, resource: str) -> None:
+    """Without a rule of its own, the resource follows ``operator``. An invalid rule is refused, but
+    does not spoil a policy that is already stored.
+    """
+    questions = [{"Resource": resource, "Access": access} for access in ("read", "write")]
+    for name, text, allowed in (
+        ("a", 'operator = "write"', [True, True]),
+        ("b", f'operator = "write" {resource} = "read"', [True, False]),
+        ("c", "", [False, False]),
+    ):
+        secret = acl.token(text, name)["SecretID"]
+        reply = acl.call("POST", "/v1/internal/acl/authorize", questions, secret)
+        assert [one["Allow"] for one in json.loads(reply.body)] == allowed
+    invalid = f'{resource} = "x" {APP}'
+    refusal = acl.put("/v1/acl/policy", {"Name": "d", "Rules": invalid})
+    assert refusal == (500, f'Invalid {resource} policy: "x"')
+    assert rules.read(invalid) == rules.read(APP)
