@@ -41,7 +41,7 @@ class Dialer:
         try:
             host, port = parse_address(address)
             async with asyncio.timeout(seconds):
-                await self._connect(await self._resolver.resolve(host, port), connection)
+                await self._connect(await self._resolver.resolve(host, port), connection, seconds)
         except ValueError as error:  # an invalid address or host name
             raise ConnectionError(f"{address}: {error}") from error
         except TimeoutError as error:
@@ -68,12 +68,17 @@ class Dialer:
         """Cancel all pending name resolutions."""
         await self._resolver.stop()
 
-    async def _connect(self, endpoints: list[Endpoint], connection: "ClientConnection") -> None:
-        """Try the addresses of a host one after the other, until a connection succeeds."""
+    async def _connect(
+        self, endpoints: list[Endpoint], connection: "ClientConnection", seconds: float
+    ) -> None:
+        """Try the addresses of a host one after the other, until a connection succeeds. An address
+        that does not respond may use only half of the time, unless it is the last one.
+        """
         *first_ones, last = endpoints
         for endpoint in first_ones:
-            with suppress(ConnectionError):
-                await self._open(endpoint, connection)
+            with suppress(OSError):
+                async with asyncio.timeout(seconds / 2):
+                    await self._open(endpoint, connection)
                 return
         await self._open(last, connection)
 

@@ -1,6 +1,7 @@
 """Names, dials and single calls: addresses that move, hang, refuse or are none."""
 
 import asyncio
+import errno
 import gc
 import logging
 import socket
@@ -247,3 +248,40 @@ def test_nobody_hears_of_a_name_that_nobody_asks_for_any_more() -> None:
         return unheard
 
     assert asyncio.run(scenario()) == []
+
+
+@pytest.mark.parametrize(
+    "number", [errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL, errno.ENETUNREACH, errno.ETIMEDOUT, None]
+)
+def test_the_next_address_is_tried(
+    monkeypatch: pytest.MonkeyPatch, raw_peer: Any, number: int | None
+) -> None:
+    """Every error of the first address leads to the second one, and so does silence (None)."""
+    timeout, limits = asyncio.timeout, []
+
+    def record(seconds: float) -> asyncio.Timeout:
+        limits.append(timeout(seconds))
+        return limits[-1]
+
+    async def scenario() -> None:
+        async with raw_peer(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok") as peer:
+            loop, port = asyncio.get_running_loop(), int(peer.address.rpartition(":")[2])
+            connect = loop.create_connection
+
+            async def resolve(*_: object) -> list[tuple[str, int]]:
+                return [("2001:db8::1", port), ("127.0.0.1", port)]
+
+            async def only_ipv4(factory: Any, host: str, port: int) -> Any:
+                if host == "127.0.0.1":
+                    return await connect(factory, host, port)
+                if number is not None:
+                    raise OSError(number, "no IPv6")
+                min(limits, key=lambda limit: limit.when() or 0).reschedule(loop.time())
+                return await loop.create_future()
+
+            monkeypatch.setattr(Resolver, "resolve", resolve)
+            monkeypatch.setattr(loop, "create_connection", only_ipv4)
+            monkeypatch.setattr(asyncio, "timeout", record)
+            assert await call("node-b:8300", "/", b"", 60.0) == (200, b"ok")
+
+    asyncio.run(scenario(), debug=True)
