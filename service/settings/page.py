@@ -20,7 +20,8 @@ You can set a value in three places. If several places contain a value, the firs
 2. the environment, for example `KVORUM_DATA_DIR`;
 3. a TOML file, for example `data_dir = …`. `--config-file` or `KVORUM_CONFIG_FILE` names the file.
 
-An unknown name is an error. An empty variable counts as not set. Secrets can't be flags. To read a
+An unknown name is an error, except for the variables that Kubernetes sets for a Service, such as
+`KVORUM_SERVICE_HOST`. An empty variable counts as not set. Secrets can't be flags. To read a
 secret from a file, name the file in `KVORUM_…_FILE`. `kvorum server --print-config` shows all
 values and their sources, with secrets masked. You can use its output as a settings file.
 

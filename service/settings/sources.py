@@ -2,6 +2,7 @@
 :mod:`service.settings.loading` then checks the values.
 """
 
+import re
 import tomllib
 from collections.abc import Mapping
 from pathlib import Path
@@ -20,6 +21,10 @@ _OF_CLIENTS = (
 )
 CLIENT_VARIABLES = frozenset(
     {PREFIX + name for name in _OF_CLIENTS.split()} | {CONFIG_FILE, INVITATION}
+)
+# Kubernetes sets such variables for each Service whose name begins with "kvorum".
+_OF_KUBERNETES = re.compile(
+    r"\w+_(SERVICE_HOST=|SERVICE_PORT(_\w+)?=|PORT=(tcp|udp|sctp)://|PORT_\d+_(TCP|UDP|SCTP)\w*=)"
 )
 FILE_BYTES_MAX = 1024 * 1024
 SHOWN_CHARACTERS_MAX = 200
@@ -93,7 +98,7 @@ def _from_environment(
                 f"{variable}: {secret_name} is not a secret, so it can't come from a file; use"
                 f" {PREFIX}{secret_name.upper()}"
             )
-        else:
+        elif not _OF_KUBERNETES.match(f"{variable}={environ[variable]}"):
             problems.append(f"{variable}: no such setting; docs/settings.md lists them all")
     return given
 

@@ -456,3 +456,21 @@ def test_switches(text: str, value: bool) -> None:
         assert getattr(load({**https, row.variable: text}), row.name) is value
     with pytest.raises(SettingsInvalid, match="allowed: true or false"):
         load({switches[0].variable: "yes"})
+
+
+@pytest.mark.parametrize("service", ["KVORUM", "KVORUM_API", "KVORUM_0"])
+def test_variables_of_kubernetes_are_ignored(service: str) -> None:
+    """A Service with kvorum's name does not stop a node, but a mistaken setting still does."""
+    variables = {
+        "SERVICE_HOST": "10.0.0.1",
+        "SERVICE_PORT": "8500",
+        "SERVICE_PORT_HTTP_API": "8500",
+        "PORT": "tcp://10.0.0.1:8500",
+        "PORT_8500_TCP": "tcp://10.0.0.1:8500",
+        "PORT_8500_TCP_PROTO": "tcp",
+        "PORT_53_UDP_ADDR": "10.0.0.1",
+    }
+    environ = {f"{service}_{name}": value for name, value in variables.items()}
+    (problem,) = problems_of(environ | {f"{service}_PORT": "8500"})
+    assert problem.startswith(f"{service}_PORT: no such setting")
+    assert load(environ) == load({})
