@@ -64,7 +64,7 @@ WEB_ARGV = (
     sys.executable,
     "-P",
     "-m",
-    "gunicorn",
+    "service.supervisor.gunicorn_main",
     "--config",
     "python:service.gunicorn_conf",
     "service.wsgi:application",

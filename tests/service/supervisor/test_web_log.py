@@ -1,8 +1,13 @@
-"""The web server's log: its own lines, and none for a request."""
+"""The web server's log: its own lines, and none for a request. Its module path."""
+
+import subprocess
+from pathlib import Path
 
 import pytest
 from gunicorn import glogging
 from gunicorn.config import Config
+
+from service.supervisor.node import WEB_ARGV
 
 
 def test_no_record_is_made_of_a_request(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -20,3 +25,15 @@ def test_no_record_is_made_of_a_request(monkeypatch: pytest.MonkeyPatch) -> None
     monkeypatch.setattr(glogging, "dictConfig", lambda _config: None)
     assert glogging.Logger(settings).access_log_enabled
     assert not settings.logger_class(settings).access_log_enabled
+
+
+@pytest.mark.processes
+def test_the_current_directory_is_not_on_the_module_path(tmp_path: Path) -> None:
+    """The web server loads its settings and the application without running a file from there."""
+    for name in ("service", "flask", "gunicorn", "gunicorn.conf", "sqlite3"):
+        (tmp_path / f"{name}.py").write_text("raise SystemExit(9)")
+    environ = {"KVORUM_NAME": "n1", "KVORUM_DATA_DIR": "data"}
+    done = subprocess.run(
+        [*WEB_ARGV, "--check-config"], cwd=tmp_path, env=environ, capture_output=True, check=False
+    )
+    assert done.returncode == 0, done.stderr
