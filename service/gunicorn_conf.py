@@ -14,7 +14,7 @@ from typing import Any
 import gunicorn.glogging
 
 from service.lifetime import die_with_parent
-from service.logs import JsonLines, TextLines
+from service.logs import make_handler
 from service.open_files import connections_that_fit
 from service.reloading import WORKER_VARIABLE
 from service.settings import load
@@ -72,7 +72,6 @@ logger_class = NoAccessLog
 accesslog = None
 errorlog = "-"
 loglevel = _settings.log_level
-_text = _settings.log_format == "text" or (_settings.log_format == "auto" and sys.stderr.isatty())
 logconfig_dict = {
     "version": 1,
     "disable_existing_loggers": False,
@@ -84,12 +83,12 @@ logconfig_dict = {
     },
     "handlers": {
         "lines": {
-            "class": "logging.StreamHandler",
-            "stream": "ext://sys.stderr",
-            "formatter": "lines",
+            "()": make_handler,
+            "form": _settings.log_format,
+            "node": _settings.name,
+            "stream": sys.stderr,
         }
     },
-    "formatters": {"lines": {"()": TextLines if _text else JsonLines, "node": _settings.name}},
 }
 control_socket_disable = True
 proc_name = "kvorum-web"

@@ -4,13 +4,20 @@ On a terminal, log lines are text. Otherwise each line is a JSON object with ``t
 ``level``, ``logger``, ``msg``, ``node``, and the fields that the caller passes as
 ``extra={"fields": {...}}``. Never log tokens or the values of keys. Log only their number or their
 length.
+
+Logging never waits for the reader of standard error. If the reader is too slow, lines are dropped
+and counted.
 """
 
 import json
 import logging
+import os
+import stat
 import sys
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from datetime import UTC, datetime
+from select import PIPE_BUF, POLLOUT, poll  # gevent later replaces the module's function
 from typing import TextIO
 
 _LEVELS = {
@@ -30,9 +37,7 @@ def configure(level: str, form: str, node: str, stream: TextIO | None = None) ->
     :param stream: standard error by default.
     """
     target = sys.stderr if stream is None else stream
-    text = form == "text" or (form == "auto" and target.isatty())
-    handler = logging.StreamHandler(target)
-    handler.setFormatter(TextLines(node) if text else JsonLines(node))
+    handler = make_handler(form, node, target)
     handler.setLevel(_LEVELS[level])
     root = logging.getLogger()
     listening = [old for old in root.handlers if isinstance(old, Listener)]
@@ -41,6 +46,81 @@ def configure(level: str, form: str, node: str, stream: TextIO | None = None) ->
             root.removeHandler(old)
     root.addHandler(handler)
     root.setLevel(min([_LEVELS[level], *(old.level for old in listening)]))
+
+
+def make_handler(form: str, node: str, stream: TextIO) -> logging.Handler:
+    """Create the handler that writes the lines; for the parameters see :func:`configure`."""
+    handler: logging.Handler
+    try:
+        handler = DroppingHandler(stream.fileno())
+    except OSError:  # the stream is in memory
+        handler = logging.StreamHandler(stream)
+    text = form == "text" or (form == "auto" and stream.isatty())
+    handler.setFormatter(TextLines(node) if text else JsonLines(node))
+    return handler
+
+
+def dropped_lines() -> int:
+    """The number of log lines that this process has dropped."""
+    handlers = logging.getLogger().handlers
+    return sum(one.dropped for one in handlers if isinstance(one, DroppingHandler))
+
+
+class DroppingHandler(logging.Handler):
+    """Writes lines to a file descriptor, and drops a line if writing it would block or fails.
+
+    The handler has no thread, because the supervisor and gunicorn fork.
+
+    :ivar dropped: the number of dropped lines. A line reports them as soon as writing works again.
+    """
+
+    def __init__(self, fd: int) -> None:
+        super().__init__()
+        self.dropped = self._reported = 0
+        self._rest = b""  # the end of a line that has only partly been written
+        self._fd, self._is_own = fd, False
+        is_pipe = stat.S_ISFIFO(os.fstat(fd).st_mode)
+        if is_pipe or os.isatty(fd):
+            # Open it again, because O_NONBLOCK on the inherited descriptor would also affect other
+            # programs. If this is not permitted, poll() alone prevents nearly all waits.
+            with suppress(OSError):
+                self._fd = os.open(f"/proc/self/fd/{fd}", os.O_WRONLY | os.O_NONBLOCK | os.O_NOCTTY)
+                self._is_own = True
+        self._write_bytes_max = PIPE_BUF if is_pipe and not self._is_own else None
+        self._poll = poll()
+        self._poll.register(self._fd, POLLOUT)
+
+    def emit(self, record: logging.LogRecord) -> None:
+        """Write a record, or drop it."""
+        try:
+            lines = self.format(record) + "\n"
+        except Exception:  # noqa: BLE001 - as every handler does
+            self.handleError(record)
+            return
+        if missing := self.dropped - self._reported:
+            text = f"{missing} log lines were dropped, because standard error did not accept them"
+            notice = logging.LogRecord(__name__, logging.WARNING, "", 0, text, None, None)
+            lines = f"{self.format(notice)}\n{lines}"
+        data = lines.encode("utf-8", "backslashreplace")
+        self._rest = self._write(self._rest)
+        if self._rest or (rest := self._write(data)) == data:
+            self.dropped += 1
+        else:
+            self._rest, self._reported = rest, self.dropped
+
+    def _write(self, data: bytes) -> bytes:
+        """Write as much as possible without waiting, and return the rest."""
+        with suppress(OSError):
+            while data and self._poll.poll(0):
+                data = data[os.write(self._fd, data[: self._write_bytes_max]) :]
+        return data
+
+    def close(self) -> None:
+        """Close the handler's own file descriptor. Later lines are dropped."""
+        if self._is_own:
+            os.close(self._fd)
+            self._fd, self._is_own = -1, False
+        super().close()
 
 
 class Listener(logging.Handler):

@@ -22,6 +22,7 @@ from service.agent.machine import ObservedMachine
 from service.domain.levels import FEATURE_LEVEL
 from service.ipc.report import Durations, MemberReport, NodeReport, PeerReport
 from service.ipc.survey import Vitals, now_ms
+from service.logs import dropped_lines
 
 
 class Reporter:
@@ -144,6 +145,7 @@ class Reporter:
     def _of_node(self) -> dict[str, float]:
         return {
             "data_free_bytes": float(self.machine.free_bytes()),
+            "agent_log_lines_dropped_total": float(dropped_lines()),
             "feature_level": float(self.machine.store.level),
         }
 

@@ -120,6 +120,14 @@ METRICS = {
         HISTOGRAM,
         "The time to answer a request. Blocking queries are not included.",
     ),
+    "agent_log_lines_dropped_total": (
+        COUNTER,
+        "Log lines that the agent has dropped, because standard error did not accept them.",
+    ),
+    "worker_log_lines_dropped_total": (
+        COUNTER,
+        "Log lines that one web worker has dropped for the same reason.",
+    ),
     "ui_watched": (GAUGE, "1 while this node collects live data for the web UI of any node."),
     "blocking_queries": (GAUGE, "The number of blocking queries that wait in one web worker."),
 }

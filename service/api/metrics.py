@@ -17,6 +17,7 @@ from service.api.metric_names import METRICS, PREFIX
 from service.api.problems import margin_of
 from service.ipc.report import BUCKETS_SECONDS, Durations, NodeReport
 from service.ipc.survey import Traffic
+from service.logs import dropped_lines
 from service.reloading import WORKER_VARIABLE
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
@@ -88,6 +89,7 @@ def _of_worker(requests: Requests, blocking_queries: int) -> Iterator[Sample]:
         yield "http_requests_total", worker | {"method": method, "code": str(status)}, number
     yield "http_request_duration_seconds", worker, requests.durations
     yield "blocking_queries", worker, blocking_queries
+    yield "worker_log_lines_dropped_total", worker, dropped_lines()
 
 
 def _of_node(report: NodeReport) -> Iterator[Sample]:

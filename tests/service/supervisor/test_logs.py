@@ -3,7 +3,9 @@
 import io
 import json
 import logging
+import os
 import re
+import socket
 from collections.abc import Iterator
 
 import pytest
@@ -91,3 +93,50 @@ def test_another_level_leaves_listeners_alone() -> None:
     logging.getLogger("a").info("no")
     logging.getLogger("a").warning("yes")
     assert json.loads(stream.getvalue())["msg"] == "yes"
+
+
+@pytest.mark.timeout(60)
+@pytest.mark.parametrize("length", [100, 10_000])
+@pytest.mark.parametrize("kind", ["pipe", "pipe of another user", "socket", "terminal"])
+def test_a_reader_that_stops_reading(
+    monkeypatch: pytest.MonkeyPatch, kind: str, length: int
+) -> None:
+    """Logging continues, no line is cut, and a later line reports the dropped ones."""
+    if kind == "socket":
+        reading, writing = (end.detach() for end in socket.socketpair())
+    else:
+        reading, writing = os.openpty() if kind == "terminal" else os.pipe()
+    with os.fdopen(reading, "rb", buffering=0) as reader, os.fdopen(writing, "w") as stream:
+        with monkeypatch.context() as patch:
+            if kind == "pipe of another user":
+                patch.setattr(os, "open", refuse)
+            logs.configure("info", "json", "n1", stream)
+        log, data = logging.getLogger("a"), b""
+        while logs.dropped_lines() < 3:
+            log.info("x" * length)
+        assert os.get_blocking(writing)
+        os.set_blocking(reading, False)
+        while not (b"more" in data and data.endswith(b"\n")):
+            data += reader.read(1 << 20) or b""
+            log.info("more")
+        dropped = logs.dropped_lines()
+        logging.getLogger().handlers[-1].close()
+    texts = [json.loads(line)["msg"] for line in data.splitlines()]
+    notices = [text for text in texts if "log lines were dropped" in text]
+    assert 3 <= int(notices[0].split()[0]) <= dropped
+
+
+def refuse(*_: object) -> int:
+    """Fail as the system does for a file of another user."""
+    raise PermissionError
+
+
+def test_a_reader_that_has_ended(capsys: pytest.CaptureFixture[str]) -> None:
+    """The lines are counted, without a traceback."""
+    reading, writing = os.pipe()
+    with os.fdopen(writing, "w") as stream:
+        logs.configure("info", "json", "n1", stream)
+        os.close(reading)
+        logging.getLogger("a").info("lost")
+        assert (logs.dropped_lines(), capsys.readouterr().err) == (1, "")
+        logging.getLogger().handlers[-1].close()
