@@ -259,6 +259,7 @@ class PathGuard:
     def __init__(self, app: WSGIApplication, services: Services) -> None:
         self._app = app
         self._live = services.live
+        self._permissions = services.access.permissions
         self._requests = services.requests
         self._log = services.request_log
 
@@ -268,13 +269,16 @@ class PathGuard:
         method = environ["REQUEST_METHOD"]
         target = paths.raw_uri(environ)
         seen: list[int] = []
+        from_browser = browsers.is_browser(environ)
 
         def start(status: str, headers: list[tuple[str, str]], *rest: Any) -> Any:
             seen.append(int(status[:3]))
+            if from_browser and environ["PATH_INFO"].startswith(browsers.API):
+                headers = [*headers, *browsers.PRIVATE_HEADERS]
             return start_response(status, headers, *rest)
 
         try:
-            answer = self._guard(environ, method)
+            answer = self._guard(environ, method, from_browser)
         except RequestRefused as refused:
             answer = refused.answer(method)
         body = self._app(environ, start) if answer is None else respond(environ, start, answer)
@@ -290,13 +294,15 @@ class PathGuard:
         )
         return body
 
-    def _guard(self, environ: dict[str, Any], method: str) -> Answer | None:
+    def _guard(self, environ: dict[str, Any], method: str, from_browser: bool) -> Answer | None:
+        if from_browser and not self._permissions.enabled:
+            browsers.check_host(environ, self._live.now)
         if page := files.serve(environ, paths.raw_uri(environ)):
             return page
-        if refused := browsers.check_origin(environ, self._live.now.api_origins):
-            return refused
         target = paths.parse(paths.raw_uri(environ))
         path = target.path
+        if from_browser:
+            browsers.check_site(environ, path, self._live.now.api_origins)
         if path == b"*":
             return (200, [], b"") if method == "OPTIONS" else (400, [], b"")
         if not paths.is_clean(path):

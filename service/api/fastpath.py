@@ -2,8 +2,8 @@
 transactions.
 
 The fast path calls the same functions of :mod:`service.api.kv` and :mod:`service.api.txn` as the
-Flask views, with the same arguments. Flask handles all other requests, and all paths that contain
-escapes. A test verifies that the fast path and Flask give the same responses.
+Flask views, with the same arguments. Flask handles all other requests, all paths that contain
+escapes, and browsers. A test verifies that the fast path and Flask give the same responses.
 """
 
 import io
@@ -17,6 +17,7 @@ from flask import Flask
 
 from service.api.app import EXTENSION, Services, failure
 from service.api.audit import REFUSALS
+from service.api.browsers import is_browser
 from service.api.compression import BYTES_MIN
 from service.api.errors import RequestRefused
 from service.api.http import LongAnswer
@@ -153,7 +154,7 @@ class FastPath:
         if (
             method not in ("GET", "PUT")
             or not (_is_plain(path) or (path == _TXN and method == "PUT"))
-            or "HTTP_ORIGIN" in environ
+            or is_browser(environ)
         ):
             return None
         params = NO_PARAMS

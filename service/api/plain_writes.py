@@ -16,6 +16,7 @@ from typing import NamedTuple
 
 from service.api.acl.permissions import secret_of
 from service.api.app import Services
+from service.api.browsers import is_browser
 from service.api.conditions import INDEX, written
 from service.api.errors import RequestRefused, backend_failure
 from service.api.http import Answer
@@ -133,5 +134,7 @@ def _headers(lines: bytes) -> _Headers | None:
         return None
     fields = head.fields
     if not head.keeps or fields.length is None or not HARMLESS.issuperset(fields.variables):
+        return None
+    if is_browser(fields.variables):
         return None
     return _Headers(fields.length, secret_of(fields.variables))

@@ -146,7 +146,8 @@ class Settings:
     )
     api_origins: str = _row(
         "",
-        "Web sites whose pages may use this node. The node's own address is always allowed.",
+        "Web sites whose pages may use this node. Without HTTPS and access control, also the"
+        " names under which browsers may reach it. The node's own address is always allowed.",
         form="origins",
         live=True,
     )

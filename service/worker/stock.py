@@ -48,6 +48,8 @@ class StockWorker(DrainingWorker):
     def handle_request(self, listener_name: Any, req: Any, sock: Any, addr: Any) -> None:
         """Serve a request of a connection."""
         self._idle.discard(sock)
+        if hasattr(sock, "cipher"):
+            req.scheme = "https"  # gunicorn does not know that the connection has TLS
         super().handle_request(listener_name, req, sock, addr)
         self._idle.add(sock)
 

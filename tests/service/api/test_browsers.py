@@ -1,9 +1,13 @@
 """Requests that a browser sends on behalf of a web page."""
 
 import json
+import logging
+from contextlib import ExitStack
 from typing import Any
 
 import pytest
+
+from tests.service.api.test_short_path import Client, get, put
 
 MEMBERS = "/v1/cluster/members"
 
@@ -49,3 +53,87 @@ def test_own_routes_need_json(worker: Any, given: str) -> None:
 def test_other_spellings_of_a_path_need_json(worker: Any, uri: str) -> None:
     """The check uses the same decoded path as the router."""
     assert worker.call("POST", uri, b"{}", Content_Type="text/plain").status == 415
+
+
+BROWSER = {"User_Agent": "Mozilla/5.0"}
+
+
+@pytest.mark.parametrize(
+    ("host", "status"),
+    [
+        *((host, 200) for host in ("localhost:1", "a.localhost", "10.1.2.3:80", "[::1]:8500")),
+        *((host, 200) for host in ("api.example:9", "UI.example", "listed.example:8500")),
+        *((host, 403) for host in ("evil.example", "localhost.evil.example", "1.2.3.4.evil", "[")),
+    ],
+)
+def test_host_names(make_worker: Any, host: str, status: int) -> None:
+    """A browser must use a name that an attacker can't point at the node."""
+    worker = make_worker(
+        api_advertise="api.example:8500",
+        browser_url="https://ui.example",
+        api_origins="https://a.example,http://listed.example:8500",
+    )
+    for uri in ("/v1/kv/?keys", "/ui/"):
+        reply = worker.call("GET", uri, Host=host, **BROWSER)
+        assert (reply.status, b"KVORUM_API_ORIGINS" in reply.body) == (status, status == 403)
+
+
+@pytest.mark.parametrize(
+    ("lines", "status"),
+    [
+        (["User-Agent: Mozilla/5.0"], b"403"),
+        (["User-Agent: x", "Accept-Language: *"], b"403"),
+        (["Origin: http://x"], b"403"),
+        (["Sec-Fetch-Site: same-origin"], b"403"),
+        (["User-Agent: curl/8"], b"200"),
+        (["User-Agent: node", "Accept-Language: *", "Sec-Fetch-Mode: cors"], b"200"),
+    ],
+)
+def test_an_unknown_name_on_every_path(
+    worker: Any, caplog: pytest.LogCaptureFixture, lines: list[str], status: bytes
+) -> None:
+    """The short path, the fast path and Flask refuse browsers, and serve other clients."""
+    caplog.set_level(logging.INFO, "service.worker")
+    with ExitStack() as stack:
+        client = Client(worker, stack)
+        client.warm(put())
+        client.warm(get())
+        requests = [put(key, b"new", *lines) for key in ("a", "a?flags=1", "%61")]
+        requests += [get(key, *lines) for key in ("a", "%61")]
+        assert {client.ask(request)[9:12] for request in requests * 3} == {status}
+    assert (worker.reader.get(b"a").row.value == b"v") == (status == b"403")
+
+
+def test_tokens_and_tls_allow_every_name(worker: Any, acl: Any) -> None:
+    """With either protection, the name does not matter."""
+
+    def with_tls(environ: dict[str, Any], start: Any) -> Any:
+        return worker.fast(environ | {"wsgi.url_scheme": "https"}, start)
+
+    assert worker.call("GET", "/v1/kv/?keys", app=with_tls, Host="x", **BROWSER).status == 200
+    assert acl.call("GET", "/v1/kv/?keys", Host="x", **BROWSER).status == 200
+
+
+@pytest.mark.parametrize(
+    ("headers", "status"),
+    [
+        ({"Sec_Fetch_Site": "cross-site"}, 403),
+        ({"Sec_Fetch_Site": "same-site"}, 403),
+        ({"Referer": "http://other.example/page"}, 403),
+        ({"Referer": "http://localhost/ui/keys"}, 200),
+        ({"Referer": "https://listed.example/", "Sec_Fetch_Site": "cross-site"}, 200),
+        ({"Referer": "https://proxy.example/", "Sec_Fetch_Site": "same-origin"}, 200),
+        ({"Sec_Fetch_Site": "none"}, 200),
+        ({}, 200),
+    ],
+)
+def test_requests_without_an_origin(make_worker: Any, headers: dict[str, str], status: int) -> None:
+    """Another site can't load the API as a script, but may link to the web UI."""
+    worker = make_worker(api_origins="https://listed.example")
+    worker.put("a")
+    for uri in ("/v1/kv/a?keys", "/%761/kv/a"):
+        reply = worker.call("GET", uri, **BROWSER, **headers)
+        assert reply.status == status
+        if status == 200:  # the page may have hidden its site
+            assert reply.headers["Cross-Origin-Resource-Policy"] == "same-origin"
+    assert worker.call("GET", "/ui/", **BROWSER, **headers).status == 200
