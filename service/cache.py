@@ -17,11 +17,12 @@ it, too. An entry may be served only if its signature is valid and all these con
    for a limited time, even if an update of Redis was lost.
 
 An entry is replaced only by an entry with the same or a higher ``as_of``. The entry of a deleted
-key has no value. The namespace contains the id of the cluster. It also contains the number of
-restored backups, because log indexes can be lower after a backup has been restored.
+key has no value. The namespace contains the id of the cluster. The restore of a backup raises the
+floor.
 
 Each entry is signed with a secret that only the nodes know. So a program that can write to Redis
-can remove entries, but can't create or change them.
+can't invent a value. But it can remove an entry or the floor, and can put an older entry back. Only
+condition 3 holds against such a program.
 """
 
 import hmac
@@ -106,9 +107,8 @@ class Entry(Discreet, msgspec.Struct, frozen=True):
 class Space(NamedTuple):
     """The entries of one cluster.
 
-    :ivar name: the part of the Redis keys that is different for each cluster and changes when a
-        backup is restored. So a node never uses entries of another cluster, or entries that were
-        written before the backup was restored.
+    :ivar name: the part of the Redis keys that is different for each cluster. So a node never
+        uses entries of another cluster.
     :ivar secret: signs the entries.
     """
 
@@ -131,12 +131,9 @@ class Space(NamedTuple):
         return hmac.digest(self.secret, message, "sha256")
 
 
-def space_of(cluster_id: str, secret: bytes, restored: int = 0) -> Space:
-    """Return the entries of a cluster.
-
-    :param restored: the number of restored backups.
-    """
-    return Space(f"{cluster_id}:{restored}", secret)
+def space_of(cluster_id: str, secret: bytes) -> Space:
+    """Return the entries of a cluster."""
+    return Space(f"{cluster_id}:0", secret)  # older nodes and other programs expect this name
 
 
 def now_ms() -> int:

@@ -237,7 +237,6 @@ def test_older_never_replaces_newer(server: Redis) -> None:
         link.ask(*link.floor_command(SPACE, 10))
         link.ask(*link.floor_command(SPACE, 7))
         assert link.get(SPACE, b"a", TTL_MS) is None
-        assert link.get(space_of("c1", SECRET, 1), b"a", TTL_MS) is None
 
 
 def test_an_older_dump_is_never_served(cached: Any, server: Redis) -> None:
@@ -361,7 +360,7 @@ def test_a_node_without_redis_does_not_load_its_client() -> None:
 
 
 def test_forged_entries_are_not_served(cached: Any, server: Redis) -> None:
-    """Whoever can write to Redis can't change what a node answers."""
+    """Whoever can write to Redis can't invent a value."""
     cached.put("a", b"1")
     assert [get(cached)[0] for _ in range(2)] == ["MISS", "HIT"]
     name = SPACE.entry_key(b"a")
@@ -370,6 +369,24 @@ def test_forged_entries_are_not_served(cached: Any, server: Redis) -> None:
     cached.put("b", b"2")
     server.client.copy(name, SPACE.entry_key(b"b"))
     assert get(cached, "b") == ("MISS", b"2")
+
+
+def test_an_old_entry_is_served_only_for_its_time_to_live(
+    cached: Any, server: Redis, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A program can put a signed entry back, but can't extend its life or affect other reads."""
+    cached.put("a", b"1")
+    assert [get(cached)[0] for _ in range(2)] == ["MISS", "HIT"]
+    name = SPACE.entry_key(b"a")
+    old = server.client.hgetall(name)
+    cached.put("a", b"2")
+    server.client.delete(name)
+    server.client.hset(name, mapping=old)
+    assert get(cached) == ("HIT", b"1")
+    assert cached.call("GET", "/v1/kv/a?raw").body == b"2"
+    expiry = int(old[b"written"]) + cached.settings.cache_ttl_seconds * 1000
+    monkeypatch.setattr("service.cache.now_ms", lambda: expiry)
+    assert get(cached) == ("MISS", b"2")
 
 
 def test_only_keys_that_are_read_are_cached(cached: Any, server: Redis) -> None:
