@@ -34,7 +34,10 @@ def find_files(root: Path, everything: bool) -> Iterator[Found]:
     waiting = [("", root)]
     while waiting:
         prefix, folder = waiting.pop()
-        for entry in sorted(folder.iterdir()):
+        entries = sorted(folder.iterdir())
+        if prefix and not entries:
+            yield Found(prefix, folder, "the directory is empty")
+        for entry in entries:
             real = Path(os.path.realpath(entry)) if entry.is_symlink() else entry
             reason = _reason_to_leave_out(entry, real, root, everything)
             if not reason and real.is_dir():

@@ -84,14 +84,18 @@ def import_command(
     address: str | None,
     token: str | None,
 ) -> None:
-    """Write each file of a directory, or each entry of a YAML, JSON, TOML or .env file, as a key.
+    """Write each file of a directory, or each entry of a YAML, JSON, TOML, .env or .properties
+    file, as a key.
 
-    If PATH is "-", the command reads standard input and needs --format. Nested names are joined by
-    "/" to form a key. PATH can also be the output of `consul kv export`. An invalid file is
-    rejected before any key is written. If a write fails temporarily, the command repeats it. A
-    write with an unknown outcome is repeated only on a kvorum server, where it takes effect only
-    once.
+    PATH can also be the output of `consul kv export`. If PATH is "-", the command reads standard
+    input; other formats then need --format. Nested names are joined by "/" to form a key. An
+    invalid file is rejected before any key is written.
+
+    If a write fails temporarily, the command repeats it. A write with an unknown outcome is
+    repeated only on a kvorum server, where it takes effect only once.
     """
+    if str(path).startswith("@") and not path.exists():  # as in `consul kv import @FILE`
+        path = Path(str(path)[1:])
     # A progress bar would overwrite what the user types on standard input.
     with nullcontext() if str(path) == "-" else progress("reading"):
         source = open_source(
@@ -99,7 +103,7 @@ def import_command(
         )
     for note in source.notes:
         say(printable(note))
-    if not source.records:
+    if not (source.records or source.may_be_empty):
         raise ImportInvalid(f"{path}: nothing to import")
 
     def connect() -> Client:

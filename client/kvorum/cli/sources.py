@@ -1,5 +1,5 @@
 """Reads the input of ``kvorum kv import``: a directory, the output of ``consul kv export``, or a
-YAML, JSON, TOML or ``.env`` file.
+YAML, JSON, TOML, ``.env`` or ``.properties`` file.
 
 The names of nested maps are joined by "/" to form a key. The items of a list have the names 0, 1,
 and so on. A value is exactly the text in the file: 1.10 remains 1.10. Null becomes an empty value.
@@ -10,20 +10,20 @@ is read completely before the first key is written.
 import json
 import re
 import tomllib
-from base64 import b64decode
-from binascii import Error as Base64Error
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from datetime import date, datetime, time
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from kvorum.cli.consul_source import read_consul
 from kvorum.cli.directory_source import find_files
 from kvorum.cli.env_file import read_env
 from kvorum.cli.errors import ImportInvalid
+from kvorum.cli.properties_file import read_properties
 from kvorum.cli.yaml_source import flatten_yaml
 
-FORMATS = ("auto", "dir", "consul", "json", "yaml", "toml", "env")
+FORMATS = ("auto", "dir", "consul", "json", "yaml", "toml", "env", "properties")
 KEYS_MAX = 1_000_000
 DEPTH_MAX = 100
 GROWTH_MAX = 10
@@ -32,8 +32,10 @@ GROWTH_BYTES_MAX = 64 * 1024 * 1024
 plus this number of bytes. The total can exceed the size of the file, because every key repeats the
 names of its outer levels, and every YAML alias repeats its content.
 """
-FLAGS_DIGITS_MAX = 20
-_SUFFIXES = {".json": "json", ".yaml": "yaml", ".yml": "yaml", ".toml": "toml", ".env": "env"}
+NOTES_MAX = 20
+_SUFFIXES = {f".{form}": form for form in ("json", "yaml", "toml", "env", "properties")}
+_SUFFIXES[".yml"] = "yaml"
+_CONSUL_EXPORT = re.compile(rb"\s*\[\s*[{\]]")
 # Matches a TOML key with too many parts. For such a key, the time and memory of Python's TOML
 # parser grow with the square of the number of parts.
 _DEEP_KEY = re.compile(
@@ -52,10 +54,34 @@ class Record(NamedTuple):
 
 
 class Source(NamedTuple):
-    """The keys to import. ``notes`` describes the files that are not imported."""
+    """The keys to import.
+
+    :ivar notes: sentences about everything that is left out or becomes an empty value.
+    :ivar may_be_empty: whether the input is valid without keys, as the export of an empty store is.
+    """
 
     records: list[Record]
     notes: tuple[str, ...] = ()
+    may_be_empty: bool = False
+
+
+class _Notes:
+    """Keeps the first :data:`NOTES_MAX` notes, and counts the others."""
+
+    def __init__(self) -> None:
+        self._kept: list[str] = []
+        self._count = 0
+
+    def add(self, text: str) -> None:
+        """Add a note."""
+        self._count += 1
+        if self._count <= NOTES_MAX:
+            self._kept.append(f"note: {text}")
+
+    def all(self) -> tuple[str, ...]:
+        """The lines to show."""
+        more = self._count - NOTES_MAX
+        return (*self._kept, *([f"{more} further notes are not shown"] if more > 0 else []))
 
 
 def open_source(
@@ -69,7 +95,8 @@ def open_source(
     """Find the keys to import.
 
     :param path: a file, a directory, or ``-`` for standard input.
-    :param form: one of :data:`FORMATS`; ``auto`` selects the format by the file name.
+    :param form: one of :data:`FORMATS`; ``auto`` selects the format by the file name. The output
+        of ``consul kv export`` is recognized under any name.
     :param prefix: the folder in which all keys are placed.
     :param everything: include the internal files of version control and of Kubernetes.
     :raises ImportInvalid: when the input is invalid; the text names the file and the position.
@@ -77,23 +104,23 @@ def open_source(
     place = "standard input" if str(path) == "-" else str(path)
     folder = as_folder(prefix)
     try:
-        if str(path) != "-":
-            path.stat()  # report a missing file before a problem with its format
-        chosen = _guess(path, place) if form == "auto" else form
-        if chosen == "dir":
+        if form == "dir" or (form == "auto" and str(path) != "-" and path.is_dir()):
             return _directory(path, folder, everything)
         data = standard_input() if str(path) == "-" else path.read_bytes()
-        text = data.decode("utf-8-sig")
     except OSError as error:
         raise ImportInvalid(f"{error.filename or place}: {error.strerror}") from error
-    except UnicodeDecodeError as error:
-        raise ImportInvalid(f"{place}: byte {error.start} is not UTF-8") from error
-    readers = {"json": _json, "consul": _json, "yaml": flatten_yaml, "toml": _toml, "env": read_env}
+    chosen, notes = _guess(path, data, place) if form == "auto" else form, _Notes()
     try:
-        found = ((folder + key, value, flags) for key, value, flags in readers[chosen](text, place))
-        return Source(_unique(found, place, GROWTH_MAX * len(data) + GROWTH_BYTES_MAX))
+        pairs = _read(_decode(data, chosen, place, notes.add), chosen, place, notes.add)
+        found = ((folder + key, value, flags) for key, value, flags in pairs)
+        records = _unique(found, place, GROWTH_MAX * len(data) + GROWTH_BYTES_MAX)
     except RecursionError as error:
         raise ImportInvalid(f"{place}: nested too deeply") from error
+    except json.JSONDecodeError as error:
+        raise ImportInvalid(
+            f"{place}: line {error.lineno}, column {error.colno}: {error.msg}"
+        ) from error
+    return Source(records, notes.all(), bool(_CONSUL_EXPORT.match(data)))
 
 
 def as_folder(prefix: str) -> str:
@@ -101,19 +128,46 @@ def as_folder(prefix: str) -> str:
     return prefix and prefix.removesuffix("/") + "/"
 
 
-def _guess(path: Path, place: str) -> str:
-    if str(path) != "-" and path.is_dir():
-        return "dir"
+def _guess(path: Path, data: bytes, place: str) -> str:
     suffix = ".env" if path.name == ".env" or path.name.startswith(".env.") else path.suffix.lower()
-    if suffix not in _SUFFIXES:
+    if suffix not in _SUFFIXES and not _CONSUL_EXPORT.match(data):
         raise ImportInvalid(
             f"{place}: the file name does not show the format; add --format"
             f" ({', '.join(FORMATS[1:])})"
         )
-    return _SUFFIXES[suffix]
+    return _SUFFIXES.get(suffix, "consul")
+
+
+def _decode(data: bytes, form: str, place: str, note: Callable[[str], None]) -> str:
+    try:
+        return data.decode("utf-8-sig")
+    except UnicodeDecodeError as error:
+        if form != "properties" or b"\0" in data:  # zeros suggest UTF-16
+            raise ImportInvalid(f"{place}: byte {error.start} is not UTF-8") from error
+    note("the file is not UTF-8, so it is read as ISO 8859-1, as in Java")
+    return data.decode("latin-1")
+
+
+def _read(
+    text: str, form: str, place: str, note: Callable[[str], None]
+) -> Iterator[tuple[str, bytes, int]]:
+    match form:
+        case "env":
+            return read_env(text, place)
+        case "properties":
+            return read_properties(text, place)
+        case "yaml":
+            return flatten_yaml(text, place, note)
+        case "toml":
+            return _flatten("", _toml(text, place), place, note)
+        case _ if text.lstrip().startswith("["):
+            return read_consul(text, place, note)
+        case _:
+            return _flatten("", _json(text, place), place, note)
 
 
 def _directory(root: Path, folder: str, everything: bool) -> Source:
+    root.stat()  # report a missing path as missing
     if not root.is_dir():
         raise ImportInvalid(f"{root}: this is not a directory")
     found = list(find_files(root, everything))
@@ -147,14 +201,19 @@ def _constant(value: bytes) -> Callable[[], bytes]:
     return lambda: value
 
 
-def _json(text: str, place: str) -> Iterator[tuple[str, bytes, int]]:
-    def without_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-        content = dict(pairs)
-        if len(content) < len(pairs):
-            twice = Counter(name for name, _value in pairs).most_common(1)[0][0]
-            raise ImportInvalid(f"{place}: {twice!r} appears twice in one object")
-        return content
+def without_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    """Create a JSON object. The editor of the web UI uses this rule, too.
 
+    :raises ValueError: when a name appears twice.
+    """
+    content = dict(pairs)
+    if len(content) < len(pairs):
+        twice = Counter(name for name, _value in pairs).most_common(1)[0][0]
+        raise ValueError(f"{twice!r} appears twice in one object")
+    return content
+
+
+def _json(text: str, place: str) -> dict[str, Any]:
     try:
         content = json.loads(
             text,
@@ -163,64 +222,40 @@ def _json(text: str, place: str) -> Iterator[tuple[str, bytes, int]]:
             parse_constant=str,
             object_pairs_hook=without_duplicates,
         )
-    except json.JSONDecodeError as error:
-        raise ImportInvalid(
-            f"{place}: line {error.lineno}, column {error.colno}: {error.msg}"
-        ) from error
-    if isinstance(content, list):
-        yield from (
-            _consul_entry(entry, f"{place}: entry {number}")
-            for number, entry in enumerate(content, 1)
-        )
-    elif isinstance(content, dict):
-        yield from _flatten("", content, place)
-    else:
+    except json.JSONDecodeError:
+        raise
+    except ValueError as error:
+        raise ImportInvalid(f"{place}: {error}") from error
+    if not isinstance(content, dict):
         raise ImportInvalid(f"{place}: expected an object or a list of exported entries")
+    return content
 
 
-def _consul_entry(entry: Any, place: str) -> tuple[str, bytes, int]:
-    if not isinstance(entry, dict) or not isinstance(entry.get("key"), str):
-        raise ImportInvalid(
-            f'{place}: expected an object with a "key", as in the output of `consul kv export`'
-        )
-    flags = str(entry.get("flags", "0"))
-    if not (
-        flags.isascii()
-        and flags.isdigit()
-        and len(flags) <= FLAGS_DIGITS_MAX
-        and int(flags) < 2**64
-    ):
-        raise ImportInvalid(
-            f"{place}: the flags are {flags[:40]!r}; expected a number from 0 to {2**64 - 1}"
-        )
-    try:
-        return entry["key"], b64decode(entry.get("value") or "", validate=True), int(flags)
-    except (Base64Error, ValueError, TypeError) as error:
-        raise ImportInvalid(f"{place}: the value is not base64") from error
-
-
-def _toml(text: str, place: str) -> Iterator[tuple[str, bytes, int]]:
+def _toml(text: str, place: str) -> dict[str, Any]:
     if _DEEP_KEY.search(text):
         raise ImportInvalid(f"{place}: a key is nested more than {DEPTH_MAX} levels deep")
     try:
-        content = tomllib.loads(text, parse_float=str)
+        return tomllib.loads(text, parse_float=str)
     except ValueError as error:  # also raised for a number with too many digits for Python
         raise ImportInvalid(f"{place}: {error}") from error
-    yield from _flatten("", content, place)
 
 
 def _flatten(
-    prefix: str, content: Any, place: str, depth: int = 0
+    prefix: str, content: Any, place: str, note: Callable[[str], None], depth: int = 0
 ) -> Iterator[tuple[str, bytes, int]]:
     if depth > DEPTH_MAX:
         raise ImportInvalid(f"{place}: {prefix!r} is nested more than {DEPTH_MAX} levels deep")
     if isinstance(content, (dict, list)):
+        if depth and not content:
+            note(f"{prefix!r} is an empty list or map, so it gives no key")
         items = content.items() if isinstance(content, dict) else enumerate(content)
         for name, value in items:
             yield from _flatten(
-                str(name) if depth == 0 else f"{prefix}/{name}", value, place, depth + 1
+                str(name) if depth == 0 else f"{prefix}/{name}", value, place, note, depth + 1
             )
     else:
+        if content is None:
+            note(f"{prefix!r} is null, so it gets an empty value")
         yield prefix, _scalar(content).encode("utf-8", "surrogatepass"), 0
 
 

@@ -5,7 +5,7 @@ each value is exactly the text in the file, and each error names a line.
 import re
 from base64 import b64decode
 from binascii import Error as Base64Error
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 import yaml
 
@@ -17,12 +17,15 @@ NODES_MAX = 2_000_000
 alias repeats the whole content that it refers to.
 """
 _TAG_DIRECTIVE = re.compile("^%TAG", re.MULTILINE)
+_STANDARD_TAGS = "tag:yaml.org,2002:"
 _BINARY_TAG = "tag:yaml.org,2002:binary"
 _NULL_TAG = "tag:yaml.org,2002:null"
 _MERGE_TAG = "tag:yaml.org,2002:merge"
 
 
-def flatten_yaml(text: str, place: str) -> Iterator[tuple[str, bytes, int]]:
+def flatten_yaml(
+    text: str, place: str, note: Callable[[str], None]
+) -> Iterator[tuple[str, bytes, int]]:
     """Convert each scalar in a YAML document into a key, a value and flags. The flags are always 0.
 
     A document with a ``%TAG`` directive, which defines an abbreviation for tags, is rejected. The
@@ -30,24 +33,46 @@ def flatten_yaml(text: str, place: str) -> Iterator[tuple[str, bytes, int]]:
     such tags.
 
     :param place: the name of the file, for error messages.
+    :param note: called with a sentence for everything that is left out or becomes an empty value.
     :raises ImportInvalid: when the YAML is invalid; the text names the line.
     """
     if _TAG_DIRECTIVE.search(text):
         raise ImportInvalid(f"{place}: %TAG is not supported")
     try:
-        loader = yaml.SafeLoader(text)
-        try:
-            root = loader.get_single_node()
-            if root is not None:
-                yield from _Document(place).pairs(root)
-        finally:
-            loader.dispose()
+        # A "---" at the end of a file begins an empty document.
+        documents = (one for one in yaml.compose_all(text, yaml.SafeLoader) if one.value != "")
+        root, second = next(documents, None), next(documents, None)
+        if second is not None:
+            raise _invalid(
+                second,
+                "this is a second YAML document, but an import reads only one; put each document"
+                ' into its own file, or remove the line "---" between them',
+            )
+        if root is not None:
+            yield from _Document(note).pairs(root)
     except yaml.MarkedYAMLError as error:
         mark = error.problem_mark
         where = f"line {mark.line + 1}, column {mark.column + 1}: " if mark else ""
         raise ImportInvalid(f"{place}: {where}{error.problem or error.context}") from error
-    except yaml.YAMLError as error:
+    except (yaml.YAMLError, ValueError, OverflowError) as error:  # also for an invalid escape
         raise ImportInvalid(f"{place}: {str(error).splitlines()[0]}") from error
+
+
+def check_maps(root: yaml.Node) -> None:
+    """Apply the rules of an import to every map of a document, for the editor of the web UI. No
+    alias is expanded.
+
+    :raises yaml.MarkedYAMLError: when a key is repeated or is not text, or a merge is invalid.
+    """
+    document, waiting, seen = _Document(lambda _text: None), [root], {root}
+    while waiting:
+        node = waiting.pop()
+        inner = node.value if isinstance(node, yaml.SequenceNode) else []
+        if isinstance(node, yaml.MappingNode):
+            document.items(node)
+            inner = [value for _key, value in node.value]
+        waiting += [one for one in reversed(inner) if one not in seen]
+        seen.update(inner)
 
 
 class _Document:
@@ -55,24 +80,30 @@ class _Document:
     map are computed only once and then reused.
     """
 
-    def __init__(self, place: str) -> None:
-        self._place = place
+    def __init__(self, note: Callable[[str], None]) -> None:
+        self._note = note
         self._nodes = 0
         self._maps: dict[int, dict[str, yaml.Node]] = {}
 
     def pairs(self, root: yaml.Node) -> Iterator[tuple[str, bytes, int]]:
         """The key, value and flags of every scalar in the document."""
         if not isinstance(root, yaml.MappingNode):
-            raise self._invalid(root, "expected a map at the top level")
-        for name, value in self._items(root).items():
+            raise _invalid(root, "expected a map at the top level")
+        for name, value in self.items(root).items():
             yield from self._below(name, value, 1)
 
     def _below(self, key: str, node: yaml.Node, depth: int) -> Iterator[tuple[str, bytes, int]]:
         if depth > DEPTH_MAX:
-            raise self._invalid(node, f"nested more than {DEPTH_MAX} levels deep")
+            raise _invalid(node, f"nested more than {DEPTH_MAX} levels deep")
         self._count(node, 1)
-        if isinstance(node, yaml.MappingNode):
-            for name, value in self._items(node).items():
+        if not node.tag.startswith(_STANDARD_TAGS):
+            self._note(f"the tag {node.tag} of {key!r} is ignored")
+        if node.tag == _NULL_TAG:
+            self._note(f"{key!r} is null, so it gets an empty value")
+        if isinstance(node, yaml.CollectionNode) and not node.value:
+            self._note(f"{key!r} is an empty list or map, so it gives no key")
+        elif isinstance(node, yaml.MappingNode):
+            for name, value in self.items(node).items():
                 yield from self._below(f"{key}/{name}", value, depth + 1)
         elif isinstance(node, yaml.SequenceNode):
             for position, value in enumerate(node.value):
@@ -88,9 +119,9 @@ class _Document:
         try:
             return b64decode("".join(node.value.split()), validate=True)
         except (Base64Error, ValueError) as error:
-            raise self._invalid(node, "no base64") from error
+            raise _invalid(node, "no base64") from error
 
-    def _items(self, node: yaml.MappingNode) -> dict[str, yaml.Node]:
+    def items(self, node: yaml.MappingNode) -> dict[str, yaml.Node]:
         """Return the entries of a map, including all entries that "<<" merges from other maps. If a
         key appears several times, the map's own entry has priority over merged entries. If several
         merged maps contain the key, the first of these maps has priority.
@@ -101,12 +132,12 @@ class _Document:
             merged: dict[str, yaml.Node] = {}
             for key, value in node.value:
                 if not isinstance(key, yaml.ScalarNode):
-                    raise self._invalid(key, "a key must be plain text")
+                    raise _invalid(key, "a key must be plain text")
                 if key.tag == _MERGE_TAG:
                     for source in reversed(self._sources(value)):
-                        merged.update(self._items(source))
+                        merged.update(self.items(source))
                 elif key.value in own:
-                    raise self._invalid(key, f"the key {key.value!r} appears twice")
+                    raise _invalid(key, f"the key {key.value!r} appears twice")
                 else:
                     own[key.value] = value
             self._count(node, len(merged))
@@ -120,18 +151,16 @@ class _Document:
         if wrong := next(
             (source for source in sources if not isinstance(source, yaml.MappingNode)), None
         ):
-            raise self._invalid(wrong, "a map or a list of maps is expected after <<")
+            raise _invalid(wrong, "a map or a list of maps is expected after <<")
         return list(sources)
 
     def _count(self, node: yaml.Node, more: int) -> None:
         self._nodes += more
         if self._nodes > NODES_MAX:
-            raise self._invalid(
+            raise _invalid(
                 node, f"more than {NODES_MAX} values, including the values that aliases expand to"
             )
 
-    def _invalid(self, node: yaml.Node, problem: str) -> ImportInvalid:
-        return ImportInvalid(
-            f"{self._place}: line {node.start_mark.line + 1}, column {node.start_mark.column + 1}:"
-            f" {problem}"
-        )
+
+def _invalid(node: yaml.Node, problem: str) -> yaml.MarkedYAMLError:
+    return yaml.MarkedYAMLError(problem=problem, problem_mark=node.start_mark)

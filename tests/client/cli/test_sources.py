@@ -115,7 +115,13 @@ def test_env_lines_become_keys(tmp_path: Path) -> None:
         ("a.yaml", "a: [", "a.yaml: line 1"),
         ("a.yaml", "a: 1\nb: 2\na: 3\n", "line 3, column 1: the key 'a' appears twice"),
         ("a.yaml", "- a\n", "expected a map"),
-        ("a.yaml", "a: 1\n---\nb: 2\n", "line 2"),
+        ("a.yaml", "a: 1\n---\nb: 2\n", "put each document into its own file"),
+        ("a.yaml", 'a: "\\ud800"', "a.yaml"),
+        ("a.json", '[{"key": "a", "value": 1234}]', "the value is not base64"),
+        ("a.json", '[{"key": "a", "value": false}]', "the value is not base64"),
+        ("a.properties", "a=1\nb=C:\\users", "line 2: \\u must be followed by"),
+        ("a.properties", "a=\\ud800", "line 1"),
+        ("a.properties", "a=1\na=2", "the key 'a' appears twice"),
         ("a.yaml", "? [a]\n: b\n", "must be plain text"),
         ("a.yaml", "a: &a\n  b: *a\n", "levels deep"),
         ("a.yaml", "a: !!binary '?'\n", "no base64"),
@@ -277,3 +283,48 @@ def test_a_mounted_volume_and_a_checkout(tmp_path: Path) -> None:
     assert named == {"..d", "..data", ".git", "sub/back", *bad}
     keys = {one.key for one in open_source(root, "auto", lambda: b"", everything=True).records}
     assert keys & {".git/config", "..d/level", "out"} == {".git/config", "..d/level"}
+
+
+@pytest.mark.parametrize(
+    ("form", "content", "keys", "note"),
+    [
+        ("auto", '[{"key":"a","Value":"MQ=="}]', {"a": b"1"}, ""),
+        ("auto", '[{"KEY":"a","value":"M\\r\\nQ==","Flags":null}]', {"a": b"1"}, ""),
+        ("auto", '[{"key":"a","value":"Mg==","Value":"MQ=="}]', {"a": b"1"}, "'value' twice"),
+        ("auto", '[{"key":"a","value":""},{"key":"a","value":"MQ=="}]', {"a": b"1"}, "again"),
+        ("auto", '[{"key":"a"}]', {"a": b""}, "'a' gets an empty value"),
+        ("auto", '[{"key":"a","value":null,"namespace":"x"}]', {"a": b""}, "fields: namespace"),
+        ("yaml", "a: []\nb: 1\n---\n", {"b": b"1"}, "'a' is an empty list or map"),
+        ("yaml", "a:", {"a": b""}, "'a' is null"),
+        ("yaml", "a: !vault x", {"a": b"x"}, "the tag !vault of 'a' is ignored"),
+        ("json", '{"a": {"b": {}}}', {}, "'a/b' is an empty list or map"),
+        ("json", '{"a": null}', {"a": b""}, "'a' is null"),
+        ("toml", "[a]", {}, "'a' is an empty list or map"),
+        ("toml", "".join(f"[a{n}]\n" for n in range(23)), {}, "3 further notes"),
+        ("properties", "a=\xe9", {"a": "é".encode()}, "ISO 8859-1"),
+    ],
+)
+def test_nothing_is_dropped_or_emptied_silently(
+    form: str, content: str, keys: dict[str, bytes], note: str
+) -> None:
+    """An export is read as Consul reads it, and everything that is lost gets a note."""
+    source = open_source(Path("-"), form, lambda: content.encode("latin-1"))
+    assert {one.key: one.read() for one in source.records} == keys
+    assert note in source.notes[-1] if note else not source.notes
+
+
+def test_properties_become_keys(tmp_path: Path) -> None:
+    """Comments, the three separators, continued lines and escapes follow Java's rules."""
+    content = (
+        "# a comment \\\n  ! another\n\ndb.host = h # no comment \r\ndb:=1\rbare\nblank  x y\n"
+        "a\\ b\\=c=one, \\\n   # two\\\\\nface=\\u00e9\\ud83d\\ude00\\t\\q\nlast=z\\"
+    )
+    assert read(tmp_path, "a.properties", content) == {
+        "db.host": b"h # no comment ",
+        "db": b"=1",
+        "bare": b"",
+        "blank": b"x y",
+        "a b=c": b"one, # two\\",
+        "face": "é😀\tq".encode(),
+        "last": b"z",
+    }

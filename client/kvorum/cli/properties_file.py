@@ -1,0 +1,53 @@
+"""Reads Java's ``.properties`` files, in the format of ``java.util.Properties.load``."""
+
+import re
+from collections.abc import Iterator
+
+from kvorum.cli.errors import ImportInvalid
+
+_BLANKS = " \t\f"
+_PAIR = re.compile(r"((?:\\.|[^\\=: \t\f])*)[ \t\f]*[=:]?[ \t\f]*(.*)")
+_ESCAPE = re.compile(r"\\(u[0-9a-fA-F]{4}|.)")
+_LETTERS = {"t": "\t", "n": "\n", "f": "\f", "r": "\r"}
+
+
+def read_properties(text: str, place: str) -> Iterator[tuple[str, bytes, int]]:
+    """Convert each property into a key, a value and flags. The flags are always 0. Dots in a name
+    stay, because a file may contain both ``log`` and ``log.level``.
+
+    :param place: the name of the file, for error messages.
+    :raises ImportInvalid: when an escape is invalid; the text names the line.
+    """
+    for number, line in _logical_lines(text):
+        _, name, value, _ = _PAIR.split(line, maxsplit=1)
+        try:
+            yield _unescaped(name), _unescaped(value).encode(), 0
+        except ValueError as error:
+            raise ImportInvalid(
+                f"{place}: line {number}: \\u must be followed by the four hexadecimal digits of a"
+                " character; write a backslash as \\\\"
+            ) from error
+
+
+def _logical_lines(text: str) -> Iterator[tuple[int, str]]:
+    """Skip comments, and join each line that ends with a backslash to the next line."""
+    parts: list[str] = []
+    for number, whole in enumerate([*re.split(r"\r\n|\r|\n", text), ""], 1):
+        line = whole.lstrip(_BLANKS)
+        if not parts and line.startswith(("#", "!")):
+            continue
+        continues = (len(line) - len(line.rstrip("\\"))) % 2 == 1
+        parts.append(line[:-1] if continues else line)
+        if not continues:
+            if joined := "".join(parts):
+                yield number - len(parts) + 1, joined
+            parts = []
+
+
+def _unescaped(text: str) -> str:
+    def meaning(escape: re.Match[str]) -> str:
+        code = escape[1]
+        return chr(int(code[1:], 16)) if code[0] == "u" else _LETTERS.get(code, code)
+
+    # Java writes a character above U+FFFF as two escapes, as in UTF-16.
+    return _ESCAPE.sub(meaning, text).encode("utf-16", "surrogatepass").decode("utf-16")
