@@ -120,6 +120,22 @@ def test_saving_changes_only_what_was_edited(tab: Tab, api: Api, key: str) -> No
     assert after == before | changes
 
 
+def test_line_ends_are_shown_and_can_be_changed(tab: Tab, api: Api) -> None:
+    """The editor and the review name CRLF, and one can choose LF. A repeated key is invalid."""
+    api.put({"ends.yaml": b"a: 1\r\nb: 2\r\n"})
+    tab.open("keys/ends.yaml?do=edit")
+    expect(tab.page.get_by_label("Line ends")).to_have_value("crlf")
+    review(tab, "c: 3\nc: 4\n")
+    tab.sees("the key 'c' appears twice")
+    review(tab, "c: 3\nd: 4\n")
+    tab.sees("The lines end with CRLF")
+    tab.press("Keep editing")
+    tab.page.get_by_label("Line ends").select_option("lf")
+    save(tab, "c: 3\nd: 4\n")
+    tab.sees("Saved")
+    assert api.entry("ends.yaml")["Value"] == b"c: 3\nd: 4\n"
+
+
 def test_differences_lose_nothing(tab: Tab) -> None:
     """Merging and restoring line ends reproduce the edited text, for all short texts."""
     tab.open("search")

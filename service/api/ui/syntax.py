@@ -1,5 +1,8 @@
 """Checks the syntax of JSON, YAML and TOML for the editor of the web UI.
 
+Objects and maps must follow the rules of ``kvorum kv import``, so a key can't be repeated. Unlike
+a file for an import, a value may have several YAML documents, and need not be a map.
+
 The text can be hostile. So its size is limited, YAML is only parsed (no object is constructed, and
 no alias is expanded), and a text that would need much time or memory is reported as not checked.
 
@@ -16,6 +19,9 @@ import tomllib
 from typing import Any, NamedTuple
 
 import yaml
+
+from kvorum.cli.sources import without_duplicates
+from kvorum.cli.yaml_source import check_maps
 
 CHARACTERS_MAX = {"json": 512 * 1024, "yaml": 64 * 1024, "toml": 64 * 1024}
 YAML_SECONDS_MAX = 1.0
@@ -59,14 +65,20 @@ def _json(text: str) -> Verdict:
         raise ValueError(f"{constant} is not a JSON value")
 
     try:
-        json.loads(text, parse_int=len, parse_float=len, parse_constant=refuse)
+        json.loads(
+            text,
+            parse_int=len,
+            parse_float=len,
+            parse_constant=refuse,
+            object_pairs_hook=without_duplicates,
+        )
     except json.JSONDecodeError as error:
         message = error.msg.removesuffix(" at").removesuffix(" starting")
         return Verdict(False, message, error.lineno, error.colno)
     return Verdict(True)
 
 
-class _TimedLoader(yaml.BaseLoader):
+class _TimedLoader(yaml.SafeLoader):
     def __init__(self, text: str) -> None:
         super().__init__(text)
         self._deadline = time.thread_time() + YAML_SECONDS_MAX
@@ -79,8 +91,8 @@ class _TimedLoader(yaml.BaseLoader):
 
 def _yaml(text: str) -> Verdict:
     try:
-        for _document in yaml.compose_all(text, _TimedLoader):
-            pass
+        for document in yaml.compose_all(text, _TimedLoader):
+            check_maps(document)
     except yaml.MarkedYAMLError as error:
         message, mark = ", ".join(filter(None, (error.context, error.problem))), error.problem_mark
         return Verdict(False, message, *((mark.line + 1, mark.column + 1) if mark else ()))

@@ -13,6 +13,10 @@ ALIASES = "a0: &a0 x\n" + "".join(f"a{n + 1}: &a{n + 1} [*a{n}, *a{n}]\n" for n 
 CASES = (
     ("json", '{"a": ' + "9" * 9_000 + "}", True, None),
     ("json", '{\n"a" 1}', False, 2),
+    ("json", '[{"a": 1, "a": 2}]', False, None),
+    ("yaml", "a: 1\nb: 2\na: 3", False, 3),
+    ("yaml", "a: 1\n---\n- b: 2\n  b: 3", False, 4),
+    ("yaml", "a: &a {x: 1, y: *a}\nb: {<<: *a, x: 2}", True, None),
     ("json", "NaN", False, None),
     ("json", "[" * 400_000, None, None),
     ("yaml", "a: !Ref b\n---\nc: 2025-99-99", True, None),

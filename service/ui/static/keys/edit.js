@@ -117,10 +117,12 @@ class Edit {
 
   #review() {
     const { path, version, session, flags } = this.#base;
+    const { lineEndsHint } = this.field;
     const before = version ? "Before your change" : "The key does not exist yet";
     this.#show(form(() => this.#save(),
       session && notice("warning", "A session has locked this key", "The session keeps its lock."),
       diffView(before, shownText(this.#base), "After saving", this.field.text),
+      Boolean(lineEndsHint) && h("p.hint", lineEndsHint),
       Boolean(flags) && h("p.hint", `The key keeps its flags (${flags}).`),
       reasonField(this.#reason),
       actions(

@@ -13,9 +13,12 @@ const MISSING = new Map([
   ["Expecting ':' delimiter", "a colon"],
 ]);
 
+const LINE_ENDS = { lf: "LF (Unix)", crlf: "CRLF (Windows)", mixed: "Mixed, as stored" };
+
 export class TextField {
   area = h("textarea", { ...VERBATIM, "aria-label": "Value", rows: 12 });
   #format = select(Object.entries(FORMATS));
+  #lineEnds = select([]);
   #status = h("p.marked", { role: "status" });
   #label = h("p.field-name", { "aria-hidden": "true" }, "Value");
   #other = null;
@@ -28,7 +31,10 @@ export class TextField {
     this.element = h("div",
       this.#label,
       h("div.editor", this.area),
-      h("div.editor-bar", this.#status, h("label.choice", "Check as", this.#format)));
+      h("div.editor-bar",
+        this.#status,
+        h("label.choice", "Line ends", this.#lineEnds),
+        h("label.choice", "Check as", this.#format)));
     this.text = text;
     this.#format.value = guessFormat(keyName(), text);
     // The format of a new value follows what the user types, until the user chooses one.
@@ -49,13 +55,26 @@ export class TextField {
     if (text) this.check();
   }
 
-  /** The edited text, with the line ends of the original. */
+  /** The edited text, with the chosen line ends. The text field itself has only LF. */
   get text() {
-    return restoreLineEnds(this.#original, this.area.value);
+    const [ends, edited] = [this.#lineEnds.value, this.area.value];
+    if (ends === "mixed") return restoreLineEnds(this.#original, edited);
+    return ends === "crlf" ? edited.replaceAll("\n", "\r\n") : edited;
+  }
+
+  /** A sentence about line ends that the user may not expect; empty for LF. */
+  get lineEndsHint() {
+    if (!this.text.includes("\r")) return "";
+    const ends = this.#lineEnds.value === "crlf" ? LINE_ENDS.crlf : "the stored mix of CR and LF";
+    return `The lines end with ${ends}. You can choose other line ends below the text field.`;
   }
 
   set text(text) {
     this.#original = text;
+    const ends = lineEndsOf(text);
+    const offered = Object.entries(LINE_ENDS).filter(([one]) => one !== "mixed" || one === ends);
+    fill(this.#lineEnds, [...select(offered).options]);
+    this.#lineEnds.value = ends;
     this.area.value = text;
     this.area.setSelectionRange(0, 0);
     this.area.dispatchEvent(new Event("input"));
@@ -98,6 +117,11 @@ export class TextField {
     this.area.setSelectionRange(place, place + 1);
     this.area.focus();
   }
+}
+
+function lineEndsOf(text) {
+  if (!text.includes("\r")) return "lf";
+  return /[\r\n]/.test(text.replaceAll("\r\n", "")) ? "mixed" : "crlf";
 }
 
 /** The JSON parser reports a missing character at the next word. Report it where it belongs. */
