@@ -14,6 +14,9 @@ from kvorum.errors import ClientError
 REASON_HEADER = "X-Kvorum-Reason"
 OUTCOME_HEADER = "X-Kvorum-Outcome"
 INDEX_HEADER = "X-Kvorum-Index"
+DENIED_HEADER = "X-Kvorum-Denied"
+SKIPPED_HEADER = "X-Kvorum-Skipped"
+FILTERED_HEADER = "X-Consul-Results-Filtered-By-ACLs"
 PROBLEM_TYPE = "application/problem+json"
 CHUNK_BYTES = 64 * 1024
 # Longer error texts are cut off. The first limit is for the errors of a node, and the second limit

@@ -12,13 +12,12 @@ from kvorum import answers, transactions
 from kvorum.answers import CHUNK_BYTES, Entry, Page
 from kvorum.connection import Connection
 from kvorum.errors import ClientError
-from kvorum.transactions import key_path, operation
+from kvorum.transactions import as_bytes, key_path, operation
 
 ANSWER_SECONDS = 30.0
 CONSISTENCIES = ("default", "consistent", "stale", "available")
 SCAN_PAGE = 1_000
 KEY_CHARACTERS_MAX = 255
-SKIPPED_HEADER = "X-Kvorum-Skipped"
 _MEMBERS = "/v1/cluster/members"
 _TRANSFER = "/v1/cluster/transfer"
 _EXACT = {"exact-keys": ""}
@@ -118,6 +117,18 @@ class Client:
         """
         return self._node.index
 
+    @property
+    def filtered(self) -> bool:
+        """Whether the latest response may lack keys, because the token may not read the whole
+        prefix. Servers before kvorum 1.1 and Consul 1.11 do not report this.
+        """
+        return self._node.headers.get(answers.FILTERED_HEADER) == "true"
+
+    @property
+    def skipped(self) -> str:
+        """The parts of the latest archive or policy that the node ignored; empty for none."""
+        return self._node.headers.get(answers.SKIPPED_HEADER, "")
+
     def close(self) -> None:
         """Close the connection."""
         self._node.close()
@@ -157,7 +168,7 @@ class Client:
     def put(
         self,
         key: str,
-        value: bytes,
+        value: bytes | str,
         *,
         flags: int = 0,
         cas: int | None = None,
@@ -165,7 +176,7 @@ class Client:
     ) -> bool:
         """Write a key.
 
-        :param value: the new value. By default, a node accepts up to 524,288 bytes.
+        :param value: the new value; text is stored as UTF-8. The default limit is 524,288 bytes.
         :param flags: a number that is stored with the value, from 0 to 2**64 - 1. Clients choose
             its meaning.
         :param cas: a condition (compare and set): write only if the key's ``modify_index`` is this
@@ -174,7 +185,9 @@ class Client:
         :param once: makes the write repeatable.
         :returns: True if the key was written. False if the condition was not met. In this case,
             nothing has changed.
+        :raises TypeError: when the value is neither bytes nor text.
         """
+        value = as_bytes(value)
         if (path := key_path(key)) is None:
             write = operation("set" if cas is None else "cas", key, value, flags, cas)
             return transactions.write(self._node, [write], _headers(once))
@@ -184,7 +197,7 @@ class Client:
         )
 
     def put_all(
-        self, entries: Sequence[tuple[str, bytes, int]], *, once: Once | None = None
+        self, entries: Sequence[tuple[str, bytes | str, int]], *, once: Once | None = None
     ) -> None:
         """Write several keys in one transaction: either all keys are written or none.
 
@@ -334,13 +347,12 @@ class Client:
             ignored nothing.
         """
         pieces = iter(lambda: archive.read(CHUNK_BYTES), b"")
-        return self._node.request("PUT", _SNAPSHOT, body=pieces).headers.get(SKIPPED_HEADER, "")
+        self._node.request("PUT", _SNAPSHOT, body=pieces)
+        return self.skipped
 
     def status(self) -> dict[str, Any]:
         """The node's report on itself (``node``) and on its peers (``peers``)."""
-        return dict(
-            self._node.json(self._node.found(self._node.request("GET", "/v1/cluster/status")), dict)
-        )
+        return self._read("/v1/cluster/status")
 
     def members(self, *, stale: bool = False) -> dict[str, Any]:
         """Return an object whose list ``members`` contains the members of the cluster.
@@ -348,11 +360,7 @@ class Client:
         :param stale: return the members that this node knows, without a request to the leader. This
             also works when there is no leader.
         """
-        return dict(
-            self._node.json(
-                self._node.request("GET", _MEMBERS, {"stale": ""} if stale else {}), dict
-            )
-        )
+        return self._read(_MEMBERS + ("?stale" if stale else ""))
 
     def add_member(
         self, name: str, address: str, *, voter: bool = True, replaces: str = "", id: str = ""
@@ -419,6 +427,9 @@ class Client:
             headers={} if fields is None else {"Content-Type": "application/json"},
         )
 
+    def _read(self, path: str) -> dict[str, Any]:
+        return dict(self._node.json(self._node.found(self._node.request("GET", path)), dict))
+
     def _changed(
         self, method: str, path: str, fields: Mapping[str, Any] | None = None
     ) -> dict[str, Any]:
@@ -440,12 +451,7 @@ class Client:
             ``computing`` (call this method again later), or ``incomplete`` (at least one node can't
             provide a digest).
         """
-        return dict(
-            self._node.json(
-                self._node.found(self._node.request("GET", "/v1/cluster/check", {"at": index})),
-                dict,
-            )
-        )
+        return self._read(f"/v1/cluster/check?at={index}")
 
     def reload(self) -> None:
         """Make this node reload its settings.

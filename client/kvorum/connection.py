@@ -31,6 +31,7 @@ class Connection:
 
     :ivar index: the highest log index in a response to a write; 0 before the first write. Responses
         of Consul do not contain this index.
+    :ivar headers: the headers of the latest response.
     """
 
     def __init__(
@@ -44,6 +45,7 @@ class Connection:
         variables = Variables(os.environ if environ is None else environ)
         self.url = find_url(address, variables)
         self.index = 0
+        self.headers = NOTHING
         self._timeout = (CONNECT_SECONDS, answer_seconds)
         self._session = requests.Session()
         # Ignore proxies and ~/.netrc.
@@ -126,6 +128,7 @@ class Connection:
         except (requests.RequestException, TransportError) as error:
             self.unanswered(method, error)
         self.index = max(self.index, answers.index(response))
+        self.headers = response.headers
         return response
 
     def unanswered(self, method: str, error: Exception) -> NoReturn:
@@ -162,8 +165,11 @@ class Connection:
             reason = f"a redirect to {response.headers['Location']}; the client follows no redirect"
         text = reason or problem.get("detail") or answers.text(response) or response.reason
         if details := response.headers.get(answers.REASON_HEADER):
-            # For status 413, the header replaces the body, which names a setting of Consul.
-            text = details if status == 413 else f"{text} ({details})"
+            # The header replaces a body that it rewords, for example to name a setting of kvorum.
+            rewords = status == 413 or details.startswith(text.partition(":")[0])
+            text = details if rewords else f"{text} ({details})"
+        if response.headers.get(answers.DENIED_HEADER) == "missing-token" and not problem:
+            text += "; the request has no token, so set one, for example in KVORUM_HTTP_TOKEN"
         return ClientError(f"{self.url} answered {status}: {text}", told, status, problem)
 
     def verdict(self, response: requests.Response) -> bool:

@@ -26,6 +26,7 @@ _REDIRECTED = re.compile(r"//|/\.\.?(/|\Z)")
 # Two errors are normal results. Only the end of the error text identifies them.
 _CONDITION_NOT_MET = ", index is stale"
 _NO_SUCH_KEY = " doesn't exist"
+_DENIED = "Permission denied"
 
 Operation = dict[str, str | int]
 
@@ -42,8 +43,24 @@ def key_path(key: str) -> str | None:
     return None if len(path) > PATH_CHARACTERS_MAX and is_utf8(key) else path
 
 
+def as_bytes(value: object) -> bytes:
+    """Return the bytes of a value. Text is encoded as UTF-8.
+
+    :raises TypeError: for any other type. The HTTP library would send a dictionary as a form, and
+        None as an empty value.
+    """
+    if isinstance(value, str):
+        return value.encode()
+    if isinstance(value, bytes | bytearray | memoryview):
+        return bytes(value)
+    raise TypeError(
+        f"the value has the type {type(value).__name__}; expected bytes or str, for example from"
+        " json.dumps(value)"
+    )
+
+
 def operation(
-    verb: str, key: str, value: bytes = b"", flags: int = 0, index: int | None = None
+    verb: str, key: str, value: bytes | str = b"", flags: int = 0, index: int | None = None
 ) -> Operation:
     """Create one operation of a transaction.
 
@@ -54,7 +71,8 @@ def operation(
             f"the key {key!r} must be sent in a transaction, but a transaction accepts only keys in"
             " UTF-8; rename the key"
         )
-    made: Operation = {"Verb": verb, "Key": key, "Value": b64encode(value).decode(), "Flags": flags}
+    encoded = b64encode(as_bytes(value)).decode()
+    made: Operation = {"Verb": verb, "Key": key, "Value": encoded, "Flags": flags}
     return made if index is None else made | {"Index": index}
 
 
@@ -67,7 +85,7 @@ def get(node: Connection, key: str, consistency: Parameters) -> Entry | None:
     """Read a key; None if the key does not exist."""
     found = _read(node, operation("get", key), consistency)
     if found == []:
-        raise ClientError(f"Permission denied: the token may not read the key {key!r}", status=403)
+        raise ClientError(_denied(operation("get", key)), status=403)
     return found[0] if found else None
 
 
@@ -99,16 +117,28 @@ def _send(
     response = node.send("PUT", "/v1/txn", parameters, body, headers=headers)
     if response.status_code == 200:
         return response
-    error = _first_error(response)
+    position, error = _first_error(response)
     if error.endswith(expected_error):
         return None
+    if error == _DENIED and position < len(operations):
+        error = _denied(operations[position])
     raise node.refused("PUT", response, error)
 
 
-def _first_error(response: requests.Response) -> str:
-    """The error text of the first failed operation; empty if the response has no such text."""
+def _denied(wanted: Operation) -> str:
+    """Name the permission that an operation needs. A node does this only for single requests."""
+    verb, key = str(wanted["Verb"]), json.dumps(wanted["Key"])
+    resource = "key_prefix" if verb.endswith("-tree") else "key"
+    level = "read" if verb.startswith("get") else "write"
+    return f"{_DENIED} (the token needs the permission {resource}:{level} on {key})"
+
+
+def _first_error(response: requests.Response) -> tuple[int, str]:
+    """The position and the error text of the first failed operation. The text is empty if the
+    response has none.
+    """
     try:
         content: Any = response.json()
-        return str(content["Errors"][0]["What"])
-    except (ValueError, LookupError, TypeError):
-        return ""
+        return int(content["Errors"][0].get("OpIndex", 0)), str(content["Errors"][0]["What"])
+    except (ValueError, LookupError, TypeError, AttributeError):
+        return 0, ""

@@ -5,13 +5,16 @@ out.
 from http import HTTPStatus
 
 from kvorum.errors import REJECTED, UNKNOWN
+from kvorum.text import escaped
 from service.api.http import Answer
 from service.errors import BackendError, LevelTooLow, NoLeader
 
 TEXT = ("Content-Type", "text/plain; charset=utf-8")
 OUTCOME = "X-Kvorum-Outcome"
 REASON = "X-Kvorum-Reason"
+SKIPPED = "X-Kvorum-Skipped"
 READ_METHODS = ("GET", "HEAD", "OPTIONS")
+_HEADER_CHARACTERS_MAX = 1_000
 
 
 class RequestRefused(Exception):
@@ -37,6 +40,12 @@ class RequestRefused(Exception):
         if method not in READ_METHODS:
             headers.append((OUTCOME, REJECTED))
         return self.status, headers, self.text.encode("utf-8", "surrogateescape")
+
+
+def header_text(text: str) -> str:
+    """Escape and shorten a sentence that contains a client's input, so that it fits a header."""
+    fitting = text[:_HEADER_CHARACTERS_MAX].encode("ascii", "backslashreplace").decode()
+    return escaped(fitting)[:_HEADER_CHARACTERS_MAX]
 
 
 def backend_failure(error: BackendError, method: str) -> Answer:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from service.api import params as parameters
 from service.api.access import Access, read_body
-from service.api.acl.resolver import DENIED, FORBIDDEN
+from service.api.acl.resolver import denied
 from service.api.conditions import (
     IF_MATCH,
     IF_NONE_MATCH,
@@ -151,7 +151,7 @@ class KeyValue:
                 partial(make, key, value, options),
                 options.cas,
                 environ,
-                lambda who: who.may(WRITE, "key", key),
+                key,
             )
         except RequestRefused as refused:
             return refused.answer("PUT")
@@ -171,15 +171,10 @@ class KeyValue:
             if params.recurse:
                 refuse(environ)
                 result, headers = self._write(
-                    partial(KvDeleteTree, key), cas, environ, lambda who: who.may_on_all(WRITE, key)
+                    partial(KvDeleteTree, key), cas, environ, key, "key_prefix"
                 )
             else:
-                result, headers = self._write(
-                    partial(KvDelete, key, cas),
-                    cas,
-                    environ,
-                    lambda who: who.may(WRITE, "key", key),
-                )
+                result, headers = self._write(partial(KvDelete, key, cas), cas, environ, key)
         except RequestRefused as refused:
             return refused.answer("DELETE")
         except BackendError as error:
@@ -191,17 +186,21 @@ class KeyValue:
         make: Callable[[Origin], _OfKeys],
         cas: int | None,
         environ: Environ,
-        may: Callable[[Authorizer], bool],
+        key: bytes,
+        resource: str = "key",
     ) -> tuple[WriteResult, Headers]:
         """Check the permission for a write, then replicate its command.
 
         :param make: creates the command.
-        :param may: checks the permission.
+        :param resource: ``key_prefix`` if the write affects all keys that begin with ``key``.
         """
+
+        def may(who: Authorizer) -> bool:
+            return who.may(WRITE, "key", key) if resource == "key" else who.may_on_all(WRITE, key)
 
         def write(who: Authorizer, seen_index: int | None) -> tuple[WriteResult, Headers]:
             if who is not EVERYTHING and not may(who):
-                raise RequestRefused(FORBIDDEN, DENIED)
+                raise denied(WRITE, resource, key)
             command: KeyCommand = make(parameters.origin(environ, who.accessor))
             if (IF_MATCH in environ or IF_NONE_MATCH in environ) and isinstance(
                 command, KvPut | KvDelete | KvLock

@@ -23,7 +23,7 @@ import msgspec
 from msgspec import structs
 
 from service.api import listings
-from service.api.acl.resolver import DENIED, FORBIDDEN, Resolver, own_records
+from service.api.acl.resolver import Resolver, denied, own_records
 from service.api.consistency import Freshness
 from service.api.errors import RequestRefused
 from service.api.required_index import RequiredIndex, unreadable
@@ -398,13 +398,13 @@ class StateReads:
         may, as_of = granted
         if query.kind is Kind.KEY:
             if may is not EVERYTHING and not may.may(READ, "key", query.key):
-                raise RequestRefused(FORBIDDEN, DENIED)
+                raise denied(READ, "key", query.key)
             row, index, applied = self._state.get(query.key)
             return Result(index, applied, row, as_of=min(as_of, applied))
         if query.kind is Kind.SESSION:
             return self._sessions(query, may)
         if query.kind is Kind.ACL and not may.may(READ, "acl"):
-            raise RequestRefused(FORBIDDEN, DENIED)
+            raise denied(READ, "acl")
         listed: Result = self._threads.apply(self._list, (query, may))
         return structs.replace(listed, as_of=min(as_of, listed.applied))
 

@@ -29,7 +29,7 @@ from service.api import params as parameters
 from service.api.access import Access
 from service.api.acl.recheck import check_again
 from service.api.archived_acl import AclOfArchive
-from service.api.errors import RequestRefused
+from service.api.errors import SKIPPED, RequestRefused
 from service.api.go import parse_duration
 from service.api.http import Answer, Environ
 from service.api.save import open_spool
@@ -79,7 +79,6 @@ LEVEL_SECONDS_MAX = 10.0
 """How long a restore waits for the feature level that it needs. A new cluster reaches its level
 shortly after the first election.
 """
-SKIPPED = "X-Kvorum-Skipped"
 _FAILED = 500
 _LENGTH_BYTES = 4
 _BEHAVIORS = ("release", "delete")

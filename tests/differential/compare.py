@@ -14,7 +14,8 @@ from tests.differential.wire import Reply
 IGNORED_HEADERS = frozenset(
     {"date", "server", "connection", "keep-alive", "vary", "content-length", "transfer-encoding"}
 ) | frozenset(
-    {"etag", "x-kvorum-consistency", "x-kvorum-index", "x-kvorum-outcome", "x-kvorum-reason"}
+    {"etag"}
+    | {f"x-kvorum-{name}" for name in ("consistency", "index", "outcome", "reason", "skipped")}
 )
 """What says nothing of the answer, and our own additions, which Consul's clients pass over
 (docs/http-extensions.md).

@@ -54,7 +54,7 @@ def test_the_switch_belongs_to_the_cluster(tmp_path: Path) -> None:
         assert one.put("app/a", b"v").ok
         assert [status(node) for node in cluster.nodes] == [200] * 3
 
-        run(two, "enable", "--default-policy", "deny")
+        run(two, "enable")
         for node in cluster.nodes:
             wait_until(lambda node=node: status(node) == 403, f"{node.name} needs a token")
         run(three, "bootstrap")

@@ -25,12 +25,20 @@ _KINDS = {
 """For each kind of record: the path of the list, the field with the id, and the columns of the
 table.
 """
+_EFFECTS = {
+    "deny": "a client can do only what the rules of its token permit; a client without a token can"
+    " do nothing, unless you give rules to the anonymous token",
+    "allow": "warning: every client, even without a token, can still read, change and delete all"
+    " keys that no rule denies",
+}
 
 _description = click.option("--description", help="A text for people.")
 _policies = click.option(
-    "--policy", "policies", multiple=True, metavar="NAME", help="Can be repeated."
+    "--policy", "policies", multiple=True, metavar="NAME", help="Repeat this to name all policies."
 )
-_roles = click.option("--role", "roles", multiple=True, metavar="NAME", help="Can be repeated.")
+_roles = click.option(
+    "--role", "roles", multiple=True, metavar="NAME", help="Repeat this to name all roles."
+)
 _rules = click.option(
     "--rules", metavar="TEXT|@FILE", help="""For example 'key_prefix "app/" { policy = "read" }'."""
 )
@@ -44,7 +52,7 @@ _EXAMPLE = {"policy": "app", "role": "deployer", "token": "6a1253d2-1785-24fd-91
 @click.group(
     cls=Group,
     examples=[
-        "enable --default-policy deny",
+        "enable",
         "bootstrap",
         'policy create app --rules \'key_prefix "app/" { policy = "write" }\'',
         "token create --policy app",
@@ -54,22 +62,26 @@ def acl() -> None:
     """Manage access control."""
 
 
-@acl.command(examples=["", "--default-policy deny"])
+@acl.command(examples=["", "--default-policy allow"])
 @click.option(
     "--default-policy",
     "policy",
     type=click.Choice(["allow", "deny"]),
-    help="What happens with requests without a matching rule. Default: as before.",
+    default="deny",
+    show_default=True,
+    help="What happens with requests without a matching rule.",
 )
 @output_option
 @node_options
-def enable(*, policy: str | None, address: str | None, token: str | None, output: str) -> None:
-    """Turn access control on for all nodes."""
-    fields = {"default_policy": policy} if policy else {}
+def enable(*, policy: str, address: str | None, token: str | None, output: str) -> None:
+    """Turn access control on for all nodes. Requests that no rule permits are then refused."""
+    fields = {"enabled": True, "default_policy": policy}
     with Client(address, token) as client:
-        client.call("POST", "/v1/cluster/acl", {"enabled": True, **fields})
-    print_result(output, {"enabled": True, **fields})
-    say("access control is on; if there is no management token yet, run: kvorum acl bootstrap")
+        client.call("POST", "/v1/cluster/acl", fields)
+    print_result(output, fields)
+    say(f"access control is on, with the default policy {policy}")
+    say(_EFFECTS[policy])
+    say("if there is no management token yet, any client can create it; run: kvorum acl bootstrap")
 
 
 @acl.command(examples=["", "--token-file management.token"])
@@ -80,7 +92,7 @@ def disable(*, address: str | None, token: str | None, output: str) -> None:
     with Client(address, token) as client:
         client.call("POST", "/v1/cluster/acl", {"enabled": False})
     print_result(output, {"enabled": False})
-    say("access control is off")
+    say("access control is off; every client can read, change and delete all keys")
 
 
 @acl.command(examples=["", "-o json"])
@@ -168,15 +180,18 @@ def _update(kind: str, *options: Callable[[Any], Any]) -> click.Command:
     ) -> None:
         with Client(address, token) as client:
             present = client.call("GET", _path(kind, name))
-        identifier = present[_KINDS[kind][1]]
+        identifier, changes = present[_KINDS[kind][1]], _fields(given)
         _put(
             kind,
             identifier,
-            {**present, **_fields(given)},
+            {**present, **changes},
             output=output,
             address=address,
             token=token,
         )
+        for field in ("Policies", "Roles"):
+            if field in changes and (lost := _lost_links(present.get(field) or [], changes[field])):
+                say(f"warning: the {kind} no longer has these {field.lower()}: {_cell(lost)}")
 
     for option in (*options, _description, output_option, _name):
         update = option(update)
@@ -184,6 +199,11 @@ def _update(kind: str, *options: Callable[[Any], Any]) -> click.Command:
     change = "--rules @app.hcl" if kind == "policy" else "--policy app --policy logs"
     examples = [f"{_EXAMPLE[kind]} {change}", f"{_EXAMPLE[kind]} --description 'For the shop'"]
     return click.command("update", cls=Command, help=about, examples=examples)(update)
+
+
+def _lost_links(old: list[dict[str, str]], new: list[dict[str, str]]) -> list[dict[str, str]]:
+    """The old links to policies or roles that no new link names, by name or by id."""
+    return [one for one in old if not any(link.items() <= one.items() for link in new)]
 
 
 def _common(kind: str) -> list[click.Command]:
@@ -252,6 +272,8 @@ def _put(
     path = f"/v1/acl/{kind}/{identifier}" if identifier else f"/v1/acl/{kind}"
     with Client(address, token) as client:
         _show(kind, client.call("PUT", path, fields), output)
+        if client.skipped:
+            say(f"warning: the policy has {client.skipped}; these rules have no effect")
 
 
 def _fields(given: Mapping[str, Any]) -> dict[str, Any]:

@@ -4,10 +4,13 @@ node.
 
 import functools
 import json
+import os
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, TypeVar, cast
+from tempfile import NamedTemporaryFile
+from typing import IO, Any, TypeVar, cast
 
 import click
 
@@ -37,6 +40,9 @@ Exit codes:
   11   status: the node has no leader or no quorum, or is not ready
   130  interrupted (Ctrl-C), 143 terminated
 """
+
+FILTERED = "the token may not read all keys with this prefix, so keys may be missing"
+"""The warning for a listing after which :attr:`kvorum.Client.filtered` is true."""
 
 _Command = TypeVar("_Command", bound=Callable[..., Any])
 
@@ -171,6 +177,37 @@ def write_data(data: bytes) -> None:
     sys.stdout.flush()
     sys.stdout.buffer.write(data)
     sys.stdout.buffer.flush()
+
+
+def is_standard_output(path: Path) -> bool:
+    """Whether the name of an output file means standard output."""
+    return str(path) in {"-", "/dev/stdout"}
+
+
+@contextmanager
+def output_file(path: Path) -> Iterator[IO[bytes]]:
+    """Open a file for writing. It replaces an existing file only when it is complete and synced to
+    the disk, and only its owner can read it. Standard output, pipes and devices are written
+    directly.
+    """
+    if is_standard_output(path):
+        yield sys.stdout.buffer
+        sys.stdout.buffer.flush()
+    elif path.exists() and not path.is_file():
+        with path.open("wb") as device:
+            yield device
+    else:
+        with NamedTemporaryFile(
+            prefix=path.name + ".", suffix=".unfinished", dir=path.parent, delete=False
+        ) as stream:
+            unfinished = Path(stream.name)
+            try:
+                yield stream
+                stream.flush()
+                os.fsync(stream.fileno())
+                unfinished.replace(path)
+            finally:
+                unfinished.unlink(missing_ok=True)
 
 
 def printable(text: str) -> str:

@@ -1,10 +1,8 @@
 """``kvorum kv export``."""
 
-import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from itertools import chain, islice
 from pathlib import Path
-from typing import BinaryIO
 
 import click
 
@@ -12,10 +10,13 @@ from kvorum import Client, Entry
 from kvorum.cli.commands import Command
 from kvorum.cli.console import (
     FAILED,
+    FILTERED,
     complain,
     consistency_options,
+    is_standard_output,
     leave,
     node_options,
+    output_file,
     output_option,
     print_result,
     say,
@@ -39,8 +40,9 @@ from kvorum.cli.targets import FORMATS, loss, write_directory, write_stream
     "--to",
     "target",
     type=click.Path(path_type=Path),
+    default="-",
     metavar="PATH",
-    help="The file to write. For dir, a new or empty directory.",
+    help="The file to write; the default is standard output. For dir, a new or empty directory.",
 )
 @consistency_options
 @output_option
@@ -49,7 +51,7 @@ def export_command(
     *,
     prefix: str,
     form: str,
-    target: Path | None,
+    target: Path,
     consistency: str,
     address: str | None,
     token: str | None,
@@ -61,14 +63,22 @@ def export_command(
     values can be any bytes. In all other formats, PREFIX is removed from the keys. In the formats
     json and env, values must be text. `kvorum kv import` can read all formats. Other users can't
     read the files that --to creates.
+
+    The command warns if the token may read only some of the keys, and fails if it may read none.
+    An export without keys never replaces a file that has keys.
     """
-    if output == "json" and target is None and form in {"yaml", "env"}:
-        raise click.UsageError(f"-o json with --format {form} requires --to FILE")
+    to_file = not is_standard_output(target)
+    if not to_file and (form == "dir" or (output == "json" and form in {"yaml", "env"})):
+        raise click.UsageError(
+            "--format dir requires --to DIRECTORY"
+            if form == "dir"
+            else f"-o json with --format {form} requires --to FILE"
+        )
     left_out: list[str] = []
     losses: dict[str, str] = {}
 
-    def checked(client: Client, advance: Callable[[], None]) -> Iterator[Entry]:
-        for entry in client.entries(prefix, consistency):
+    def checked(listed: Iterator[Entry], advance: Callable[[], None]) -> Iterator[Entry]:
+        for entry in listed:
             advance()
             if not _has_real_name(client, entry, consistency):
                 left_out.append(entry.key)
@@ -78,23 +88,48 @@ def export_command(
             yield entry
 
     with Client(address, token) as client, progress("exporting") as advance:
-        entries = checked(client, advance)
-        if form == "dir":
-            if target is None:
-                raise click.UsageError("--format dir requires --to DIRECTORY")
-            count = write_directory(entries, prefix, target)
-        else:
-            with _output(target) as stream:
-                count = write_stream(entries, form, prefix, stream)
+        listed = client.entries(prefix, consistency)
+        first, is_partial = list(islice(listed, 1)), client.filtered
+        if not first:
+            _check_empty(prefix, target, is_partial)
+        count = _write(checked(chain(first, listed), advance), form, prefix, target)
     advice = "" if form == "consul" else "; --format consul is exact"
     for lost, key in losses.items():
         say(f"warning: {lost}, for example {key!r}" + advice)
     for key in left_out:
         complain(f"left out: {key!r} is not UTF-8; only kvorum snapshot save can save such a key")
-    say(f"exported: {count} keys" + (f" to {target}" if target else ""))
-    if target is not None:
-        print_result(output, {"keys": count, "to": str(target), "left_out": left_out})
+    if is_partial:
+        say(f"warning: this export is partial: {FILTERED}")
+    say(f"exported: {count} keys" + (f" to {target}" if to_file else ""))
+    if to_file:
+        result = {"keys": count, "to": str(target), "left_out": left_out, "partial": is_partial}
+        print_result(output, result)
     leave(FAILED if left_out else 0)
+
+
+def _check_empty(prefix: str, target: Path, is_partial: bool) -> None:
+    """Refuse an export without keys if it is probably a mistake. Older servers do not report that
+    they hide keys, so an existing file is protected in any case.
+    """
+    if is_partial:
+        raise ExportInvalid(
+            f"nothing was exported, because the token may read no key that begins with {prefix!r};"
+            " set a token that may read these keys with --token-file or KVORUM_HTTP_TOKEN"
+        )
+    if not is_standard_output(target) and target.is_file() and target.stat().st_size > len("[]\n"):
+        raise ExportInvalid(
+            f"no key that begins with {prefix!r} was found, so {target} was not replaced; check the"
+            " prefix and the token, or delete the file first"
+        )
+
+
+def _write(entries: Iterator[Entry], form: str, prefix: str, target: Path) -> int:
+    if form == "dir":
+        return write_directory(entries, prefix, target)
+    if target.is_dir():
+        raise ExportInvalid(f"{target} is a directory")
+    with output_file(target) as stream:
+        return write_stream(entries, form, prefix, stream)
 
 
 def _has_real_name(client: Client, entry: Entry, consistency: str) -> bool:
@@ -105,23 +140,3 @@ def _has_real_name(client: Client, entry: Entry, consistency: str) -> bool:
         return True
     stored = client.get(entry.key, consistency)
     return stored is not None and stored.create_index == entry.create_index
-
-
-@contextmanager
-def _output(target: Path | None) -> Iterator[BinaryIO]:
-    """Open the output. Without ``target``, the output is standard output. Otherwise it is a
-    temporary file, which is renamed to ``target`` when the export is complete.
-    """
-    if target is None:
-        yield sys.stdout.buffer
-        sys.stdout.buffer.flush()
-        return
-    if target.is_dir():
-        raise ExportInvalid(f"{target} is a directory")
-    unfinished = target.with_name(target.name + ".unfinished")
-    try:
-        with unfinished.open("wb") as stream:
-            yield stream
-        unfinished.replace(target)
-    finally:
-        unfinished.unlink(missing_ok=True)

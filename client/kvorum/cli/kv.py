@@ -16,6 +16,7 @@ from kvorum.cli.commands import Command, Group
 from kvorum.cli.console import (
     CONDITION_NOT_MET,
     FAILED,
+    FILTERED,
     columns,
     confirm,
     consistency_options,
@@ -240,6 +241,8 @@ def list_keys(
             )
         else:
             _print_table(client.entries(prefix, consistency))
+        if client.filtered:
+            say(f"warning: {FILTERED}")
 
 
 def _print_table(entries: Iterable[Entry]) -> None:
@@ -286,6 +289,12 @@ def _count_below(client: Client, key: str) -> int:
 
 def _delete_tree(client: Client, prefix: str, yes: bool, once: Once | None, output: str) -> None:
     names = client.keys(prefix, "consistent")
+    if client.filtered and not names:
+        raise ClientError(
+            "nothing was deleted, because the token may not read and write all keys that begin with"
+            f" {prefix!r}",
+            status=403,
+        )
     if not names:
         say(f"no key begins with {printable(prefix)}")
         print_result(output, {"prefix": prefix, "deleted": 0}, "0")

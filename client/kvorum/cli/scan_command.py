@@ -9,6 +9,7 @@ import click
 from kvorum import Client, Page
 from kvorum.cli.commands import Command
 from kvorum.cli.console import (
+    FILTERED,
     columns,
     consistency_options,
     node_options,
@@ -63,6 +64,8 @@ def scan_command(
             prefix, start=start, limit=limit, page=page, consistency=consistency
         )
         following = _print_json(pages) if output == "json" else _print_table(pages)
+        if client.filtered:
+            say(f"warning: {FILTERED}")
     if following is not None:
         say(f"there are more keys: --start {printable(following)}")
 

@@ -3,17 +3,18 @@ Consul's snapshots.
 """
 
 import json
-import os
+import shutil
+import sys
 from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
-from tempfile import NamedTemporaryFile
-from typing import IO, Any, NamedTuple
+from tempfile import TemporaryFile
+from typing import IO, BinaryIO, NamedTuple, cast
 
 import click
 
-from kvorum import Client
+from kvorum import Client, ClientError
 from kvorum.archive import state_bin
 from kvorum.archive.container import Meta, Reader
 from kvorum.archive.msgpack import Unpacker
@@ -22,7 +23,9 @@ from kvorum.cli.console import (
     columns,
     confirm,
     consistency_options,
+    is_standard_output,
     node_options,
+    output_file,
     output_option,
     print_result,
     say,
@@ -34,6 +37,9 @@ ANSWER_SECONDS = 900.0
 """The time to wait for the response to a save or a restore. A restore may replace millions of keys
 before the node responds.
 """
+_archive_argument = click.argument(
+    "file", type=click.Path(path_type=Path, dir_okay=False, exists=True, allow_dash=True)
+)
 
 
 @click.group(cls=Group, examples=["save backup.snap", "restore backup.snap"])
@@ -53,26 +59,33 @@ def save(
 ) -> None:
     """Save the whole state to FILE. All data are read at the same moment. FILE is created only
     after all data have been received and verified. Other users can't read FILE.
+
+    If FILE is "-", write to standard output. Only the exit code then shows that the data are
+    complete.
     """
-    with Client(address, token, answer_seconds=ANSWER_SECONDS) as client, _new_file(file) as stream:
-        with progress("saving"):
-            for piece in client.save_snapshot(consistency):
-                stream.write(piece)
-        stream.seek(0)
-        found = read_archive(stream.read)
+    if is_standard_output(file) and (output == "json" or sys.stdout.isatty()):
+        raise click.UsageError(
+            "a snapshot on standard output needs a pipe or a file, and can't be used with -o json"
+        )
+    with (
+        Client(address, token, answer_seconds=ANSWER_SECONDS) as client,
+        output_file(file) as stream,
+    ):
+        found = _copy_verified(client.save_snapshot(consistency), stream)
     keys, index = found.counts[state_bin.KEY], found.meta.index
     print_result(
         output, {"file": str(file), "keys": keys, "index": index, "left_out": found.left_out}
     )
-    say(f"saved: {keys} keys at index {index} to {file}" + _without(found))
+    place = "standard output" if is_standard_output(file) else file
+    say(f"saved: {keys} keys at index {index} to {place}" + _without(found))
 
 
 @snapshot.command(examples=["backup.snap", "backup.snap -o json"])
-@click.argument("file", type=click.Path(path_type=Path, dir_okay=False, exists=True))
+@_archive_argument
 @output_option
 def inspect(*, file: Path, output: str) -> None:
-    """Verify FILE and show what it contains. This works without a running node."""
-    with file.open("rb") as stream:
+    """Verify FILE and show what it contains. "-" is standard input. No running node is needed."""
+    with click.open_file(file, "rb") as stream:
         found = read_archive(stream.read)
     meta = found.meta
     about = {
@@ -105,29 +118,33 @@ def inspect(*, file: Path, output: str) -> None:
 
 
 @snapshot.command(examples=["backup.snap", "backup.snap --yes"])
-@click.argument("file", type=click.Path(path_type=Path, dir_okay=False, exists=True))
+@_archive_argument
 @yes_option
 @output_option
 @node_options
 def restore(*, file: Path, yes: bool, address: str | None, token: str | None, output: str) -> None:
     """Replace the whole state of the cluster with the content of FILE: all keys, locks and
     sessions. If FILE contains ACL tokens, policies or roles, these replace the current tokens,
-    policies and roles, too.
+    policies and roles, too. Access control stays on or off. "-" is standard input.
     """
-    with file.open("rb") as stream:
+    with (
+        _rewindable(file) as stream,
+        Client(address, token, answer_seconds=ANSWER_SECONDS) as client,
+    ):
         found = read_archive(stream.read)
         keys = found.counts[state_bin.KEY]
+        has_acl = not state_bin.RESTORED_ACL.isdisjoint(found.counts)
+        if has_acl:
+            _warn_if_open(address, token)
+        if found.left_out:
+            say(f"warning: left out when the snapshot was saved: {found.left_out}")
         if not yes:
-            acl = (
-                ""
-                if state_bin.RESTORED_ACL.isdisjoint(found.counts)
-                else ", and also replace all ACL tokens, policies and roles"
-            )
+            acl = ", and also replace all ACL tokens, policies and roles" if has_acl else ""
             confirm(
                 f"replace the whole state with {keys} keys (saved at index {found.meta.index}){acl}"
             )
         stream.seek(0)
-        with Client(address, token, answer_seconds=ANSWER_SECONDS) as client, progress("restoring"):
+        with progress("restoring"):
             skipped = client.restore_snapshot(stream)
     print_result(output, {"file": str(file), "keys": keys, "ignored": skipped})
     say(f"restored: {keys} keys from {file}" + (f"; ignored: {skipped}" if skipped else ""))
@@ -148,9 +165,10 @@ class Contents(NamedTuple):
     left_out: str
 
 
-def read_archive(read: Callable[[int], bytes]) -> Contents:
+def read_archive(read: Callable[[int], bytes], activity: str = "verifying") -> Contents:
     """Verify an archive and count its records.
 
+    :param activity: the word beside the progress bar.
     :raises ArchiveInvalid: when the archive is damaged, incomplete or invalid.
     """
     counts: Counter[int] = Counter()
@@ -164,7 +182,7 @@ def read_archive(read: Callable[[int], bytes]) -> Contents:
             counts[record.number] += 1
             without_place += record.number == state_bin.ACL_TOKEN and state_bin.has_no_place(record)
 
-    with progress("verifying"):
+    with progress(activity):
         meta = Reader(read).read_all(take)
     return Contents(meta, counts, without_place, left_out)
 
@@ -177,19 +195,45 @@ def _without(found: Contents) -> str:
     )
 
 
+def _copy_verified(pieces: Iterator[bytes], stream: IO[bytes]) -> Contents:
+    """Verify an archive while it is written, because a pipe can't be read again."""
+    waiting = bytearray()
+
+    def read(count: int) -> bytes:
+        while len(waiting) < count and (piece := next(pieces, None)) is not None:
+            stream.write(piece)
+            waiting.extend(piece)
+        taken = bytes(waiting[:count])
+        del waiting[:count]
+        return taken
+
+    found = read_archive(read, "saving")
+    stream.writelines(pieces)
+    return found
+
+
 @contextmanager
-def _new_file(path: Path) -> Iterator[IO[Any]]:
-    """Create a temporary file, and rename it to ``path`` when it is complete and synced to the
-    disk. Only the owner can read the file.
-    """
-    with NamedTemporaryFile(
-        prefix=path.name + ".", suffix=".unfinished", dir=path.parent, delete=False
-    ) as stream:
-        unfinished = Path(stream.name)
-        try:
-            yield stream
-            stream.flush()
-            os.fsync(stream.fileno())
-            unfinished.replace(path)
-        finally:
-            unfinished.unlink(missing_ok=True)
+def _rewindable(path: Path) -> Iterator[BinaryIO]:
+    """Open an archive so that it can be read twice. A pipe is copied to a temporary file."""
+    with click.open_file(path, "rb") as stream:
+        if stream.seekable():
+            yield cast("BinaryIO", stream)
+            return
+        with TemporaryFile() as copy:
+            shutil.copyfileobj(stream, copy)
+            copy.seek(0)
+            yield copy
+
+
+def _warn_if_open(address: str | None, token: str | None) -> None:
+    """Warn if the cluster will not enforce the ACL of an archive (decision 38)."""
+    # Consul does not have this route. The restore itself reports any other error.
+    with suppress(ClientError), Client(address, token) as client:
+        switch = client.call("GET", "/v1/cluster/acl")
+        if not switch["enabled"] or switch["default_policy"] == "allow":
+            state = "has the default policy allow" if switch["enabled"] else "is off"
+            say(
+                f"warning: the snapshot has tokens and policies, but access control {state} in this"
+                " cluster, and a restore does not change that. Clients without a token can read and"
+                " change the restored keys until you run: kvorum acl enable"
+            )

@@ -5,7 +5,7 @@ import re
 from base64 import b64encode
 from collections.abc import Iterable
 from pathlib import Path
-from typing import Any, BinaryIO
+from typing import IO, Any
 
 import yaml
 
@@ -49,7 +49,7 @@ def loss(entry: Entry, form: str, prefix: str) -> str:
     return "an import will not restore the flags of some keys" if entry.flags else ""
 
 
-def write_stream(entries: Iterable[Entry], form: str, prefix: str, stream: BinaryIO) -> int:
+def write_stream(entries: Iterable[Entry], form: str, prefix: str, stream: IO[bytes]) -> int:
     """Write keys to a stream, in one of the formats except ``dir``.
 
     :param prefix: this prefix is removed from the keys, except in the format ``consul``.
@@ -117,7 +117,7 @@ def write_directory(entries: Iterable[Entry], prefix: str, root: Path) -> int:
     return count
 
 
-def _consul(entries: Iterable[Entry], stream: BinaryIO) -> int:
+def _consul(entries: Iterable[Entry], stream: IO[bytes]) -> int:
     """Write the keys in the format of ``consul kv export``, one entry at a time."""
     count = 0
     stream.write(b"[")

@@ -290,11 +290,12 @@ class Endpoints:
             raise RequestRefused(
                 400, "Bad request: Cannot specify the ID when creating a new policy"
             )
-        return self._put(
+        status, headers, data = self._put(
             environ,
             lambda acl: policies.policy(id_, given, acl),
             lambda one, _: documents.policy(one),
         )
+        return status, [*headers, *policies.skipped(given.get("Rules", ""))], data
 
     def _delete_policy(self, environ: Environ, id_: str) -> Answer:
         actor = self._access.permissions.require(environ, WRITE, "acl").accessor

@@ -21,7 +21,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from service.api.acl.recheck import check_and_record, rechecking
-from service.api.acl.resolver import DENIED, FORBIDDEN, Resolver
+from service.api.acl.resolver import FORBIDDEN, Resolver, denied
 from service.api.errors import RequestRefused
 from service.api.http import Environ
 from service.api.params import parse_for_write
@@ -236,7 +236,7 @@ class Permissions:
             self._confirm_that_it_is_off()
         who = self.local(environ) if local else self.fresh(environ)
         if not who.may_manage():
-            raise RequestRefused(FORBIDDEN, DENIED)
+            raise denied(WRITE, "acl")
 
     def _confirm_that_it_is_off(self) -> None:
         """Read from an up-to-date state whether access control is on. This node may not know yet
@@ -282,7 +282,7 @@ def _require(
     def check() -> Authorizer:
         who = find(environ)
         if resource and who is not EVERYTHING and not who.may(level, resource, name):
-            raise RequestRefused(FORBIDDEN, DENIED)
+            raise denied(level, resource, name)
         return who
 
     return check_and_record(environ, (level, resource, name), check)

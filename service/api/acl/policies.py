@@ -6,10 +6,11 @@ import uuid
 from typing import Any
 
 from service.api.acl import links
-from service.api.errors import RequestRefused
+from service.api.errors import REASON, SKIPPED, RequestRefused, header_text
+from service.api.http import Headers
 from service.api.long_input import in_thread_when_long
 from service.domain.acl.records import MANAGEMENT_ID, ROLE_NAME, Policy, Role
-from service.domain.acl.rules import Rule, RulesRefused, read
+from service.domain.acl.rules import Rule, RulesRefused, read, unknown_resources
 from service.domain.quoting import quote
 from service.store.acl_rows import Everything
 
@@ -20,6 +21,15 @@ _BUILTIN = "the builtin global-management policy"
 def read_rules(text: str, *, strict: bool = False) -> tuple[Rule, ...]:
     """Parse rules; see :func:`service.domain.acl.rules.read`."""
     return read(text, strict=strict)
+
+
+@in_thread_when_long
+def skipped(text: str) -> Headers:
+    """The header that names the rules without an effect. As in Consul, such rules are accepted,
+    although a misspelled ``deny`` rule leaves keys open.
+    """
+    names = ", ".join(map(quote, unknown_resources(text)))
+    return [(SKIPPED, header_text(f"rules for unknown resources: {names}"))] if names else []
 
 
 def policy(id_: str, given: dict[str, Any], acl: Everything) -> Policy:
@@ -55,7 +65,8 @@ def policy(id_: str, given: dict[str, Any], acl: Everything) -> Policy:
     try:
         read_rules(rules, strict=True)
     except RulesRefused as refused:
-        raise RequestRefused(links.FAILED, str(refused)) from None
+        reason = ((REASON, header_text(refused.reason)),) if refused.reason else ()
+        raise RequestRefused(links.FAILED, str(refused), reason) from None
     return Policy(
         old.id if old else str(uuid.uuid4()), name, given.get("Description", ""), rules, datacenters
     )

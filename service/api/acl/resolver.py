@@ -8,7 +8,7 @@ from sqlite3 import Connection
 from typing import NamedTuple
 
 from service.api.acl.policies import read_rules
-from service.api.errors import RequestRefused
+from service.api.errors import REASON, RequestRefused, header_text
 from service.domain.acl.authorizer import Authorizer
 from service.domain.acl.records import (
     ANONYMOUS_SECRET,
@@ -24,6 +24,7 @@ from service.domain.acl.records import (
 from service.domain.acl.records import POLICIES as KIND_POLICIES
 from service.domain.acl.records import ROLES as KIND_ROLES
 from service.domain.acl.rules import READ, WRITE, Rule, RulesRefused
+from service.domain.quoting import quote
 from service.settings import Settings
 from service.store import acl_rows
 from service.store.reader import Reader
@@ -33,6 +34,17 @@ NOT_FOUND = "ACL not found"
 DENIED = "Permission denied"
 _ROOTS = frozenset({"allow", "deny", "manage"})
 _KNOWN_MAX = 10_000
+_NAME_CHARACTERS_MAX = 1_000
+
+
+def denied(level: str, resource: str, name: str | bytes = b"") -> RequestRefused:
+    """Create the error for a missing permission. The body is Consul's, and a header names the
+    permission. Pass only a ``name`` that the client already knows.
+    """
+    text = name if isinstance(name, str) else name.decode("utf-8", "surrogateescape")
+    place = f" on {quote(text[:_NAME_CHARACTERS_MAX])}" if text or resource == "key_prefix" else ""
+    needed = f"the token needs the permission {resource}:{level}{place}"
+    return RequestRefused(FORBIDDEN, DENIED, ((REASON, header_text(needed)),))
 
 
 class TokenRecords(NamedTuple):

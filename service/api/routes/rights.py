@@ -8,7 +8,7 @@ from importlib.metadata import version
 from typing import Any
 
 from service.api.access import Access
-from service.api.acl.resolver import DENIED, FORBIDDEN, Grants, find_by_accessor
+from service.api.acl.resolver import Grants, denied, find_by_accessor
 from service.api.consistency import Freshness, as_available
 from service.api.errors import RequestRefused
 from service.api.http import Environ
@@ -69,7 +69,7 @@ def routes(node: Node, access: Access) -> list[Route]:
         found, _ = as_available(node.backend, params, lambda fresh: grants(accessor, fresh))
         who = permissions.local(environ)  # after the barrier, so that a revoked token is refused
         if accessor != who.accessor and not who.may(READ, "acl"):
-            raise RequestRefused(FORBIDDEN, DENIED)
+            raise denied(READ, "acl")
         if other and found.token is None:
             raise RequestRefused(400, f"no valid token has the accessor id {other!r}")
         return shown | _decision(found, bytes_of(params, "key"), permissions.default_policy)

@@ -37,7 +37,14 @@ _CACHED_POLICIES = 256
 
 
 class RulesRefused(Exception):
-    """The rules are invalid. The message is the same as in Consul."""
+    """The rules are invalid. The message is the same as in Consul.
+
+    :ivar reason: a clearer message; empty if there is none.
+    """
+
+    def __init__(self, message: str, reason: str = "") -> None:
+        super().__init__(message)
+        self.reason = reason
 
 
 class Rule(NamedTuple):
@@ -83,16 +90,28 @@ def read(text: str, *, strict: bool = False) -> tuple[Rule, ...]:
     return tuple(found)
 
 
+def unknown_resources(text: str) -> list[str]:
+    """The words in valid rules that are not the name of a resource."""
+    known = {*SCALARS, *NAMED, *(resource + _PREFIX for resource in NAMED)}
+    return sorted({item.keys[0] for item in parse(text) if item.keys[0].casefold() not in known})
+
+
 def _check(rule: Rule) -> None:
-    written = rule.resource + (_PREFIX if rule.is_prefix else "")
-    if rule.resource in SCALARS:
-        if rule.policy not in ("", READ, WRITE, DENY):
-            raise RulesRefused(f"Invalid {written} policy: {quote(rule.policy)}")
-        return
-    if rule.policy not in LEVELS or (rule.policy == LIST and rule.resource != "key"):
-        raise RulesRefused(f"Invalid {written} policy: {_shown(rule)}")
+    allowed = tuple(LEVELS) if rule.resource == "key" else (READ, WRITE, DENY)
+    if rule.policy not in allowed:
+        raise _invalid_level(rule, "policy", rule.policy, allowed)
     if rule.intentions not in ("", READ, WRITE, DENY):
-        raise RulesRefused(f"Invalid {written} intentions policy: {_shown(rule)}")
+        raise _invalid_level(rule, "intentions policy", rule.intentions, allowed)
+
+
+def _invalid_level(rule: Rule, field: str, level: str, allowed: tuple[str, ...]) -> RulesRefused:
+    start = f"Invalid {rule.resource}{_PREFIX if rule.is_prefix else ''} {field}:"
+    is_scalar = rule.resource in SCALARS
+    place = "" if is_scalar else f" in the rule for {quote(rule.name)}"
+    return RulesRefused(
+        f"{start} {quote(level) if is_scalar else _shown(rule)}",
+        f"{start} {quote(level)}{place}; the allowed values are {', '.join(allowed)}",
+    )
 
 
 def _shown(rule: Rule) -> str:

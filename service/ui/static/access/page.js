@@ -37,12 +37,18 @@ export async function accessPage({ rest, query, context }) {
 const switchedOff = () => [
   pageHead("Access control is off.", "Every client may read and change all keys."),
   h("div.narrow",
-    h("p", "This command turns it on for all nodes. Tokens and policies then appear on this page."),
-    command("kvorum acl enable")),
+    h("p", "This command turns it on for all nodes. A client can then do only what its token ",
+      "permits, and clients without a token are refused."),
+    command("kvorum acl enable --default-policy deny"),
+    h("p", "Then create the management token at once, because any client can claim the first one. ",
+      "Sign in with it to see tokens and policies on this page."),
+    command("kvorum acl bootstrap")),
 ];
 
 function identity({ token: own, acl }) {
-  const fallback = `Where no rule applies, the default is “${acl.default_policy}”.`;
+  const fallback = acl.default_policy === "allow"
+    ? "Where no rule applies, every client may read, change and delete keys, even without a token."
+    : "Where no rule applies, requests are refused.";
   if (!token()) return pageHead("You have no token.", fallback, linkButton("Sign in", "sign-in"));
   return pageHead(`You use the token “${own.description || own.accessor}”.`,
     `Its policies: ${listed(own.policies) || "none"}. ${fallback}`,

@@ -54,8 +54,11 @@ function policyForm(path, policy) {
 
   async function save() {
     const changes = { Name: name.value, Description: description.value, Rules: rules() };
-    const { ID } = await saveRecord(path, policy, changes);
-    return go(`access/policies/${ID}`, notice("good", "Saved"));
+    const { body, headers } = await saveRecord(path, policy, changes);
+    const skipped = headers.get("X-Kvorum-Skipped");
+    return go(`access/policies/${body.ID}`, skipped
+      ? notice("warning", "Saved, but some rules have no effect", `The policy has ${skipped}.`)
+      : notice("good", "Saved"));
   }
   return form(save,
     field("Name", name),

@@ -1,6 +1,6 @@
 // What tokens and policies have in common. `path` is the record's path in the API.
 
-import { ApiError, get, send } from "../lib/api.js";
+import { ApiError, get, request, send } from "../lib/api.js";
 import { go } from "../lib/router.js";
 import { confirmByName } from "../parts/form.js";
 import { pageHead } from "../parts/layout.js";
@@ -11,13 +11,14 @@ export const isBuiltIn = (id) => id.startsWith("00000000-0000-0000-0000-");
 
 /**
  * Create or update a record. Fields that `changes` does not name stay as they are.
+ * Returns the `body` and the `headers` of the response.
  * The API has no conditional update, so the check for a newer version leaves a short gap.
  */
 export async function saveRecord(path, record, changes) {
   if (record.ModifyIndex && (await get(path)).ModifyIndex !== record.ModifyIndex) {
     throw new ApiError("It was changed while you were editing. Reload the page.", { status: 409 });
   }
-  return send("PUT", path, { json: { ...record, SecretID: undefined, ...changes } });
+  return request("PUT", path, { json: { ...record, SecretID: undefined, ...changes } });
 }
 
 export function deleteRecordPage(path, kind, name, consequence) {

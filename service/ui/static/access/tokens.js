@@ -56,7 +56,7 @@ export async function tokenPage(id, action, mayWrite) {
 
   async function save() {
     const Policies = [...choices.querySelectorAll(":checked")].map(({ value }) => ({ ID: value }));
-    const saved = await saveRecord(path, token,
+    const { body: saved } = await saveRecord(path, token,
       { Description: description.value, Policies, ExpirationTTL: lifetime.value || undefined });
     return go("access", notice("good", `Saved the token ${tokenName(saved)}`,
       isNew && "Copy its secret now. This page does not show it again.",

@@ -79,7 +79,9 @@ async function errorOf(response, changes) {
   const { status, headers } = response;
   const isProblem = headers.get("Content-Type")?.includes("problem+json");
   const detail = isProblem ? response.json().then((problem) => problem.detail) : response.text();
-  const parts = [await detail.catch(() => ""), headers.get("X-Kvorum-Reason")].filter(Boolean);
+  const [text, reason] = [await detail.catch(() => ""), headers.get("X-Kvorum-Reason")];
+  // The header replaces a body that it rewords.
+  const parts = [!reason?.startsWith(text.split(":")[0]) && text, reason].filter(Boolean);
   // The error of a proxy has no outcome, and the node may have received the request.
   const outcome = headers.get("X-Kvorum-Outcome") ?? (status >= 500 ? "unknown" : "rejected");
   return new ApiError(parts.join(": ") || `The response has the status ${status}.`, {

@@ -1,0 +1,124 @@
+"""No command reports plain success after it has lost or exposed data."""
+
+import io
+import json
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from kvorum import Client
+
+Run = Callable[..., Any]
+FILTERED = {"X_Consul_Results_Filtered_By_ACLs": "true"}
+WITH_ACL = Path(__file__).parents[2] / "service" / "archive" / "consul-1.8.7-acl.tgz"
+
+
+@pytest.fixture(autouse=True)
+def _in_an_empty_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("options", "policy", "effect"),
+    [
+        ((), "deny", "a client without a token can do nothing"),
+        (("--default-policy", "allow"), "allow", "even without a token, can still read, change"),
+    ],
+)
+def test_acl_enable_chooses_deny(
+    node: Any, kvorum: Run, options: tuple[str, ...], policy: str, effect: str
+) -> None:
+    """The command says what clients can do afterwards."""
+    node.documents["/v1/cluster/acl"] = {}
+    assert effect in kvorum("acl", "enable", *options).err
+    assert json.loads(node.bodies[0]) == {"enabled": True, "default_policy": policy}
+
+
+def test_an_update_names_the_policies_that_it_takes_away(node: Any, kvorum: Run) -> None:
+    """--policy replaces the whole list, which can contain a policy that denies something."""
+    links = [{"ID": "1", "Name": "app"}, {"ID": "2", "Name": "no-secrets"}]
+    node.documents["/v1/acl/token/t"] = {"AccessorID": "t", "Policies": links}
+    ran = kvorum("acl", "token", "update", "t", "--policy", "app")
+    assert ran.err == "warning: the token no longer has these policies: no-secrets\n"
+
+
+@pytest.mark.parametrize("headers", [FILTERED, {}])
+def test_an_empty_export_keeps_the_backup(node: Any, kvorum: Run, headers: dict[str, str]) -> None:
+    """This also holds for an older server, which does not report that it hides keys."""
+    node.store("a", b"1")
+    assert kvorum("kv", "export", "--to", "backup.json").code == 0
+    good = Path("backup.json").read_bytes()
+    node.data, node.extra = {}, headers
+    ran = kvorum("kv", "export", "--to", "backup.json")
+    assert (ran.code, "token" in ran.err, Path("backup.json").read_bytes()) == (1, True, good)
+    assert kvorum("kv", "export")[:2] == ((1, b"") if headers else (0, b"[]\n"))
+
+
+def test_partial_results_say_so(node: Any, kvorum: Run) -> None:
+    """An export and a listing warn. A deletion of only hidden keys fails."""
+    node.store("app/a", b"1")
+    assert "warning" not in kvorum("kv", "export").err
+    node.extra = FILTERED
+    ran = kvorum("kv", "export", "--to", "part.json", "-o", "json")
+    assert (ran.code, json.loads(ran.out)["partial"]) == (0, True)
+    assert "warning: this export is partial" in ran.err
+    assert "keys may be missing" in kvorum("kv", "list").err
+    assert kvorum("kv", "delete", "db/", "--recurse", "--yes").code == 1
+
+
+def test_an_import_reads_what_consul_reads(node: Any, kvorum: Run) -> None:
+    """The name may begin with @ and end with anything, and an export may be empty."""
+    Path("backup").write_text('[{"key":"a","Value":"MQ==","FLAGS":7}]')
+    assert kvorum("kv", "import", "@backup").code == 0
+    assert node.data[b"a"][:2] == (b"1", 7)
+    Path("backup").write_text("[]")
+    assert kvorum("kv", "import", "backup").code == 0
+
+
+@pytest.mark.usefixtures("node")
+def test_a_dash_is_a_standard_stream(kvorum: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    """No file named "-" is created, and a broken snapshot fails also in a pipe."""
+    whole = WITH_ACL.read_bytes()
+    pieces = [whole[:99], whole[99:]]
+    monkeypatch.setattr(Client, "save_snapshot", lambda *_: iter(pieces))
+    assert kvorum("snapshot", "save", "-")[:2] == (0, whole)
+    assert kvorum("snapshot", "save", "-", "-o", "json")[:2] == (2, b"")
+    pieces.pop()
+    assert kvorum("snapshot", "save", "-").code == 1
+    assert kvorum("kv", "export", "--to", "-")[:2] == (0, b"[]\n")
+    assert list(Path().iterdir()) == []
+
+    pipe = io.BytesIO(whole)
+    monkeypatch.setattr(pipe, "seekable", lambda: False)
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(pipe))
+    monkeypatch.setattr(Client, "restore_snapshot", lambda _, file: pieces.append(file.read()))
+    assert (kvorum("snapshot", "restore", "-", "--yes").code, pieces[-1]) == (0, whole)
+
+
+@pytest.mark.parametrize(
+    ("enabled", "policy", "warns"),
+    [(False, "deny", True), (True, "allow", True), (True, "deny", False)],
+)
+def test_a_restore_warns_if_its_acl_is_not_enforced(
+    node: Any, kvorum: Run, enabled: bool, policy: str, warns: bool
+) -> None:
+    """The warning comes before the question."""
+    node.documents["/v1/cluster/acl"] = {"enabled": enabled, "default_policy": policy}
+    ran = kvorum("snapshot", "restore", str(WITH_ACL))
+    assert (ran.code, "until you run: kvorum acl enable" in ran.err) == (2, warns)
+
+
+@pytest.mark.parametrize("value", [{"db": "pg"}, [("db", "pg")], None, 0])
+def test_a_value_must_be_bytes_or_text(node: Any, value: Any) -> None:
+    """Nothing is sent for another type. Text is stored as UTF-8."""
+    with Client() as client:
+        for key in ("x", "x//y"):
+            with pytest.raises(TypeError, match="expected bytes or str"):
+                client.put(key, value)
+        with pytest.raises(TypeError):
+            client.put_all([("x", value, 0)])
+        assert node.requests == []
+        client.put("x", "é")
+    assert node.data[b"x"].value == "é".encode()

@@ -1,0 +1,76 @@
+"""Consul's error bodies stay as they are, and kvorum's client shows a clearer sentence."""
+
+import json
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+import requests
+
+from kvorum import Client, ClientError
+
+
+@pytest.fixture
+def client(acl: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[Client]:
+    """A client without a token, whose requests go to the worker without a socket."""
+
+    def send(_session: object, request: Any, **_options: object) -> requests.Response:
+        reply = acl.call(request.method, request.path_url, request.body or b"", token="")
+        response = requests.Response()
+        response.status_code, response._content, response._content_consumed = (
+            reply.status,
+            reply.body,
+            True,
+        )
+        response.headers.update(reply.headers)
+        return response
+
+    acl.put("/v1/txn", [{"KV": {"Verb": "set", "Key": "a//b", "Value": ""}}])
+    monkeypatch.setattr(requests.Session, "send", send)
+    with Client(environ={}) as made:
+        yield made
+
+
+@pytest.mark.parametrize(
+    ("method", "arguments", "permission"),
+    [
+        ("get", ("a/é",), r'key:read on "a/\xe9"'),
+        ("get", ("a//b",), 'key:read on "a//b"'),
+        ("put", ("a", b""), 'key:write on "a"'),
+        ("put", ("a//b", b""), 'key:write on "a//b"'),
+        ("delete_tree", ("a/",), 'key_prefix:write on "a/"'),
+        ("status", (), "operator:read"),
+        ("call", ("GET", "/v1/snapshot"), "acl:write"),
+    ],
+)
+def test_the_missing_permission_is_named(
+    client: Client, method: str, arguments: tuple[Any, ...], permission: str
+) -> None:
+    """This holds for single requests and for transactions."""
+    with pytest.raises(ClientError) as refused:
+        getattr(client, method)(*arguments)
+    assert f"(the token needs the permission {permission})" in str(refused.value)
+
+
+def test_a_policy_names_the_allowed_levels(
+    acl: Any, client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The body has Consul's Go structure, and the client shows the header instead."""
+    policy = {"Name": "p", "Rules": 'key_prefix "a\\n" { policy = "wrte" }'}
+    reply = acl.call("PUT", "/v1/acl/policy", json.dumps(policy).encode())
+    assert b"&acl.KeyRule{" in reply.body
+    monkeypatch.setattr(acl, "call", lambda *_, **__: reply)
+    with pytest.raises(ClientError) as refused:
+        client.call("PUT", "/v1/acl/policy", policy)
+    assert str(refused.value).endswith(
+        r'500: Invalid key_prefix policy: "wrte" in the rule for "a\n"; the allowed values are'
+        " read, list, write, deny"
+    )
+
+
+def test_a_misspelled_resource_is_reported(acl: Any) -> None:
+    """The policy is stored, as in Consul, and a header names the rule without an effect."""
+    policy = {"Name": "p", "Rules": 'key_prefx "a" { policy = "deny" } Operator = "read"'}
+    reply = acl.call("PUT", "/v1/acl/policy", json.dumps(policy).encode())
+    assert reply.status == 200
+    assert reply.headers["X-Kvorum-Skipped"] == 'rules for unknown resources: "key_prefx"'
