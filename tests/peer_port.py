@@ -20,6 +20,7 @@ ROUTES = (
     "/raft/v1/messages",
     "/raft/v1/snapshot",
     "/raft/versions",
+    "/raft/proof",
     "/kvorum/v1/hello",
     "/kvorum/v1/members",
     "/kvorum/v1/digest",

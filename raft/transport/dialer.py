@@ -2,25 +2,39 @@
 
 import asyncio
 import ssl
+from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING
 
 from raft.core.model import NodeId
 from raft.transport.address import parse_address
 from raft.transport.resolver import Endpoint, Resolver
-from raft.transport.security import Security, names_of
+from raft.transport.security import Credential, Security
 
 if TYPE_CHECKING:
     from raft.transport.http_client import ClientConnection
+
+Check = Callable[[Credential], str]
+"""Returns the reason why a node must not get a request; empty if it may get the request."""
+
+
+class PeerRefused(ConnectionError):
+    """The node at an address has a valid certificate, but is not the expected member. It has
+    received no request.
+    """
 
 
 class Dialer:
     """Opens connections to other nodes, with TLS if the cluster uses it.
 
     :param security: the TLS settings; None for a cluster without TLS.
+    :param check: checks the server if the caller expects no particular node. By default, every
+        node with a valid certificate is accepted.
     """
 
-    def __init__(self, security: Security | None = None) -> None:
+    def __init__(self, security: Security | None = None, check: Check | None = None) -> None:
+        self._check = check
         self._resolver = Resolver()
         self._security = security
 
@@ -36,12 +50,14 @@ class Dialer:
         :param peer: the id of the node that must have this address. Without TLS, this can't be
             checked.
         :raises OSError: when the connection fails, when the address is invalid, or when the node at
-            this address has no valid certificate for the id ``peer``.
+            this address is not the member with the id ``peer``.
         """
         try:
             host, port = parse_address(address)
             async with asyncio.timeout(seconds):
                 await self._connect(await self._resolver.resolve(host, port), connection, seconds)
+                if self._security is not None:
+                    await connection.exchange_proofs(address, self._security.guard)
         except ValueError as error:  # an invalid address or host name
             raise ConnectionError(f"{address}: {error}") from error
         except TimeoutError as error:
@@ -54,15 +70,18 @@ class Dialer:
             raise
         if not connection.is_open:
             raise ConnectionResetError(f"{address} closed the connection at once")
-        if self._security is not None and connection.certificate is not None:
-            names = names_of(connection.certificate)
-            if not names or (peer is not None and not self._security.may_send(names, peer)):
-                connection.abort()
-                await connection.wait_closed()
-                raise ConnectionError(
-                    f"the certificate of {address} is for {', '.join(names) or 'no node'}, not for"
-                    f" {peer or 'a node'}"
-                )
+        if self._security is None or (found := connection.credential) is None:
+            return
+        if not found.names:
+            connection.objection = lambda: "the certificate is not for a node"
+        elif peer is not None:
+            connection.objection = partial(self._security.objection, found, peer)
+        elif self._check is not None:
+            connection.objection = partial(self._check, found)
+        if why := connection.objection():
+            connection.abort()
+            await connection.wait_closed()
+            raise PeerRefused(f"this node refuses {address}: {why}")
 
     async def stop(self) -> None:
         """Cancel all pending name resolutions."""

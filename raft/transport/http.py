@@ -203,10 +203,9 @@ class HttpTransport:
 
     def _check_sender(self, sender: NodeId, origin: Origin) -> None:
         """Refuse messages whose sender is not the node of the certificate."""
-        security = self._server.security
-        if security is None or origin.names is None or security.may_send(origin.names, sender):
-            return
-        raise WrongSender(f"the certificate is for {', '.join(origin.names)}, not for {sender}")
+        security, peer = self._server.security, origin.credential
+        if security is not None and peer is not None and (why := security.objection(peer, sender)):
+            raise WrongSender(why)
 
     def _receive_answer(self, peer: NodeId, body: bytes) -> None:
         _, messages = self._decode(body)

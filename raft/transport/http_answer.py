@@ -4,6 +4,8 @@ from collections.abc import Awaitable, Callable
 from http import HTTPStatus
 from typing import NamedTuple
 
+from raft.transport.security import Credential
+
 Answer = tuple[int, bytes]
 """A response: status and body."""
 
@@ -44,11 +46,19 @@ class Origin(NamedTuple):
     """What the server knows about the sender of a request.
 
     :ivar takes_messages: whether the client accepts Raft messages in the response.
-    :ivar names: the names in the client's certificate; None for a connection without TLS.
+    :ivar names: the names under which the client counts as a member. Empty for a stranger, and None
+        for a connection without TLS.
+    :ivar credential: what the client has proved; None for a connection without TLS.
     """
 
     takes_messages: bool = False
     names: tuple[str, ...] | None = None
+    credential: Credential | None = None
+
+    @property
+    def is_stranger(self) -> bool:
+        """Whether the client has a valid certificate, but is not a member."""
+        return self.names == ()
 
 
 PLAIN = Origin()

@@ -7,16 +7,23 @@ The client never sends a request twice.
 import asyncio
 import socket
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, cast
+from typing import cast
 
 import httptools
 
 from raft.core.model import NodeId
-from raft.transport.dialer import Dialer
+from raft.transport.dialer import Check, Dialer
 from raft.transport.http_answer import OK
-from raft.transport.security import Security
+from raft.transport.security import (
+    PROOF_PATH,
+    Credential,
+    Guard,
+    Security,
+    bindings_of,
+    credential_of,
+)
 
 NODE_HEADER = b"Raft-Node"
 """The header with the id of the node that sends a request."""
@@ -62,6 +69,10 @@ class ClientConnection(asyncio.Protocol):
     :attr:`unanswered` contains, for each request without a response, the time at which the request
     was sent. The oldest request comes first. Times are in seconds, from the clock of the event
     loop.
+
+    :ivar credential: what the server has proved; None without TLS.
+    :ivar objection: returns the reason why the server has lost its rights; empty if it still has
+        them. The connection calls this function for each response, and ends if there is a reason.
     """
 
     def __init__(
@@ -80,12 +91,15 @@ class ClientConnection(asyncio.Protocol):
         self._ended: asyncio.Future[None] = self._loop.create_future()
         self.unanswered: deque[float] = deque()
         self.paused = False
+        self.credential: Credential | None = None
+        self.objection: Callable[[], str] = str
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Called when the connection is open. If the caller has given up in the meantime, the
         connection is closed.
         """
         self._transport = cast("asyncio.Transport", transport)
+        self.credential = credential_of(transport)
         raw_socket = transport.get_extra_info("socket")
         with suppress(OSError):
             raw_socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -136,6 +150,9 @@ class ClientConnection(asyncio.Protocol):
         if not self.unanswered:
             self.abort(ConnectionError(f"the peer sent status {status} without a request"))
             return
+        if why := self.objection():
+            self.abort(ConnectionError(why))
+            return
         self.unanswered.popleft()
         keep_alive = self._parser.should_keep_alive()
         self._answered(status, body)
@@ -178,10 +195,19 @@ class ClientConnection(asyncio.Protocol):
             )
         return answer.result()
 
-    @property
-    def certificate(self) -> Mapping[str, Any] | None:
-        """The peer's certificate; None without TLS, or when the connection is not open."""
-        return None if self._transport is None else self._transport.get_extra_info("peercert")
+    async def exchange_proofs(self, address: str, guard: Guard) -> None:
+        """Send this node's proof, and add the server's proof to :attr:`credential`. This costs a
+        round trip, so it is skipped if this node has no proof and already accepts the server.
+
+        :raises ConnectionError: when the connection ends before the response.
+        """
+        if self._transport is None or self.credential is None:
+            return
+        ours, theirs = bindings_of(self._transport)
+        if (proof := guard.prove(ours)) or not guard.accepted(self.credential):
+            status, body = await self.ask(frame_request(request_head(address, PROOF_PATH), proof))
+            if status == OK:  # earlier versions don't have this path
+                self.credential = self.credential._replace(proven=guard.verify(body, theirs))
 
     @property
     def is_open(self) -> bool:
@@ -305,6 +331,7 @@ async def call(
     *,
     security: Security | None = None,
     sender: NodeId = "",
+    check: Check | None = None,
 ) -> tuple[int, bytes]:
     """Send a POST request to any address.
 
@@ -313,10 +340,11 @@ async def call(
         name and connecting.
     :param security: the TLS settings; None without TLS.
     :param sender: the id of this node; empty if it has none yet.
+    :param check: see :class:`raft.transport.dialer.Dialer`.
     :returns: status and body.
     :raises OSError: when there is no response. The peer may still have acted on the request.
     """
-    dialer = Dialer(security)
+    dialer = Dialer(security, check)
     caller = Caller(address, timeout, dialer, sender)
     try:
         return await caller.call(path, body, timeout)

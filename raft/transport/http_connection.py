@@ -23,7 +23,14 @@ import httptools
 from raft.core.model import NodeId
 from raft.transport.http_answer import NO_CONTENT, OK, Answer, Origin, Pending, Route, SyncRoute
 from raft.transport.limits import HttpLimits
-from raft.transport.security import Security, names_of
+from raft.transport.security import (
+    PROOF_PATH,
+    Credential,
+    Guard,
+    Security,
+    bindings_of,
+    credential_of,
+)
 
 MESSAGES_TYPE = b"application/msgpack"
 """The media type of Raft messages. A client that accepts this type can receive messages in
@@ -58,6 +65,7 @@ class Host(Protocol):
     security: Security | None
     routes: dict[str, Route]
     sync_routes: dict[str, SyncRoute]
+    open_paths: set[str]
     connections: set["ServerConnection"]
     tasks: set[asyncio.Task[None]]
 
@@ -105,7 +113,10 @@ class ServerConnection(asyncio.Protocol):
         self._reading = True
         self._write_paused_since: float | None = None
         self._request_since: float | None = None
-        self._names: tuple[str, ...] | None = None
+        self._guard = server.security.guard if server.security else Guard()
+        self._peer: Credential | None = None
+        self._may_prove = True
+        self._received_bytes = 0
         self._idle_since = loop.time()
         self._in_head = False
         self._in_request = False
@@ -127,13 +138,11 @@ class ServerConnection(asyncio.Protocol):
         """
         self._transport = cast("asyncio.Transport", transport)
         self._server.connections.add(self)
-        certificate = transport.get_extra_info("peercert")
-        if certificate is not None:
-            self._names = names_of(certificate)
-            if not self._names:
-                self._refuse(HTTPStatus.FORBIDDEN, "the certificate is not for a node")
-                self._write_answers()
-                return
+        self._peer = credential_of(transport)
+        if self._peer is not None and not self._peer.names:
+            self._refuse(HTTPStatus.FORBIDDEN, "the certificate is not for a node")
+            self._write_answers()
+            return
         if len(
             self._server.connections
         ) > self._limits.connections_max and not self._server.make_room(self):
@@ -155,6 +164,9 @@ class ServerConnection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         """Parse requests, handle them and respond."""
+        self._received_bytes += len(data)
+        if self._received_bytes > self._limits.stranger_bytes_max and self._refuse_stranger():
+            self._write_answers()
         if self._ended:
             return
         if self._in_head:
@@ -205,6 +217,8 @@ class ServerConnection(asyncio.Protocol):
         if lower == b"content-length":
             if int(value) > self._limits.body_bytes_max:
                 self._refuse_body(int(value))
+            elif int(value) > self._limits.stranger_bytes_max:
+                self._refuse_stranger()
         elif lower == b"raft-node":
             self._check_sender(value.decode("latin-1"))
         elif lower == b"expect" and value.lower() == b"100-continue":
@@ -213,14 +227,17 @@ class ServerConnection(asyncio.Protocol):
             self._takes_messages = True
 
     def _check_sender(self, node: NodeId) -> None:
-        """Refuse a request whose sender uses the id of another node."""
-        security = self._server.security
-        if security is None or self._names is None or security.may_send(self._names, node):
-            return
-        self._refuse(
-            HTTPStatus.FORBIDDEN,
-            f"the certificate is for {', '.join(self._names) or 'no node'}, not for {node}",
-        )
+        """Refuse a request whose sender uses the id of another node, or is a stranger."""
+        security, peer = self._server.security, self._peer
+        if security is not None and peer is not None and (why := security.objection(peer, node)):
+            self._refuse(HTTPStatus.FORBIDDEN, why)
+
+    def _refuse_stranger(self) -> bool:
+        """End the connection if the client is a stranger. Returns whether it is one."""
+        if self._peer is None or self._guard.accepted(self._peer):
+            return False
+        self._refuse(HTTPStatus.FORBIDDEN, self._guard.refuse(self._peer))
+        return True
 
     def on_headers_complete(self) -> None:
         """The headers are complete."""
@@ -252,7 +269,7 @@ class ServerConnection(asyncio.Protocol):
                     self._url,
                     body,
                     keep_alive,
-                    Origin(self._takes_messages and keep_alive, self._names),
+                    self._takes_messages and keep_alive,
                 )
             )
         self._new_request()
@@ -263,11 +280,15 @@ class ServerConnection(asyncio.Protocol):
     def waits(self) -> tuple[int, float] | None:
         """What the server is waiting for, and since when, as (phase, time). In phase 0, the server
         waits for the next request. In phase 1, it waits for the rest of a request. The time is from
-        the clock of the event loop, in seconds.
+        the clock of the event loop, in seconds. A stranger is always in phase -1.
 
         None while the client waits for a response, or when the connection is about to end.
         """
-        if self._busy or self._pending or self._transport is None or self._transport.is_closing():
+        if self._transport is None or self._transport.is_closing():
+            return None
+        if self._peer is not None and not self._guard.accepted(self._peer):
+            return -1, self._idle_since
+        if self._busy or self._pending:
             return None
         return (0, self._idle_since) if self._request_since is None else (1, self._request_since)
 
@@ -315,11 +336,17 @@ class ServerConnection(asyncio.Protocol):
             action()
 
     def _handle(
-        self, method: bytes, url: bytes, body: bytes, keep_alive: bool, origin: Origin
+        self, method: bytes, url: bytes, body: bytes, keep_alive: bool, takes_messages: bool
     ) -> None:
-        path = url.decode("latin-1")
+        path, peer = url.decode("latin-1"), self._peer
+        names = None if peer is None else self._guard.accepted(peer)
+        origin = Origin(takes_messages, names, peer)
         if method != b"POST":
             self._respond(HTTPStatus.METHOD_NOT_ALLOWED, b"only POST is accepted here", keep_alive)
+        elif path == PROOF_PATH and peer is not None and self._may_prove:
+            self._respond(OK, self._exchange_proofs(peer, body), keep_alive)
+        elif peer is not None and not names and path not in self._server.open_paths:
+            self._respond(HTTPStatus.FORBIDDEN, self._guard.refuse(peer).encode(), keep_alive=False)
         elif (at_once := self._server.sync_routes.get(path)) is not None:
             self._take(
                 self._server.answer_at_once(at_once, path, body, origin),
@@ -333,6 +360,15 @@ class ServerConnection(asyncio.Protocol):
             task.add_done_callback(self._server.tasks.discard)
         else:
             self._respond(HTTPStatus.NOT_FOUND, f"{path} does not exist".encode(), keep_alive)
+
+    def _exchange_proofs(self, peer: Credential, proof: bytes) -> bytes:
+        """Check the client's proof, and return this node's proof. Both are costly, so a client can
+        ask only once.
+        """
+        self._may_prove = False
+        theirs, ours = bindings_of(cast("asyncio.Transport", self._transport))
+        self._peer = peer._replace(proven=self._guard.verify(proof, theirs))
+        return self._guard.prove(ours)
 
     def _take(self, answer: Answer | Pending, keep_alive: bool) -> None:
         """Queue the response of a synchronous route, or the :class:`Pending` for a delayed

@@ -47,6 +47,7 @@ class HttpServer:
         then contains the number of this port.
     :param routes: asynchronous routes by path. :meth:`add_route` adds more.
     :param security: the TLS settings; None for a cluster without TLS.
+    :ivar open_paths: the paths that strangers may use; see :class:`raft.transport.security.Guard`.
     :raises ValueError: when ``bind`` is not an address.
     """
 
@@ -70,6 +71,7 @@ class HttpServer:
             MESSAGES_PATH: not_attached,
             SNAPSHOT_PATH: not_attached,
         }
+        self.open_paths = {VERSIONS_PATH}
         self.connections: set[ServerConnection] = set()
         self.tasks: set[asyncio.Task[None]] = set()
 
@@ -146,9 +148,9 @@ class HttpServer:
         await server.wait_closed()
 
     def make_room(self, newcomer: ServerConnection) -> bool:
-        """Make room for a new connection: close the connection that has waited longest for its
-        client. Connections that are in the middle of a request are closed only if there are no
-        others.
+        """Make room for a new connection: close a connection of a stranger, or else the connection
+        that has waited longest for its client. Connections that are in the middle of a request are
+        closed only if there are no others.
 
         :returns: whether a connection could be closed.
         """

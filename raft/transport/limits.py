@@ -52,6 +52,8 @@ class HttpLimits:
     :param body_bytes_max: the longest body, sent or received. This limit must be larger than the
         largest append, because longer messages are dropped.
     :param head_bytes_max: the largest accepted size of the request line and the headers together.
+    :param stranger_bytes_max: the most that a node may send on one connection, including all
+        headers, if it is not a member.
     :param connections_max: the largest number of connections from peers to this node. If one more
         peer connects, the connection that has been idle longest is closed. This limit must be well
         below the number of files that the process can open.
@@ -77,6 +79,7 @@ class HttpLimits:
 
     body_bytes_max: int = 66 * MIB
     head_bytes_max: int = 16 * KIB
+    stranger_bytes_max: int = 16 * KIB
     connections_max: int = 1_024
     receive_seconds: float = 10.0
     server_idle_seconds: float = 600.0

@@ -8,10 +8,15 @@ A certificate contains the name of its node (:func:`names_of`). The library itse
 ids of nodes, so the application decides which name may use which id (:data:`Owns`). Each request
 contains the id of its sender, and the server checks the id before it reads the body.
 
+A valid certificate does not make a node a member. The application decides this (:class:`Guard`),
+and the transport asks it again for each request and each response. So a connection that is already
+open loses its rights together with its node.
+
 The certificates can be replaced while the node runs: :meth:`Security.replace`. Open connections
 continue, and new connections use the new certificates.
 """
 
+import asyncio
 import ssl
 from collections.abc import Callable, Mapping
 from pathlib import Path
@@ -21,6 +26,58 @@ from raft.core.model import NodeId
 
 Owns = Callable[[str, NodeId], bool]
 """``owns(name, node)`` says whether the node with this name may use the id ``node``."""
+
+PROOF_PATH = "/raft/proof"
+"""The path at which two nodes exchange the results of :meth:`Guard.prove`, once per connection."""
+
+
+class Credential(NamedTuple):
+    """What the other end of a TLS connection has proved.
+
+    :param names: the names in its certificate; see :func:`names_of`.
+    :param certificate: the certificate, in DER.
+    :param proven: the result of :meth:`Guard.verify`; empty if the node has sent no proof.
+    """
+
+    names: tuple[str, ...]
+    certificate: bytes = b""
+    proven: str = ""
+
+
+class Guard:
+    """Decides which nodes are members. This base class accepts every valid certificate.
+
+    A node that is not a member is a *stranger*. It can use only the open routes of the server, and
+    can send only a few kilobytes (``stranger_bytes_max``).
+    """
+
+    def accepted(self, peer: Credential) -> tuple[str, ...]:
+        """The names under which a node counts as a member; empty for a stranger. This method must
+        be fast, because it is called for each request.
+        """
+        return peer.names
+
+    def refuse(self, peer: Credential) -> str:
+        """Note that a stranger has tried what only members may do, and return the reason for the
+        refusal.
+        """
+        return f"{', '.join(peer.names)} is not a member"
+
+    def prove(self, _binding: bytes) -> bytes:
+        """Prove that this node has a secret in addition to its certificate.
+
+        :param _binding: identifies the connection and this node's end of it. A proof must be valid
+            only for this value, so that its recipient can't use it on another connection.
+        :returns: the proof; empty if this node has no such secret.
+        """
+        return b""
+
+    def verify(self, _proof: bytes, _binding: bytes) -> str:
+        """Check the result of another node's :meth:`prove`.
+
+        :returns: a text that identifies the secret; empty if the proof is invalid.
+        """
+        return ""
 
 
 class Contexts(NamedTuple):
@@ -71,12 +128,14 @@ class Security:
     :param owns: see :data:`Owns`.
     :param optional: whether the node also communicates without TLS. This is needed while a running
         cluster changes to TLS.
+    :ivar guard: decides which nodes are members.
     """
 
     def __init__(self, contexts: Contexts, owns: Owns, *, optional: bool = False) -> None:
         self._contexts = contexts
         self._owns = owns
         self.optional = optional
+        self.guard = Guard()
         self.listening = _switched(lambda: self._contexts.server)
 
     @property
@@ -92,6 +151,18 @@ class Security:
         """Whether a node whose certificate has these names may use the id ``node``."""
         return any(self._owns(name, node) for name in names)
 
+    def objection(self, peer: Credential, node: NodeId | None) -> str:
+        """The reason why a peer is not the member with the id ``node``; empty if it is this member.
+
+        :param node: None for any member.
+        """
+        names = self.guard.accepted(peer)
+        if not names:
+            return self.guard.refuse(peer)
+        if node is None or self.may_send(names, node):
+            return ""
+        return f"the certificate is for {', '.join(names)}, not for {node}"
+
 
 def names_of(certificate: Mapping[str, Any] | None) -> tuple[str, ...]:
     """The names that a certificate gives to its node. If the common name is also one of the DNS
@@ -106,6 +177,25 @@ def names_of(certificate: Mapping[str, Any] | None) -> tuple[str, ...]:
     subject = dict(part for parts in certificate.get("subject", ()) for part in parts)
     common = subject.get("commonName")
     return (common,) if common in names else names
+
+
+def credential_of(transport: asyncio.BaseTransport) -> Credential | None:
+    """What the other end has proved in the handshake; None for a connection without TLS."""
+    certificate = transport.get_extra_info("peercert")
+    if certificate is None:
+        return None
+    encoded = transport.get_extra_info("ssl_object").getpeercert(binary_form=True)
+    return Credential(names_of(certificate), encoded)
+
+
+def bindings_of(transport: asyncio.BaseTransport) -> tuple[bytes, bytes]:
+    """The values for the client's proof and for the server's proof; see :meth:`Guard.prove`.
+
+    They contain the client's message Finished, which depends on the whole handshake and its keys
+    (RFC 8446, section 4.4.4). So no two connections have the same values.
+    """
+    finished: bytes = transport.get_extra_info("ssl_object").get_channel_binding()
+    return b"client " + finished, b"server " + finished
 
 
 def _switched(present: Callable[[], ssl.SSLContext]) -> ssl.SSLContext:

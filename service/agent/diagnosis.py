@@ -9,6 +9,7 @@ import ssl
 
 from kvorum.errors import causes
 from raft.core.model import Member, NodeId
+from raft.transport.dialer import PeerRefused
 
 CLOCK_SECONDS_MAX = 10.0
 """A larger difference between two clocks is reported."""
@@ -25,6 +26,8 @@ def of_error(error: Exception) -> str:
         if isinstance(cause, ssl.SSLError) and (reason := getattr(cause, "reason", "")):
             told = reason.rpartition("ALERT_")[2].replace("_", " ").lower()
             return f"the TLS handshake fails: {told}; check certificates and the setting peer_tls"
+    if isinstance(error, PeerRefused):
+        return str(error)
     if isinstance(error, ConnectionRefusedError):
         return "connection refused; check that it runs and has disk space"
     if isinstance(error, ConnectionError):

@@ -19,6 +19,7 @@ IDENTITY_RECORD = "identity"
 CLUSTER_RECORD = "cluster"
 ADDRESSES_RECORD = "addresses"
 REMOVED_RECORD = "removed"
+MARK_RECORD = "recovery"
 
 
 class Identity(msgspec.Struct, frozen=True):

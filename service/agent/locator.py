@@ -58,6 +58,7 @@ class Announcement(msgspec.Struct, frozen=True):
     :param address: the sender's setting ``peer_advertise``.
     :param reached: maps the id of each other member to the address at which the sender reached it.
     :param clock_seconds: in a response, the sender's time in seconds since 1970.
+    :param members: in a request, the names of the members of the sender's cluster.
     """
 
     cluster_id: str
@@ -66,6 +67,7 @@ class Announcement(msgspec.Struct, frozen=True):
     address: str
     reached: dict[NodeId, str] = {}
     clock_seconds: Annotated[float, msgspec.Meta(ge=0, le=1e12)] | None = None
+    members: list[str] = []
 
 
 Responses = dict[str, Announcement | None]
@@ -86,6 +88,7 @@ class Locator:
     :ivar address_warnings: the warnings about the addresses of members that do respond.
     :ivar clock_warnings: the warnings about the clocks of these members.
     :ivar unreachable: the names of the members that don't respond.
+    :ivar on_other_cluster: called with each announcement from another cluster, and its origin.
     """
 
     def __init__(
@@ -102,6 +105,7 @@ class Locator:
         self.address_warnings: list[str] = []
         self.clock_warnings: list[str] = []
         self.unreachable: list[str] = []
+        self.on_other_cluster: Callable[[Announcement, Origin], None] = lambda _one, _origin: None
         self._server = server
         self._seeds = seeds
         self._call = call
@@ -127,7 +131,10 @@ class Locator:
         except RaftError as error:
             return 503, str(error).encode()
         if received.cluster_id != self._own.cluster_id:
+            self.on_other_cluster(received, origin)
             return 409, b"this node belongs to another cluster"
+        if origin.is_stranger:
+            return 403, b"it does not know this node as a member, or refuses its key"
         if member is not None:
             if origin.names is not None and member.name not in origin.names:
                 return 403, f"only {member.name} may announce the address of {member.name}".encode()
@@ -323,7 +330,8 @@ class Locator:
             return []
 
     async def _announce(self, addresses: Iterable[str]) -> Responses:
-        request = msgspec.json.encode(self._own)
+        names = [one.name for one in self._server.status().configuration.members]
+        request = msgspec.json.encode(msgspec.structs.replace(self._own, members=names))
         responses: Responses = {}
 
         async def send(address: str) -> None:

@@ -29,7 +29,6 @@ from raft.errors import (
 )
 from raft.storage.directory import DirectoryLock
 from raft.storage.sqlite import SqliteLog
-from raft.transport.http_client import call
 from raft.transport.http_server import HttpServer, not_attached
 from raft.transport.limits import HttpLimits
 from service import logs
@@ -48,6 +47,7 @@ from service.agent.report import Reporter
 from service.agent.shared_names import call_any
 from service.agent.space import MIB, ROOM_BYTES, Space
 from service.agent.stores import Stores, open_stores
+from service.agent.trust import Trust
 from service.errors import SettingsInvalid
 from service.garbage import collect_less_often
 from service.ipc.worker_links import listen
@@ -122,7 +122,8 @@ class Agent:
         self._config = config
         self._stop = asyncio.Event()
         self._certificates = Certificates(settings)
-        self._call: formation.Call = partial(call, security=self._certificates.security)
+        self._trust = Trust(settings, self._certificates.security)
+        self._call = self._trust.calling(self._trust.revocation)
         self._space = Space(settings.data_dir)
         self._repair = Repair(settings, partial(call_any, self._call))
         self._reloading = Reloading(
@@ -199,6 +200,7 @@ class Agent:
         surveyor = survey.Surveyor(
             reporter, survey.browser_url(self._settings), self._certificates.security
         )
+        http.open_paths |= {formation.PATH, membership.PATH, locator.PATH}
         http.add_sync_route(survey.PATH, surveyor.answer_peer)
         desk.surveyor, desk.warnings = surveyor, reporter.warnings
         reporter.certificate_warnings = lambda: self._certificates.warnings
@@ -318,7 +320,7 @@ class Agent:
             desk=desk,
             http=http,
             stop=self._stop,
-            call=self._call,
+            trust=self._trust,
             check_members=self._certificates.check_members,
             acl=self._acl,
         )

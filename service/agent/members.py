@@ -7,6 +7,7 @@ from typing import Any
 from raft.core.membership import AddLearner, Change, JointChange, Remove
 from raft.core.model import Configuration, Member
 from raft.core.status import Status
+from service.agent.formation import Hello
 from service.ipc import membership as ask
 from service.ipc.membership import problem
 
@@ -72,6 +73,34 @@ def addition(configuration: Configuration, member: Member, wanted: ask.Add) -> C
     return JointChange((*(Remove(one.id) for one in learners), added))
 
 
+def check_empty(hello: Hello, wanted: ask.Add, cluster_id: str, present: Configuration) -> None:
+    """Reject a server that already belongs to a cluster, or that waits to form another cluster.
+
+    :raises Refused: in these cases.
+    """
+    if hello.cluster is not None and hello.cluster.cluster_id != cluster_id:
+        theirs = hello.cluster.cluster_id
+        raise Refused(
+            ask.WRONG_CLUSTER,
+            f"{wanted.name} at {wanted.address} belongs to cluster {theirs}, not to {cluster_id}",
+        )
+    if hello.cluster is not None:
+        raise Refused(
+            ask.NOT_EMPTY,
+            f"{wanted.name} ({hello.incarnation}) was removed from this cluster; it can only"
+            " return with an empty data directory",
+        )
+    # A server that asks to replace itself has found this cluster, even if all members have moved.
+    returns = wanted.id == hello.incarnation and wanted.replaces == wanted.name
+    ours = {f"{member.name}={member.address}" for member in present.members}
+    if hello.initial and not returns and ours.isdisjoint(hello.initial):
+        raise Refused(
+            ask.WRONG_CLUSTER,
+            f"{wanted.name} at {wanted.address} is waiting to form a new cluster of"
+            f" {', '.join(hello.initial)}",
+        )
+
+
 def predecessors(configuration: Configuration, wanted: ask.Add) -> list[Member]:
     """The members that a new member replaces: at most one voter, and the learners that were added
     earlier to replace this voter.
@@ -134,3 +163,12 @@ def document(status: Status, cluster_id: str, tick_ms: int) -> dict[str, Any]:
         "joint": configuration.is_joint,
         "members": members,
     }
+
+
+def for_stranger(answer: dict[str, Any]) -> dict[str, Any]:
+    """Remove all facts about the log from a :func:`document`. The rest lets a server join, or find
+    out that it was removed.
+    """
+    fields = ("id", "name", "address", "suffrage", "leader")
+    members = [{field: one.get(field) for field in fields} for one in answer.get("members", [])]
+    return {name: answer.get(name) for name in ("cluster_id", "committed")} | {"members": members}

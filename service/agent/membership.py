@@ -10,7 +10,7 @@ unknown outcome.
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from typing import Any
 
 import msgspec
@@ -32,10 +32,20 @@ from raft.errors import (
 )
 from raft.runtime.server import RaftServer
 from raft.transport.http_answer import PLAIN, Origin
+from raft.transport.security import Credential
 from service.agent.formation import Call, Hello, ask_hello
-from service.agent.members import Refused, addition, document, find, predecessors, suffrage
+from service.agent.members import (
+    Refused,
+    addition,
+    check_empty,
+    document,
+    find,
+    for_stranger,
+    predecessors,
+    suffrage,
+)
 from service.domain.levels import FIRST
-from service.errors import FormationFailed
+from service.errors import FormationFailed, StateUnreadable
 from service.ipc import membership as ask
 from service.ipc.membership import Reply, problem
 
@@ -48,8 +58,35 @@ FORWARD_SECONDS = 12.0
 PAUSE_SECONDS = 0.05
 
 
-async def _accept(_: ask.Add) -> None:
-    """Accept every server."""
+class Admission:
+    """Decides which servers may join, and records their keys. This base class accepts every server;
+    :class:`service.agent.invitations.Invitations` has the rules.
+    """
+
+    def describe(self) -> dict[str, Any]:
+        """The additional fields of a list of members for another member."""
+        return {}
+
+    async def meet(self, call: Call, address: str) -> tuple[Hello, Credential | None]:
+        """Like :func:`ask_hello`, but also return the server's credential; None without TLS."""
+        return await ask_hello(call, address), None
+
+    async def check(self, _wanted: ask.Add, _peer: Credential) -> None:
+        """Check whether a stranger may add itself, and raise :class:`Refused` if it may not."""
+
+    async def admit(self, member: Member, peer: Credential, ticket: str, *, is_new: bool) -> None:
+        """Accept the key of a server from now on. The leader calls this before it adds the server.
+
+        :param is_new: whether the server takes its name from another machine.
+        """
+
+    async def revoke(self, _member: Member) -> str:
+        """Refuse the key of a member as soon as it has left. The leader calls this before the
+        change, so that there is no moment without protection.
+
+        :returns: a sentence that tells the operator whether the key is revoked.
+        """
+        return ""
 
 
 class Envelope(msgspec.Struct, frozen=True):
@@ -58,10 +95,13 @@ class Envelope(msgspec.Struct, frozen=True):
     :param operation: the result of :func:`service.ipc.membership.encode`.
     :param forwarded: whether another node has forwarded this request. No request is forwarded
         twice.
+    :param applicant: in a forwarded request, the credential of the server that asks to join; None
+        if an operator has made the request.
     """
 
     operation: msgspec.Raw
     forwarded: bool = False
+    applicant: Credential | None = None
 
 
 class Membership:
@@ -76,7 +116,7 @@ class Membership:
     :ivar health: a function that returns the health of the servers. It is called only while this
         node leads.
     :ivar required_level: a function that returns the feature level that a new server must support.
-    :ivar check_newcomer: see :meth:`service.agent.invitations.Invitations.check`.
+    :ivar admission: decides which servers may join.
     """
 
     def __init__(
@@ -89,7 +129,7 @@ class Membership:
         self._tick_ms = tick_ms
         self.health: Callable[[], dict[str, Any]] = dict
         self.required_level: Callable[[], int] = lambda: FIRST
-        self.check_newcomer: Callable[[ask.Add], Awaitable[None]] = _accept
+        self.admission = Admission()
 
     async def answer_peer(self, body: bytes, origin: Origin = PLAIN) -> tuple[int, bytes]:
         """Handle a request from another node, or from a server that wants to join. A server that is
@@ -101,44 +141,53 @@ class Membership:
         except (ValueError, RecursionError) as error:
             status, answer = problem(ask.MALFORMED, str(error))
             return status, ask.encode(answer)
+        applicant = envelope.applicant if origin.names else None
+        if isinstance(operation, ask.Add) and origin.credential and not envelope.forwarded:
+            applicant = origin.credential
         try:
-            await self._check_permission(operation, origin.names)
+            if origin.is_stranger and origin.credential:
+                applicant = origin.credential
+                await self._check_stranger(operation, applicant)
         except Refused as refused:
             status, answer = refused.reply
         except NodeStopped as error:
             status, answer = problem(ask.NO_LEADER, str(error))
         else:
             status, answer = await self.answer(
-                bytes(envelope.operation), forwarded=envelope.forwarded
+                bytes(envelope.operation), forwarded=envelope.forwarded, applicant=applicant
             )
+        if status == 200 and origin.is_stranger:
+            answer = for_stranger(answer)
+        elif status == 200 and operation == ask.Members(stale=True):
+            answer |= self.admission.describe()
         return status, ask.encode(answer)
 
-    async def _check_permission(
-        self, operation: ask.Operation, names: tuple[str, ...] | None
-    ) -> None:
-        """Check whether a node whose certificate has these names may request an operation.
+    async def _check_stranger(self, operation: ask.Operation, peer: Credential) -> None:
+        """Check whether a node that is not a member may request an operation.
 
         :raises Refused: when it may not.
         """
-        members = self._server.status().configuration.members
-        if names is None or any(member.name in names for member in members):
-            return
         if isinstance(operation, ask.Members):
             return
         if (
             isinstance(operation, ask.Add)
-            and operation.name in names
-            and operation.replaces in {"", *names}
+            and operation.name in peer.names
+            and operation.replaces in {"", operation.name}
         ):
-            await self.check_newcomer(operation)
+            await self.admission.check(operation, peer)
             return
         raise Refused(
             ask.WRONG_CERTIFICATE,
-            f"{', '.join(names)} is not a member, and can only add itself",
+            f"{', '.join(peer.names)} is not a member, and can only add itself",
         )
 
-    async def answer(self, body: bytes, *, forwarded: bool = False) -> Reply:
-        """Carry out a request if this node leads. Otherwise forward the request to the leader."""
+    async def answer(
+        self, body: bytes, *, forwarded: bool = False, applicant: Credential | None = None
+    ) -> Reply:
+        """Carry out a request if this node leads. Otherwise forward the request to the leader.
+
+        :param forwarded: see :class:`Envelope`, also for ``applicant``.
+        """
         try:
             operation = ask.decode(body)
         except (ValueError, RecursionError) as error:
@@ -149,15 +198,17 @@ class Membership:
         deadline = loop.time() + PATIENCE_SECONDS
         while True:
             reply = (
-                await self._lead(operation)
+                await self._lead(operation, applicant)
                 if self._server.leads
-                else await self._pass_on(operation, body, forwarded=forwarded)
+                else await self._pass_on(
+                    operation, Envelope(msgspec.Raw(body), forwarded, applicant)
+                )
             )
             if ask.kind_of(reply[1]) != ask.NO_LEADER or forwarded or loop.time() >= deadline:
                 return reply
             await asyncio.sleep(PAUSE_SECONDS)
 
-    async def _pass_on(self, operation: ask.Operation, body: bytes, *, forwarded: bool) -> Reply:
+    async def _pass_on(self, operation: ask.Operation, received: Envelope) -> Reply:
         """Forward the request to the leader. If the leader does not respond to a requested change,
         the outcome is reported as unknown, because the leader may have made the change. The change
         is reported as rejected only if the leader refused the connection.
@@ -172,9 +223,9 @@ class Membership:
             ),
             None,
         )
-        if leader is None or forwarded:
+        if leader is None or received.forwarded:
             return problem(ask.NO_LEADER, "no leader is known")
-        envelope = msgspec.json.encode(Envelope(msgspec.Raw(body), forwarded=True))
+        envelope = msgspec.json.encode(msgspec.structs.replace(received, forwarded=True))
         try:
             status, data = await self._call(leader.address, PATH, envelope, FORWARD_SECONDS)
             return status, msgspec.json.decode(data, type=dict[str, Any])
@@ -189,7 +240,7 @@ class Membership:
                 else problem(ask.OUTCOME_UNKNOWN, detail, UNKNOWN)
             )
 
-    async def _lead(self, operation: ask.Operation) -> Reply:
+    async def _lead(self, operation: ask.Operation, applicant: Credential | None) -> Reply:
         try:
             await self._server.barrier(within=PATIENCE_SECONDS)
         except RaftError as error:
@@ -197,10 +248,10 @@ class Membership:
         if isinstance(operation, ask.Health):
             return 200, self.health()
         try:
-            changed = await self._carry_out(operation)
+            changed, notice = await self._carry_out(operation, applicant)
         except Refused as refused:
             return refused.reply
-        except NotLeader as error:
+        except (NotLeader, StateUnreadable) as error:
             return problem(ask.NO_LEADER, str(error))
         except RaftError as error:
             unknown = error.outcome is Outcome.UNKNOWN
@@ -209,31 +260,35 @@ class Membership:
                 str(error),
                 UNKNOWN if unknown else REJECTED,
             )
-        return 200, document(self._server.status(), self._cluster_id, self._tick_ms) | (
-            {"id": changed} if changed else {}
-        )
+        more = {name: text for name, text in (("id", changed), ("notice", notice)) if text}
+        return 200, document(self._server.status(), self._cluster_id, self._tick_ms) | more
 
-    async def _carry_out(self, operation: ask.Operation) -> NodeId:
+    async def _carry_out(
+        self, operation: ask.Operation, applicant: Credential | None
+    ) -> tuple[NodeId, str]:
         """Carry out an operation on the leader.
 
-        :returns: the id of the changed member, or the id of the new leader after a transfer. An
-            empty text for an operation that changes nothing.
+        :returns: the id of the changed member or of the new leader, and the result of
+            :meth:`Admission.revoke`. Each is empty if there is none.
         """
         match operation:
             case ask.Add():
-                return await self._add(operation)
+                return await self._add(operation, applicant)
             case ask.Promote(name):
-                return await self._change(name, AddVoter)
+                return await self._change(name, AddVoter), ""
             case ask.Demote(name):
                 await self._step_aside(name)
-                return await self._change(name, lambda member: Demote(member.id))
+                return await self._change(name, lambda member: Demote(member.id)), ""
             case ask.Remove(name):
                 await self._step_aside(name)
-                return await self._change(name, lambda member: Remove(member.id))
+                notice = await self.admission.revoke(
+                    find(self._server.status().configuration, name)
+                )
+                return await self._change(name, lambda member: Remove(member.id)), notice
             case ask.Transfer(name):
-                return await self._transfer(name)
+                return await self._transfer(name), ""
             case _:
-                return ""
+                return "", ""
 
     async def _change(self, name: str, make: Callable[[Member], Change]) -> NodeId:
         member = find(self._server.status().configuration, name)
@@ -258,16 +313,18 @@ class Membership:
             if not self._server.leads:
                 raise NotLeader(self._server.leader)
 
-    async def _add(self, wanted: ask.Add) -> NodeId:
+    async def _add(self, wanted: ask.Add, applicant: Credential | None) -> tuple[NodeId, str]:
         """Add the server at an address, unless this server is already a member. If the new server
         will replace this node, transfer leadership first.
         """
-        hello = await self._ask_server(wanted)
+        hello, peer = await self._ask_server(wanted, applicant)
         member = Member(hello.incarnation, wanted.name, wanted.address)
-        if member.id in self._server.status().configuration:
-            return member.id
-        self._check_empty(hello, wanted)
-        for old in predecessors(self._server.status().configuration, wanted):
+        present = self._server.status().configuration
+        if member.id in present:
+            return member.id, ""
+        check_empty(hello, wanted, self._cluster_id, present)
+        replaced = predecessors(present, wanted)
+        for old in replaced:
             if old.name == wanted.name:
                 await self._check_gone(old, wanted)
 
@@ -288,8 +345,14 @@ class Membership:
         change = admit(self._server.status())
         if isinstance(change, AddLearner) and change.replaces:
             await self._step_aside(change.replaces)
+        if peer is not None:
+            # A node that returns by itself at its old address is being repaired.
+            same_name = [old for old in replaced if old.name == member.name]
+            is_new = any(applicant is None or old.address != member.address for old in same_name)
+            await self.admission.admit(member, peer, wanted.ticket, is_new=is_new)
+        notices = [await self.admission.revoke(old) for old in replaced if old.name != member.name]
         await self._submit(admit)
-        return member.id
+        return member.id, "; ".join(dict.fromkeys(filter(None, notices)))
 
     async def _transfer(self, name: str) -> NodeId:
         """Transfer leadership to another voter.
@@ -384,9 +447,11 @@ class Membership:
             else:
                 return
 
-    async def _ask_server(self, wanted: ask.Add) -> Hello:
+    async def _ask_server(
+        self, wanted: ask.Add, applicant: Credential | None
+    ) -> tuple[Hello, Credential | None]:
         try:
-            hello = await ask_hello(self._call, wanted.address)
+            hello, peer = await self.admission.meet(self._call, wanted.address)
         except (OSError, FormationFailed) as error:
             raise Refused(
                 ask.UNREACHABLE, f"{wanted.address} does not identify itself: {error}"
@@ -398,35 +463,10 @@ class Membership:
                 f"{wanted.address} was expected to be {meant}, but is {hello.name}"
                 f" ({hello.incarnation})",
             )
-        return hello
-
-    def _check_empty(self, hello: Hello, wanted: ask.Add) -> None:
-        """Reject a server that already belongs to a cluster, or that waits to form
-        another cluster.
-        """
-        if hello.cluster is not None and hello.cluster.cluster_id != self._cluster_id:
-            theirs = hello.cluster.cluster_id
-            raise Refused(
-                ask.WRONG_CLUSTER,
-                f"{wanted.name} at {wanted.address} belongs to cluster {theirs}, not to"
-                f" {self._cluster_id}",
-            )
-        if hello.cluster is not None:
-            raise Refused(
-                ask.NOT_EMPTY,
-                f"{wanted.name} ({hello.incarnation}) was removed from this cluster; it can only"
-                " return with an empty data directory",
-            )
-        ours = {
-            f"{member.name}={member.address}"
-            for member in self._server.status().configuration.members
-        }
-        if hello.initial and ours.isdisjoint(hello.initial):
-            raise Refused(
-                ask.WRONG_CLUSTER,
-                f"{wanted.name} at {wanted.address} is waiting to form a new cluster of"
-                f" {', '.join(hello.initial)}",
-            )
+        if applicant and peer and applicant.certificate != peer.certificate:
+            detail = f"the server at {wanted.address} has another certificate than the request"
+            raise Refused(ask.REFUSED, detail)
+        return hello, applicant or peer
 
     async def _check_gone(self, old: Member, wanted: ask.Add) -> None:
         """Reject a new server if an existing member with the same name is still alive."""

@@ -17,6 +17,7 @@ from raft.runtime.server import Ports, RaftServer
 from raft.storage.snapshots import FileSnapshots
 from raft.storage.sqlite import SqliteLog
 from raft.transport.http import HttpTransport
+from raft.transport.http_answer import Origin
 from raft.transport.http_server import HttpServer
 from service.agent import cache_secret, checks, identity, locator, membership, reaper
 from service.agent.acl_keeper import AclKeeper
@@ -25,18 +26,20 @@ from service.agent.caretaker import Caretaker
 from service.agent.checks import Checks
 from service.agent.desk import Desk
 from service.agent.foresight import Foresight
-from service.agent.formation import Call
 from service.agent.invitations import Invitations
 from service.agent.levels import LevelledServer, Levels
 from service.agent.locator import Locator
 from service.agent.lock_delays import LockDelays
 from service.agent.membership import Membership
 from service.agent.observations import describe
+from service.agent.other_cluster import OtherCluster
 from service.agent.reloading import Reloading
 from service.agent.removal import MemberView, until_removed
 from service.agent.report import Reporter
 from service.agent.scrubber import Scrubber
 from service.agent.session_expiry import SessionExpiry
+from service.agent.shared_names import call_any
+from service.agent.trust import Trust
 from service.settings import Settings
 
 if TYPE_CHECKING:
@@ -66,7 +69,7 @@ class Participation:
     """See the module's docstring. Each object can run only once.
 
     :param stop: set when the agent must stop.
-    :param call: sends one request to a peer.
+    :param trust: decides which nodes are members.
     :param check_members: see :meth:`service.agent.certificates.Certificates.check_members`.
     :param acl: knows whether access control is on.
     """
@@ -80,7 +83,7 @@ class Participation:
         desk: Desk,
         http: HttpServer,
         stop: asyncio.Event,
-        call: Call,
+        trust: Trust,
         check_members: Callable[[int], None],
         acl: AclSwitch,
     ) -> None:
@@ -90,10 +93,11 @@ class Participation:
         self._desk = desk
         self._http = http
         self._stop = stop
-        self._call = call
+        self._trust = trust
+        self._call = trust.calling(trust.objection)  # only members get requests
         self._check_members = check_members
         self._acl = acl
-        self._levels = Levels(reporter.machine, call)
+        self._levels = Levels(reporter.machine, self._call)
         self._delays = LockDelays(reporter.machine.store)
         self._expiry = SessionExpiry(reporter.machine.store)
         reporter.upgrade = ""
@@ -107,6 +111,7 @@ class Participation:
         :raises StorageCorrupt: when data on the disk are damaged.
         """
         server, tasks = self._make_server(store), list[asyncio.Task[Any]]()
+        self._trust.attach(server, identity.load_addresses(store))
         writer = self._start_cache()
         keep_acl = AclKeeper(
             server,
@@ -122,6 +127,7 @@ class Participation:
                 self._reloading.attach(server)
             caretaker = self._serve(server)
             tasks = self._care(server, caretaker, keep_acl, _tell_addresses(server, store))
+            tasks.append(self._watch_for_other_cluster(server, store))
             removal, scrubbing = tasks[:2]
             code = await self._until_stopped(server, removal, scrubbing)
         finally:
@@ -129,7 +135,7 @@ class Participation:
                 task.cancel()
             await server.stop()
             self._reloading.detach()
-            self._reporter.locator = None
+            self._reporter.locator = self._reporter.other_cluster = None
             if writer is not None:
                 self._reloading.listeners.remove(writer.configure)
                 await asyncio.to_thread(writer.stop)
@@ -193,7 +199,7 @@ class Participation:
         )
         self._http.add_route(membership.PATH, changes.answer_peer)
         changes.required_level = self._levels.required
-        changes.check_newcomer = Invitations(server, self._settings, self._acl).check
+        changes.admission = Invitations(server, self._settings, self._acl, self._trust)
         reporter.server, reporter.levels = server, self._levels
         comparing = Checks(reporter, self._call)
         self._http.add_route(checks.PATH, comparing.answer_peer)
@@ -225,13 +231,15 @@ class Participation:
         reporter, desk = self._reporter, self._desk
         scrubber = Scrubber(reporter.machine, self._settings.scrub_mib_per_second)
         desk.suspect = scrubber.suspect
+        finder = self._make_locator(server)
         work: list[Coroutine[Any, Any, Any]] = [
             until_removed(server, reporter.cluster_id, addresses, self._call),
             scrubber.run(),
             self._expiry.run(server),
             self._delays.run(server),
             caretaker.run(),
-            self._make_locator(server).run(),
+            finder.run(),
+            self._trust.run(server, finder.located),
             self._acl.run(server, self._call),
             keep_acl.run(),
             self._levels.run(server),
@@ -251,6 +259,26 @@ class Participation:
         )
         self._http.add_route(locator.PATH, reporter.locator.answer_peer)
         return reporter.locator
+
+    def _watch_for_other_cluster(self, server: RaftServer, store: SqliteLog) -> asyncio.Task[None]:
+        """Notice a second cluster. The returned task checks the setting ``join``."""
+        reporter, trust = self._reporter, self._trust
+        # After a recovery, the members that were left out list this node, too.
+        is_recovered = store.get(identity.MARK_RECORD) is not None
+        other = reporter.other_cluster = OtherCluster(
+            self._settings.name,
+            reporter.cluster_id,
+            lambda: not is_recovered and len(server.status().configuration.members) == 1,
+        )
+
+        def hear(received: locator.Announcement, origin: Origin) -> None:
+            if origin.credential is None or not trust.revocation(origin.credential):
+                other.hear(received.cluster_id, received.address, received.members)
+
+        if reporter.locator is not None:
+            reporter.locator.on_other_cluster = hear
+        call = partial(call_any, trust.calling(trust.revocation))
+        return asyncio.create_task(other.check_join(self._settings.join_targets, call))
 
     async def _until_stopped(
         self,

@@ -48,16 +48,16 @@ class View(msgspec.Struct, frozen=True):
 async def until_removed(
     server: RaftServer, cluster_id: str, addresses: Mapping[str, str], call: Call
 ) -> list[MemberView]:
-    """Wait until the cluster has removed this node. While this node knows no leader, this function
-    asks the other members whether the node is still a member. It also passes the members' current
-    addresses to the Raft server.
+    """Wait until the cluster has removed this node. While this node knows no leader, or only a
+    leader that its configuration lacks, this function asks the other members whether the node is
+    still a member. It also passes the members' current addresses to the Raft server.
 
     :param addresses: further nodes to ask. Maps each node's id to its address.
     :returns: the current members of the cluster.
     """
     while True:
         await asyncio.sleep(PAUSE_SECONDS)
-        if server.leader is not None:
+        if server.leader is not None and server.leader in server.status().configuration:
             continue
         known = {
             **addresses,

@@ -19,6 +19,7 @@ from service.agent.identity import Identity
 from service.agent.levels import Levels
 from service.agent.locator import Locator
 from service.agent.machine import ObservedMachine
+from service.agent.other_cluster import OtherCluster
 from service.domain.levels import FEATURE_LEVEL
 from service.ipc.report import Durations, MemberReport, NodeReport, PeerReport
 from service.ipc.survey import Vitals, now_ms
@@ -42,6 +43,7 @@ class Reporter:
         self.server: RaftServer | None = None
         self.levels: Levels | None = None
         self.locator: Locator | None = None
+        self.other_cluster: OtherCluster | None = None
         self.numbers: Callable[[], dict[str, float]] = dict
         self.certificate_warnings: Callable[[], list[str]] = list
         self.formation = formation
@@ -60,7 +62,8 @@ class Reporter:
     @property
     def waits_for(self) -> str:
         """The reason why the node is not ready; empty if the node is ready."""
-        return self.upgrade or self.formation.waiting_for
+        other = self.other_cluster.waits_for if self.other_cluster else ""
+        return self.upgrade or self.formation.waiting_for or other
 
     @property
     def running(self) -> RaftServer | None:
@@ -105,7 +108,8 @@ class Reporter:
 
     def warnings(self) -> list[str]:
         """One sentence for each problem of this node's certificates or of another member."""
-        return self.certificate_warnings() + (self.locator.warnings if self.locator else [])
+        other = self.other_cluster.warnings if self.other_cluster else []
+        return self.certificate_warnings() + other + (self.locator.warnings if self.locator else [])
 
     def measure(self, kind: Measured, seconds: float) -> None:
         """Count a duration. Each kind is reported by only one thread, so no lock is needed."""

@@ -75,7 +75,10 @@ SCHEMAS: dict[str, Schema] = {
         **_each("match_index next_index inflight last_contact_ms", INTEGER),
     ),
     "Members": _object(
-        {"id": TEXT | {"description": "The member that the request has changed."}},
+        {
+            "id": TEXT | {"description": "The member that the request has changed."},
+            "notice": TEXT | {"description": "Whether the key of a member that leaves is revoked."},
+        },
         cluster_id=TEXT,
         index=INTEGER,
         committed=BOOLEAN,

@@ -62,6 +62,7 @@ _AUTHORITY_USAGE = x509.KeyUsage(
     encipher_only=False,
     decipher_only=False,
 )
+_INVITED = x509.NameAttribute(NameOID.ORGANIZATIONAL_UNIT_NAME, "kvorum invitation")
 _BEGIN_CERTIFICATE = b"-----BEGIN CERTIFICATE-----"
 
 
@@ -199,12 +200,18 @@ class Authority:
         return self._key.sign(data, ec.ECDSA(hashes.SHA256()))
 
     def for_node(
-        self, name: str, lifetime: timedelta = NODE_LIFETIME, hosts: Iterable[str] = ()
+        self,
+        name: str,
+        lifetime: timedelta = NODE_LIFETIME,
+        hosts: Iterable[str] = (),
+        *,
+        invited: bool = False,
     ) -> Issued:
         """Sign a certificate for the node with this name.
 
         :param hosts: names and IP addresses at which clients reach the node with HTTPS, in addition
             to its name and the local addresses.
+        :param invited: see :func:`is_from_invitation`.
         """
         names = dict.fromkeys((name, *LOCAL_HOSTS, *hosts))
         return self._issue(
@@ -212,6 +219,7 @@ class Authority:
             lifetime,
             [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH],
             x509.SubjectAlternativeName([_general_name(one) for one in names]),
+            invited=invited,
         )
 
     def for_client(self, name: str, lifetime: timedelta = CLIENT_LIFETIME) -> Issued:
@@ -224,11 +232,13 @@ class Authority:
         lifetime: timedelta,
         usages: list[x509.ObjectIdentifier],
         *extensions: x509.ExtensionType,
+        invited: bool = False,
     ) -> Issued:
+        subject = x509.Name([_INVITED, *_named(name)]) if invited else _named(name)
         self.require_valid()
         key = ec.generate_private_key(ec.SECP256R1())
         builder = _builder(
-            _named(name), self._certificate.subject, key.public_key(), lifetime
+            subject, self._certificate.subject, key.public_key(), lifetime
         ).add_extension(x509.ExtendedKeyUsage(usages), critical=False)
         # Strict clients, such as Python 3.13, require the identifiers of keys (RFC 5280, 4.2.1).
         signer = x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key())
@@ -251,6 +261,11 @@ def has_signed(authority: x509.Certificate, certificate: x509.Certificate) -> bo
     except (ValueError, TypeError, InvalidSignature):
         return False
     return True
+
+
+def is_from_invitation(certificate: x509.Certificate) -> bool:
+    """Whether an invitation contains this certificate and its key."""
+    return _INVITED in certificate.subject
 
 
 def signed_by(authority: x509.Certificate, data: bytes, signature: bytes) -> bool:

@@ -3,6 +3,10 @@
 An invitation contains the certificate of the new node, the certificates of the authorities, the
 addresses of the members, and a ticket. The ticket is a permission to join, which the authority has
 signed. Every node can verify the signature with the certificate of the authority.
+
+The key of an invitation exists nowhere else, and its certificate is marked. The members accept such
+a certificate only together with the secret of the node that has used the ticket
+(:mod:`service.agent.node_keys`).
 """
 
 import binascii
@@ -63,6 +67,7 @@ class Invitation(msgspec.Struct, frozen=True):
         """
         try:
             directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+            invited.provide_secret(directory)
         except OSError as error:
             raise InvitationInvalid(f"{directory} can't be created: {error.strerror}") from error
         is_stored = invited.stored_settings(directory).get("join_ticket") == self.ticket
@@ -93,20 +98,23 @@ def invite(
 ) -> str:
     """Create an invitation.
 
-    :param directory: the directory for the certificate of the new node. It stays there, so that it
-        can be renewed later.
+    :param directory: the directory for renewals of the new node's certificate. It gets a new key,
+        because an earlier machine with this name may have the present one.
     :param lifetime: how long the invitation can be used.
     :param hosts: the host names and IP addresses at which HTTPS clients reach the new node.
     """
+    folder.forget(directory)
     folder.provide(authority, name, directory, hosts=hosts)
+    all_hosts = sorted(folder.hosts_of(folder.certificate_in(directory)))
+    issued = authority.for_node(name, hosts=all_hosts, invited=True)
     ticket = msgspec.json.encode(
         Ticket(uuid.uuid4().hex, name, int((now() + lifetime).timestamp()))
     )
     made = Invitation(
         name,
         join,
-        (directory / folder.CERTIFICATE).read_text(),
-        (directory / folder.KEY).read_text(),
+        issued.certificate.decode(),
+        issued.key.decode(),
         authority.trusted.decode(),
         f"{_text(ticket)}.{_text(authority.sign(ticket))}",
     )
@@ -149,6 +157,14 @@ def verify(ticket: str, name: str, authorities: bytes) -> Ticket:
     if found.expires < now().timestamp():
         raise InvitationInvalid(f"the invitation for {name} has expired")
     return found
+
+
+def ticket_id(ticket: str) -> str:
+    """The id in a ticket, without checking its signature; empty if there is none."""
+    try:
+        return msgspec.json.decode(_bytes(ticket.partition(".")[0]), type=Ticket).id
+    except (ValueError, RecursionError):
+        return ""
 
 
 def _text(data: bytes) -> str:

@@ -1,15 +1,19 @@
 """Finds the certificate and the settings that a node has stored from its invitation.
 
 An invitation contains a private key, so operators should not keep it. Later starts of the node use
-the stored files instead.
+the stored files instead. The directory also contains the secret that the node has created itself
+(:mod:`service.agent.node_keys`).
 """
 
 import os
+import secrets
 from pathlib import Path
 
 import msgspec
 
 SETTINGS_FILE = "invitation.json"
+SECRET_FILE = "node.secret"  # noqa: S105 - the name of a file
+"""The node looks for this file in the directory of its key."""
 
 
 def directory_for(data_dir: Path) -> Path:
@@ -27,3 +31,24 @@ def stored_settings(directory: Path) -> dict[str, str]:
         return msgspec.json.decode((directory / SETTINGS_FILE).read_bytes(), type=dict[str, str])
     except (OSError, ValueError):
         return {}
+
+
+def provide_secret(directory: Path) -> None:
+    """Create the secret of the node, unless it exists. The file is synced, because the cluster
+    refuses a node that has lost its secret.
+
+    :raises OSError: when the file can't be written.
+    """
+    path = directory / SECRET_FILE
+    if path.exists():
+        return
+    unfinished = path.with_name(f"{SECRET_FILE}.new")
+    flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_SYNC
+    with os.fdopen(os.open(unfinished, flags, 0o600), "w") as file:
+        file.write(secrets.token_hex(32))
+    unfinished.replace(path)
+    descriptor = os.open(directory, os.O_RDONLY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)

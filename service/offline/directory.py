@@ -16,6 +16,7 @@ from raft.storage.snapshots import SnapshotReport, inspect_snapshots
 from service.agent.identity import (
     CLUSTER_RECORD,
     IDENTITY_RECORD,
+    MARK_RECORD,
     REMOVED_RECORD,
     Cluster,
     Identity,
@@ -23,8 +24,6 @@ from service.agent.identity import (
 from service.errors import StateUnreadable
 from service.store import files
 from service.store.inspection import StateReport, inspect_state
-
-MARK_RECORD = "recovery"
 
 
 class DataUnusable(KvorumError):

@@ -28,11 +28,12 @@ from service.agent.identity import (
     ADDRESSES_RECORD,
     CLUSTER_RECORD,
     FORMAT,
+    MARK_RECORD,
     REMOVED_RECORD,
     Cluster,
     FormedMember,
 )
-from service.offline.directory import MARK_RECORD, DataUnusable, Inspection, Mark
+from service.offline.directory import DataUnusable, Inspection, Mark
 from service.offline.leaving_out import entries_left_out
 from service.store.machine import KvMachine
 

@@ -10,7 +10,9 @@ TABLE = "notes"
 CACHE_SECRET = "cache-secret"  # noqa: S105 - a name, not a secret
 """The name of the secret that signs the entries of the cache in Redis."""
 INVITATION = "invitation/"
-"""The name of a used invitation begins with this text. The value is the id of the new member."""
+"""The name of a used invitation begins with this text. The value identifies the new member."""
+NODE_KEY = "node-key/"
+"""The name of a :class:`service.agent.node_keys.Record` is this text and a number."""
 
 
 def find(name: str, connection: Connection) -> bytes | None:
@@ -23,6 +25,16 @@ def find(name: str, connection: Connection) -> bytes | None:
 
 find_cache_secret = partial(find, CACHE_SECRET)
 """Returns the secret that signs the entries of the cache."""
+
+
+def numbered(prefix: str, connection: Connection) -> dict[int, bytes]:
+    """The values whose names consist of a prefix and twelve digits, in the order of the numbers."""
+    if engine.level(connection) < TABLES[TABLE]:
+        return {}
+    rows = connection.execute(
+        "SELECT name, value FROM notes WHERE name GLOB ? ORDER BY name", (prefix + "[0-9]" * 12,)
+    )
+    return {int(name[len(prefix) :][:12]): bytes(value) for name, value in rows}
 
 
 def add(connection: Connection, name: str, value: bytes) -> bool:

@@ -27,6 +27,7 @@ from raft.core.model import Boundary, Configuration, Member
 from raft.errors import MessageRefused
 from raft.transport import codec
 from raft.transport.http_server import MESSAGES_PATH, SNAPSHOT_PATH
+from raft.transport.security import PROOF_PATH
 from service.agent import checks, formation, locator, membership, survey
 from tests.fuzz.by_type import maker_of
 from tests.fuzz.inputs import (
@@ -216,7 +217,9 @@ def _change(dice: Random) -> dict[str, Any]:
 
 def _no_request(dice: Random) -> Input:
     """What is no request for peers, or not a whole one."""
-    path = dice.choice((MESSAGES_PATH, SNAPSHOT_PATH, membership.PATH, "/", "/raft/v1/"))
+    path = dice.choice(
+        (MESSAGES_PATH, SNAPSHOT_PATH, membership.PATH, PROOF_PATH, "/", "/raft/v1/")
+    )
     whole = _request(dice.randrange(NODES), path, b"{}", dice.choice(("GET", "POST", "PUT")))
     head = b"POST " + path.encode() + b" HTTP/1.1\r\nHost: x\r\n"
     data = dice.choice(

@@ -153,7 +153,8 @@ def demote(*, name: str, output: str, address: str | None, token: str | None) ->
 @node_options
 def remove(*, name: str, yes: bool, output: str, address: str | None, token: str | None) -> None:
     """Remove MEMBER from the cluster. The removed server can join again only with an empty data
-    directory. The command first shows the effect, and asks.
+    directory, and only if you add or invite it. The
+    command first shows the effect, and asks.
     """
     with Client(address, token) as client:
         if not yes:
@@ -212,6 +213,8 @@ def _tell(done: Mapping[str, Any], text: str, output: str) -> None:
     output.
     """
     say(printable(text))
+    if done.get("notice"):
+        say(printable(str(done["notice"])))
     _show(done, output)
 
 

@@ -1,23 +1,76 @@
-"""The check of a server that wants to join with an invitation."""
+"""An invitation admits one machine once, and is worthless afterwards."""
 
-import asyncio
-from pathlib import Path
-from unittest.mock import AsyncMock, Mock
+from datetime import timedelta
 
 import pytest
 
-from service.agent.invitations import Invitations
-from service.agent.members import Refused
-from service.certificates.authority import CERTIFICATE, Authority
+from raft.testing.servers import until
+from raft.transport.http_server import HttpServer
+from service.agent import formation, node_keys
 from service.certificates.invitation import invite, read
-from service.ipc.membership import Add
+from service.ipc import membership as ask
+from tests.service.agent.agents_world import Holder, World, run, settled
 
 
-def test_an_invitation_needs_the_id_of_the_server(tmp_path: Path) -> None:
-    """A request without an id is refused. Otherwise all servers would count as the first user."""
-    ticket = read(invite(Authority.create(tmp_path), "n4", tmp_path / "n4", "h")).ticket
-    invitations = Invitations(Mock(), Mock(peer_tls_ca=tmp_path / CERTIFICATE), Mock())
-    invitations._claim = AsyncMock(side_effect=lambda _name, server: server)
-    asyncio.run(invitations.check(Add("n4", "h:1", id="a", ticket=ticket)))
-    with pytest.raises(Refused):
-        asyncio.run(invitations.check(Add("n4", "h:1", ticket=ticket)))
+def test_a_used_or_expired_invitation_is_worthless() -> None:
+    """This includes the invitation of the first node, and one for the name of a running member.
+    The member that has used its invitation still returns after it has lost its data.
+    """
+
+    async def scenario(world: World) -> None:
+        first = world.invite("a", "")
+        a = await settled(world.start(world.unpack(first)))
+        await until(lambda: a._trust.history().records, "a has recorded its secret")
+        used = world.invite("b", a.address)
+        b = await settled(world.start(world.unpack(used)))
+        c = await world.join("c", a)
+        expired = [
+            read(invite(world.authority, name, world.place / "unused", "", timedelta(hours=-1)))
+            for name in "cx"
+        ]
+        for invitation in (first, used, *expired):
+            holder = Holder(world.unpack(invitation))
+            assert not any([await holder.is_member_at(node) for node in (a, b, c)])
+            for ticket in (invitation.ticket, ""):
+                wanted = ask.Add(invitation.name, "x:1", id=b.server.node_id, ticket=ticket)
+                assert (await holder.ask(c, wanted))[0] == 403
+        await settled(await world.wipe(b))
+
+    run(scenario)
+
+
+def test_the_key_of_a_replaced_machine_is_refused() -> None:
+    """The new invitation has another key. A node also sends nothing to the old machine."""
+
+    async def scenario(world: World) -> None:
+        a, b, c = await world.form("a", "b", "c")
+        old = Holder(c.flags)
+        await c.stop()
+        invitation = world.invite("c", a.address)
+        assert invitation.key != world.invite("c", a.address).key
+        new = await settled(world.start(world.unpack(invitation)))
+        await a.knows()
+        await b.knows()
+        assert not any([await old.is_member_at(node) for node in (a, b)])
+        assert (await old.ask(a, ask.Add("c", c.address, replaces="c")))[0] == 403
+        impostor = HttpServer("127.0.0.1:0", security=old.security)
+        await impostor.start()
+        with pytest.raises(OSError, match="c was admitted with another key or secret"):
+            await formation.ask_hello(a._trust.calling(a._trust.objection), impostor.address)
+        await impostor.stop()
+
+        own, node_id = Holder(new.flags), new.server.node_id
+        await a.operate(ask.Remove("c"))
+        for id_ in (node_id, ""):  # an empty id would match every server
+            _, problem = await own.ask(a, ask.Add("c", "x:1", id=id_, ticket=invitation.ticket))
+            assert ask.kind_of(problem) == ask.INVITATION_REFUSED
+
+    run(scenario)
+
+
+def test_a_proof_is_valid_for_one_connection() -> None:
+    """A node that has received a proof can't show it to another node."""
+    secret = node_keys.Secret(b"content")
+    assert node_keys.verify(secret.prove(b"one"), b"one") == secret.public
+    assert node_keys.verify(secret.prove(b"one"), b"two") == ""
+    assert node_keys.verify(b"", b"one") == ""

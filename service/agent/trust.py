@@ -1,0 +1,354 @@
+"""Decides which nodes with a valid certificate are members (decision 36).
+
+A node counts as a member if the configuration has its name, and if it fits the record of this name
+(:mod:`service.agent.node_keys`). All other nodes are strangers.
+
+The configuration of this node may be outdated, so a stranger may be the new leader. A node that has
+refused a stranger and hears from no leader therefore asks the members that it knows. It uses the
+newest of their views until its own log has caught up.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from functools import partial
+from typing import Annotated, Any
+
+import msgspec
+
+from raft.core.model import Configuration, Member, NodeId
+from raft.core.node import RaftNode
+from raft.errors import NodeStopped, RaftError
+from raft.runtime.server import RaftServer
+from raft.transport import http_client
+from raft.transport.security import Credential, Guard, Security
+from service.agent import membership, node_keys
+from service.agent.formation import Call
+from service.agent.node_keys import History, Record, Secret, facts_of
+from service.certificates import invited
+from service.certificates.invitation import ticket_id
+from service.domain.commands import encode
+from service.errors import SettingsInvalid, StateUnreadable
+from service.ipc import membership as asking
+from service.settings import Settings
+from service.store.reader import Reader
+
+log = logging.getLogger(__name__)
+
+PASS_SECONDS = 0.25
+ASK_SECONDS = 2.0
+_VERDICTS_MAX = 1_024
+_QUESTION = msgspec.json.encode(
+    membership.Envelope(msgspec.Raw(asking.encode(asking.Members(True))))
+)
+
+
+class View(msgspec.Struct, frozen=True):
+    """What one node knows about the members.
+
+    :param members: maps the id of each member to its name.
+    :param position: the term of the node's last entry, and the index of its configuration. A view
+        with a higher position contains every committed change that a lower one contains.
+    :param records: the newest record of each name.
+    :param number: see :class:`service.agent.node_keys.History`, also for ``is_kept``.
+    """
+
+    members: dict[NodeId, str] = {}
+    position: tuple[int, int] = (0, 0)
+    records: dict[str, Record] = {}
+    number: int = 0
+    is_kept: bool = False
+
+    def revokes(self, name: str, peer: Credential) -> bool:
+        """Whether a record forbids a node to use a name."""
+        record = self.records.get(name)
+        return record is not None and (
+            (record.removed and record.id not in self.members) or not record.fits(peer)
+        )
+
+    def merged(self, other: "View") -> "View":
+        """The newer members and the newer records of two views."""
+        members = other if other.position > self.position else self
+        records = other if other.number > self.number else self
+        is_kept = self.is_kept or other.is_kept
+        return View(members.members, members.position, records.records, records.number, is_kept)
+
+
+_Text = Annotated[str, msgspec.Meta(min_length=1)]
+
+
+class _Listed(msgspec.Struct):
+    id: _Text
+    name: str
+    address: _Text
+
+
+class _Response(msgspec.Struct):
+    """A list of members. Earlier versions send no ``view``, and strangers get no ``index``."""
+
+    members: list[_Listed]
+    index: int = 0
+    view: View | None = None
+
+
+class Trust(Guard):
+    """See the module's docstring. All methods run on the event loop's thread.
+
+    A node that has never run in a cluster accepts every certificate, because it has no data. While
+    a node pauses, it uses its last view.
+
+    :param security: the TLS settings, which get this object as their guard; None without TLS.
+    :ivar seen: maps each name to the latest credential that was accepted for it.
+    :raises SettingsInvalid: when the node's secret can't be read.
+    """
+
+    def __init__(self, settings: Settings, security: Security | None) -> None:
+        self.seen: dict[str, Credential] = {}
+        self._settings = settings
+        self._security = security
+        self._secret = _load_secret(settings) if security else None
+        self._state = Reader(settings.data_dir)
+        self._server: RaftServer | None = None
+        self._node: RaftNode | None = None
+        self._configuration: Configuration | None = None
+        self._history, self._history_index = History([], 0, is_kept=False), -1
+        self._first_addresses: list[str] = []
+        self._own: View | None = None
+        self._heard: tuple[Credential, View] | None = None
+        self._view: View | None = None
+        self._verdicts: dict[Credential, tuple[str, ...]] = {}
+        self._early: set[Credential] = set()
+        self._has_doubt = False
+        if security is not None:
+            security.guard = self
+
+    # --- called by the transport
+
+    def accepted(self, peer: Credential) -> tuple[str, ...]:
+        """See the base class."""
+        node = self._node
+        if node is None or node.configuration is not self._configuration:
+            self.look()
+        names = self._verdicts.get(peer)
+        if names is None:
+            if len(self._verdicts) >= _VERDICTS_MAX:
+                self._verdicts.clear()
+            names = peer.names if self._view is None else self._judge(self._view, peer)
+            self._verdicts[peer] = names
+            self.seen |= dict.fromkeys(names, peer)
+        return names
+
+    def refuse(self, peer: Credential) -> str:
+        """See the base class."""
+        self._has_doubt = True
+        return self.revocation(peer) or f"{', '.join(peer.names)} is not known as a member"
+
+    def prove(self, binding: bytes) -> bytes:
+        """See the base class."""
+        return self._secret.prove(binding) if self._secret else b""
+
+    def verify(self, proof: bytes, binding: bytes) -> str:
+        """See the base class."""
+        return node_keys.verify(proof, binding)
+
+    # --- called by the agent
+
+    def revocation(self, peer: Credential) -> str:
+        """The reason why the cluster refuses the key of a node; empty if it does not."""
+        view = self._view
+        if view is None or self.accepted(peer):
+            return ""
+        for name in peer.names:
+            if view.revokes(name, peer):
+                return (
+                    f"an operator has removed {name}, so its key is revoked"
+                    if view.records[name].removed
+                    else f"{name} was admitted with another key or secret"
+                )
+        return ""
+
+    def calling(self, check: Callable[[Credential], str]) -> Call:
+        """A function that sends one request to a peer, unless ``check`` returns an objection."""
+        return partial(http_client.call, security=self._security, check=check)
+
+    def objection(self, peer: Credential) -> str:
+        """The reason why a node is not a member; empty if it is one."""
+        return "" if self.accepted(peer) else self.refuse(peer)
+
+    def describe(self) -> dict[str, Any]:
+        """The additional fields of a list of members for another member."""
+        self.look()
+        return {"view": self._own}
+
+    def attach(self, server: RaftServer, addresses: Mapping[NodeId, str]) -> None:
+        """Follow a Raft server. Call this method before the server starts.
+
+        :param addresses: the addresses that the members had when this node joined.
+        """
+        self._server, self._node, self._history_index = server, None, -1
+        self._first_addresses = [one for node, one in addresses.items() if node != server.node_id]
+        self._heard, self._has_doubt = None, bool(self._first_addresses)
+
+    def look(self) -> None:
+        """Update the view from the configuration and the state of this node."""
+        try:
+            if self._server is None:
+                return
+            node = self._node = self._server.driver.node
+        except NodeStopped:
+            return
+        status = node.status()
+        if status.applied_index != self._history_index:
+            try:
+                self.history()
+                self._history_index = status.applied_index
+            except (StateUnreadable, TimeoutError) as error:
+                log.debug("this node can't read the keys of the members now: %s", error)
+        self._configuration = node.configuration
+        members = {one.id: one.name for one in node.configuration.members}
+        # A leader that removes itself must finish this change.
+        for one in node.configuration_at(node.commit_index).members:
+            if one.id == node.leader:
+                members[one.id] = one.name
+        history, position = self._history, (status.last_term, status.configuration_index)
+        self._own = View(members, position, history.newest(), history.number, history.is_kept)
+        if node.node_id in members:
+            self._first_addresses = []
+        view = self._with_heard(self._own)
+        if view != self._view:
+            self._view = view
+            self._verdicts.clear()
+
+    def history(self) -> History:
+        """Read the records in the state of this node.
+
+        :raises StateUnreadable: when the state can't be read.
+        """
+        self._state.reopen()  # after a snapshot or a repair, the state is in another file
+        self._history, _ = self._state.tables(node_keys.read)
+        return self._history
+
+    async def record(self, server: RaftServer, make: Callable[[History], Record | None]) -> None:
+        """Add a record, and wait until this node uses it. Below the required feature level, nothing
+        happens.
+
+        :param make: creates the record from the present ones, or returns None if none is needed.
+        :raises RaftError: when the record could not be replicated.
+        :raises StateUnreadable: when the state can't be read.
+        """
+        added = None
+        while True:
+            await server.barrier()
+            history = self.history()
+            self.look()
+            if added is not None and history.newest().get(added.name) == added:
+                return
+            if not history.is_kept or (added := make(history)) is None:
+                return
+            await server.propose([encode(history.extended(added))])
+
+    async def run(self, server: RaftServer, others: Callable[[], list[Member]]) -> None:
+        """Keep the view up to date until the task is cancelled.
+
+        :param others: returns the other members with their present addresses.
+        """
+        try:
+            while self._security is not None:
+                self.look()
+                with suppress(RaftError, StateUnreadable, TimeoutError):
+                    await self._tend(server, others)
+                await asyncio.sleep(PASS_SECONDS)
+        finally:
+            self._state.close()
+
+    # --- details
+
+    def _with_heard(self, own: View) -> View:
+        """Add what another node has said, as long as that node is a member. A node that joins
+        receives old configurations first, so it relies only on what it has heard.
+        """
+        if self._first_addresses:
+            return self._heard[1] if self._heard else View(is_kept=True)
+        if self._heard and self._judge(own, self._heard[0]):
+            return own.merged(self._heard[1])
+        return own
+
+    def _judge(self, view: View, peer: Credential) -> tuple[str, ...]:
+        """The names under which a view accepts a node."""
+        names = [name for name in peer.names if name in view.members.values()]
+        if names and not view.is_kept and facts_of(peer.certificate).invited:
+            self._early.add(peer)  # it can record its secret only after the level has risen
+        needs_record = facts_of(peer.certificate).invited and peer not in self._early
+        return tuple(
+            name
+            for name in names
+            if (not view.revokes(name, peer) if name in view.records else not needs_record)
+        )
+
+    async def _tend(self, server: RaftServer, others: Callable[[], list[Member]]) -> None:
+        election_seconds = server.driver.node.config.election_timeout_ms / 1000
+        if server.leader is None or server.silence_seconds >= election_seconds:
+            if self._has_doubt:
+                self._has_doubt = False
+                await self._ask_all(server, others())
+        elif (
+            self._history.is_kept and not self._first_addresses and self._own_record(self._history)
+        ):
+            await self.record(server, self._own_record)
+
+    def _own_record(self, history: History) -> Record | None:
+        """The record for this node's secret, if the cluster has none. This concerns the first node,
+        and nodes that joined at an earlier feature level.
+        """
+        if self._secret is None or self._server is None:
+            return None
+        name = self._settings.name
+        record = history.newest().get(name, Record(name, self._server.node_id))
+        if record.secret:
+            return None
+        ticket = ticket_id(self._settings.join_ticket)  # the first node has not used its ticket
+        return msgspec.structs.replace(record, secret=self._secret.public, ticket=ticket)
+
+    async def _ask_all(self, server: RaftServer, others: Iterable[Member]) -> None:
+        addresses = self._first_addresses or [one.address for one in others]
+        answers = [one for one in await asyncio.gather(*map(self._ask, addresses)) if one]
+        if not answers:
+            return
+        peer, view, listed = max(answers, key=lambda one: (one[1].position, one[1].number))
+        self._heard = peer, view
+        self.look()
+        # Without these addresses, this node could not respond to the new members.
+        known = server.driver.node.configuration
+        server.know({one.id: one.address for one in listed if one.id not in known})
+
+    async def _ask(self, address: str) -> tuple[Credential, View, list[_Listed]] | None:
+        """Ask the node at an address for its view; None if no known member responds there."""
+        own, found = self._own or View(), []
+
+        def check(peer: Credential) -> str:
+            found.append(peer)
+            return "" if self._first_addresses or self._judge(own, peer) else "it is not a member"
+
+        try:
+            status, body = await self.calling(check)(
+                address, membership.PATH, _QUESTION, ASK_SECONDS
+            )
+            response = msgspec.json.decode(body, type=_Response)
+        except (OSError, ValueError, RecursionError):
+            return None
+        if status != 200 or not found:
+            return None
+        members = {one.id: one.name for one in response.members}
+        position = (own.position[0], response.index) if response.index else (0, 0)
+        return found[0], response.view or View(members, position), response.members
+
+
+def _load_secret(settings: Settings) -> Secret | None:
+    path = settings.peer_tls_key.parent / invited.SECRET_FILE
+    try:
+        return Secret(path.read_bytes()) if settings.peer_tls_key.name else None
+    except FileNotFoundError:
+        return None
+    except OSError as error:
+        raise SettingsInvalid((f"{path} can't be read: {error.strerror}",)) from error

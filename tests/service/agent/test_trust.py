@@ -1,0 +1,150 @@
+"""What a valid certificate permits when its node is not, or no longer, a member."""
+
+import asyncio
+from datetime import timedelta
+
+import pytest
+
+from raft.core.messages import Heartbeat
+from raft.testing.servers import until
+from raft.transport.codec import encode
+from raft.transport.dialer import Dialer
+from raft.transport.http_client import Caller
+from service.agent import checks, locator, survey
+from service.certificates import authority
+from service.ipc import membership as ask
+from tests.service.agent.agents_world import SECONDS, Holder, Node, World, run, settled
+
+MESSAGES, SNAPSHOT = "/raft/v1/messages", "/raft/v1/snapshot"
+FORGED_TERM = 1_000_000
+
+
+def forged(node: Node) -> bytes:
+    """A heartbeat from an unknown leader."""
+    assert node.reporter is not None
+    heartbeat = Heartbeat("unknown", node.server.node_id, FORGED_TERM, 0, 1)
+    return encode(node.reporter.cluster_id, [heartbeat])
+
+
+async def lead(node: Node) -> None:
+    """Make a node the leader."""
+    async with asyncio.timeout(SECONDS):
+        while not node.server.leads:
+            await node.desk._ask_members(ask.encode(ask.Transfer(node.flags["name"])))
+
+
+def test_a_removed_member_has_no_power() -> None:
+    """Its open connections end, it learns nothing about the log, and it can't join again. Neither a
+    renewed certificate, nor a node that has restarted and reaches no other member, changes this.
+    """
+
+    async def scenario(world: World) -> None:
+        a, b, c = await world.form("a", "b", "c")
+        former, dialer = Holder(c.flags), Dialer(Holder(c.flags).security)
+        still_open = Caller(a.address, SECONDS, dialer)
+        assert (await still_open.call(MESSAGES, b"", SECONDS))[0] == 400
+        assert "the key of c is revoked" in (await a.operate(ask.Remove("c")))["notice"]
+        await a.knows()
+        await b.knows()
+        assert await still_open.call(MESSAGES, b"", SECONDS) == (
+            403,
+            b"an operator has removed c, so its key is revoked",
+        )
+        await still_open.close()
+        await dialer.stop()
+        for path in (MESSAGES, SNAPSHOT, survey.PATH, checks.PATH):
+            assert (await former.call(a.address, path, forged(a)))[0] == 403
+        assert a.reporter is not None
+        announcement = locator.Announcement(a.reporter.cluster_id, "x", "x", "x:1")
+        assert (await former.call(a.address, locator.PATH, ask.encode(announcement)))[0] == 403
+        assert (await former.call(a.address, "/kvorum/v1/hello", b"x" * 20_000))[0] == 403
+        for stale in (False, True):
+            _, listed = await former.ask(a, ask.Members(stale))
+            assert set(listed) == {"cluster_id", "committed", "members"}
+            assert set(listed["members"][0]) == {"id", "name", "address", "suffrage", "leader"}
+        for operation in (ask.Remove("b"), ask.Health(), ask.Add("c", c.address, replaces="b")):
+            assert (await former.ask(a, operation))[0] == 403
+        await until(lambda: "was removed" in c.waits_for, "c notices its removal")
+        again = await world.wipe(c, initial_cluster="", join=a.address)
+        await until(lambda: "its key is revoked" in again.waits_for, "c is refused")
+
+        await asyncio.gather(again.stop(), a.stop(), b.stop())
+        a = world.start(a.flags)
+        await until(lambda: a.reporter and a.reporter.running, "a runs")
+        for holder in (former, *(Holder(world.certificate(name, "new")) for name in "cx")):
+            assert (await holder.call(a.address, MESSAGES, forged(a)))[0] == 403
+        assert a.server.status().term < FORGED_TERM
+
+    run(scenario)
+
+
+def test_an_operator_admits_a_name_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The new key and its renewals count. The key of the removed machine stays revoked."""
+
+    async def scenario(world: World) -> None:
+        a, b = await world.form("a", "b")
+        await lead(b)
+        await a.operate(ask.Remove("b"))
+        new = world.start(world.certificate("b", "new"), name="b", join=a.address)
+        await until(lambda: "revoked" in new.waits_for, "the new machine is refused")
+        await a.operate(ask.Add("b", new.address))
+        await settled(new)
+        assert not await Holder(b.flags).is_member_at(a)
+        later = authority.now() + timedelta(minutes=1)
+        monkeypatch.setattr(authority, "now", lambda: later)
+        assert await Holder(world.certificate("b", "renewed")).is_member_at(a)
+
+    run(scenario)
+
+
+def test_a_replaced_member_loses_its_key_and_a_learner_refuses_strangers() -> None:
+    """A learner has no reason to accept a node that no member knows."""
+
+    async def scenario(world: World) -> None:
+        [a] = await world.form("a")
+        b = await world.join("b", a)
+        c = world.start(world.certificate("c"), name="c", join=a.address, join_as="by-hand")
+        done = await a.operate(ask.Add("c", c.address, replaces="b"))
+        assert "the key of b is revoked" in done["notice"]
+        await settled(c)
+        await a.operate(ask.Demote("c"))
+        await c.knows()
+        for holder in (Holder(b.flags), Holder(world.certificate("spare"))):
+            assert (await holder.call(c.address, MESSAGES, forged(c)))[0] == 403
+
+    run(scenario)
+
+
+def test_a_shared_key_is_not_revoked() -> None:
+    """The response says so, and the node can return by itself."""
+
+    async def scenario(world: World) -> None:
+        usual = authority._named
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(authority, "_named", lambda _name: usual("all nodes"))
+            issued = world.authority.for_node("a", hosts=["b"])
+        shared = world.certificate("a")
+        (world.place / "a/node.pem").write_bytes(issued.certificate)
+        (world.place / "a/node.key").write_bytes(issued.key)
+        a = await settled(world.start(shared, name="a"))
+        b = await settled(world.start(shared, name="b", join=a.address))
+        done = await a.operate(ask.Remove("b"))
+        assert done["notice"] == "the key of b is not revoked, because the member a uses it, too"
+        await settled(await world.wipe(b))
+
+    run(scenario)
+
+
+def test_a_lagging_node_finds_a_leader_that_it_does_not_know() -> None:
+    """A member that it knows confirms the leader, and names the leader's address."""
+
+    async def scenario(world: World) -> None:
+        a, _, c = await world.form("a", "b", "c")
+        await c.stop()
+        d = await settled(world.start(world.unpack(world.invite("d", a.address))))
+        await lead(d)
+        c = await settled(world.start(c.flags))
+        await c.knows()
+        assert d.server.node_id in c.server.status().configuration
+
+    run(scenario)
