@@ -5,6 +5,7 @@ import socket
 import ssl
 from contextlib import suppress
 from http import HTTPStatus
+from ipaddress import ip_address
 from typing import Any
 
 import gevent.socket
@@ -24,6 +25,23 @@ _NEEDS_TLS = (
 _WANTS = (ssl.SSLWantReadError, ssl.SSLWantWriteError)
 
 
+def is_from_another_node(sock: Any) -> bool:
+    """Whether a client on another machine has shown a node's certificate from ``kvorum tls``. Such
+    a certificate outlasts the node's membership, so it counts only for local health checks.
+
+    :param sock: a TLS socket that has finished its handshake.
+    """
+    shown = sock.getpeercert() or {}
+    issuer = dict(part for parts in shown.get("issuer", ()) for part in parts)
+    is_ours = issuer.get("commonName", "").startswith("kvorum authority ")
+    return is_ours and "subjectAltName" in shown and not _is_local(sock)
+
+
+def _is_local(sock: Any) -> bool:
+    host = sock.getpeername()[0]
+    return host == sock.getsockname()[0] or ip_address(host.removeprefix("::ffff:")).is_loopback
+
+
 class TlsSocket:
     """Gives a TLS connection the interface of a non-blocking socket, as
     :class:`~service.worker.connection.Connection` uses it.
@@ -36,6 +54,7 @@ class TlsSocket:
         self._ahead = b""
         self._ended = False
         self._failed = False
+        self._is_checked = False
 
     def fileno(self) -> int:
         """The file descriptor."""
@@ -76,8 +95,11 @@ class TlsSocket:
                 with suppress(OSError):  # the client may have gone
                     gevent.socket.socket.send(self._sock, _NEEDS_TLS)
             raise Refused(HTTPStatus.BAD_REQUEST, f"the TLS handshake failed: {error}") from error
-        else:
-            return data
+        if data and not self._is_checked:
+            if is_from_another_node(self._sock):
+                raise Refused(HTTPStatus.FORBIDDEN, "the client has the certificate of a node")
+            self._is_checked = True
+        return data
 
     def send(self, data: bytes | memoryview) -> int:
         """Send the beginning of the data, and return how many bytes were sent. The TLS socket

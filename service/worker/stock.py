@@ -13,6 +13,7 @@ import gunicorn.http.wsgi
 import gunicorn.util
 
 from service.worker.drain import DrainingWorker
+from service.worker.https import is_from_another_node
 from service.worker.parser import FIELDS_BYTES_MAX, TARGET_LINE_BYTES_MAX
 
 log = logging.getLogger(__name__)
@@ -47,6 +48,9 @@ class StockWorker(DrainingWorker):
 
     def handle_request(self, listener_name: Any, req: Any, sock: Any, addr: Any) -> None:
         """Serve a request of a connection."""
+        if hasattr(sock, "getpeercert") and is_from_another_node(sock):
+            write_error(sock, 403, "Forbidden", "")
+            raise StopIteration  # gunicorn then closes the connection
         self._idle.discard(sock)
         if hasattr(sock, "cipher"):
             req.scheme = "https"  # gunicorn does not know that the connection has TLS

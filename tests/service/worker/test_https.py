@@ -99,6 +99,21 @@ def test_a_request_without_tls_gets_a_response(files: Files, take: Any) -> None:
         assert receive_all(client).startswith(b"HTTP/1.1 400 Bad Request")
 
 
+@pytest.mark.parametrize(("is_local", "status"), [(True, b"200"), (False, b"403")])
+def test_a_node_is_a_client_only_on_its_own_machine(
+    server: Any, files: Files, monkeypatch: pytest.MonkeyPatch, is_local: bool, status: bytes
+) -> None:
+    """Otherwise a removed node, or the holder of an invitation, could use the whole API."""
+    monkeypatch.setattr("service.worker.https._is_local", lambda _sock: is_local)
+    authority = files.certificate.with_name("authority.pem")
+    certificate = Certificate(files._replace(client_authority=authority), gevent.ssl.SSLContext)
+    context = trusting(authority)
+    context.load_cert_chain(files.certificate, files.key)
+    with secured(server, certificate, context) as client:
+        client.sendall(LAST)
+        assert receive_all(client).split()[1] == status
+
+
 def test_a_client_needs_a_certificate_of_the_authority(files: Files, tmp_path: Path) -> None:
     """If the setting names an authority."""
     own = Own(Application())
