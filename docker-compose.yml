@@ -2,6 +2,10 @@
 # Clients use http://127.0.0.1:8501, 8502 or 8503: any node takes any request. Works with `docker compose` 2 and
 # with docker-compose 1.29, which is why there is no `version:`, no top-level `name:` and no `start_interval:`.
 # The variables that change something are listed in .env.example.
+#
+# `docker inspect` shows every variable. docker/secrets.yml passes the first token and the password of Redis as
+# `secrets:` instead. To use it, create its two files, and add this line to .env:
+#   COMPOSE_FILE=docker-compose.yml:docker/secrets.yml
 
 x-environment: &environment
   KVORUM_INITIAL_CLUSTER: node1=http://node1:8300,node2=http://node2:8300,node3=http://node3:8300
