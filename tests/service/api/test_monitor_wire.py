@@ -3,14 +3,20 @@
 import json
 import logging
 import re
+import shutil
 import socket
+import subprocess
 from typing import Any
 
 import pytest
+from msgspec import structs
+from prometheus_client.parser import text_string_to_metric_families
 
 from service.api.monitoring import FOLLOWERS_MAX, LINES_MAX, as_text
 from service.api.routes import monitor
+from service.api.routes.node import Node
 from service.ipc import protocol
+from service.ipc.report import PeerReport
 
 MONITOR = "/v1/agent/monitor"
 LINES = [
@@ -151,3 +157,24 @@ def test_metrics_for_prometheus(worker: Any) -> None:
     reply = worker.call("GET", "/v1/agent/metrics?format=prometheus")
     assert reply.headers["Content-Type"] == "text/plain; version=0.0.4; charset=utf-8"
     assert b"# TYPE consul_raft_state_leader gauge\nconsul_raft_state_leader 1\n" in reply.body
+
+
+@pytest.mark.parametrize("path", ["/metrics", "/v1/agent/metrics?format=prometheus"])
+def test_metrics_follow_the_rules_of_prometheus(
+    worker: Any, path: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each metric has a help text, a name in lower case and the right type. If promtool is
+    installed, it accepts the text, too.
+    """
+    report = Node.report
+    peer = PeerReport("i2", "n2", "n2:8300", True, 1, 2, "replicate", 0, 1500)
+    more = {"peers": [peer], "numbers": {"raft_disk_entries_total": 3.0}}
+    monkeypatch.setattr(Node, "report", lambda node: structs.replace(report(node), **more))
+    text = worker.call("GET", path).body.decode()
+    assert re.search(r"last_contact_seconds\S* 1.5\n", text)
+    for family in text_string_to_metric_families(text):
+        assert " " in family.documentation
+        assert family.name.islower()
+        assert not family.name.endswith("_total")  # the parser removes this from a counter's name
+    if shutil.which("promtool"):
+        subprocess.run(["promtool", "check", "metrics"], input=text, text=True, check=True)
