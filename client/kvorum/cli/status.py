@@ -66,7 +66,7 @@ def status(address: str | None, token: str | None, output: str) -> None:
         verdict, found = _verdict(client)
     node, warnings = content.get("node") or {}, content.get("warnings") or []
     own = content.get("problems") or []
-    problems = list({one["title"]: one for one in (*found, *own)}.values())
+    problems = list({(one["title"], one["detail"]): one for one in (*found, *own)}.values())
     is_cut_off = any(one["kind"] == "down" and one["node"] == node["leader_name"] for one in own)
     if output == "json":
         click.echo(json.dumps({"verdict": verdict, **content, "problems": problems}, indent=2))
