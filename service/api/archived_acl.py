@@ -14,8 +14,8 @@ from service.archive import acl_records, records
 from service.domain.acl.records import (
     ANONYMOUS_ID,
     ANONYMOUS_SECRET,
+    ARCHIVED_NAME,
     IDENTITY_NAME,
-    NAME,
     POLICIES,
     ROLE_NAME,
     ROLES,
@@ -109,7 +109,7 @@ class AclOfArchive:
         """Add a policy."""
         found = acl_records.policy_of(record)
         what = _named("policy", found.name, record)
-        if not NAME.fullmatch(found.name):
+        if not ARCHIVED_NAME.fullmatch(found.name):
             raise unreadable(f"{what} has an invalid name")
         try:
             read_rules(found.rules)

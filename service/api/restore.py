@@ -9,6 +9,7 @@ restore survives a change of the leader.
 
 import logging
 import os
+import re
 import time
 import uuid
 from collections import Counter
@@ -46,10 +47,18 @@ from service.domain.entries import Row
 from service.domain.levels import needed
 from service.domain.results import decode
 from service.domain.sessions import SessionIdRefused, canonical_id
-from service.errors import BackendError, LevelTooLow, OutcomeUnknown, RequestFailed, RequestRejected
+from service.errors import (
+    BackendError,
+    LevelTooLow,
+    OutcomeUnknown,
+    RequestFailed,
+    RequestRejected,
+    SettingsInvalid,
+)
 from service.ipc import report
 from service.ipc.client import AgentClient
 from service.reloading import Live
+from service.settings import Settings
 from service.store import restored
 from service.store.index_offset import JUMP_INDEX_MAX
 
@@ -124,6 +133,28 @@ class Restoring:
         skipped = ", ".join(f"{count} {name}" for (_, name), count in sorted(parts.skipped.items()))
         log.info("restored an archive with %s; ignored: %s", parts.summary, skipped or "nothing")
         return 200, [(SKIPPED, skipped)] if skipped else [], b""
+
+
+def rehearse(read: Callable[[int], bytes]) -> None:
+    """Check an archive as a restore does, without a node; for ``kvorum snapshot inspect``.
+
+    :param read: returns the next bytes of the archive. Its argument is the maximum number of bytes.
+    :raises ArchiveInvalid: when a node would refuse the archive. The limit for values comes from
+        ``KVORUM_KV_VALUE_BYTES_MAX``, or is the default.
+    :raises SettingsInvalid: when this variable is invalid.
+    """
+    limit = os.environ.get("KVORUM_KV_VALUE_BYTES_MAX") or str(Settings().kv_value_bytes_max)
+    if not re.fullmatch("[0-9]{1,10}", limit):
+        raise SettingsInvalid((f"KVORUM_KV_VALUE_BYTES_MAX: {limit!r} is not a number of bytes",))
+    with Path(os.devnull).open("wb") as nowhere:
+        parts = Parts(nowhere, "", int(limit), keep_secrets=False)
+        index = max(Reader(read).read_all(parts.take).index, parts.last_index)
+    if index > JUMP_INDEX_MAX:
+        raise ArchiveInvalid(_too_high(index))
+
+
+def _too_high(index: int) -> str:
+    return f"the archive contains the index {index}; the limit is {JUMP_INDEX_MAX}"
 
 
 def room(directory: Path) -> int:
@@ -218,6 +249,8 @@ class Parts:
         for record in found:
             if taker := self._takers.get(record.number):
                 taker(record)
+                if state_bin.has_templates(record):
+                    self.skipped[state_bin.ACL_TOKEN, state_bin.TEMPLATES] += 1
                 self.last_index = max(self.last_index, records.highest_index(record))
             else:
                 self.skipped[record.number, state_bin.NAMES[record.number]] += 1
@@ -369,10 +402,7 @@ class _Restore:
         node = report.read(self._backend.status())
         jumps = parts.last_index > node.data_index
         if jumps and parts.last_index > JUMP_INDEX_MAX:
-            raise RequestRefused(
-                _FAILED,
-                f"the archive contains the index {parts.last_index}; the limit is {JUMP_INDEX_MAX}",
-            )
+            raise RequestRefused(_FAILED, _too_high(parts.last_index))
         plain = RestoreCommit(parts.id, parts.count, parts.kv_index, parts.sessions_index, origin)
         commit = structs.replace(
             plain, last_index=parts.last_index, members=[one.name for one in node.members]

@@ -1,6 +1,6 @@
 """Reads ``state.bin``, the main file of an archive. This file contains a header and then the
 records. Each record consists of one byte for the record type, and a map of the record's fields. The
-format is that of Consul 1.8.
+format is that of Consul 1.8. Later versions add fields and record types, which a restore skips.
 
 kvorum stores additional data in new fields of the header, because Consul ignores unknown fields
 there. kvorum does not add new record types, because Consul rejects an archive with an unknown
@@ -15,6 +15,8 @@ from kvorum.archive.msgpack import Unpacker, Value, told
 
 REGISTRATION, KEY, SESSION, TOMBSTONE, AUTOPILOT, INDEX = 0, 2, 3, 5, 9, 16
 ACL_TOKEN, ACL_POLICY, ACL_ROLE = 17, 19, 23
+UNKNOWN = 255
+"""Stands for every record type that has no name here."""
 NAMES = {
     REGISTRATION: "registrations",
     KEY: "keys",
@@ -38,6 +40,13 @@ NAMES = {
     29: "chunks of commands",
     30: "federation states",
     31: "system metadata",
+    32: "virtual addresses",
+    33: "free virtual addresses",
+    35: "peerings",
+    38: "trust bundles of peerings",
+    40: "secrets of peerings",
+    42: "resources",
+    UNKNOWN: "records of unknown types",
 }
 """Consul's record types by their numbers."""
 
@@ -51,6 +60,8 @@ UNSIGNED_MAX = (1 << 64) - 1
 INDEX_MAX = (1 << 63) - 1
 NO_PLACE = "ACL tokens of a login or of the ACL before Consul 1.4"
 """Describes the tokens for which :func:`has_no_place` is true, for messages."""
+TEMPLATES = "lists of templated policies in ACL tokens and roles"
+"""Describes the part that a restore drops if :func:`has_templates` is true, for messages."""
 Fields = dict[bytes, Value]
 
 
@@ -86,7 +97,7 @@ def read(unpacker: Unpacker) -> tuple[Header, Iterator[Record]]:
 
     :returns: the header, and an iterator over the records.
     :raises ArchiveInvalid: when the header is invalid. The iterator raises this error, too, when a
-        record is invalid or has an unknown type.
+        record is invalid.
     """
     header = unpacker.value()
     if not isinstance(header, dict) or b"LastIndex" not in header:
@@ -98,15 +109,29 @@ def read(unpacker: Unpacker) -> tuple[Header, Iterator[Record]]:
 def _records(unpacker: Unpacker) -> Iterator[Record]:
     while (number := unpacker.byte()) is not None:
         position = unpacker.position - 1
-        if number not in NAMES:
-            raise unreadable(f'Unrecognized msg type {number} at byte {position} of "state.bin"')
+        number = number if number in NAMES else UNKNOWN
         fields = unpacker.value()
         if isinstance(fields, dict):
+            if number in RESTORED:
+                _check_scope(fields, position)
             yield Record(number, fields, position)
         elif number in RESTORED:
             raise unreadable(f'the record at byte {position} of "state.bin" is not a map')
         else:
-            yield Record(number, {}, position)  # coordinates are stored as a list
+            yield Record(number, {}, position)  # some types are stored as a list or as bytes
+
+
+def _check_scope(fields: Fields, position: int) -> None:
+    """Refuse a record of a namespace or a partition of Consul Enterprise. kvorum has neither, so
+    keys with equal names would replace each other, and tokens would get access to other keys.
+    """
+    for name in (b"Namespace", b"Partition"):
+        if fields.get(name) not in (None, b"", b"default"):
+            raise unreadable(
+                f'the record at byte {position} of "state.bin" is not in the default'
+                f" {name.decode().lower()}, and kvorum has no others; move the keys with 'consul kv"
+                " export' and 'kvorum kv import'"
+            )
 
 
 class Given:
@@ -173,6 +198,13 @@ class Given:
             f"{name.decode()} is {told(found)}, {problem}, in a record of {what} at byte"
             f' {self._record.position} of "state.bin"'
         )
+
+
+def has_templates(record: Record) -> bool:
+    """Whether a token or a role has templated policies, which newer versions of Consul expand to
+    rules. kvorum restores such a record without these rules.
+    """
+    return record.number in RESTORED_ACL and bool(record.fields.get(b"TemplatedPolicies"))
 
 
 def has_no_place(record: Record) -> bool:

@@ -17,6 +17,8 @@ from kvorum.errors import KvorumError
 GROUP = "kvorum.commands"
 MEMBER_GROUP = "kvorum.member.commands"
 """The group for additional commands of ``kvorum member``."""
+CHECK_GROUP = "kvorum.snapshot.checks"
+"""The group for functions that ``kvorum snapshot inspect`` calls with the ``read`` of a file."""
 OF_SERVER = frozenset({"server", "dev", "data", "tls"})
 """The commands that the server adds."""
 

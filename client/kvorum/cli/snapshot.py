@@ -18,6 +18,7 @@ from kvorum import Client, ClientError
 from kvorum.archive import state_bin
 from kvorum.archive.container import Meta, Reader
 from kvorum.archive.msgpack import Unpacker
+from kvorum.cli import plugins
 from kvorum.cli.commands import Group
 from kvorum.cli.console import (
     columns,
@@ -84,9 +85,23 @@ def save(
 @_archive_argument
 @output_option
 def inspect(*, file: Path, output: str) -> None:
-    """Verify FILE and show what it contains. "-" is standard input. No running node is needed."""
-    with click.open_file(file, "rb") as stream:
-        found = read_archive(stream.read)
+    """Verify FILE and show what it contains. "-" is standard input. No running node is needed.
+
+    The command fails if a restore would refuse FILE. If your cluster allows larger values than the
+    default, set KVORUM_KV_VALUE_BYTES_MAX.
+    """
+    checks = plugins.installed(plugins.CHECK_GROUP).values()
+    with _rewindable(file) as stream:
+        _show(read_archive(stream.read), output)
+        for check in checks:
+            stream.seek(0)
+            with progress("checking the records"):
+                check.load()(stream.read)
+    if not checks:
+        say("a restore has further checks; to run them here, install kvorum-server")
+
+
+def _show(found: "Contents", output: str) -> None:
     meta = found.meta
     about = {
         "id": meta.id,
@@ -101,7 +116,7 @@ def inspect(*, file: Path, output: str) -> None:
         for number in sorted(found.counts)
         if number not in state_bin.RESTORED
     ]
-    passed_over += [state_bin.NO_PLACE] if found.without_place else []
+    passed_over += sorted(found.dropped)
     if output == "json":
         click.echo(
             json.dumps(
@@ -154,14 +169,13 @@ class Contents(NamedTuple):
     """The content of an archive.
 
     :ivar counts: the number of records of each type.
-    :ivar without_place: the number of ACL tokens that kvorum can't restore; see
-        :func:`kvorum.archive.state_bin.has_no_place`.
+    :ivar dropped: descriptions of the parts of the ACL that kvorum can't restore.
     :ivar left_out: a description of the parts of the state that were not saved in the archive.
     """
 
     meta: Meta
     counts: Counter[int]
-    without_place: int
+    dropped: set[str]
     left_out: str
 
 
@@ -172,19 +186,23 @@ def read_archive(read: Callable[[int], bytes], activity: str = "verifying") -> C
     :raises ArchiveInvalid: when the archive is damaged, incomplete or invalid.
     """
     counts: Counter[int] = Counter()
-    without_place, left_out = 0, ""
+    dropped: set[str] = set()
+    left_out = ""
 
     def take(read_state: Callable[[int], bytes]) -> None:
-        nonlocal without_place, left_out
+        nonlocal left_out
         header, found = state_bin.read(Unpacker(read_state))
         left_out = header.left_out
         for record in found:
             counts[record.number] += 1
-            without_place += record.number == state_bin.ACL_TOKEN and state_bin.has_no_place(record)
+            if record.number == state_bin.ACL_TOKEN and state_bin.has_no_place(record):
+                dropped.add(state_bin.NO_PLACE)
+            if state_bin.has_templates(record):
+                dropped.add(state_bin.TEMPLATES)
 
     with progress(activity):
         meta = Reader(read).read_all(take)
-    return Contents(meta, counts, without_place, left_out)
+    return Contents(meta, counts, dropped, left_out)
 
 
 def _without(found: Contents) -> str:

@@ -48,7 +48,8 @@ def policy(id_: str, given: dict[str, Any], acl: Everything) -> Policy:
     old = acl.policies.get(links.check_id(id_, "policy")) if id_ else None
     if id_ and old is None:
         raise RequestRefused(links.FAILED, f"cannot find policy {id_}")
-    links.check_name(name, "Policy")
+    if old is not None and name != old.name:  # a restored policy may keep a name with a slash
+        links.check_name(name, "Policy")
     if any(other.name == name for other in acl.policies.values() if other is not old):
         raise RequestRefused(
             links.FAILED, f"Invalid Policy: A Policy with Name {quote(name)} already exists"

@@ -15,6 +15,8 @@ ANONYMOUS_SECRET = "anonymous"  # noqa: S105 - this secret is public
 MANAGEMENT = "management"
 RESERVED_PREFIX = "00000000-0000-0000-0000-0000000000"
 NAME = re.compile(r"[A-Za-z0-9_-]{1,128}")
+ARCHIVED_NAME = re.compile(r"(?=.{1,128}\Z)[A-Za-z0-9_-]+(/[A-Za-z0-9_-]*)?")
+"""The name of a policy in an archive. Newer versions of Consul allow one slash."""
 ROLE_NAME = re.compile(r"[A-Za-z0-9_-]{1,256}")
 IDENTITY_NAME = re.compile(r"[a-z0-9]([a-z0-9_-]{0,254}[a-z0-9])?")
 _ALL = ("agent", "event", "key", "node", "query", "service", "session")

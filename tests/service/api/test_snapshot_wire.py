@@ -158,7 +158,7 @@ SESSION = Session(
         (b"garbage", "failed to decompress snapshot: unexpected EOF"),
         (REAL.read_bytes()[:-100], "unexpected EOF"),
         (REAL.read_bytes() + b"more", "gzip: "),
-        (archive(b"\x7f\x80"), "Unrecognized msg type 127"),
+        (archive(b"\x7f\x81"), "is cut off"),
         (archive(records.pack_key(Row(b"", b"", 0, 0, None, 1, 1))), "has no name"),
         (
             archive(records.pack_key(Row(b"big", b"x" * (512 * 1024 + 1), 0, 0, None, 1, 1))),

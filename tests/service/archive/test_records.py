@@ -149,7 +149,7 @@ def test_checks_of_services() -> None:
         (b"", "cut off"),
         (msgpack.integer(3), "does not begin with the header of a Consul"),
         (msgpack.mapping([]), "does not begin with the header of a Consul"),
-        (records.pack_header(1) + b"\x7f\x80", "Unrecognized msg type 127 at byte 12"),
+        (records.pack_header(1) + b"\x7f", "is cut off"),
         (records.pack_header(1) + b"\x02\x01", "the record at byte 12"),
     ],
 )
