@@ -131,7 +131,7 @@ def _scalar(items: list[Item], resource: str) -> list[Rule]:
             )
         policy = _text(value, f"root.{resource}")
     rule = Rule(resource, "", is_prefix=False, policy=policy)
-    if resource in FOLLOW_OPERATOR:
+    if policy and resource in FOLLOW_OPERATOR:
         _check(rule)
     return [rule] if policy else []
 

@@ -18,10 +18,10 @@ import redis
 
 from service import cache as module
 from service.agent.cache_writer import CacheWriter
-from service.cache import CacheUnavailable, Entry, Link, Links, space_of
+from service.cache import CacheUnavailable, Entry, Link, Links
 from service.domain.commands import KvDelete, KvPut, encode, stamp
 from service.store.changes import Changes
-from tests.service.caching import SECRET, SPACE, fill_by_writes, share_secret
+from tests.service.caching import SPACE, fill_by_writes, share_secret
 
 pytestmark = [
     pytest.mark.processes,
