@@ -14,12 +14,17 @@ import logging
 import os
 import stat
 import sys
+import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from datetime import UTC, datetime
 from select import PIPE_BUF, POLLOUT, poll  # gevent later replaces the module's function
 from typing import TextIO
 
+LINES_A_SECOND_MAX = 10
+LINE_CHARACTERS_MAX = 500
+ALWAYS = {"always": True}
+"""As ``extra`` of a line: no budget applies to it."""
 _LEVELS = {
     "debug": logging.DEBUG,
     "info": logging.INFO,
@@ -121,6 +126,38 @@ class DroppingHandler(logging.Handler):
             os.close(self._fd)
             self._fd, self._is_own = -1, False
         super().close()
+
+
+class Budget(logging.Filter):
+    """A filter for a logger whose lines a client can cause at will. It passes
+    :data:`LINES_A_SECOND_MAX` lines of each logger and level in a second, and shortens long lines. The next
+    line of that kind says how many were left out. Debug lines have no limit.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.used: dict[tuple[str, int], tuple[int, int]] = {}  # a second, and its lines
+
+    def filter(self, record: logging.LogRecord) -> bool:
+        """Whether a line is logged."""
+        if record.levelno <= logging.DEBUG or hasattr(record, "always"):
+            return True
+        now, kind = int(time.monotonic()), (record.name, record.levelno)
+        second, lines = self.used.get(kind, (now, 0))
+        self.used[kind] = now, lines + 1 if second == now else 1
+        if second == now and lines >= LINES_A_SECOND_MAX:
+            return False
+        text = whole = record.getMessage()
+        if len(text) > LINE_CHARACTERS_MAX:  # the end often names the client or the reason
+            text = f"{text[: LINE_CHARACTERS_MAX // 2]}...{text[-LINE_CHARACTERS_MAX // 2 :]}"
+        if lines > LINES_A_SECOND_MAX:
+            text += f" ({lines - LINES_A_SECOND_MAX} earlier lines of this kind were not logged)"
+        if text is not whole:
+            record.msg, record.args = text, None
+        return True
+
+
+BUDGET = Budget()
 
 
 class Listener(logging.Handler):

@@ -6,6 +6,7 @@ events, or start processes.
 """
 
 import gc
+import sys
 from collections import Counter
 
 import pytest
@@ -64,3 +65,10 @@ def pytest_collection_finish() -> None:
     """
     gc.collect()
     gc.freeze()
+
+
+@pytest.fixture(autouse=True)
+def _whole_log_budget() -> None:
+    """Earlier tests must not use up the lines that a test expects in the log."""
+    if logs := sys.modules.get("service.logs"):
+        logs.BUDGET.used.clear()

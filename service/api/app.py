@@ -66,6 +66,7 @@ from service.errors import BackendError
 from service.ipc.client import AgentClient
 from service.ipc.protocol import Configured, NodeState
 from service.ipc.report import read
+from service.logs import BUDGET
 from service.reloading import Live
 from service.settings import Settings
 from service.store.reader import Reader
@@ -75,6 +76,7 @@ if TYPE_CHECKING:
     from service.api.cache import Cache
 
 log = logging.getLogger(__name__)
+log.addFilter(BUDGET)
 
 EXTENSION = "kvorum"
 

@@ -5,7 +5,6 @@ permission. kvorum adds a header with the reason. The bodies of Consul's routes 
 """
 
 import logging
-import time
 from collections.abc import Mapping
 from typing import Any
 
@@ -18,12 +17,13 @@ from service.api.http import Answer
 from service.api.responses import json
 from service.api.routes.cluster import PROBLEM
 from service.ipc import membership
+from service.logs import ALWAYS, BUDGET
 
 log = logging.getLogger(__name__)
+log.addFilter(BUDGET)
 
 REASON = "X-Kvorum-Denied"
 MISSING, UNKNOWN, INSUFFICIENT = "missing-token", "unknown-token", "insufficient-permission"
-LINES_A_SECOND_MAX = 10
 REFUSALS = frozenset({FORBIDDEN, 409})
 """The statuses that can mean a missing permission. A refused transaction has status 409."""
 
@@ -45,8 +45,6 @@ class Audit:
 
     def __init__(self, permissions: Permissions) -> None:
         self.permissions = permissions
-        self._second = 0
-        self._lines = 0
 
     def complete(
         self, environ: Mapping[str, Any], method: str, path: str, answer: Answer
@@ -59,7 +57,9 @@ class Audit:
         if answer[0] < 300 and (
             path == _SNAPSHOT or (method not in READ_METHODS and path.startswith(_CHANGES))
         ):
-            log.info("carried out %s %s for %s", method, path, self._client(environ))
+            log.info(
+                "carried out %s %.500s for %s", method, path, self._client(environ), extra=ALWAYS
+            )
         return answer
 
     def _refused(
@@ -72,26 +72,13 @@ class Audit:
             reason = INSUFFICIENT if secret_of(environ) else MISSING
         else:
             return answer
-        self._log_refusal(method, path, reason, environ)
+        log.info("refused %s %s for %s: %s", method, path, self._client(environ), reason)
         headers = [*headers, (REASON, reason)]
         if path.startswith(_OWN):
             _, problem = membership.problem(membership.DENIED, _DETAILS[reason])
             headers = [PROBLEM, *(one for one in headers if one[0] != "Content-Type")]
             body = json(problem)
         return status, headers, body
-
-    def _log_refusal(self, method: str, path: str, reason: str, environ: Mapping[str, Any]) -> None:
-        now = int(time.monotonic())
-        if now != self._second:
-            if self._lines > LINES_A_SECOND_MAX:
-                log.info(
-                    "%d more requests were refused, but not logged",
-                    self._lines - LINES_A_SECOND_MAX,
-                )
-            self._second, self._lines = now, 0
-        self._lines += 1
-        if self._lines <= LINES_A_SECOND_MAX:
-            log.info("refused %s %s for %s: %s", method, path, self._client(environ), reason)
 
     def _client(self, environ: Mapping[str, Any]) -> str:
         """Describe a client by its address and the accessor id of its token."""

@@ -38,6 +38,7 @@ from service.domain.keys import Prefixes
 from service.errors import BackendError, StateUnreadable
 from service.ipc.client import AgentClient
 from service.ipc.protocol import Changed, NodeState
+from service.logs import BUDGET
 from service.open_files import connections_that_fit
 from service.reloading import Live
 from service.store import acl_rows
@@ -45,6 +46,7 @@ from service.store.changes import REPLACED
 from service.store.reader import Reader
 
 log = logging.getLogger(__name__)
+log.addFilter(BUDGET)
 
 JITTER_FRACTION = 1 / 16
 UNWATCH_SECONDS = 10.0

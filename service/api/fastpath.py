@@ -201,7 +201,7 @@ class FastPath:
 
     @staticmethod
     def is_essential(head: bytes) -> bool:
-        """Whether the web server must serve a request at every limit. Health checks, metrics and
+        """Whether the web server should serve a request even at a limit. Health checks, metrics and
         deletes are essential. So are renewals of sessions, because a client would lose its locks.
         """
         return _ESSENTIAL.match(head) is not None

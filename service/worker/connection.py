@@ -31,6 +31,7 @@ from typing import Any
 
 import gevent
 
+from service.logs import BUDGET
 from service.worker import parser
 from service.worker.body import NO_ROOM, PIECE_BYTES, Body, BodyBroken, Decoder, NoRoom, decoder
 from service.worker.buffers import COPIES, HOLD_FILE
@@ -41,6 +42,7 @@ from service.worker.shared import Service
 from service.worker.short_path import SHORT_BYTES, ShortPathChannel
 
 log = logging.getLogger(__name__)
+log.addFilter(BUDGET)
 
 WHOLE_BODY_BYTES_MAX = 64 * 1024
 """The largest body that is read completely before the application is called. The application

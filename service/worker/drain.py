@@ -25,6 +25,7 @@ import logging
 import socket
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -163,7 +164,8 @@ class Listener(StreamServer):
                 self._came = False
                 self._do_read()  # type: ignore[attr-defined]  # the listener's watcher calls this method; gevent's type stubs lack it
             if filtered and self.shared:
-                self.socket.setsockopt(socket.SOL_SOCKET, _SO_DETACH_FILTER, 0)
+                with suppress(FileNotFoundError):  # another worker has already removed the filter
+                    self.socket.setsockopt(socket.SOL_SOCKET, _SO_DETACH_FILTER, 0)
         super().close()
 
 

@@ -37,7 +37,7 @@ class Service:
         self.take = getattr(self.application, "take", None)
 
     def is_essential(self, head: bytes) -> bool:
-        """Whether a request must be served at every limit. The application decides this with its
+        """Whether a request should be served even at a limit. The application decides this with its
         method ``is_essential(head)``, if it has one.
         """
         decide = getattr(self.application, "is_essential", None)

@@ -7,7 +7,7 @@ down a worker that has enough time.
 
 import logging
 import time
-from collections import defaultdict
+from collections import Counter, defaultdict
 from http import HTTPStatus
 from typing import Any
 
@@ -28,6 +28,12 @@ PAUSE_SECONDS = 1.0
 """The pause between two checks of the event loop."""
 ACTIVE_SECONDS = 5.0
 """A client counts as active for this time after a request."""
+ESSENTIAL_BYTES_MAX = 64 * 1024
+ESSENTIAL_BYTES_MIN = 256
+"""While a client is refused, its essential requests are served until their heads have
+:data:`ESSENTIAL_BYTES_MAX` together. Each head counts as at least this size. Each HTTP method has
+its own budget, so that a flood of deletes does not stop renewals or health checks.
+"""
 _SHORTEST_TIMER_SECONDS = 0.001
 
 
@@ -95,10 +101,20 @@ class Shares:
         would keep the worker busy with refusals.
         """
         over = Event()
+        used: Counter[bytes] = Counter()
+
+        def is_spared(head: bytes) -> bool:
+            if not self._service.is_essential(head):
+                return False
+            method, size = head[: head.find(b" ")], max(len(head), ESSENTIAL_BYTES_MIN)
+            if used[method] + size > ESSENTIAL_BYTES_MAX:
+                return False
+            used[method] += size
+            return True
 
         def admit(head: bytes) -> None:
             self._note(head)
-            if client_of(gevent.getcurrent()) == client and not self._service.is_essential(head):
+            if client_of(gevent.getcurrent()) == client and not is_spared(head):
                 over.wait()
                 raise Refused(HTTPStatus.TOO_MANY_REQUESTS, "the client uses too much time")
 

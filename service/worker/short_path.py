@@ -24,12 +24,14 @@ from typing import Any, Protocol
 
 from gevent import getcurrent
 
+from service.logs import BUDGET
 from service.worker.buffers import COPIES, SMALL_BYTES
 from service.worker.channel import ANSWERING, HEAD_BYTES, IDLE, Channel
 from service.worker.response import FAILED, Complete
 from service.worker.shared import Service
 
 log = logging.getLogger(__name__)
+log.addFilter(BUDGET)
 
 PENDING = object()
 SHORT_BYTES = SMALL_BYTES // COPIES

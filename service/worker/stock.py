@@ -12,6 +12,7 @@ import gunicorn.http.message
 import gunicorn.http.wsgi
 import gunicorn.util
 
+from service.logs import BUDGET
 from service.worker.drain import DrainingWorker
 from service.worker.https import is_from_another_node
 from service.worker.parser import FIELDS_BYTES_MAX, TARGET_LINE_BYTES_MAX
@@ -31,6 +32,7 @@ class StockWorker(DrainingWorker):
         _announce_last_answers(self)
         relax_parser()
         gunicorn.util.write_error = write_error
+        logging.getLogger("gunicorn.error").addFilter(BUDGET)
         super().init_process()
 
     def handle(self, listener: Any, client: Any, addr: Any) -> None:

@@ -87,6 +87,17 @@ def test_a_listener_that_others_share_lets_newcomers_in_again(listener: Any) -> 
             pass
 
 
+def test_two_workers_stop_at_the_same_time(listener: Any) -> None:
+    """Both set the filter of their common socket, and the second one finds it already removed."""
+    sockets = [listener, gevent.socket.socket(fileno=listener.dup().detach())]
+    servers = [Listener(one, handle=print, spawn=gevent.pool.Pool(1)) for one in sockets]
+    for server in servers:
+        server.start()
+        server.shared = True
+    gevent.joinall([gevent.spawn(server.close) for server in servers], raise_error=True)
+    assert all(server.closed for server in servers)
+
+
 def test_a_system_without_filters(listener: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """Where the kernel takes no filter, the listener closes all the same."""
     monkeypatch.setattr("service.worker.drain._SO_ATTACH_FILTER", 9999)

@@ -5,6 +5,7 @@ connections end.
 import contextlib
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import gevent
@@ -167,6 +168,17 @@ def test_a_long_cookie_is_accepted(server: Any) -> None:
     cookie = b"Cookie: " + b"c" * 65_536 + b"\r\n"
     assert statuses(exchange(server(Application()), [HEAD + cookie + b"\r\n"])) == [200]
     assert statuses(exchange(server(Application()), [HEAD + cookie * 2 + b"\r\n"])) == [431]
+
+
+def test_invalid_requests_can_not_fill_the_log(
+    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Only ten invalid requests are logged in a second."""
+    caplog.set_level("INFO")
+    monkeypatch.setattr("service.logs.time", SimpleNamespace(monotonic=lambda: 1.0))
+    for _ in range(25):
+        exchange(Own(Application()), [b"GARBAGE\r\n\r\n"])
+    assert caplog.text.count("rejected a request") == 10
 
 
 def test_a_refusal_reaches_a_client_that_goes_on_sending() -> None:

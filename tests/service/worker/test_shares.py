@@ -15,6 +15,7 @@ from service.worker.shared import Service
 
 READ, HEALTH = b"GET /v1/kv/a HTTP/1.1", b"GET /readyz HTTP/1.1"
 DELETE, RENEW = b"DELETE /v1/kv/a HTTP/1.1", b"PUT /v1/session/renew/a HTTP/1.1"
+LONG_DELETE = b"DELETE /v1/kv/a?token=" + b"x" * 40_000
 TURNS = 40
 
 
@@ -30,8 +31,22 @@ TURNS = 40
             [*(("a", head, 0.1) for head in (READ, HEALTH, DELETE, RENEW)), ("b", READ, 0.001)],
             {("a", READ)},
         ),
+        (
+            [*[("a", LONG_DELETE, 0.1)] * 2, ("a", RENEW, 0), ("b", READ, 0.001)],
+            {("a", LONG_DELETE)},
+        ),
+        ([*[("a", DELETE, 0.001)] * 260, ("a", HEALTH, 0), ("b", READ, 0.001)], {("a", DELETE)}),
     ],
-    ids=["greedy", "alone", "alone with health checks", "enough time", "equal", "essential"],
+    ids=[
+        "greedy",
+        "alone",
+        "alone with health checks",
+        "enough time",
+        "equal",
+        "essential",
+        "long deletes",
+        "many deletes",
+    ],
 )
 def test_refused_requests(
     monkeypatch: pytest.MonkeyPatch,
@@ -73,6 +88,8 @@ def test_refused_requests(
             greenlet(serve).switch(*request)
     sharing.throw()
     assert set(refused) == expected
-    assert all(count <= TURNS / 2 for count in refused.values())
+    assert all(
+        count <= TURNS / 2 * (4 if head == DELETE else 1) for (_, head), count in refused.items()
+    )
     assert over.wait.call_count == refused.total()
     assert over.set.called == bool(expected)
