@@ -13,7 +13,7 @@ from typing import Any
 
 import gunicorn.glogging
 
-from service.lifetime import die_with_parent
+from service.lifetime import MEMORY_ADVICE, die_with_parent
 from service.logs import make_handler
 from service.open_files import connections_that_fit
 from service.reloading import WORKER_VARIABLE
@@ -66,6 +66,11 @@ class NoAccessLog(gunicorn.glogging.Logger):  # type: ignore[misc]  # gunicorn h
     def access_log_enabled(self) -> bool:
         """Always False, so that gunicorn creates no log records for requests."""
         return False
+
+    def error(self, msg: str, *args: Any, **kwargs: Any) -> None:
+        """Log an error. Add advice to gunicorn's line about a killed worker."""
+        advised = f"{msg} {MEMORY_ADVICE}" if "out of memory" in str(msg) else msg
+        super().error(advised, *args, **kwargs)
 
 
 logger_class = NoAccessLog

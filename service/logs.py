@@ -130,8 +130,8 @@ class DroppingHandler(logging.Handler):
 
 class Budget(logging.Filter):
     """A filter for a logger whose lines a client can cause at will. It passes
-    :data:`LINES_A_SECOND_MAX` lines of each logger and level in a second, and shortens long lines. The next
-    line of that kind says how many were left out. Debug lines have no limit.
+    :data:`LINES_A_SECOND_MAX` lines of each logger and level in a second, and shortens long
+    lines. The next line of that kind says how many were left out. Debug lines have no limit.
     """
 
     def __init__(self) -> None:

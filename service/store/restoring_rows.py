@@ -1,8 +1,8 @@
 """Stores the parts of an archive in separate tables during a restore, and then replaces the state
 with these parts.
 
-A single SQL statement copies all keys into the table of keys. So the amount of memory for a restore
-does not depend on the number of keys.
+The keys are copied into the table of keys in pieces, because SQLite keeps all rows of such a
+statement in memory. So the amount of memory for a restore does not depend on the size of the state.
 """
 
 from collections.abc import Sequence
@@ -15,12 +15,14 @@ from service.store import restored, session_rows
 from service.store.schema import to_signed
 
 ROWS_MAX = 128
+MOVED_BYTES = 1024 * 1024
 _COLUMNS = "key, flags, lock_index, session, create_index, modify_index, value"
 _MOVE = f"""
     INSERT INTO kv ({_COLUMNS})
     SELECT key, flags, lock_index, session, min(create_index, ?1), min(modify_index, ?1), value
-    FROM restoring_kv ORDER BY key
+    FROM restoring_kv WHERE key BETWEEN ?2 AND ?3 ORDER BY key
 """  # noqa: S608  # no user input
+_SIZES = "SELECT key, length(key) + length(value) + 100 FROM restoring_kv ORDER BY key"
 _RELEASE_LOST = """
     UPDATE kv SET session = NULL
     WHERE session IS NOT NULL AND lower(session) NOT IN (SELECT id FROM sessions)
@@ -99,7 +101,7 @@ def take_place(
         connection,
         {name for (name,) in connection.execute("SELECT DISTINCT name FROM restoring_records")},
     )
-    connection.execute(_MOVE, (now.index,))
+    _move(connection, now.index)
     for name, body in connection.execute(
         "SELECT name, body FROM restoring_records ORDER BY position"
     ):
@@ -107,6 +109,18 @@ def take_place(
     connection.execute(_RELEASE_LOST)
     session_rows.set_table_index(connection, min(sessions_index, now.index))
     connection.execute("UPDATE meta SET kv_index = ? WHERE id = 1", (min(kv_index, now.index),))
+
+
+def _move(connection: Connection, index: int) -> None:
+    """Copy the stored keys into the table of keys, about :data:`MOVED_BYTES` at a time."""
+    first, total = None, 0
+    for key, size in connection.execute(_SIZES):
+        first, total = key if first is None else first, total + size
+        if total >= MOVED_BYTES:
+            connection.execute(_MOVE, (index, first, key))
+            first, total = None, 0
+    if first is not None:
+        connection.execute(_MOVE, (index, first, key))
 
 
 @cache

@@ -8,7 +8,7 @@ import subprocess
 from collections.abc import Mapping, Sequence
 from typing import IO
 
-from service.lifetime import die_with_parent
+from service.lifetime import MEMORY_ADVICE, die_with_parent
 
 
 class Child:
@@ -92,6 +92,11 @@ def reap_strangers(children: Sequence[Child]) -> None:
         if found is None or found.si_pid in own:
             return
         os.waitpid(found.si_pid, os.WNOHANG)
+
+
+def advice(code: int) -> str:
+    """Return the advice for an unexpected end of a process, with a leading space, or nothing."""
+    return f" {MEMORY_ADVICE}" if code == -signal.SIGKILL else ""
 
 
 def describe_end(code: int) -> str:

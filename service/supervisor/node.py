@@ -38,7 +38,7 @@ from service import logs, open_files
 from service.reloading import REPORT_VARIABLE, Live, Sources
 from service.settings import Settings, to_environ
 from service.settings.sources import PREFIX
-from service.supervisor.child import Child, describe_end, reap_strangers
+from service.supervisor.child import Child, advice, describe_end, reap_strangers
 from service.supervisor.listening import accepts, require_free
 from service.supervisor.told import Told
 
@@ -208,11 +208,17 @@ class Supervisor:
             return _End(CLEAN)
         reap_strangers(self._children)
         if self._agent is not None and (code := self._agent.ended()) is not None:
-            _log.error("the agent ended unexpectedly with %s; the node stops", describe_end(code))
+            _log.error(
+                "the agent ended unexpectedly with %s; the node stops%s",
+                describe_end(code),
+                advice(code),
+            )
             return _End(code if code in AGENT_OWN_CODES else AGENT_ENDED)
         if self._web is not None and (code := self._web.ended()) is not None:
             _log.error(
-                "the web server ended unexpectedly with %s; the node stops", describe_end(code)
+                "the web server ended unexpectedly with %s; the node stops%s",
+                describe_end(code),
+                advice(code),
             )
             return _End(WEB_ENDED)
         return None

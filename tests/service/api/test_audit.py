@@ -89,7 +89,7 @@ def test_refusals_can_not_fill_the_log(
         monkeypatch.setattr("service.logs.time", SimpleNamespace(monotonic=second.__float__))
         for _ in range(25):
             assert acl.call("GET", "/v1/kv/" + "k" * 7_000, token="").status == 403
-        acl.token('operator = "read"')
+        acl.token('operator = "read"', f"p{second:.0f}")
     assert caplog.text.count("refused GET /v1/kv/kkk") == caplog.text.count("missing-token") == 20
     assert caplog.text.count("carried out") == 4
     assert "15 earlier lines" in caplog.text

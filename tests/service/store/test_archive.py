@@ -4,6 +4,7 @@ does not belong together changes nothing.
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
@@ -301,3 +302,20 @@ def test_a_snapshot_carries_what_is_laid_aside(make_node: Callable[[str], Node])
         assert node.apply(PARTS[1], COMMIT) == [True, True]
     assert one.machine.digest() == two.machine.digest()
     assert len(two.reader.list(b"").rows) == 4
+
+
+def test_a_restore_needs_little_memory(node: Node) -> None:
+    """The last command moves 48 MB of values, but the process does not grow by half of that."""
+
+    def peak_kib() -> int:
+        return int(Path("/proc/self/status").read_text().split("VmHWM:")[1].split()[0])
+
+    node.apply(RestoreBegin(ONE))
+    for part in range(120):
+        rows = [Row(b"%03d/%d" % (part, n), bytes(100_000), 0, 0, None, 1, 1) for n in range(4)]
+        node.apply(RestorePart(ONE, part, rows, []))
+    Path("/proc/self/clear_refs").write_text("5")  # resets the peak; see proc(5)
+    before = peak_kib()
+    assert node.apply(RestoreCommit(ONE, 120, 1, 1)) == [True]
+    assert peak_kib() - before < 24_000
+    assert len(node.reader.keys(b"").keys) == 480

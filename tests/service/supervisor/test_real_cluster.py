@@ -163,7 +163,7 @@ def test_status_names_leader_and_peers(cluster: Cluster) -> None:
 
 
 def test_an_agent_or_a_web_server_that_dies_takes_the_node_down(
-    cluster: Cluster, wait_for: Wait, alive: Alive
+    cluster: Cluster, wait_for: Wait, alive: Alive, tmp_path: Path
 ) -> None:
     """A killed agent ends all of its node, while a killed worker is replaced and the node serves
     on.
@@ -172,6 +172,7 @@ def test_an_agent_or_a_web_server_that_dies_takes_the_node_down(
     os.kill(worker, signal.SIGKILL)
     wait_for(lambda: not alive(worker), "the worker's end")
     wait_for(lambda: cluster.run(0, "healthcheck", "--ready")[0] == 0, "the worker's successor")
+    assert "docs/operations.md#memory" in (tmp_path / "cluster/n1/node.log").read_text()
     os.kill(cluster.nodes[1]["pids"]["agent"], signal.SIGKILL)
     for pid in cluster.pids(1):
         wait_for(lambda pid=pid: not alive(pid), f"the end of {pid}")

@@ -33,6 +33,7 @@ from typing import NamedTuple, Self
 import gevent
 
 from service.logs import BUDGET
+from service.worker import connection
 from service.worker.response import refusal
 from tests.service.worker.cases import Case, make_case
 from tests.service.worker.growth import LOOKS, Look, grown, look
@@ -80,14 +81,14 @@ class Noted(logging.Handler):
 
     def __enter__(self) -> Self:
         self._logger.addHandler(self)
-        self._logger.removeFilter(BUDGET)
+        connection.log.removeFilter(BUDGET)
         self._logger.setLevel(logging.INFO)
         self._logger.propagate = False
         return self
 
     def __exit__(self, *_: object) -> None:
         self._logger.removeHandler(self)
-        self._logger.addFilter(BUDGET)
+        connection.log.addFilter(BUDGET)
         level, self._logger.propagate = self._before
         self._logger.setLevel(level)
 
