@@ -206,7 +206,8 @@ def test_who_waits_is_told(acl: Acl) -> None:
         assert [(one.result().status_code, one.result().text) for one in by_rules] == [
             (403, "Permission denied")
         ] * 2
-        assert acl.ask(leader, "PUT", "kv/app/no/b", b"v").text == "true"
+        for key in ("app/no/b", "app/a"):  # only the change of the permitted key ends the wait
+            assert acl.ask(leader, "PUT", f"kv/{key}", b"new").text == "true"
         assert [[entry["Key"] for entry in one.result().json()] for one in listed] == [
             ["app/a"]
         ] * 2
