@@ -7,6 +7,7 @@ its log.
 """
 
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import ExitStack, contextmanager
 from itertools import chain
 from pathlib import Path
 from typing import Any, TypeVar
@@ -16,8 +17,10 @@ import gevent
 from gevent.lock import BoundedSemaphore
 from gevent.threadpool import ThreadPool
 
+from service.api.errors import RequestRefused
 from service.api.responses import pretty
 from service.errors import RequestRejected
+from service.worker.body import NO_ROOM
 from service.worker.shared import client_of
 from service.worker.spool import Spool
 
@@ -28,20 +31,43 @@ Page = TypeVar("Page")
 Read = TypeVar("Read")
 
 
-class Threads:
-    """The threads for long reads. Their number limits the memory for such reads. One client never
-    gets all of them, so its reads can't delay those of another client for long.
+class Turns:
+    """Limits how many requests of a kind are in progress, and so the memory for their results. One
+    client never gets all turns, so its requests can't delay those of another client for long.
+
+    :param total: the number of turns.
+    :param each: the number of turns that one client can have.
     """
+
+    def __init__(self, total: int, each: int) -> None:
+        self._all, self._each = BoundedSemaphore(total), each
+        self._clients: WeakValueDictionary[str, BoundedSemaphore] = WeakValueDictionary()
+
+    @contextmanager
+    def take(self, seconds: float | None = None) -> Iterator[None]:
+        """Wait for a turn.
+
+        :raises RequestRefused: when there was no turn within ``seconds``.
+        """
+        own = self._clients.setdefault(client_of(gevent.getcurrent()), BoundedSemaphore(self._each))
+        with ExitStack() as taken:
+            for turns in (own, self._all):
+                if not turns.acquire(timeout=seconds):
+                    raise RequestRefused(429, NO_ROOM, (("Retry-After", "1"),))
+                taken.callback(turns.release)
+            yield
+
+
+class Threads:
+    """The threads for long reads."""
 
     def __init__(self) -> None:
         self._pool = ThreadPool(THREADS)
-        self._turns: WeakValueDictionary[str, BoundedSemaphore] = WeakValueDictionary()
+        self._turns = Turns(THREADS, THREADS - 1)
 
     def apply(self, read: Callable[..., Read], arguments: tuple[Any, ...]) -> Read:
         """Call a function in a thread, and wait for its result."""
-        client = client_of(gevent.getcurrent())
-        turns = self._turns.setdefault(client, BoundedSemaphore(THREADS - 1))
-        with turns:
+        with self._turns.take():
             result: Read = self._pool.apply(read, arguments)
         return result
 
@@ -56,7 +82,14 @@ def array(
     :param indent: whether the request has ``?pretty``.
     :raises RequestRejected: when the file can't be written.
     """
-    pieces = _joined(map(encode, pages), indent)
+    return gather(_joined(map(encode, pages), indent), directory) or None
+
+
+def gather(pieces: Iterator[bytes], directory: Path) -> bytes | Spool:
+    """Join pieces: in memory if the result is short, and otherwise in a file in ``directory``.
+
+    :raises RequestRejected: when the file can't be written.
+    """
     first: list[bytes] = []
     size = 0
     for piece in pieces:
@@ -64,7 +97,7 @@ def array(
         size += len(piece)
         if size > IN_MEMORY_BYTES_MAX:
             return _spooled(chain(first, pieces), directory)
-    return b"".join(first) or None
+    return b"".join(first)
 
 
 def _joined(arrays: Iterable[bytes], indent: bool) -> Iterator[bytes]:
@@ -84,7 +117,7 @@ def _spooled(pieces: Iterable[bytes], directory: Path) -> Spool:
             spool.write(piece)
     except OSError as error:
         raise RequestRejected(
-            f"a listing of more than {IN_MEMORY_BYTES_MAX} bytes needs a file in {directory}, which"
-            f" can't be written: {error.strerror}; /v1/scan lists keys without a file"
+            f"a response of more than {IN_MEMORY_BYTES_MAX} bytes needs a file in {directory},"
+            f" which can't be written: {error.strerror}; /v1/scan lists keys without a file"
         ) from error
     return spool

@@ -7,8 +7,10 @@ other read.
 A read that the token does not permit is dropped before the transaction is evaluated or proposed.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from functools import partial
+from itertools import chain
 from sqlite3 import Connection
 from typing import NamedTuple
 
@@ -21,7 +23,8 @@ from service.api.acl.resolver import DENIED
 from service.api.conditions import INDEX
 from service.api.consistency import ASKED, contact, effective, evaluate
 from service.api.errors import RequestRefused, backend_failure
-from service.api.http import Answer, Environ, Headers
+from service.api.http import Environ, Headers, LongAnswer
+from service.api.listings import Turns, gather
 from service.api.params import Params
 from service.api.responses import FILTERED, JSON, each_entry, pretty, text
 from service.domain import levels, txn
@@ -33,11 +36,14 @@ from service.domain.quoting import quote_key
 from service.domain.results import decode_txn
 from service.domain.txn import GETTING, only_reads
 from service.errors import BackendError
-from service.ipc.client import AgentClient
+from service.ipc.client import REQUEST_SECONDS_MAX, AgentClient
 from service.reloading import Live
+from service.store import scans
 from service.store.txn_reads import Moment
+from service.worker.spool import Spool
 
 METHODS = ("OPTIONS", "PUT")
+FEW_VALUES = 2
 _DONE, _CONFLICT = 200, 409
 _NANOSECONDS_A_MILLISECOND = 1_000_000
 _READING = frozenset({"check-index", "check-session"})
@@ -67,8 +73,9 @@ class Transactions:
         self._backend = backend
         self._access = access
         self._live = live
+        self._few_values, self._many_values = Turns(16, 8), Turns(2, 1)
 
-    def put(self, environ: Environ) -> Answer:
+    def put(self, environ: Environ) -> LongAnswer:
         """PUT: carry out a transaction, and return the results of all operations. If any operation
         fails, return only the failures.
         """
@@ -86,20 +93,29 @@ class Transactions:
             _check_values(operations, settings.kv_value_bytes_max)
             if only_reads(operations):
                 return self._read(operations, environ)
-            return self._write(operations, environ)
+            with self._turn(operations):
+                return self._write(operations, environ)
         except RequestRefused as refused:
             return refused.answer("PUT")
         except BackendError as error:
             return backend_failure(error, "PUT")
 
-    def _write(self, operations: list[TxnOperation], environ: Environ) -> Answer:
+    def _turn(self, operations: list[TxnOperation]) -> AbstractContextManager[None]:
+        """Limit the writes that return values. An agent keeps all results of a batch in memory."""
+        verbs = [operation.verb for operation in operations if operation.verb in GETTING]
+        if not verbs:
+            return nullcontext()
+        many = len(verbs) > FEW_VALUES or "get-tree" in verbs
+        return (self._many_values if many else self._few_values).take(REQUEST_SECONDS_MAX)
+
+    def _write(self, operations: list[TxnOperation], environ: Environ) -> LongAnswer:
         params = parameters.parse_for_write(environ["QUERY_STRING"])
         self._access.check_datacenter(params)
 
-        def write(who: Authorizer, seen_index: int | None) -> Answer:
+        def write(who: Authorizer, seen_index: int | None) -> LongAnswer:
             # With seen_index, carry_out has already checked these permissions.
             if seen_index is None and (objections := _objections(who, operations)):
-                return _answer(_CONFLICT, _failures(objections), params, [])
+                return _answer(_CONFLICT, _object(_failures(objections)), params, [])
             requested = Txn(operations, parameters.origin(environ, who.accessor))
             narrowed = _narrow(who, operations)
             # The positions are stored with the result, because a repeated request gets the failures
@@ -112,8 +128,10 @@ class Transactions:
             headers = [(INDEX, str(result.index)), *done.headers, *narrowed.headers]
             if result.failures:
                 positions = msgspec.msgpack.decode(done.memo) if done.memo else None
-                return _answer(_CONFLICT, _failures(result.failures, positions), params, headers)
-            return _answer(_DONE, _results(_seen(who, operations, result.rows)), params, headers)
+                failed = _object(_failures(result.failures, positions))
+                return _answer(_CONFLICT, failed, params, headers)
+            results = _object(_results(_seen(who, operations, result.rows)))
+            return _answer(_DONE, results, params, headers)
 
         return self._access.permissions.carry_out(
             environ, lambda who: not _objections(who, operations), write
@@ -127,27 +145,36 @@ class Transactions:
             return BoundedTxn(narrowed.operations, requested.origin, narrowed.readable)
         return Txn(narrowed.operations, requested.origin)
 
-    def _read(self, operations: list[TxnOperation], environ: Environ) -> Answer:
+    def _read(self, operations: list[TxnOperation], environ: Environ) -> LongAnswer:
         params = parameters.parse(environ["QUERY_STRING"])
         parameters.check_cache_control(environ)
         self._access.check_datacenter(params)
         token = self._access.permissions.token(environ)
-        look = partial(self._access.reads.look_as, token, partial(_evaluate, operations))
-        (status, parts, more), local = evaluate(self._backend, params, look)
+
+        def read(who: Authorizer, connection: Connection) -> tuple[int, bytes | Spool, Headers]:
+            status, parts, headers = _evaluate(operations, who, connection)
+            return status, gather(chain([b"{"], parts), self._live.now.data_dir), headers
+
+        look = partial(self._access.reads.look_as, token, read)
+        (status, body, more), local = evaluate(self._backend, params, look)
         known, milliseconds = contact(self._backend) if local else ASKED
         headers = [("X-Consul-Knownleader", known), ("X-Consul-Lastcontact", str(milliseconds))]
         if params.available or params.max_stale_ms:
             headers += effective(local)
-        about = b',"Index":0,"LastContact":%d,"KnownLeader":%b,"ConsistencyLevel":""' % (
+        about = b',"Index":0,"LastContact":%d,"KnownLeader":%b,"ConsistencyLevel":""}' % (
             milliseconds * _NANOSECONDS_A_MILLISECOND,
             known.encode(),
         )
-        return _answer(status, [*parts, about], params, [*headers, *more])
+        if isinstance(body, bytes):
+            body += about
+        else:
+            body.write(about)
+        return _answer(status, body, params, [*headers, *more])
 
 
 def _evaluate(
     operations: list[TxnOperation], who: Authorizer, connection: Connection
-) -> tuple[int, list[bytes], Headers]:
+) -> tuple[int, Iterable[bytes], Headers]:
     """Evaluate a transaction that only reads. Return the status, the body's parts and headers."""
     if objections := _objections(who, operations):
         return _CONFLICT, _failures(objections), []
@@ -259,14 +286,22 @@ def _failures(
     return [b'"Results":null,"Errors":[', errors, b"]"]
 
 
-def _results(rows: Sequence[Row]) -> list[bytes]:
-    """Encode the members of a successful transaction's response."""
-    if not rows:
-        return [b'"Results":[],"Errors":null']
-    return [b'"Results":[{"KV":', b'},{"KV":'.join(each_entry(rows)), b'}],"Errors":null']
+def _results(rows: Sequence[Row]) -> Iterator[bytes]:
+    """Encode the members of a successful transaction's response, piece by piece."""
+    opening = b'"Results":[{"KV":'
+    for piece in scans.pieces(rows):
+        yield opening
+        yield (opening := b'},{"KV":').join(each_entry(piece))
+    yield b'}],"Errors":null' if rows else b'"Results":[],"Errors":null'
 
 
-def _answer(status: int, parts: Sequence[bytes], params: Params, headers: Headers) -> Answer:
-    """Create the response to a transaction from the encoded members of its JSON object."""
-    body = b"".join([b"{", *parts, b"}"])
-    return status, [JSON, *headers], pretty(body) if params.pretty else body
+def _object(parts: Iterable[bytes]) -> bytes:
+    """Join the encoded members of a JSON object."""
+    return b"".join([b"{", *parts, b"}"])
+
+
+def _answer(status: int, body: bytes | Spool, params: Params, headers: Headers) -> LongAnswer:
+    """Create the response to a transaction. A body in a file is not indented."""
+    if params.pretty and isinstance(body, bytes):
+        body = pretty(body)
+    return status, [JSON, *headers], body

@@ -15,10 +15,14 @@ ANSWER_BYTES_MAX = 16 * 1024 * 1024
 """The maximum total size of all that one transaction reads. Without this limit, each operation
 could return the whole state.
 """
+WRITING_BYTES_MAX = 4 * 1024 * 1024
+"""The limit for a transaction that also writes. It is lower, because the result passes through the
+agents, which keep several copies of it.
+"""
 ROW_BYTES = 256
 """Each row counts as this many bytes in addition to its key and value, because many tiny rows also
 cost time and memory. All nodes must compute the same result, so a change of this number or of
-:data:`ANSWER_BYTES_MAX` needs a new feature level.
+:data:`WRITING_BYTES_MAX` needs a new feature level.
 """
 
 
@@ -27,14 +31,20 @@ class Moment:
 
     :param connection: a connection with an open transaction.
     :param readable: see :class:`service.domain.commands.BoundedTxn`.
+    :param writes: whether the transaction also writes.
     """
 
     def __init__(
-        self, connection: Connection, readable: Mapping[bytes, Sequence[tuple[bytes, bytes | None]]]
+        self,
+        connection: Connection,
+        readable: Mapping[bytes, Sequence[tuple[bytes, bytes | None]]],
+        *,
+        writes: bool = False,
     ) -> None:
         self._connection = connection
         self._readable = readable
         self._bytes = 0
+        self._bytes_max = min(ANSWER_BYTES_MAX, WRITING_BYTES_MAX) if writes else ANSWER_BYTES_MAX
 
     def row(self, key: bytes) -> Row | None:
         """Read a key."""
@@ -73,9 +83,9 @@ class Moment:
         :raises OperationFailed: when this row and all earlier ones together exceed the limit.
         """
         self._bytes += ROW_BYTES + len(key) + len(value)
-        if self._bytes > ANSWER_BYTES_MAX:
+        if self._bytes > self._bytes_max:
             raise OperationFailed(
-                f"the results are longer than {ANSWER_BYTES_MAX} bytes, the limit for one"
+                f"the results are longer than {self._bytes_max} bytes, the limit for one"
                 f" transaction (each key counts {ROW_BYTES} more bytes); to read more, use"
                 " ?recurse or /v1/scan"
             )

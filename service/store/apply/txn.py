@@ -130,7 +130,7 @@ class Bounded(Found):
 
     def __init__(self, view: View, command: BoundedTxn) -> None:
         super().__init__(view, command.operations)
-        self._reads = Moment(view.open(), command.readable)
+        self._reads = Moment(view.open(), command.readable, writes=True)
 
     def value(self, key: bytes) -> bytes:
         """See :class:`service.domain.txn.Base`."""

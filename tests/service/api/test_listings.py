@@ -10,6 +10,7 @@ import pytest
 from gevent.monkey import get_original
 
 from service.api import listings
+from service.ipc.protocol import Propose
 from service.store import scans
 from service.worker import spool
 
@@ -102,3 +103,39 @@ def test_waiting_requests_keep_no_long_results(worker: Any, query: str) -> None:
         worker.blocking.gone(one)
     assert all(one.get() == expected for one in waiting)
     assert used < 10 * VALUE_BYTES
+
+
+def transaction(*verbs: str) -> bytes:
+    """The body of a transaction whose operations all have the key ``k``."""
+    return json.dumps([{"KV": {"Verb": verb, "Key": "k"}} for verb in verbs]).encode()
+
+
+def test_a_long_transaction_is_sent_from_a_file(
+    worker: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The response of a transaction is the same in pieces and from a file."""
+    for key in ("k", "k1", "k2"):
+        worker.put(key)
+    body = transaction("get-tree", "get")
+    whole = worker.call("PUT", "/v1/txn", body)
+    assert len(json.loads(whole.body)["Results"]) == 4
+    monkeypatch.setattr(scans, "PIECE_BYTES", 1)
+    monkeypatch.setattr(listings, "IN_MEMORY_BYTES_MAX", 10)
+    assert worker.call("PUT", "/v1/txn", body) == whole
+    variables = {"CONTENT_LENGTH": str(len(body))}
+    assert b"".join(worker.fast.fast("PUT", "/v1/txn", variables, body).spool) == whole.body
+
+
+def test_writes_that_return_values_take_turns(worker: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    """While such a transaction waits for the agent, only another client can send one more."""
+    monkeypatch.setattr("service.api.txn.REQUEST_SECONDS_MAX", 0.0)
+    worker.agent.mute = True
+    body = transaction("set", "get-tree")
+    calls = [gevent.Greenlet(worker.call, "PUT", "/v1/txn", body) for _ in range(3)]
+    for one, client in zip(calls, "aab", strict=True):
+        one.client = client
+        one.start()
+    refused = calls[1].get()
+    assert (refused.status, refused.headers["X-Kvorum-Outcome"]) == (429, "rejected")
+    worker.until(lambda: sum(len(one.ids) for one in worker.agent.received(Propose)) == 2)
+    gevent.killall(calls)
