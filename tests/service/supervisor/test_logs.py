@@ -111,6 +111,7 @@ def test_a_reader_that_stops_reading(
             if kind == "pipe of another user":
                 patch.setattr(os, "open", refuse)
             logs.configure("info", "json", "n1", stream)
+        assert isinstance(logging.getLogger().handlers[-1], logs.DroppingHandler)
         log, data = logging.getLogger("a"), b""
         while logs.dropped_lines() < 3:
             log.info("x" * length)
