@@ -2,7 +2,7 @@
 
 :data:`SETTINGS` lists the name, unit, default, range and trade-off of each setting.
 :class:`RaftConfig` holds the values. Its constructor checks all values, and reports all problems in
-one error. The core counts time in ticks, so two properties convert durations into ticks.
+one error. The core counts time in ticks, so properties convert durations into ticks.
 """
 
 from dataclasses import dataclass, fields
@@ -165,8 +165,8 @@ SETTINGS: tuple[Setting, ...] = (
         100,
         600_000,
         "",
-        "If a disk write of the leader takes longer, the leader gives up its leadership. The value"
-        " must be well above the slowest sync, so that a slow disk does not cost the leadership.",
+        "A leader gives way if its slow disk delays committed entries for this time, or if no"
+        " quorum stores any entry for this time. At least two election timeouts apply.",
     ),
     Setting(
         "forwarding",
@@ -252,6 +252,11 @@ class RaftConfig:
         this value.
         """
         return self.election_timeout_ms // self.tick_ms
+
+    @property
+    def stall_ticks(self) -> int:
+        """How long a leader may be unable to finish entries, in ticks."""
+        return max(self.disk_stall_ms // self.tick_ms, 2 * self.election_ticks)
 
     @property
     def lease_ns(self) -> int:

@@ -37,6 +37,7 @@
     │   │   └── StorageFull
     │   ├── StorageCorrupt
     │   │   └── AcknowledgedDataLost
+    │   ├── LogDiverged
     │   ├── DirectoryLocked
     │   ├── IdentityMismatch
     │   └── StorageVersion
@@ -357,6 +358,33 @@ class AcknowledgedDataLost(StorageCorrupt):
         )
         self.held = held
         self.acknowledged = acknowledged
+
+
+class LogDiverged(StorageError):
+    """This node has committed entries that the other nodes have lost and replaced.
+
+    This happens if the other nodes formed a majority while one of them had an older copy of its
+    disk. This node may have the last copy of acknowledged writes, so keep its data. The node must
+    not start again with these data, because a snapshot of the leader could overwrite them.
+
+    :param own: the index and the term of a committed entry of this node.
+    :param other: the index and the term of the entry that contradicts it.
+    :param holder: the id of the node that has the other entry.
+    :param commit: the commit index of this node.
+    """
+
+    def __init__(
+        self, own: tuple[int, int], other: tuple[int, int], holder: str, commit: int
+    ) -> None:
+        super().__init__(
+            "comparing the log with that of the cluster",
+            f"this node has committed entry {own[0]} in term {own[1]}, but {holder} has entry"
+            f" {other[0]} in term {other[1]}: the cluster has lost acknowledged entries that this"
+            f" node still has, up to entry {commit}",
+            "keep the data of this node",
+        )
+        self.holder = holder
+        self.commit = commit
 
 
 class DirectoryLocked(StorageError):

@@ -30,7 +30,8 @@ def campaign(state: State, *, reason: str, transfer: bool = False) -> None:
     If this node is not allowed to become a candidate, it starts no election. It only forgets its
     leader, and restarts its election timer.
     """
-    if not state.may_campaign or state.startup is not None:
+    abstains = state.tick_count < state.abstains_until
+    if not state.may_campaign or state.is_starting or abstains:
         state.follow(None)
         state.restart_election_timer()
     elif transfer:
@@ -81,7 +82,7 @@ def answer_vote(state: State, message: VoteRequest) -> None:
     )
     granted = (
         free
-        and state.startup is None
+        and not state.is_starting
         and state.log.is_up_to_date(message.last_index, message.last_term)
     )
     if granted:

@@ -4,7 +4,7 @@ If a candidate receives such a message from the current leader, the candidate be
 before it handles the message.
 """
 
-from raft.core import elections, startup
+from raft.core import elections
 from raft.core.membership import decode_configuration
 from raft.core.messages import (
     AppendAccepted,
@@ -30,7 +30,6 @@ def tick(state: State) -> None:
     state.election_elapsed += 1
     if state.election_elapsed >= state.election_deadline:
         elections.campaign(state, reason="no message from a leader for an election timeout")
-    startup.tick(state)
 
 
 def check_append(message: AppendRequest) -> None:
@@ -47,13 +46,16 @@ def check_append(message: AppendRequest) -> None:
 def on_append(state: State, message: AppendRequest) -> None:
     """Append the leader's entries if the log of this node contains the entry directly before them.
     Acknowledge the new entries once they are durable.
+
+    :raises LogDiverged: when the leader's log contradicts the committed entries of this node.
     """
-    if state.installing is not None or state.startup is not None:
+    if state.installing is not None or state.is_starting:
         # This node can't store entries while it installs a snapshot, or before it takes part in the
         # cluster. The leader sends the entries again later.
         return
     log = state.log
     last_sent = message.previous_index + len(message.entries)
+    _check_agrees(state, message)
     if last_sent <= log.commit:  # the log already has all these entries
         state.send_after_persist(
             AppendAccepted(state.node_id, message.sender, state.term, log.commit)
@@ -81,6 +83,18 @@ def on_append(state: State, message: AppendRequest) -> None:
     state.send_after_persist(AppendAccepted(state.node_id, message.sender, state.term, last_sent))
 
 
+def _check_agrees(state: State, message: AppendRequest) -> None:
+    """Compare the last entry of the message that this node has committed. If this entry is equal in
+    both logs, so are all earlier entries (paper, section 5.3).
+    """
+    committed = min(state.log.commit - message.previous_index, len(message.entries))
+    if committed > 0:
+        entry = message.entries[committed - 1]
+        state.log.check_agrees(entry.index, entry.term, message.sender)
+    else:
+        state.log.check_agrees(message.previous_index, message.previous_term, message.sender)
+
+
 def _take(state: State, entries: tuple[Entry, ...]) -> None:
     last_before = state.log.last_index
     added = state.log.merge(entries)
@@ -94,7 +108,7 @@ def on_heartbeat(state: State, message: Heartbeat) -> None:
     leader's commit index. Commit the entries up to this index, except entries that may differ from
     those in the leader's log (test RE-07).
     """
-    if state.startup is not None:
+    if state.is_starting:
         return  # this node does not take part in the cluster yet
     state.hear_round(message.round)
     state.log.commit_to(min(message.commit, max(state.verified, state.log.commit)))
@@ -104,10 +118,13 @@ def on_heartbeat(state: State, message: Heartbeat) -> None:
 def on_snapshot(state: State, message: InstallSnapshot) -> None:
     """Replace the log with a snapshot that has arrived, unless the log already contains the last
     entry of the snapshot (paper, section 7).
+
+    :raises LogDiverged: when the snapshot contradicts the committed entries of this node.
     """
     boundary, log = message.boundary, state.log
-    if state.startup is not None:
+    if state.is_starting:
         return  # this node does not take part in the cluster yet; the leader tries again
+    log.check_agrees(boundary.index, boundary.term, message.sender)
     if boundary.index <= log.commit or state.installing is not None:
         state.send_after_persist(
             AppendAccepted(state.node_id, message.sender, state.term, log.commit)

@@ -24,7 +24,7 @@ the entries that :meth:`RaftLog.take_unwritten` returns.
 from collections import deque
 
 from raft.core.model import ENTRY_OVERHEAD_BYTES, Boundary, Entry, weight_of
-from raft.errors import InvariantViolation
+from raft.errors import InvariantViolation, LogDiverged
 
 
 class RaftLog:
@@ -88,6 +88,20 @@ class RaftLog:
     def matches(self, index: int, term: int) -> bool:
         """Whether the entry at ``index`` has the given term."""
         return self.term_at(index) == term
+
+    def check_agrees(self, index: int, term: int, holder: str) -> None:
+        """Check that an entry of another log fits the committed entries of this log. The entry must
+        be committed, or belong to the log of the current leader. Such an entry always fits, unless
+        disks have lost acknowledged entries (paper, section 5.4).
+
+        :param holder: the id of the node that has the entry.
+        :raises LogDiverged: when the two logs can't have the same committed entries.
+        """
+        nearest = max(self.boundary.index, min(index, self.commit))
+        own = self.term_at(nearest) or 0
+        # Terms never decrease within a log, so entries with different indexes can be compared, too.
+        if (index <= nearest and term > own) or (index >= nearest and term < own):
+            raise LogDiverged((nearest, own), (index, term), holder, self.commit)
 
     def is_up_to_date(self, index: int, term: int) -> bool:
         """Whether another log is at least as up to date as this log (paper, section 5.4.1).

@@ -341,6 +341,9 @@ class PositionResponse(_Base):
     :param position_term: the term of the :class:`~raft.core.model.Position`; 0 when the sender
         remembers no position.
     :param position_index: the index of the position; 0 when the sender remembers no position.
+    :param commit_index: the index of an entry that the sender knows to be committed. The recipient
+        compares this entry with its own log. The index is 0 if the sender names no entry.
+    :param commit_term: the term of this entry.
     :sent by: every role
     :acted on by: every role
     :after: nothing
@@ -349,6 +352,8 @@ class PositionResponse(_Base):
     context: int
     position_term: int
     position_index: int
+    commit_index: int = 0
+    commit_term: int = 0
 
 
 Message = (

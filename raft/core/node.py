@@ -20,6 +20,7 @@ from raft.core import (
     leader,
     reception,
     replication,
+    stall,
     startup,
 )
 from raft.core.membership import Change
@@ -245,8 +246,10 @@ class RaftNode:
                 follower.tick(self.state)
             case Role.LEADER:
                 leader.tick(self.state)
+                stall.tick(self.state)
             case _:
                 candidate.tick(self.state)
+        startup.tick(self.state)
 
     def step(self, message: Message) -> None:
         """Handle a message from another node.
@@ -255,6 +258,8 @@ class RaftNode:
             state is unchanged.
         :raises AcknowledgedDataLost: when the message shows that this node's disk lacks data that
             the node had acknowledged. After this error, the node must stop.
+        :raises LogDiverged: when the message contradicts the committed entries of this node. After
+            this error, the node must stop, too.
         """
         reception.take(self.state, message)
 
@@ -315,8 +320,8 @@ class RaftNode:
         leader.transfer(self.state, target)
 
     def step_down(self, reason: str) -> None:
-        """Give up leadership for a reason outside the core, for example because the disk does not
-        respond. This has no effect on a node that does not lead.
+        """Give up leadership for a reason outside the core, for example because the node needs an
+        upgrade. This has no effect on a node that does not lead.
 
         :param reason: the reason as text, for log lines.
         """

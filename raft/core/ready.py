@@ -101,7 +101,37 @@ class SnapshotMoved:
     peer: NodeId | None = None
 
 
-Observation = LeaderChanged | RoleChanged | ConfigurationChanged | PeerContact | SnapshotMoved
+@dataclass(frozen=True, slots=True)
+class CommitStalled:
+    """This leader has been unable to finish entries for ``disk_stall_ms``. ``cause`` is ``disk`` if
+    its own disk is much slower than the followers' disks. It is ``quorum`` if the followers answer
+    heartbeats, but no quorum stores the entries.
+    """
+
+    cause: str
+
+
+@dataclass(frozen=True, slots=True)
+class OlderCopyNoticed:
+    """This node has started from an older copy of its disk, and has learned that too late to stop.
+    Its log ended at ``last_index``, but ``witness`` remembers that it had acknowledged
+    ``acknowledged_index``. The cluster may have lost the entries in between.
+    """
+
+    witness: NodeId
+    last_index: int
+    acknowledged_index: int
+
+
+Observation = (
+    LeaderChanged
+    | RoleChanged
+    | ConfigurationChanged
+    | PeerContact
+    | SnapshotMoved
+    | CommitStalled
+    | OlderCopyNoticed
+)
 
 
 @dataclass(frozen=True, slots=True)

@@ -62,6 +62,7 @@ def take(state: State, message: Message) -> None:
         state is unchanged.
     :raises AcknowledgedDataLost: when the message shows that this node's disk lacks data that the
         node had acknowledged.
+    :raises LogDiverged: when the message contradicts the committed entries of this node.
     """
     if message.to != state.node_id:
         raise WrongRecipient(f"the message is for {message.to}; this node is {state.node_id}")

@@ -56,17 +56,22 @@ def check_commands(config: RaftConfig, commands: Sequence[bytes]) -> None:
         raise ProposalTooLarge(largest, config.proposal_bytes_max)
 
 
+def stored_by_quorum(state: State) -> int:
+    """The last index up to which a quorum has stored the leader's log."""
+
+    def held(peer: NodeId) -> int:
+        return state.log.durable if peer == state.node_id else state.progress[peer].match
+
+    return min(state.agreed(held), state.log.last_index)
+
+
 def maybe_commit(state: State) -> bool:
     """Commit the entries that a quorum has stored. If the last of these entries is from an earlier
     term, commit nothing yet (paper, section 5.4.2, figure 8).
 
     :returns: whether the commit index has changed.
     """
-
-    def held(peer: NodeId) -> int:
-        return state.log.durable if peer == state.node_id else state.progress[peer].match
-
-    index = min(state.agreed(held), state.log.last_index)
+    index = stored_by_quorum(state)
     if index <= state.log.commit or state.log.term_at(index) != state.term:
         return False
     if state.uncommitted_bytes:

@@ -3,42 +3,64 @@ it had acknowledged before the restart.
 
 While the node waits for answers, it neither votes nor becomes a candidate, because it may have
 forgotten a vote. It does not answer heartbeats, because a leader uses the responses to confirm
-reads. It accepts no entries and no snapshot, because it must compare the answers with the log that
-it had at its start. The wait ends when the leader has answered, or when this node and the members
-that have answered form a quorum. So a majority of the members can start, even if the other members
-are lost for good.
+reads. It accepts no entries and no snapshot, and stores no later term, because it must compare the
+answers with what its disk held at the start.
 
-If the node had acknowledged more than its disk contains, it must not continue under its id
-(:class:`~raft.errors.AcknowledgedDataLost`). It can join again with an empty disk, as a new member.
+The node waits until every member has answered, because only one of them may know of a loss. After
+two election timeouts, the answer of the leader or of a quorum is enough. So a majority of the
+members can start, even if the other members are lost for good. The node then continues to ask the
+silent members, and acts on their answers.
+
+An answer can stop the node for two reasons:
+
+* The node had acknowledged more than its disk contains
+  (:class:`~raft.errors.AcknowledgedDataLost`). It can join again with an empty disk.
+* The member has committed an entry that contradicts this node's committed entries
+  (:class:`~raft.errors.LogDiverged`). The others have continued without entries that this node has.
 """
 
+from raft.core import elections
 from raft.core.messages import PositionNotice, PositionRequest, PositionResponse
 from raft.core.model import NodeId, Position
 from raft.core.quorum import is_quorum
+from raft.core.ready import OlderCopyNoticed
 from raft.core.roles import Role
 from raft.core.state import Startup, State
 from raft.errors import AcknowledgedDataLost
 
-
-def begin(state: State) -> None:
-    """Ask every other member how much of the log this node had acknowledged. If this node alone is
-    a quorum, it takes part in the cluster at once.
-    """
-    state.startup = start = Startup(state.draw(CONTEXTS), state.term, state.log.last_index)
-    _ask(state, start)
-    _take_part_if_enough(state, start)
-
+WAIT_TIMEOUTS = 2
+"""How many election timeouts a starting node waits for the answers of all members."""
 
 CONTEXTS = 2**62
 """At each start, the node chooses a random number below this limit, and sends it in its requests.
 So it can ignore late responses to the requests of an earlier start.
 """
 
+SKIPPED_TERMS_MIN, SKIPPED_TERMS_MAX = 16, 272
+"""The limits for the random number of terms that :func:`_skip_terms` skips."""
+
+
+def begin(state: State) -> None:
+    """Ask every other member how much of the log this node had acknowledged. A node without other
+    members takes part in the cluster at once.
+    """
+    state.startup = start = Startup(state.draw(CONTEXTS), state.term, state.log.last_index)
+    _ask(state, start)
+    _take_part_if_enough(state, start)
+
 
 def tick(state: State) -> None:
-    """Repeat the request to members that have not answered, once in each heartbeat interval."""
-    if state.startup is not None and state.tick_count % state.config.heartbeat_ticks == 0:
-        _ask(state, state.startup)
+    """Repeat the request to members that have not answered: once in each heartbeat interval while
+    the node waits, and once in each election timeout after that.
+    """
+    start, config = state.startup, state.config
+    if start is None:
+        return
+    _note_first_commit(state, start)
+    if start.waits:
+        _take_part_if_enough(state, start)
+    if state.tick_count % (config.heartbeat_ticks if start.waits else config.election_ticks) == 0:
+        _ask(state, start)
 
 
 def take(state: State, message: PositionNotice | PositionRequest | PositionResponse) -> None:
@@ -58,31 +80,38 @@ def on_request(state: State, message: PositionRequest) -> None:
     if state.role is Role.LEADER:
         state.note_positions()
     _, term, index = state.positions.of(message.sender) or Position(message.sender, 0, 0)
+    committed = (0, 0) if state.startup is None else _note_first_commit(state, state.startup)
     state.send(
-        PositionResponse(state.node_id, message.sender, state.term, message.context, term, index)
+        PositionResponse(
+            state.node_id, message.sender, state.term, message.context, term, index, *committed
+        )
     )
 
 
 def on_response(state: State, message: PositionResponse) -> None:
     """Handle another member's answer, which says how much of the log this node had acknowledged.
-    Compare the answer with the log that this node had at its start.
 
-    If the term on the disk was later than the term in the answer, a shorter log does not prove a
-    loss. The leader of the later term may have replaced the acknowledged entries.
+    An answer can show a loss after this node has already committed new entries. Stopping would then
+    save nothing, because the node has taken over the log of a leader. So it only reports the loss.
 
     :raises AcknowledgedDataLost: when this node had acknowledged more than its disk contained.
+    :raises LogDiverged: when the member has committed an entry that contradicts this node's log.
     """
     start = state.startup
     if start is None or message.context != start.context:
         return
-    if (message.position_term, message.position_index) > (start.term, start.last_index):
-        raise AcknowledgedDataLost(
-            held=(start.term, start.last_index),
-            acknowledged=(message.position_term, message.position_index),
-            witness=message.sender,
-        )
+    if not start.waits and message.sender in start.answered:
+        return
+    state.log.check_agrees(message.commit_index, message.commit_term, message.sender)
+    acknowledged = (message.position_term, message.position_index)
+    held = _held(state, start, message.position_term)
+    if acknowledged > held:
+        if state.log.commit <= start.last_index:
+            raise AcknowledgedDataLost(held, acknowledged, witness=message.sender)
+        state.observe(OlderCopyNoticed(message.sender, start.last_index, message.position_index))
     start.answered.add(message.sender)
-    _take_part_if_enough(state, start)
+    if start.waits:
+        _take_part_if_enough(state, start)
 
 
 def on_notice(state: State, message: PositionNotice) -> None:
@@ -99,7 +128,7 @@ def hear_leader(state: State) -> None:
     because the configuration that this node knows may not contain the leader.
     """
     start = state.startup
-    if start is not None and state.leader is not None and state.leader not in start.asked:
+    if start is not None and start.waits and state.leader not in start.asked:
         _ask(state, start)
 
 
@@ -118,25 +147,70 @@ def announce(state: State) -> None:
         state.send(PositionNotice(state.node_id, peer, state.term, positions))
 
 
+def _silent(state: State, start: Startup) -> set[NodeId]:
+    """The other members that have not answered."""
+    return {member.id for member in state.configuration.members} - start.answered - {state.node_id}
+
+
 def _ask(state: State, start: Startup) -> None:
-    wanted = {member.id for member in state.configuration.members} - start.answered
-    if state.leader is not None:
-        # The answer of the leader alone is enough. An earlier answer did not count as the leader's
-        # if this node did not know its leader at that time. So ask the leader again.
+    wanted = _silent(state, start)
+    if not start.waits:
+        wanted &= start.asked  # a member that joined later knows nothing of the time before
+    elif state.leader is not None and state.leader not in start.answered:
         wanted.add(state.leader)
-    for peer in sorted(wanted - {state.node_id}):
+    for peer in sorted(wanted):
         start.asked.add(peer)
         state.send(PositionRequest(state.node_id, peer, state.term, start.context))
 
 
-def _take_part_if_enough(state: State, start: Startup) -> None:
-    """Take part in the cluster if the leader has answered, or if this node and the members that
-    have answered form a quorum.
+def _held(state: State, start: Startup, term: int) -> tuple[int, int]:
+    """The highest position in ``term`` that this node can have acknowledged without a loss.
+
+    A shorter log in a later term proves no loss, because the leader of the later term may have
+    replaced the acknowledged entries. So positions are compared by term first.
     """
-    configuration = state.configuration
-    present: list[NodeId] = [state.node_id, *start.answered]
+    if start.waits or term < start.first_term:
+        return start.term, start.last_index
+    return state.term, state.log.last_index  # the position may stem from the time since the start
+
+
+def _note_first_commit(state: State, start: Startup) -> tuple[int, int]:
+    """The index and the term of the first new entry that this node has committed since its start;
+    (0, 0) if there is none. If the cluster lost entries at that start, the logs differ from this
+    entry on. The node remembers the entry, because a compaction removes it from the log.
+    """
+    log = state.log
+    if start.first_commit == (0, 0) and log.commit > start.last_index:
+        index = max(start.last_index + 1, log.boundary.index)
+        start.first_commit = index, log.term_at(index) or 0
+    return start.first_commit
+
+
+def _take_part_if_enough(state: State, start: Startup) -> None:
+    """Take part in the cluster if no member is worth further waiting, and if the leader has
+    answered or the members that have answered form a quorum with this node.
+    """
+    configuration, silent = state.configuration, _silent(state, start)
+    if silent and state.tick_count < WAIT_TIMEOUTS * state.config.election_ticks:
+        return
     is_enough = bool(configuration.voters) and is_quorum(
-        configuration.voter_ids, configuration.outgoing_ids, present
+        configuration.voter_ids, configuration.outgoing_ids, [state.node_id, *start.answered]
     )
-    if is_enough or state.leader in start.answered:
-        state.startup = None
+    if not is_enough and state.leader not in start.answered:
+        return
+    hears_leader = state.leader is not None and state.election_elapsed < state.config.election_ticks
+    if not hears_leader and any(configuration.is_voter(peer) for peer in silent):
+        _skip_terms(state)
+        # Only an election can make a loss permanent, so an answer gets some more time before it.
+        state.promise_silence()
+        state.restart_election_timer()
+    start.waits, start.first_term = False, state.term
+
+
+def _skip_terms(state: State) -> None:
+    """Skip a random number of terms, because a silent voter may have seen terms that this node has
+    forgotten. If a new leader used such a term again, different entries would have the same index
+    and term, and no node could notice the difference.
+    """
+    skipped = SKIPPED_TERMS_MIN + state.draw(SKIPPED_TERMS_MAX - SKIPPED_TERMS_MIN)
+    elections.become_follower(state, state.term + skipped, None, "a voter does not answer")

@@ -32,15 +32,19 @@ from raft.errors import InvariantViolation
 
 
 class Startup:
-    """The data of a node that has just started. The node does not know yet whether its disk still
-    contains everything that the node had acknowledged.
+    """What a node has found out since its start about one question: does its disk still contain
+    everything that the node had acknowledged?
 
     :param context: a random number for this start. Responses to requests from earlier starts
         contain a different number.
     :param term: the node's term, as loaded from the disk.
     :param last_index: the last index of the log, as loaded from the disk.
     :ivar asked: the members that were asked for this node's position.
-    :ivar answered: the members that have answered, and whose answers have shown no loss of data.
+    :ivar answered: the members that have answered.
+    :ivar waits: whether the node still waits for answers before it takes part in the cluster.
+    :ivar first_term: the term in which the node began to take part.
+    :ivar first_commit: the index and the term of the first entry after ``last_index`` that is known
+        to be committed; (0, 0) if there is none yet.
     """
 
     def __init__(self, context: int, term: int, last_index: int) -> None:
@@ -49,6 +53,26 @@ class Startup:
         self.last_index = last_index
         self.asked: set[NodeId] = set()
         self.answered: set[NodeId] = set()
+        self.waits = True
+        self.first_term = 0
+        self.first_commit = (0, 0)
+
+
+class Stall:
+    """How long a leader has been unable to finish entries, in ticks; see :mod:`raft.core.stall`.
+
+    :ivar stored: the last index that a quorum had stored at the previous tick.
+    :ivar quorum_ticks: the time for which ``stored`` has not risen although entries wait.
+    :ivar durable: the last index on the leader's own disk at the previous tick.
+    :ivar write_ticks: the time for which committed entries have waited for the present write.
+    :ivar disk_ticks: the sum of these times for all writes since the last quick one.
+    :ivar gives_way: whether the leader has asked a successor to take over.
+    """
+
+    def __init__(self) -> None:
+        self.stored = self.quorum_ticks = 0
+        self.durable = self.write_ticks = self.disk_ticks = 0
+        self.gives_way = False
 
 
 class Outbox:
@@ -118,6 +142,9 @@ class State:
         self.transfer_target: NodeId | None = None
         self.transfer_elapsed = 0
         self.successor_called = False
+        self.stall = Stall()
+        self.abstains_until = 0
+        """The tick before which this node starts no election, because it has given way."""
         self.rounds_heard: deque[tuple[int, int]] = deque()
         """On a follower: the ticks in which a heartbeat arrived, each with the first heartbeat
         round that arrived in this tick. Only the last election timeout is kept.
@@ -143,11 +170,18 @@ class State:
         return HardState(self.term, self.vote, self.log.commit)
 
     @property
+    def is_starting(self) -> bool:
+        """Whether this node still waits for the answers that :mod:`raft.core.startup` asks for."""
+        return self.startup is not None and self.startup.waits
+
+    @property
     def must_save(self) -> bool:
         """Whether the term or the vote must be written to the disk. A new commit index alone needs
-        no write.
+        no write. A starting node writes no term, because a later term on the disk would hide an
+        older copy from the next start.
         """
-        return self.term != self.saved.term or self.vote != self.saved.vote
+        has_changed = self.term != self.saved.term or self.vote != self.saved.vote
+        return has_changed and not self.is_starting
 
     @property
     def may_campaign(self) -> bool:
@@ -172,11 +206,7 @@ class State:
         applies even to candidates of a later term. A leader always ignores candidates. A node that
         has just started also ignores them, until it knows how much of the log it had acknowledged.
         """
-        return (
-            self.role is Role.LEADER
-            or self.startup is not None
-            or self.tick_count < self.silent_until
-        )
+        return self.role is Role.LEADER or self.is_starting or self.tick_count < self.silent_until
 
     @property
     def has_committed_in_term(self) -> bool:
@@ -238,6 +268,7 @@ class State:
         self.uncommitted_bytes = 0
         self.transfer_target = None
         self.successor_called = False
+        self.stall = Stall()
 
     def follow(self, leader: NodeId | None) -> None:
         """Remember the leader. Reads that were forwarded to an earlier leader are refused, because

@@ -275,7 +275,7 @@ class Driver:
                 # A node grants no vote for an election timeout after it has heard from a leader.
                 # Without ticks, this time would never end. So draw a new deadline.
                 self.node.clock_jumped()
-            self._watch_disk()
+            self._stall.tick()
         except RaftError as error:
             self._fail(error)
             return
@@ -294,17 +294,6 @@ class Driver:
         """
         if self._pauses.ended():
             self.node.clock_jumped()
-
-    def _watch_disk(self) -> None:
-        """Give up leadership if the disk does not respond. Otherwise this node would continue to
-        send heartbeats, and accept proposals that it can't store.
-        """
-        self._stall.tick()
-        config = self.node.config
-        if self._stall.lasts(config) and len(self.node.configuration.voter_ids) > 1:
-            self.node.step_down(
-                f"the disk has not answered for {config.disk_stall_ms} ms (disk_stall_ms)"
-            )
 
     @property
     def _would_stand(self) -> bool:

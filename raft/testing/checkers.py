@@ -35,9 +35,11 @@ class Checkers:
     :class:`~raft.testing.trace.Violation`.
 
     :ivar clients: checks the answers that clients get.
+    :ivar suspended: whether the checks are off, because a fault has destroyed committed entries.
     """
 
     def __init__(self, world: "World", genesis: Configuration) -> None:
+        self.suspended = False
         self._shadows: dict[str, Shadow] = {}
         self.clients = ClientRules(world)
         self._elections = ElectionRules(world)
@@ -58,16 +60,18 @@ class Checkers:
         shadow.term = node.disk.hard_state.term
         shadow.applied = node.machine.state.applied
         self._shadows[node.id] = shadow
-        self._states.started(node, shadow)
+        if not self.suspended:
+            self._states.started(node, shadow)
 
     def ticked(self, node: "SimulatedNode") -> None:
         """Time has passed at a node."""
-        self._elections.ticked(node)
+        if not self.suspended:
+            self._elections.ticked(node)
 
     def stepped(self, node: "SimulatedNode") -> None:
         """The core was called; its Ready may not have been taken yet."""
         core = node.core
-        if core is None:
+        if core is None or self.suspended:
             return
         state, shadow = core.state, self._shadows[node.id]
         if state.term != shadow.term:
@@ -78,6 +82,8 @@ class Checkers:
 
     def taken(self, node: "SimulatedNode", ready: Ready) -> None:
         """A Ready was taken and nothing has been done with it yet."""
+        if self.suspended:
+            return
         shadow = self._shadows[node.id]
         if node.core is not None:
             node.core.check_invariants()
@@ -107,6 +113,8 @@ class Checkers:
 
     def sent(self, node: "SimulatedNode", message: Message) -> None:
         """A message leaves a node; whatever it promises must survive a crash now."""
+        if self.suspended:
+            return
         if type(message) is VoteResponse and message.granted:
             self._elections.voted(node, message)
         elif type(message) is AppendAccepted:
@@ -114,19 +122,23 @@ class Checkers:
 
     def applying(self, node: "SimulatedNode", entry: Entry) -> None:
         """An entry is about to be applied."""
-        self._states.applying(node, entry)
+        if not self.suspended:
+            self._states.applying(node, entry)
 
     def applied(self, node: "SimulatedNode") -> None:
         """An entry has been applied."""
-        self._states.applied(node)
+        if not self.suspended:
+            self._states.applied(node)
 
     def restored(self, node: "SimulatedNode") -> None:
         """A snapshot was installed."""
-        self._states.restored(node)
+        if not self.suspended:
+            self._states.restored(node)
 
     def compacted(self, node: "SimulatedNode", boundary: Boundary) -> None:
         """A log was cut."""
-        self._states.compacted(node, boundary)
+        if not self.suspended:
+            self._states.compacted(node, boundary)
 
     def finish(self, node: "SimulatedNode") -> None:
         """The whole log, once, at the end of a schedule."""

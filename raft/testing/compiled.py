@@ -26,6 +26,7 @@ from raft.testing.same_steps import differing, digests
 
 PACKAGE = Path(raft.__file__).parent
 SIMULATOR = (
+    "aimed_faults",
     "checkers",
     "churn",
     "client_rules",

@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Any
 from unittest.mock import patch
 
-from raft.core import elections, follower, leader, quorum, replication
+from raft.core import elections, follower, leader, quorum, replication, startup
 from raft.core.log import RaftLog
 from raft.core.membership import (
     Change,
@@ -23,6 +23,7 @@ from raft.core.messages import (
     HeartbeatResponse,
     InstallSnapshot,
     Message,
+    PositionResponse,
     VoteResponse,
 )
 from raft.core.model import Boundary, Configuration, Entry, EntryKind, HardState, NodeId
@@ -336,3 +337,15 @@ def ask_in_a_new_term(state: State, reason: str) -> None:
 def take_part_at_once(state: State) -> None:
     """Take the disk for the latest copy, without asking a member."""
     state.startup = None
+
+
+_on_response = startup.on_response
+
+
+def stop_listening_at_a_quorum(state: State, message: PositionResponse) -> None:
+    """Take part as soon as a quorum has answered, and ignore all later answers."""
+    _on_response(state, message)
+    start, voting = state.startup, state.configuration
+    present = [] if start is None else [state.node_id, *start.answered]
+    if voting.voters and quorum.is_quorum(voting.voter_ids, voting.outgoing_ids, present):
+        state.startup = None

@@ -36,6 +36,7 @@ from raft.core.node import RaftNode
 from raft.core.positions import Positions
 from raft.core.ready import Ready
 from raft.core.roles import Role
+from raft.core.state import Stall
 from raft.errors import Rejected
 from raft.ports.storage import WriteBatch
 from raft.storage.memory import MemoryLog
@@ -255,6 +256,7 @@ class Site:
         ) = 0
         state.reads.round = state.reads.confirmed = 0
         state.rounds_heard.clear()
+        state.stall = Stall()
         state.positions, state.announced, state.saved_positions = Positions(), (0, 0), (0, 0)
         for progress in state.progress.values():
             progress.contact_tick = progress.read_round = 0

@@ -141,6 +141,8 @@ def draw_plan(rng: random.Random) -> Plan:
         transfer_every_ms=rng.choice((1_500, 5_000)) if rng.random() < 0.35 else 0,
         change_every_ms=base_ms * rng.choice((1, 4, 10)) if churn else 0,
     )
+    # With the shorter limit, random faults cause stalls, too.
+    plan = replace(plan, config=replace(config, disk_stall_ms=base_ms * rng.choice((2, 10))))
     return _calmed(plan) if calm else plan
 
 

@@ -119,7 +119,19 @@ MARKERS: tuple[Marker, ...] = (
     ),
     *_rare("time lost noticed"),
     # Disks
-    *_rare("disks that returned to an earlier moment", "older copies noticed"),
+    *_rare(
+        "disks that returned to an earlier moment",
+        "older copies noticed",
+        "older copies with distant witnesses",
+        "older copies with stopped witnesses",
+        "older copies noticed too late",
+    ),
+    # Leaders that can't commit
+    *_rare(
+        "leaders with a slow disk",
+        "leaders whose large messages are lost",
+        "follower: it can't commit entries in time",
+    ),
     # Membership and transfers
     *_common(
         "changes committed",

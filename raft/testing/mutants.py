@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from unittest.mock import patch
 
 from raft.config import RaftConfig
-from raft.core import elections, follower, leader, quorum, replication, startup, state
+from raft.core import elections, follower, leader, quorum, replication, stall, startup, state
 from raft.core.log import RaftLog
 from raft.core.membership import ConfigurationTrail
 from raft.core.model import Configuration
@@ -196,6 +196,26 @@ MUTANTS: tuple[Mutant, ...] = (
         "older copy",
         "takes part without asking how far it had acknowledged",
         ((startup, "begin", core_faults.take_part_at_once),),
+    ),
+    Mutant(
+        "distant witness",
+        "listens only to the first quorum of answers after a start",
+        ((startup, "on_response", core_faults.stop_listening_at_a_quorum),),
+    ),
+    Mutant(
+        "diverges silently",
+        "does not compare its committed entries with those of other nodes",
+        ((RaftLog, "check_agrees", lambda *_: None),),
+    ),
+    Mutant(
+        "terms used again",
+        "skips no terms when it starts without a voter",
+        ((startup, "_skip_terms", lambda _state: None),),
+    ),
+    Mutant(
+        "stalled leader stays",
+        "leads on although it can't commit",
+        ((stall, "tick", lambda _state: None),),
     ),
     Mutant(
         "M25 apply in two",

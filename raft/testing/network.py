@@ -8,7 +8,7 @@ request over one TCP connection, never repeated).
 
 from typing import TYPE_CHECKING
 
-from raft.core.messages import InstallSnapshot, Message, ProposeRequest
+from raft.core.messages import AppendRequest, InstallSnapshot, Message, ProposeRequest
 from raft.testing.machine import State
 
 if TYPE_CHECKING:
@@ -27,6 +27,10 @@ class Network:
         self.healthy = False
         """In the liveness phase nothing is lost or late any more, but for the links that are cut.
         """
+        self.narrow = ""
+        """The node whose messages with entries are lost, as with a wrong MTU."""
+        self.distance_ms: dict[str, int] = {}
+        """The delay of all messages from and to some nodes of a healed network."""
 
     def heal(self, cut: set[tuple[str, str]]) -> None:
         """From now on every link is fast and loses nothing, but for those that stay cut; nothing
@@ -43,8 +47,10 @@ class Network:
         draw = world.rng.random
         if link in self.cut:
             self._lost(message, "messages cut off")
+        elif message.sender == self.narrow and type(message) is AppendRequest and message.entries:
+            self._lost(message, "large messages lost")
         elif self.healthy:
-            self._deliver(link, message, 1 + int(draw() * 2))
+            self._deliver(link, message, self._distance_ms(message) + 1 + int(draw() * 2))
         elif plan.loss and draw() < plan.loss:
             self._lost(message, "messages lost")
         else:
@@ -84,6 +90,9 @@ class Network:
                 message.to,
             )
 
+    def _distance_ms(self, message: Message) -> int:
+        return max(self.distance_ms.get(message.sender, 0), self.distance_ms.get(message.to, 0))
+
     def _delay(self) -> int:
         plan, draw = self._plan, self._world.rng.random
         if plan.slow_chance and draw() < plan.slow_chance:
@@ -96,7 +105,8 @@ class Network:
         been healed.
         """
         if not self.healthy or (
-            delay <= self._plan.config.heartbeat_ms and (message.sender, message.to) not in self.cut
+            delay <= self._plan.config.heartbeat_ms + self._distance_ms(message)
+            and (message.sender, message.to) not in self.cut
         ):
             self._world.nodes[message.to].deliver(message, None)
 

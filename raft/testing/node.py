@@ -13,9 +13,9 @@ from raft.core.membership import Change
 from raft.core.messages import InstallSnapshot, Message, ProposeResponse
 from raft.core.model import Boundary, Entry
 from raft.core.node import RaftNode
-from raft.core.ready import Appended, ReadState, Ready, RoleChanged
+from raft.core.ready import Appended, OlderCopyNoticed, ReadState, Ready, RoleChanged
 from raft.core.roles import Role
-from raft.errors import AcknowledgedDataLost
+from raft.errors import AcknowledgedDataLost, LogDiverged
 from raft.runtime.lease import Lease, Pauses
 from raft.testing import markers
 from raft.testing.disk import Disk
@@ -59,9 +59,9 @@ class SimulatedNode:
         self.machine = Machine(self.disk.state)
         self.core: RaftNode | None = None
         self.lost = False
-        """Whether the node has learned that its disk is an older copy. It does not start again as
-        its old self.
-        """
+        """Whether the node has stopped for good, because its log does not fit the cluster's."""
+        self.sync_ms = 1
+        """How long a sync takes after the random faults have ended."""
         self.life = 0
         """Grows with each crash; what an earlier life had scheduled is void."""
         self.paused = False
@@ -173,7 +173,12 @@ class SimulatedNode:
         try:
             self.core.step(message)
         except AcknowledgedDataLost:
-            self._world.counts["older copies noticed"] += 1
+            self._world.old_copies.noticed(self.id, "older copies noticed")
+            self.lost = True
+            self.crash()
+        except LogDiverged:
+            if not self._world.checkers.suspended:
+                raise
             self.lost = True
             self.crash()
         else:
@@ -458,7 +463,7 @@ class SimulatedNode:
     def _sync_ms(self, installs: bool) -> int:
         plan, draw = self._plan, self._world.rng.random
         if self._world.network.healthy:
-            return 1
+            return self.sync_ms
         if installs:
             return int(draw() * plan.install_ms_max)
         if plan.slow_sync_chance and draw() < plan.slow_sync_chance:
@@ -475,3 +480,5 @@ class SimulatedNode:
             markers.noted(self._world.counts, self.core.state, observation)
         if type(observation) is RoleChanged and observation.role is Role.LEADER:
             self._world.nemesis.elected(self)
+        elif type(observation) is OlderCopyNoticed:
+            self._world.old_copies.noticed(self.id, "older copies noticed too late")

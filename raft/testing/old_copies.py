@@ -7,12 +7,14 @@ place of the disk.
 The library promises to notice this as long as a member that is asked remembers more than the copy
 holds. So a copy is put back only when every other member remembers that on its disk; then it does
 not matter which of them crash before they are asked. A node with an older copy counts as lost from
-then on, so no more than a minority may get one.
+then on, so no more than a minority may get one. :mod:`raft.testing.aimed_faults` has the
+cases in which only some members remember.
 """
 
 from typing import TYPE_CHECKING
 
 from raft.testing.disk import Copy
+from raft.testing.trace import fail
 
 if TYPE_CHECKING:
     from raft.testing.node import SimulatedNode
@@ -54,6 +56,11 @@ class OldCopies:
         nodes = len(world.nodes)
         if len(self.lost) + 1 > nodes - (nodes // 2 + 1) or not self._is_remembered(node.id, copy):
             return
+        self.put_back(node, copy)
+
+    def put_back(self, node: "SimulatedNode", copy: Copy) -> None:
+        """Replace the disk of a node that is down with an older copy."""
+        world = self._world
         world.counts["disks that returned to an earlier moment"] += 1
         world.trace.record(world.now, node.id, "gets an older copy", copy.position)
         self.lost[node.id] = node.disk.copy()
@@ -70,6 +77,15 @@ class OldCopies:
             if not known or known[0] <= copy.position:
                 return False
         return True
+
+    def noticed(self, node: str, marker: str) -> None:
+        """A node has concluded that its disk is an older copy.
+
+        :raises Violation: when the conclusion is wrong.
+        """
+        if node not in self.lost:
+            fail("older copy", node, "takes its own disk for an older copy")
+        self._world.counts[marker] += 1
 
     def had(self, node: str, index: int, term: int) -> bool:
         """Whether the node held an entry before its disk returned to an earlier moment."""

@@ -56,15 +56,17 @@ async def outcome(action: Coroutine[Any, Any, object]) -> RaftError | None:
 
 
 def hear_position(server: RaftServer, leader: NodeId, term: int) -> None:
-    """Let a server that runs alone take part: a leader speaks to it, and remembers nothing that its
-    disk lacks.
+    """Let a server that runs alone take part: a leader speaks to it, and no member remembers
+    anything that its disk lacks.
     """
     node = server.driver.node
     server.driver.receive((Heartbeat(leader, node.node_id, term, 0, 1),))
-    if node.state.startup is not None:
-        server.driver.receive(
-            (PositionResponse(leader, node.node_id, term, node.state.startup.context, 0, 0),)
-        )
+    start = node.state.startup
+    if start is not None:
+        for peer in sorted(start.asked):
+            server.driver.receive(
+                (PositionResponse(peer, node.node_id, term, start.context, 0, 0),)
+            )
 
 
 class Gate:

@@ -28,9 +28,11 @@ from raft.core.messages import (
 from raft.core.model import Configuration, Entry, EntryKind, NodeId
 from raft.core.node import RaftNode
 from raft.core.ready import (
+    CommitStalled,
     ConfigurationChanged,
     LeaderChanged,
     Observation,
+    OlderCopyNoticed,
     PeerContact,
     RoleChanged,
     SnapshotMoved,
@@ -101,6 +103,10 @@ def observation_text(observation: Observation) -> str:
                 "replicate": f"replicates to {peer}",
                 "snapshot": f"sends a snapshot to {peer}",
             }[state]
+        case CommitStalled(cause):
+            return f"can't commit ({cause})"
+        case OlderCopyNoticed(witness):
+            return f"learns from {witness} that its disk was an older copy"
         case LeaderChanged() | SnapshotMoved():
             return ""
 

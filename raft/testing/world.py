@@ -2,7 +2,8 @@
 
 A schedule has two phases, after the example of TigerBeetle's VOPR. In the first anything may fail
 and nothing may be wrong. Then the faults stop, a majority is healed, and within a bounded time it
-must have a leader and be of one mind.
+must have a leader and be of one mind. If all nodes were healed, one aimed fault follows
+(:mod:`raft.testing.aimed_faults`).
 """
 
 import heapq
@@ -12,6 +13,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from raft.core.model import Boundary, Configuration
+from raft.testing.aimed_faults import AimedFaults
 from raft.testing.checkers import Checkers
 from raft.testing.churn import Churn, member
 from raft.testing.clients import Clients
@@ -25,6 +27,9 @@ from raft.testing.trace import Trace, Violation
 
 COMMITTED_MIN = 100
 """A schedule that has committed less goes on until it has."""
+
+ROUND_TRIP_MS = 5
+"""The longest time for an append, its sync and its acknowledgement in a healed cluster."""
 
 
 @dataclass(slots=True)
@@ -157,7 +162,11 @@ class World:
             return self.plan.config.tick_ms
         return int(of_node + self.rng.random())
 
-    def _run_until(self, end_ms: int, done: Callable[[], bool] | None = None) -> bool:
+    def run_until(self, end_ms: int, done: Callable[[], bool] | None = None) -> bool:
+        """Let virtual time pass until ``end_ms``, or until ``done`` returns True.
+
+        :returns: False if ``done`` was given and never returned True.
+        """
         queue = self._queue
         while queue and queue[0][0] <= end_ms:
             self.now, _, action, arguments = heapq.heappop(queue)
@@ -194,36 +203,50 @@ class World:
         self.clients.begin()
         self.churn.begin()
         self.old_copies.begin()
-        self._run_until(self.plan.duration_ms)
+        self.run_until(self.plan.duration_ms)
 
     def _liveness_phase(self) -> None:
         timeout_ms = self.plan.config.election_timeout_ms
         self._faulty = False
         healed = self.nemesis.heal()
         start = self.now
-        if not self._run_until(start + 10 * timeout_ms, lambda: self._agree_on_leader(healed)):
+        if not self.run_until(start + 10 * timeout_ms, lambda: self._agree_on_leader(healed)):
             raise Violation(
                 "liveness",
                 f"10 election timeouts after the faults had stopped {[node.id for node in healed]}"
                 " have no leader",
             )
-        if not self._run_until(start + 20 * timeout_ms, self._changes_are_done):
+        if not self.run_until(start + 20 * timeout_ms, self._changes_are_done):
             raise Violation(
                 "liveness",
                 "20 election timeouts after the faults had stopped a change is not done:"
                 f" {self._describe(healed)}",
             )
-        healed, start = self._members_among(healed), self.now
-        for node in healed:
-            self.clients.insist(node)
-        if not self._run_until(start + 20 * timeout_ms, lambda: self._of_one_mind(healed)):
-            raise Violation(
-                "liveness",
-                f"20 election timeouts after the faults had stopped: {self._describe(healed)}",
-            )
+        healed = self._members_among(healed)
+        self.write_and_agree(healed)
         self._fill_up(healed)
         for node in healed:
             self.checkers.finish(node)
+        if len(healed) == len(self.nodes) and not self.plan.change_every_ms:
+            AimedFaults(self, healed).inject()
+
+    def write_and_agree(self, nodes: list[SimulatedNode], extra_ms: int = 0) -> None:
+        """Write and read at each of the nodes, and wait until they have the same log and state.
+
+        They have 20 election timeouts and ``extra_ms``. They also get one round trip for each entry
+        that a node lacks, because some settings allow only one small message in flight.
+
+        :raises Violation: when they need longer.
+        """
+        logs = [node.core.state.log for node in nodes if node.core is not None]
+        backlog = max(log.last_index for log in logs) - min(log.commit for log in logs)
+        limit_ms = 20 * self.plan.config.election_timeout_ms + backlog * ROUND_TRIP_MS + extra_ms
+        for node in nodes:
+            self.clients.insist(node)
+        if not self.run_until(self.now + limit_ms, lambda: self._of_one_mind(nodes)):
+            raise Violation(
+                "liveness", f"{limit_ms} ms after the faults had stopped: {self._describe(nodes)}"
+            )
 
     def _fill_up(self, healed: list[SimulatedNode]) -> None:
         """Many faults leave little time for work: go on, in good health, until the schedule has
@@ -234,7 +257,7 @@ class World:
             if self.checkers.committed >= COMMITTED_MIN:
                 return
             self.clients.insist(healed[number % len(healed)])
-            if not self._run_until(self.now + 10 * timeout_ms, lambda: self._of_one_mind(healed)):
+            if not self.run_until(self.now + 10 * timeout_ms, lambda: self._of_one_mind(healed)):
                 raise Violation(
                     "liveness",
                     "a healthy cluster does not resolve a proposal or a read:"

@@ -21,9 +21,9 @@ from raft.core.messages import (
     TimeoutNow,
 )
 
-PROTOCOL_VERSION = 2
+PROTOCOL_VERSION = 3
 """The newest version that this code knows."""
-VERSIONS = (1, PROTOCOL_VERSION)
+VERSIONS = (1, 2, PROTOCOL_VERSION)
 """All versions that this code can read and write."""
 VERSIONS_PATH = "/raft/versions"
 """The path at which a node reports its versions. The path and the format of the response must never
@@ -36,7 +36,10 @@ MESSAGES_SINCE: dict[type[Message], int] = {
     PositionResponse: 2,
 }
 """The version that added a message. All other messages have existed since version 1."""
-FIELDS_SINCE: dict[type[Message], dict[str, int]] = {TimeoutNow: {"round": 2}}
+FIELDS_SINCE: dict[type[Message], dict[str, int]] = {
+    TimeoutNow: {"round": 2},
+    PositionResponse: {"commit_index": 3, "commit_term": 3},
+}
 """The version that added a field to an existing message."""
 
 

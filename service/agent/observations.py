@@ -1,20 +1,37 @@
 """Creates the log messages about changes of a node's Raft state, such as a new leader. The messages
-contain the names of nodes, not their ids.
+contain the names of nodes, not their ids. Two kinds of events also become warnings of the node.
 """
 
-from collections.abc import Iterable
+import logging
+import time
+from collections.abc import Callable, Iterable
 
 from raft import (
+    CommitStalled,
     Configuration,
     ConfigurationChanged,
     LeaderChanged,
     Member,
     Observation,
+    OlderCopyNoticed,
     PeerContact,
     RoleChanged,
     SnapshotMoved,
 )
 
+log = logging.getLogger(__name__)
+
+WARNING_SECONDS = 600.0
+"""How long an event stays a warning. Its cause often lasts, although another leader hides it."""
+
+_STALLS = {
+    "disk": "the disk of this node was too slow for a leader; check this disk",
+    "quorum": (
+        "this node could not commit writes as the leader: the other nodes answered its heartbeats,"
+        " but did not store its entries; check the network for lost large packets (a wrong MTU),"
+        " and the disks of the other nodes"
+    ),
+}
 _REPLICATION = {
     "probe": "compares its log with that of {peer}",
     "replicate": "sends new entries to {peer}",
@@ -28,7 +45,36 @@ _SNAPSHOTS = {
 }
 
 
-def describe(observation: Observation, configuration: Configuration) -> str:
+class RaftEventLog:
+    """Logs the events of a node's Raft server, and keeps the recent warnings among them.
+
+    :param clock: returns the time in seconds since 1970.
+    """
+
+    def __init__(self, clock: Callable[[], float] = time.time) -> None:
+        self._clock = clock
+        self._latest: dict[type, tuple[float, str]] = {}
+
+    def note(self, observation: Observation, configuration: Configuration) -> None:
+        """Log an event; see :func:`describe`."""
+        text = describe(observation, configuration)
+        if isinstance(observation, CommitStalled | OlderCopyNoticed):
+            self._latest[type(observation)] = self._clock(), text
+            log.warning("%s", text)
+        else:
+            log.info("%s", text)
+
+    @property
+    def warnings(self) -> list[str]:
+        """One sentence of the form ``cause; remedy`` for each kind of recent trouble."""
+        return [
+            f"at {time.strftime('%H:%M:%S UTC', time.gmtime(moment))} {text}"
+            for moment, text in self._latest.values()
+            if self._clock() - moment < WARNING_SECONDS
+        ]
+
+
+def describe(observation: Observation, configuration: Configuration) -> str:  # noqa: PLR0911 - one for each kind
     """Return the log message for a change of the Raft state.
 
     :param configuration: the current configuration, which contains the names of the members.
@@ -55,6 +101,16 @@ def describe(observation: Observation, configuration: Configuration) -> str:
         case SnapshotMoved():
             return "this node " + _SNAPSHOTS[observation.event].format(
                 index=observation.index, peer=name_of(observation.peer, configuration)
+            )
+        case CommitStalled():
+            return _STALLS[observation.cause]
+        case OlderCopyNoticed():
+            return (
+                "this node learned that it had started from an older copy of its disk: its log"
+                f" ended at entry {observation.last_index}, but"
+                f" {name_of(observation.witness, configuration)} remembers entry"
+                f' {observation.acknowledged_index}, so writes may be lost; follow "Lost writes"'
+                " in docs/operations.md"
             )
 
 

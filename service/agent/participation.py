@@ -12,7 +12,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from raft.core.model import NodeId
-from raft.errors import EntryUnknown, InvariantViolation, StorageCorrupt, StorageFull
+from raft.errors import EntryUnknown, InvariantViolation, LogDiverged, StorageCorrupt, StorageFull
 from raft.runtime.server import Ports, RaftServer
 from raft.storage.snapshots import FileSnapshots
 from raft.storage.sqlite import SqliteLog
@@ -31,7 +31,6 @@ from service.agent.levels import LevelledServer, Levels
 from service.agent.locator import Locator
 from service.agent.lock_delays import LockDelays
 from service.agent.membership import Membership
-from service.agent.observations import describe
 from service.agent.other_cluster import OtherCluster
 from service.agent.reloading import Reloading
 from service.agent.removal import MemberView, until_removed
@@ -109,6 +108,7 @@ class Participation:
 
         :raises StorageFull: when the disk has no room for the node's writes.
         :raises StorageCorrupt: when data on the disk are damaged.
+        :raises LogDiverged: when the cluster has lost writes that this node has.
         """
         server, tasks = self._make_server(store), list[asyncio.Task[Any]]()
         self._trust.attach(server, identity.load_addresses(store))
@@ -170,9 +170,7 @@ class Participation:
         )
         server.check = self._levels.check
         server.observe(reporter.observe)
-        server.observe(
-            lambda observation: log.info("%s", describe(observation, server.status().configuration))
-        )
+        server.observe(lambda seen: reporter.raft_log.note(seen, server.status().configuration))
         return server
 
     def _start_cache(self) -> "CacheWriter | None":
@@ -293,6 +291,7 @@ class Participation:
 
         :raises StorageFull: when the disk has no room for the node's writes.
         :raises StorageCorrupt: when data on the disk are damaged.
+        :raises LogDiverged: when the cluster has lost writes that this node has.
         """
         stopping = asyncio.create_task(self._stop.wait())
         failing = asyncio.create_task(server.failure())
@@ -304,7 +303,7 @@ class Participation:
         code = 0
         if failing.done() or scrubbing.done():
             error = failing.result() if failing.done() else scrubbing.exception()
-            if isinstance(error, StorageFull | StorageCorrupt):
+            if isinstance(error, StorageFull | StorageCorrupt | LogDiverged):
                 raise error
             log.error("the node can't continue: %s", error)
             code = 1 if isinstance(error, InvariantViolation) else DATA_DIRECTORY

@@ -19,6 +19,7 @@ from service.agent.identity import Identity
 from service.agent.levels import Levels
 from service.agent.locator import Locator
 from service.agent.machine import ObservedMachine
+from service.agent.observations import RaftEventLog
 from service.agent.other_cluster import OtherCluster
 from service.domain.levels import FEATURE_LEVEL
 from service.ipc.report import Durations, MemberReport, NodeReport, PeerReport
@@ -46,6 +47,7 @@ class Reporter:
         self.other_cluster: OtherCluster | None = None
         self.numbers: Callable[[], dict[str, float]] = dict
         self.certificate_warnings: Callable[[], list[str]] = list
+        self.raft_log = RaftEventLog()
         self.formation = formation
         self.upgrade = ""
         self._tick_ms = tick_ms
@@ -86,7 +88,11 @@ class Reporter:
         now, server = now_ms(), self.running
         started = now - int((time.monotonic() - self._started) * 1000)
         base = Vitals(now, started, self._version, url, self.machine.free_bytes(), self.waits_for)
-        base = msgspec.structs.replace(base, certificate_warnings=self.certificate_warnings())
+        base = msgspec.structs.replace(
+            base,
+            certificate_warnings=self.certificate_warnings(),
+            raft_warnings=self.raft_log.warnings,
+        )
         if server is None:
             return base
         status = server.status()
@@ -107,9 +113,10 @@ class Reporter:
         )
 
     def warnings(self) -> list[str]:
-        """One sentence for each problem of this node's certificates or of another member."""
+        """One sentence for each problem of this node or of another member."""
+        own = self.certificate_warnings() + self.raft_log.warnings
         other = self.other_cluster.warnings if self.other_cluster else []
-        return self.certificate_warnings() + other + (self.locator.warnings if self.locator else [])
+        return own + other + (self.locator.warnings if self.locator else [])
 
     def measure(self, kind: Measured, seconds: float) -> None:
         """Count a duration. Each kind is reported by only one thread, so no lock is needed."""

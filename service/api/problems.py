@@ -168,6 +168,13 @@ def certificate(name: str, warning: str) -> Problem:
     return Problem("certificate", BEHIND, name, title, f"Reason: {cause}.", f"To fix it, {remedy}.")
 
 
+def replication(name: str, warning: str) -> Problem:
+    """A warning of :mod:`service.agent.observations`, which has the form ``cause; remedy``."""
+    cause, _, remedy = warning.rpartition("; ")
+    title = f"{name} had trouble with writes"
+    return Problem("replication", BEHIND, name, title, f"Reason: {cause}.", f"To fix it, {remedy}.")
+
+
 def wrong_clock(warning: str) -> Problem:
     """A warning of :class:`service.agent.diagnosis.Clocks`."""
     return Problem(

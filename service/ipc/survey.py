@@ -57,6 +57,7 @@ class Vitals(msgspec.Struct, frozen=True):
         leader reports its followers, and a follower reports its leader.
     :param matched: on the leader, the index of each follower's last confirmed entry, by id.
     :param certificate_warnings: one sentence for each problem of the node's certificates.
+    :param raft_warnings: one sentence for each recent trouble with replication.
     """
 
     at_ms: int
@@ -75,6 +76,7 @@ class Vitals(msgspec.Struct, frozen=True):
     silence_ms: dict[str, int] = {}
     matched: dict[str, int] = {}
     certificate_warnings: list[str] = []
+    raft_warnings: list[str] = []
 
 
 class Surveyed(msgspec.Struct, frozen=True):

@@ -97,8 +97,7 @@ TRADE_OFFS: Mapping[str, str] = {
         " Workers wait 15 s at most."
     ),
     "raft_disk_stall_ms": (
-        "It must be well above the slowest sync, so that a slow disk does not cause a"
-        " change of leader."
+        "It must be well above the slowest sync. At least two election timeouts apply."
     ),
     "raft_snapshot_chunk_bytes": (
         "A higher value is faster if the network latency is high. With a lower one, other"

@@ -417,7 +417,8 @@ class Settings:
         "ms",
         100,
         600_000,
-        "If a disk write of the leader takes longer, another node becomes the leader.",
+        "If the leader can't commit for this time, or its own disk delays writes for this time,"
+        " another node becomes the leader.",
         live=True,
     )
     raft_forwarding: bool = _row(

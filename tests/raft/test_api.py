@@ -11,6 +11,7 @@ PUBLIC = {
     "AddLearner AddVoter Change Demote JointChange LeaveJoint Relocate Remove Step",
     "Boundary Configuration Entry EntryKind HardState Member NodeId Promotion",
     "ConfigurationChanged LeaderChanged Observation PeerContact RoleChanged SnapshotMoved",
+    "CommitStalled OlderCopyNoticed",
     "Capture Ports RaftConfig RaftServer StateMachine",
     "Outcome PeerStatus Role Status",
     "recover_cluster restore_cluster",

@@ -164,6 +164,8 @@ class Overview:
                 yield problems.low_disk(one.name, one.vitals.disk_free_bytes)
             for warning in one.vitals.certificate_warnings if one.vitals else ():
                 yield problems.certificate(one.name, warning)
+            for warning in one.vitals.raft_warnings if one.vitals else ():
+                yield problems.replication(one.name, warning)
         yield from map(problems.wrong_address, self._survey.warnings)
         yield from map(problems.wrong_clock, self._survey.clock_warnings)
         versions = {one.vitals.version if one.vitals else "an older version" for one in responding}

@@ -98,6 +98,14 @@ KILLED_BY = (
     kill("M03 any log", "repair::test_lr_01_figure_7_who_can_not_win", loser="e"),
     kill("older copy", "startup::test_the_others_remember_after_a_change_of_leader"),
     kill("older copy", "startup::test_a_forgotten_vote_is_noticed"),
+    kill("distant witness", "startup::test_a_starting_node_waits_two_timeouts_for_all_members"),
+    kill(
+        "diverges silently",
+        "startup::test_a_node_with_entries_that_the_cluster_has_lost_stops_at_its_start",
+    ),
+    kill("terms used again", "startup::test_terms_are_skipped_only_without_a_voter_and_a_leader"),
+    kill("stalled leader stays", "stall::test_a_leader_whose_entries_are_lost_gives_way"),
+    kill("stalled leader stays", "stall::test_a_leader_with_a_slow_disk_hands_over"),
     kill("late call obeyed", "transfer::test_a_late_call_to_campaign_is_ignored"),
     kill("late call obeyed", "transfer::test_a_paused_target_ignores_an_earlier_call_to_campaign"),
     kill(

@@ -20,7 +20,7 @@ from raft.core.messages import Message
 from raft.core.model import Boundary, Entry, EntryKind, Position
 from raft.core.node import RaftNode
 from raft.core.progress import Progress
-from raft.errors import InvariantViolation, MalformedMessage, RaftError
+from raft.errors import InvariantViolation, LogDiverged, MalformedMessage, RaftError
 from raft.testing.cluster import QUICK, Cluster, configuration, member
 
 T = QUICK.election_ticks
@@ -138,7 +138,7 @@ def test_whatever_raises_has_changed_nothing(leads: bool, actions: list[tuple[st
         before = dump(node.state)
         try:
             act(cluster, node, action)
-        except InvariantViolation:
+        except (InvariantViolation, LogDiverged):
             return
         except RaftError:
             assert dump(node.state) == before, action

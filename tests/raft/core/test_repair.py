@@ -15,7 +15,7 @@ from raft.core.messages import (
 from raft.core.model import Boundary, HardState
 from raft.core.progress import ProgressState
 from raft.core.roles import Role
-from raft.errors import InvariantViolation
+from raft.errors import InvariantViolation, LogDiverged
 from raft.testing.cluster import QUICK, Cluster, configuration, entries, entry, member
 
 T = QUICK.election_ticks
@@ -84,9 +84,7 @@ def test_lr_02_fast_backtracking() -> None:
 def test_lr_03_a_conflict_below_commit_stops_the_node() -> None:
     """An append that would replace a committed entry raises loudly, and the log stays."""
     cluster = Cluster("abc", logs={"b": (entries(1, 1, 1), HardState(1, None, 2))})
-    with pytest.raises(
-        InvariantViolation, match="entry 2 of term 5 conflicts with a committed entry"
-    ):
+    with pytest.raises(LogDiverged, match="entry 2 in term 1, but a has entry 2 in term 5"):
         cluster.hand_over(AppendRequest("a", "b", 5, 1, 1, entries(5, 5, 5, first=2), 0))
     assert cluster.log_terms("b") == [1, 1, 1]
 

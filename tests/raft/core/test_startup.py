@@ -10,6 +10,7 @@ from raft.core.messages import (
     Heartbeat,
     HeartbeatResponse,
     InstallSnapshot,
+    Message,
     PositionNotice,
     PositionRequest,
     PositionResponse,
@@ -18,10 +19,12 @@ from raft.core.messages import (
     VoteRequest,
     VoteResponse,
 )
-from raft.core.model import Boundary, Position
+from raft.core.model import Boundary, Entry, EntryKind, Position
 from raft.core.positions import Positions, decode_positions, encode_positions
+from raft.core.ready import OlderCopyNoticed
 from raft.core.roles import Role
-from raft.errors import AcknowledgedDataLost, MalformedMessage
+from raft.core.startup import SKIPPED_TERMS_MIN
+from raft.errors import AcknowledgedDataLost, LogDiverged, MalformedMessage
 from raft.ports.storage import WriteBatch
 from raft.storage.memory import MemoryLog
 from raft.testing.cluster import QUICK, Cluster
@@ -73,12 +76,12 @@ def test_a_follower_with_an_older_copy_stops() -> None:
 
 
 def test_a_follower_whose_disk_is_current_takes_part_again() -> None:
-    """After an ordinary restart a node takes part as soon as the leader has answered."""
+    """After an ordinary restart a node takes part as soon as all members have answered."""
     cluster = with_entries(2)
     cluster.restart("b")
-    assert cluster["b"].state.startup is not None
+    assert cluster["b"].state.is_starting
     cluster.settle()
-    assert cluster["b"].state.startup is None
+    assert not cluster["b"].state.is_starting
     cluster.write("a", b"later")
     cluster.run(2 * HEARTBEAT)
     assert cluster.commands("b")[-1] == b"later"
@@ -126,6 +129,135 @@ def test_a_forgotten_vote_is_noticed() -> None:
     put_back(cluster, "b", copy)
     with pytest.raises(AcknowledgedDataLost, match="in term 2"):
         cluster.settle()
+
+
+def restored_beside_a_lagging_node() -> Cluster:
+    """``a`` and ``b`` have committed three entries that ``c`` lacks. Then ``b`` gets a disk without
+    these entries, and starts together with ``c``. Neither can reach ``a`` yet.
+    """
+    cluster = with_entries(1)
+    cluster.crash("c")
+    copy = copy_of(cluster, "b")
+    for _ in range(3):
+        cluster.write("a", b"acknowledged")
+    cluster.run(T + HEARTBEAT)
+    cluster.cut("a")
+    put_back(cluster, "b", copy)
+    cluster.restart("c")
+    cluster.settle()
+    return cluster
+
+
+def with_a_leader_that_lacks_entries() -> Cluster:
+    """The same, after ``b`` and ``c`` have given up waiting for ``a``, and ``c`` was elected."""
+    cluster = restored_beside_a_lagging_node()
+    cluster.crash("a")
+    cluster.run(2 * T)
+    cluster._applied.clear()  # the test cluster would notice the loss
+    cluster.elect("c")
+    cluster.run(HEARTBEAT)
+    return cluster
+
+
+def test_a_starting_node_waits_two_timeouts_for_all_members() -> None:
+    """The answers of a quorum are not enough, because only the last member may know of a loss."""
+    cluster = restored_beside_a_lagging_node()
+    cluster.run(2 * T - 1, "b", "c")
+    assert cluster["b"].state.is_starting
+    cluster.run(1, "b", "c")
+    assert not cluster["b"].state.is_starting
+
+
+@pytest.mark.parametrize("ticks", [T, 2 * T])
+def test_the_answer_of_a_distant_member_stops_an_older_copy(ticks: int) -> None:
+    """The answer counts while the node waits, and also after the node has begun to take part."""
+    cluster = restored_beside_a_lagging_node()
+    cluster.run(ticks, "b", "c")
+    cluster.heal()
+    with pytest.raises(AcknowledgedDataLost, match="a remembers"):
+        cluster.run(T, "b")
+
+
+def test_a_late_answer_about_the_time_since_the_start_is_no_loss() -> None:
+    """A member that answers late may know of entries that the node has acknowledged since."""
+    cluster = with_entries(1)
+    cluster.cut("b", "c")
+    cluster.restart("b")
+    cluster.run(2 * T)
+    cluster.write("a", b"later")
+    cluster.run(HEARTBEAT)
+    cluster.heal()
+    cluster.run(T)
+    start = cluster["b"].state.startup
+    assert start is not None
+    assert start.answered == {"a", "c"}
+    assert OlderCopyNoticed not in map(type, cluster.servers["b"].observations)
+
+
+def test_a_starting_node_stores_no_later_term() -> None:
+    """A later term on the disk would hide the older copy from the next start."""
+    cluster = restored_beside_a_lagging_node()
+    cluster.hand_over(Heartbeat("c", "b", 2, 0, 1))
+    cluster.settle()
+    cluster.heal()
+    cluster.restart("b")
+    with pytest.raises(AcknowledgedDataLost):
+        cluster.settle()
+
+
+def test_terms_are_skipped_only_without_a_voter_and_a_leader() -> None:
+    """The silent voter may have seen the next term. A leader shows that the term is the newest."""
+    assert with_a_leader_that_lacks_entries()["c"].term > 1 + SKIPPED_TERMS_MIN
+    cluster = Cluster("abcde")
+    cluster.asks_after_start = True
+    cluster.elect("a")
+    cluster.crash("e")
+    cluster.restart("b")
+    cluster.run(3 * T)
+    assert (cluster["b"].state.is_starting, cluster["b"].term) == (False, 1)
+
+
+def test_a_node_with_entries_that_the_cluster_has_lost_stops_at_its_start() -> None:
+    """It keeps its log, also if the others have compacted theirs."""
+    cluster = with_a_leader_that_lacks_entries()
+    for _ in range(5):
+        cluster.write("c", b"new")
+    cluster.run(HEARTBEAT)
+    for node in "bc":
+        cluster.compact(node, cluster[node].applied_index)
+    cluster.heal()
+    cluster._applied.clear()
+    cluster.restart("a")
+    with pytest.raises(LogDiverged, match=r"entry 3 in term 1, but . has entry 3 in term"):
+        cluster.settle()
+    assert cluster.log_terms("a") == [1] * 5
+
+
+@pytest.mark.parametrize(
+    "message",
+    [
+        AppendRequest("c", "a", 9, 2, 1, (Entry(3, 9, EntryKind.NOOP, b""),), 3),
+        AppendRequest("c", "a", 9, 4, 9, (), 4),
+        InstallSnapshot("c", "a", 9, Boundary(4, 9)),
+    ],
+    ids=["entry", "previous entry", "snapshot"],
+)
+def test_a_running_node_notices_a_leader_that_lacks_committed_entries(message: Message) -> None:
+    """The node does not acknowledge entries only because it has committed their indexes."""
+    cluster = restored_beside_a_lagging_node()
+    with pytest.raises(LogDiverged, match="up to entry 5"):
+        cluster["a"].step(message)
+
+
+def test_a_node_that_has_moved_on_reports_its_older_copy_once() -> None:
+    """The entries are lost by then, so a stop would only cost the quorum."""
+    cluster = with_a_leader_that_lacks_entries()
+    start = cluster["b"].state.startup
+    assert start is not None
+    for _ in range(2):
+        cluster["b"].step(PositionResponse("a", "b", 1, start.context, 1, 5))
+    cluster.settle()
+    assert cluster.servers["b"].observations.count(OlderCopyNoticed("a", 2, 5)) == 1
 
 
 def test_any_majority_starts_by_itself() -> None:
@@ -180,7 +312,7 @@ def test_a_late_answer_to_an_earlier_start_does_not_count() -> None:
     node.step(PositionResponse("a", "b", 1, context + 1, 0, 0))
     assert node.state.startup.answered == set()
     node.step(PositionResponse("a", "b", 1, context, 0, 0))
-    assert node.state.startup is None
+    assert node.state.startup.answered == {"a"}
 
 
 def test_positions_of_an_earlier_term_say_nothing() -> None:
@@ -192,7 +324,7 @@ def test_positions_of_an_earlier_term_say_nothing() -> None:
     assert node.state.startup is not None
     node.state.startup.term = 5
     node.step(PositionResponse("a", "b", 1, node.state.startup.context, 4, 1_000))
-    assert node.state.startup is None
+    assert node.state.startup.answered == {"a"}
 
 
 def test_a_node_with_an_old_configuration_asks_the_leader() -> None:
@@ -208,12 +340,12 @@ def test_a_node_with_an_old_configuration_asks_the_leader() -> None:
     node.step(Heartbeat("a", "d", 1, 0, 1))
     assert node.state.startup.asked == {"a"}
     cluster.settle()
-    assert node.state.startup is None
+    assert not node.state.is_starting
 
 
-def test_a_leader_that_had_fallen_silent_is_asked_again() -> None:
+def test_the_answer_of_a_leader_that_had_fallen_silent_counts_later() -> None:
     """An answer of the leader is enough only while it is known as the leader. One that comes during
-    its silence does not end the start, and the node asks again (seed 6525 of the simulator).
+    its silence ends the start when the leader speaks again.
     """
     cluster = with_entries(1)
     cluster.add_server("d", first=Boundary())
@@ -224,11 +356,11 @@ def test_a_leader_that_had_fallen_silent_is_asked_again() -> None:
     assert node.state.startup is not None
     assert node.state.leader is None
     node.step(PositionResponse("a", "d", 1, node.state.startup.context, 0, 0))
-    assert node.state.startup is not None
+    assert node.state.is_starting
     cluster.heal()
     node.step(Heartbeat("a", "d", 1, 0, 2))
     cluster.run(HEARTBEAT, "d")
-    assert node.state.startup is None
+    assert not node.state.is_starting
 
 
 def test_positions_are_announced_when_they_change_and_once_a_timeout() -> None:

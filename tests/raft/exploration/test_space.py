@@ -30,6 +30,8 @@ TIME = {
         "silent_until",
         "heartbeat_elapsed",
         "transfer_elapsed",
+        "stall",
+        "abstains_until",
     },
     Progress: {"contact_tick", "read_round", "_round_since"},
     ReadQueue: {"round", "confirmed", "_waiting", "_rounds"},

@@ -5,7 +5,7 @@ from collections.abc import Callable, Coroutine
 from dataclasses import replace
 from typing import Any
 
-from raft import OutcomeUnknown, Role, RoleChanged
+from raft import CommitStalled, OutcomeUnknown
 from raft.testing.servers import BRISK, Servers, outcome, until
 
 Run = Callable[[Coroutine[Any, Any, None]], None]
@@ -15,7 +15,7 @@ EAGER = replace(BRISK, disk_stall_ms=STALL * BRISK.tick_ms)
 
 
 def test_st_11_a_leader_whose_disk_hangs_gives_way(run: Run) -> None:
-    """While its heart still beats: it steps down at the limit and says why, and another leads and
+    """While its heart still beats: it hands over at the limit and says why, and another leads and
     commits.
 
     It does not lead again, nor disturb the new leader, before its disk works; then it has
@@ -39,15 +39,7 @@ def test_st_11_a_leader_whose_disk_hangs_gives_way(run: Run) -> None:
                 f"{servers[others[0]].driver.node.state.tick_count - begin} ticks; an election"
                 f" timeout has {T}"
             )
-            reasons = [
-                seen.reason
-                for seen in servers.observations[first]
-                if isinstance(seen, RoleChanged) and seen.role is Role.FOLLOWER
-            ]
-            assert (
-                reasons[0]
-                == f"the disk has not answered for {EAGER.disk_stall_ms} ms (disk_stall_ms)"
-            )
+            assert CommitStalled("disk") in servers.observations[first]
             term = servers[second].status().term
             for name in "abc":
                 await servers.ticks(name, 2 * STALL)

@@ -369,9 +369,9 @@ def test_wrong_types_and_impossible_fields_are_refused(message: object) -> None:
 @pytest.mark.parametrize(
     ("body", "error", "words"),
     [
-        (body_of([8, 3, 4, 5], version=3), UnsupportedVersion, "version 3"),
+        (body_of([8, 3, 4, 5], version=9), UnsupportedVersion, "version 9"),
         (body_of([8, 3, 4, 5], version=0), UnsupportedVersion, "version 0"),
-        (msgspec.msgpack.encode([3, {"another": "layout"}]), UnsupportedVersion, "version 3"),
+        (msgspec.msgpack.encode([9, {"another": "layout"}]), UnsupportedVersion, "version 9"),
         (body_of([8, 3, 4, 5], version="1"), MalformedMessage, "can't be decoded"),
         (body_of([8, 3, 4, 5], cluster="other"), WrongCluster, "'other'"),
         (body_of([8, 3, 4, 5], to="n3"), WrongRecipient, "'n3'"),

@@ -111,7 +111,7 @@ def test_new_fields_stand_last_and_have_a_default() -> None:
     [
         (200, b"1 2", 2),
         (200, b"1", 1),
-        (200, b"2 3 4", 2),
+        (200, b"2 3 4", 3),
         (404, b"nothing is at /raft/versions", 1),
     ],
 )
@@ -123,7 +123,7 @@ def test_the_highest_common_version_is_spoken(status: int, answer: bytes, versio
 @pytest.mark.parametrize(
     ("status", "answer", "words"),
     [
-        (200, b"3 4", "knows protocol versions '3 4'; this node has '1 2'"),
+        (200, b"8 9", "knows protocol versions '8 9'; this node has '1 2 3'"),
         (200, b"", "knows protocol versions ''"),
         (200, b"\xff" * 1_000, "knows protocol versions"),
         (503, b"too many connections", "status 503: too many connections"),

@@ -3,17 +3,19 @@
 import pytest
 
 from raft import (
+    CommitStalled,
     Configuration,
     ConfigurationChanged,
     LeaderChanged,
     Member,
     Observation,
+    OlderCopyNoticed,
     PeerContact,
     RoleChanged,
     SnapshotMoved,
 )
 from raft.core.roles import Role
-from service.agent.observations import describe
+from service.agent.observations import RaftEventLog, describe
 
 ONE, TWO, THREE = (
     Member(id=f"id-{name}", name=name, address="127.0.0.1:1") for name in ("n1", "n2", "n3")
@@ -48,3 +50,25 @@ MEMBERS = Configuration(voters=(ONE, TWO), learners=(THREE,))
 def test_an_observation_is_a_sentence(observation: Observation, sentence: str) -> None:
     """Each kind of observation has its sentence, and members appear by their names."""
     assert describe(observation, MEMBERS) == sentence
+
+
+@pytest.mark.parametrize(
+    ("trouble", "words"),
+    [
+        (CommitStalled("quorum"), "a wrong MTU"),
+        (CommitStalled("disk"), "too slow for a leader"),
+        (OlderCopyNoticed("n2", 2, 52), "ended at entry 2, but n2 remembers entry 52"),
+    ],
+)
+def test_trouble_is_a_warning_for_ten_minutes(trouble: Observation, words: str) -> None:
+    """``/readyz`` and ``kvorum status`` name the problem, although another node leads by then."""
+    now = [60.0]
+    events = RaftEventLog(lambda: now[0])
+    for observation in (trouble, trouble, LeaderChanged("n2", 2)):
+        events.note(observation, Configuration())
+    now[0] += 599
+    [warning] = events.warnings
+    assert warning.startswith("at 00:01:00 UTC ")
+    assert words in warning
+    now[0] += 1
+    assert events.warnings == []

@@ -1,0 +1,83 @@
+"""A leader that can't finish entries gives way to another node (decision 45).
+
+Check-quorum only notices a leader whose heartbeats fail. But heartbeats are small and need no disk,
+so they can succeed while every write fails. This module notices two such stalls:
+
+* **disk:** the followers have committed entries, but the leader's own disk needs much longer.
+* **quorum:** entries wait, and no quorum stores any of them. For example, large packets are lost.
+
+A busy cluster shows neither sign: its quorum keeps storing entries, however long the queue is.
+"""
+
+from raft.core import elections, leader, replication
+from raft.core.progress import Progress, ProgressState
+from raft.core.quorum import is_quorum
+from raft.core.ready import CommitStalled
+from raft.core.roles import Role
+from raft.core.state import Stall, State
+
+SLOW_WRITE_TIMEOUTS = 2
+"""A write of the leader is slow if it ends so many election timeouts after the commit."""
+
+ABSTAIN_TIMEOUTS = 4
+"""For so many election timeouts, a node that has given way starts no election. It often has the
+longest log, so it would win again.
+"""
+
+
+def tick(state: State) -> None:
+    """Count one tick of a leader. After a stall of ``disk_stall_ms``, transfer the leadership. Step
+    down if the transfer fails, for example because the successor can't get the last entries.
+    """
+    if state.role is not Role.LEADER:
+        return
+    stall = state.stall
+    if stall.gives_way and state.transfer_target is None:
+        _abstain(state)
+        elections.become_follower(state, state.term, None, "it can't commit entries in time")
+        return
+    _measure(state, stall)
+    if max(stall.disk_ticks, stall.quorum_ticks) < state.config.stall_ticks:
+        return
+    state.observe(CommitStalled("disk" if stall.disk_ticks > stall.quorum_ticks else "quorum"))
+    stall.disk_ticks = stall.quorum_ticks = 0
+    successor = _successor(state)
+    if successor is not None:
+        stall.gives_way = True
+        _abstain(state)
+        leader.transfer(state, successor.peer)
+
+
+def _measure(state: State, stall: Stall) -> None:
+    log, stored = state.log, replication.stored_by_quorum(state)
+    is_stuck = stall.stored == stored < log.last_index
+    stall.stored, stall.quorum_ticks = stored, stall.quorum_ticks + 1 if is_stuck else 0
+    if log.durable != stall.durable:
+        if stall.write_ticks < SLOW_WRITE_TIMEOUTS * state.config.election_ticks:
+            stall.disk_ticks = 0
+        stall.durable, stall.write_ticks = log.durable, 0
+    if log.durable < log.commit:
+        stall.write_ticks += 1
+        stall.disk_ticks += 1
+
+
+def _successor(state: State) -> Progress | None:
+    """The voter with the longest log; None if the other voters could not work without this node.
+
+    In that case, this node stays the leader, so that reads continue. A follower that receives a
+    snapshot does not count, because a new leader would begin the snapshot again.
+    """
+    configuration, since = state.configuration, state.tick_count - state.config.election_ticks
+    able = {
+        peer: progress
+        for peer, progress in state.progress.items()
+        if progress.contact_tick > since and progress.state is not ProgressState.SNAPSHOT
+    }
+    if not is_quorum(configuration.voter_ids, configuration.outgoing_ids, able):
+        return None
+    voters = [able[peer] for peer in configuration.voter_ids if peer in able]
+    return max(voters, key=lambda progress: progress.match)
+
+
+def _abstain(state: State) -> None:
+    state.abstains_until = state.tick_count + ABSTAIN_TIMEOUTS * state.config.election_ticks

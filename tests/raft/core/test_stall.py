@@ -1,0 +1,127 @@
+"""A leader that can't finish entries gives way. A leader that is only busy does not."""
+
+from dataclasses import replace
+
+from raft.core.messages import AppendAccepted, AppendRequest, Message
+from raft.core.progress import ProgressState
+from raft.core.ready import CommitStalled
+from raft.core.roles import Role
+from raft.testing.cluster import QUICK, Cluster
+
+T = QUICK.election_ticks
+STALL = 10 * T
+CONFIG = replace(QUICK, disk_stall_ms=STALL * QUICK.tick_ms, append_bytes_max=1)
+
+
+def led_by_a() -> Cluster:
+    """Three nodes; ``a`` leads, and would be the first to campaign."""
+    cluster = Cluster("abc", config=CONFIG)
+    cluster.elect("a")
+    cluster.run(T)
+    return cluster
+
+
+def is_large(message: Message) -> bool:
+    """Whether a wrong MTU at ``a`` loses a message."""
+    return isinstance(message, AppendRequest) and message.sender == "a" and bool(message.entries)
+
+
+def stalls(cluster: Cluster) -> list[str]:
+    """The causes of the stalls that ``a`` has reported."""
+    observations = cluster.servers["a"].observations
+    return [seen.cause for seen in observations if isinstance(seen, CommitStalled)]
+
+
+def leaders(cluster: Cluster) -> list[str]:
+    """The running nodes that lead."""
+    running = [server.node for server in cluster.servers.values() if server.node is not None]
+    return [node.node_id for node in running if node.role is Role.LEADER]
+
+
+def write_slowly(cluster: Cluster, ticks: int) -> None:
+    """Let the disk of ``a`` take so long for one write."""
+    cluster.hold_disk("a")
+    cluster.write("a", b"slow")
+    cluster.run(ticks)
+    cluster.release_disk("a")
+    cluster.run(1)
+
+
+def test_a_leader_whose_entries_are_lost_gives_way() -> None:
+    """Its heartbeats arrive, and it has the longest log. Still another node is elected."""
+    cluster = led_by_a()
+    cluster.drop = is_large
+    cluster.write("a", b"large")
+    cluster.run(STALL - 1)
+    assert (leaders(cluster), stalls(cluster)) == (["a"], [])
+    cluster.run(4 * T)
+    assert (leaders(cluster), stalls(cluster)) == (["b"], ["quorum"])
+    cluster.write("b", b"later")
+    cluster.run(T)
+    assert cluster.commands("a") == [b"later"]
+
+
+def test_a_node_that_gave_way_leads_again_if_no_other_can() -> None:
+    """It abstains only for a while."""
+    cluster = led_by_a()
+    cluster.drop = is_large
+    cluster.write("a", b"large")
+    cluster.run(STALL + T + 1)
+    cluster.crash("b")
+    cluster.drop = lambda _message: False
+    cluster.run(3 * T)
+    assert leaders(cluster) == []
+    cluster.run(4 * T)
+    assert (leaders(cluster), cluster.commands("c")) == (["a"], [b"large"])
+
+
+def test_a_leader_with_a_slow_disk_hands_over() -> None:
+    """No single write reaches the limit, but the slow writes add up. No entry is lost."""
+    cluster = led_by_a()
+    write_slowly(cluster, 6 * T)
+    assert leaders(cluster) == ["a"]
+    write_slowly(cluster, 6 * T)
+    assert (leaders(cluster), stalls(cluster)) == (["b"], ["disk"])
+    assert cluster.commands("b") == [b"slow"] * 2
+
+
+def test_occasional_slow_writes_cost_no_leadership() -> None:
+    """A quick write shows that the disk has recovered."""
+    cluster = led_by_a()
+    for _ in range(4):
+        write_slowly(cluster, 6 * T)
+        write_slowly(cluster, T)
+    assert (leaders(cluster), stalls(cluster)) == (["a"], [])
+
+
+def test_a_long_queue_costs_no_leadership() -> None:
+    """Entries wait much longer than the limit, but the quorum keeps storing some."""
+    cluster = led_by_a()
+    first = cluster["a"].last_index + 1
+    cluster.drop = lambda message: isinstance(message, AppendAccepted)
+    cluster.write("a", *[b"queued"] * 5)
+    for index in range(first, first + 5):
+        cluster.run(STALL - 1)
+        cluster["a"].step(AppendAccepted("b", "a", 1, index))
+    assert (leaders(cluster), stalls(cluster)) == (["a"], [])
+
+
+def test_a_leader_stays_if_the_others_are_no_quorum() -> None:
+    """It reports the stall again and again, and keeps serving reads."""
+    cluster = led_by_a()
+    cluster.crash("c")
+    cluster.drop = is_large
+    cluster.write("a", b"large")
+    cluster.run(2 * STALL + T)
+    assert (leaders(cluster), stalls(cluster)) == (["a"], ["quorum"] * 2)
+
+
+def test_a_leader_stays_while_a_needed_follower_receives_a_snapshot() -> None:
+    """A new leader would begin the snapshot again, so a long transfer would never end."""
+    cluster = led_by_a()
+    cluster.drop = is_large
+    cluster.write("a", b"large")
+    state = cluster["a"].state
+    state.serve(state.progress["c"], ProgressState.SNAPSHOT)
+    cluster.run(STALL + 4 * T)
+    assert leaders(cluster) == ["a"]
