@@ -53,6 +53,7 @@ class Desk:
     :ivar reload: reads the settings again; see :class:`service.agent.reloading.Reloading`.
     :ivar acl_may_differ: called when access control may have been turned on or off.
     :ivar surveyor: collects the state of all members for the web UI.
+    :ivar has_diverged: whether this node has writes that the cluster has lost.
     :ivar warnings: returns one sentence for each member that has a problem.
     """
 
@@ -76,6 +77,7 @@ class Desk:
         self.acl_may_differ: Callable[[], None] = lambda: None
         self.warnings: Callable[[], list[str]] = list
         self.surveyor: Surveyor | None = None
+        self.has_diverged = False
         self._values: dict[str, Plain] = {}
         self._started = asyncio.Event()
         self._waiting: set[asyncio.Task[None]] = set()
@@ -332,6 +334,7 @@ class Desk:
             store.level,
             self.warnings(),
             self._monitors.debugging,
+            self.has_diverged,
         )
 
 

@@ -32,7 +32,7 @@ def of_error(error: Exception) -> str:
         return "connection refused; check that it runs and has disk space"
     if isinstance(error, ConnectionError):
         return "it closes the connection; check clocks and certificates"
-    return "no response; check its machine, the network and the firewall"
+    return "no response; check its machine, the firewall, and the network with its MTU"
 
 
 def of_refusal(body: bytes) -> str:

@@ -20,6 +20,7 @@ CLUSTER_RECORD = "cluster"
 ADDRESSES_RECORD = "addresses"
 REMOVED_RECORD = "removed"
 MARK_RECORD = "recovery"
+DIVERGED_RECORD = "diverged"
 
 
 class Identity(msgspec.Struct, frozen=True):
@@ -122,3 +123,17 @@ def keep_removal(log: SqliteLog) -> None:
 def was_removed(log: SqliteLog) -> bool:
     """Whether the cluster has removed this node."""
     return log.get(REMOVED_RECORD) is not None
+
+
+def keep_divergence(log: SqliteLog, cause: str) -> None:
+    """Record on disk that the cluster has lost writes which this node still has. From then on, the
+    node does not take part in the cluster, because the leader would overwrite these writes.
+
+    :param cause: a sentence about the two logs.
+    """
+    log.put(DIVERGED_RECORD, cause.encode())
+
+
+def divergence(log: SqliteLog) -> str:
+    """The sentence that :func:`keep_divergence` has stored; empty if there is none."""
+    return (log.get(DIVERGED_RECORD) or b"").decode()

@@ -119,6 +119,7 @@ class Locator:
         self._failures: dict[str, str] = {}
         self._clocks = diagnosis.Clocks()
         self._is_urgent = False
+        self._leader: NodeId | None = None  # the leader during the last round
         self._member_moved = asyncio.Event()
 
     async def answer_peer(self, body: bytes, origin: Origin = PLAIN) -> tuple[int, bytes]:
@@ -182,6 +183,7 @@ class Locator:
         :raises RaftError: when this node leads, but could not change the configuration.
         """
         others, announced = self._others(), dict(self._announced)
+        self._leader = self._server.leader
         candidates = {one: self._candidates(one, announced.get(one.id)) for one in others}
         addresses = {address for some in candidates.values() for address in some}
         self._failures.clear()
@@ -217,7 +219,8 @@ class Locator:
         ]
 
     def _pause_seconds(self) -> float:
-        if self._is_urgent or self._server.leader is None:
+        # A change of the leader often has a cause that a round can name.
+        if self._is_urgent or self._server.leader is None or self._server.leader != self._leader:
             return SHORT_PAUSE_SECONDS
         status = self._server.status()
         addresses = self._reached | {self._own.id: self._own.address}

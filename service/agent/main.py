@@ -13,7 +13,7 @@ import os
 import signal
 import sys
 from collections.abc import Coroutine
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -22,6 +22,7 @@ from kvorum.errors import KvorumError
 from raft.config import RaftConfig
 from raft.errors import (
     ConfigInvalid,
+    LogDiverged,
     RaftError,
     StorageCorrupt,
     StorageError,
@@ -262,10 +263,9 @@ class Agent:
         generation = reporter.machine.store.generation
         while True:
             if isinstance(trouble, StorageCorrupt):
-                reporter.formation.waiting_for = (
-                    f"being repaired: {trouble.operation}: {trouble.cause}"
+                way_out = self._repair.heal(
+                    trouble, partial(setattr, reporter.formation, "waiting_for")
                 )
-                way_out = self._repair.heal(trouble)
             else:
                 reporter.formation.waiting_for = (
                     f"disk full: {trouble}; the node continues as soon as {ROOM_BYTES // MIB} MiB"
@@ -313,6 +313,8 @@ class Agent:
             return 0
         if identity.was_removed(store):
             return await self._stay_outside(reporter.formation)
+        if cause := identity.divergence(store):
+            return await self._keep_lost_writes(cause, reporter, desk, http)
         part = Participation(
             self._settings,
             self._reloading,
@@ -324,8 +326,35 @@ class Agent:
             check_members=self._certificates.check_members,
             acl=self._acl,
         )
-        code, others = await part.run(store)
+        try:
+            code, others = await part.run(store)
+        except LogDiverged as error:
+            with closing(SqliteLog(self._settings.data_dir)) as reopened:
+                identity.keep_divergence(reopened, error.cause)
+            return await self._keep_lost_writes(error.cause, reporter, desk, http)
         return code if others is None else await self._leave(reporter, desk, others)
+
+    async def _keep_lost_writes(
+        self, cause: str, reporter: Reporter, desk: Desk, http: HttpServer
+    ) -> int:
+        """Serve nothing, and keep the data until an operator has decided about them. The port for
+        peers stays open, so that the other nodes can show the reason.
+        """
+        reporter.server = None
+        reporter.formation.waiting_for = (
+            "the other nodes have lost acknowledged writes, probably because one of them started"
+            " from an older copy of its disk; this node still has these writes, keeps its data and"
+            ' serves nothing; see "Lost writes" in docs/operations.md'
+        )
+        log.error("%s (%s)", reporter.formation.waiting_for, cause)
+        desk.has_diverged = True
+        desk.retire()
+        http.add_sync_route(membership.PATH, not_attached)
+        http.add_sync_route(locator.PATH, lambda *_: (503, reporter.waits_for.encode()))
+        with suppress(OSError):
+            await http.start()
+        await self._stop.wait()
+        return 0
 
     async def _leave(self, reporter: Reporter, desk: Desk, members: list[MemberView]) -> int:
         """Handle the removal of this node from the cluster: record the removal on the disk, and

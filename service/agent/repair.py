@@ -7,13 +7,13 @@ In all other cases, the files are moved into quarantine, and the node joins the 
 new incarnation (:mod:`service.agent.joining`). This is safe only under two conditions. First, the
 cluster has a leader that a quorum without this node has confirmed. This leader has all acknowledged
 writes. Second, the cluster has a member with this node's name. Otherwise the damaged files may
-contain the last copy of some writes, and the node does not repair them.
+contain the last copy of some writes, and the node waits until both conditions hold.
 """
 
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -41,10 +41,6 @@ from service.settings import Settings
 log = logging.getLogger(__name__)
 
 AUTO = "auto"
-PATIENCE_SECONDS = 20.0
-"""Seconds to wait until the other nodes have elected a leader. The cause of the damage, such as a
-power failure, may have stopped all nodes.
-"""
 PAUSE_SECONDS = 0.5
 REPAIRS_MAX = 5
 """The largest number of repairs within :data:`WITHIN_SECONDS`. If a disk needs more repairs, it is
@@ -88,13 +84,17 @@ class Repair:
         self._times: deque[float] = deque(maxlen=REPAIRS_MAX)
         self._ways = [(target, way_to(target, call)) for target in targets]
 
-    async def heal(self, damage: StorageCorrupt) -> None:
+    async def heal(
+        self, damage: StorageCorrupt, report: Callable[[str], None] = lambda _reason: None
+    ) -> None:
         """Move damaged files into quarantine, so that the node can start. The caller must have
-        closed all files of the directory.
+        closed all files of the directory. If the other nodes have no quorum, this waits for one.
 
-        :raises RepairRefused: when the repair is not safe.
+        :param report: called with each new reason why the node is not ready.
+        :raises RepairRefused: when waiting can't make the repair safe.
         :raises StorageFailed: when a disk operation fails.
         """
+        report(f"being repaired: {damage.operation}: {damage.cause}")
         if self._settings.repair != AUTO:
             raise _refused(damage, f"the setting `repair` has the value {self._settings.repair!r}")
         now = asyncio.get_running_loop().time()
@@ -116,7 +116,7 @@ class Repair:
             )
             return
         known = await asyncio.to_thread(_read_known, self._data_dir)
-        cluster_id = await self._ask(damage, known)
+        cluster_id = await self._ask(damage, known, report)
         place = await asyncio.to_thread(set_aside, self._data_dir, Kind.DAMAGED)
         log.error("%s", damage)
         log.warning(
@@ -126,7 +126,9 @@ class Repair:
             cluster_id,
         )
 
-    async def _ask(self, damage: StorageCorrupt, known: _Known) -> str:
+    async def _ask(
+        self, damage: StorageCorrupt, known: _Known, report: Callable[[str], None]
+    ) -> str:
         """Wait until a leader confirms that the cluster works without this node's data.
 
         :returns: the id of the cluster.
@@ -150,8 +152,7 @@ class Repair:
             "%s; this node asks the other members whether it can safely discard its data",
             damage,
         )
-        loop = asyncio.get_running_loop()
-        deadline = loop.time() + PATIENCE_SECONDS
+        reported = ""
         while True:
             problems = []
             for target, ask in self._ways:
@@ -160,12 +161,15 @@ class Repair:
                 if not problem:
                     return str(answer["cluster_id"])
                 problems.append(f"{target}: {problem}")
-            if loop.time() >= deadline:
-                why = (
-                    "the other nodes have no quorum without this data, which may be the last copy:"
-                    f" {'; '.join(problems)}"
-                )
-                raise _refused(damage, why, "keep this data, and start the other nodes first")
+            reason = (
+                f"waiting for a repair: {damage.operation}: {damage.cause}; the other nodes have no"
+                " quorum without these data, which may be the last copy; start the other nodes, or"
+                f" see docs/recovery.md ({'; '.join(problems)})"
+            )
+            if reason != reported:
+                reported = reason
+                log.warning("%s", reason)
+                report(reason)
             await asyncio.sleep(PAUSE_SECONDS)
 
     def _judge(
@@ -226,9 +230,8 @@ def _read_known(data_dir: Path) -> _Known:
     )
 
 
-def _refused(damage: StorageCorrupt, why: str, hint: str = "") -> RepairRefused:
+def _refused(damage: StorageCorrupt, why: str) -> RepairRefused:
     way_out = (
-        hint
-        or f"{damage.hint or RESTORE_HINT}; if the others can't start either, see docs/recovery.md"
+        f"{damage.hint or RESTORE_HINT}; if the others can't start either, see docs/recovery.md"
     )
     return RepairRefused(damage.operation, damage.cause, f"not repaired: {why}; {way_out}")

@@ -33,7 +33,7 @@ from service.domain.acl.records import TOKENS
 from service.domain.acl.rules import READ
 from service.domain.entries import Row
 from service.domain.events import NO_EVENTS_INDEX, index_of, is_for
-from service.errors import BackendError, RequestRejected, StateUnreadable
+from service.errors import BackendError, NoLeader, RequestRejected, StateUnreadable
 from service.ipc.client import REQUEST_SECONDS_MAX, AgentClient
 from service.ipc.page import place_of
 from service.store import acl_rows, autopilot_rows, event_rows, server_rows
@@ -362,6 +362,8 @@ class StateReads:
         """
         if not self._backend.met:
             raise RequestRejected("the agent of this node has not opened the state yet")
+        if self._backend.node_state.has_diverged:
+            raise NoLeader(self._backend.node_state.reason)
         result = local()
         if result.applied >= self._backend.answered_index(place):
             return result

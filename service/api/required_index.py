@@ -25,7 +25,7 @@ class RequiredIndex:
         :param place: for a single existing key: the key's place in the shared memory
             (:func:`service.ipc.page.place_of`).
         """
-        if freshness.fresh:
+        if freshness.fresh or self._backend.node_state.has_diverged:
             return None if freshness.consistent else self._backend.lease_index(place)
         try:
             applied, _ = self._state.versions()

@@ -226,6 +226,8 @@ class NodeState(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=15):
         higher level.
     :param warnings: one sentence for each other member that has a problem.
     :param log_requests: whether workers must send a :class:`Logged` for each request.
+    :param has_diverged: whether the state contains writes that the cluster has lost. Workers then
+        serve no ``?stale`` reads either.
     """
 
     leader_known: bool
@@ -238,6 +240,7 @@ class NodeState(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=15):
     level: int = FIRST
     warnings: list[str] = []
     log_requests: bool = False
+    has_diverged: bool = False
 
 
 class Members(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=16):

@@ -15,6 +15,7 @@ from raft.storage.inspection import Damage, LogReport, inspect_log, still
 from raft.storage.snapshots import SnapshotReport, inspect_snapshots
 from service.agent.identity import (
     CLUSTER_RECORD,
+    DIVERGED_RECORD,
     IDENTITY_RECORD,
     MARK_RECORD,
     REMOVED_RECORD,
@@ -145,6 +146,8 @@ def inspect(path: Path) -> Inspection:
         raise DataUnusable(f"{path} can't be inspected: {error}") from error
     if REMOVED_RECORD in log.records:
         found.notes.append("the cluster has removed this node")
+    if log.records.get(DIVERGED_RECORD):
+        found.notes.append("this node has acknowledged writes that its cluster has lost")
     for snapshot in found.snapshots:
         if snapshot.problem:
             index = snapshot.boundary.index if snapshot.boundary is not None else 0

@@ -27,6 +27,7 @@ from service.agent.aside import files_of
 from service.agent.identity import (
     ADDRESSES_RECORD,
     CLUSTER_RECORD,
+    DIVERGED_RECORD,
     FORMAT,
     MARK_RECORD,
     REMOVED_RECORD,
@@ -155,6 +156,8 @@ def carry_out(plan: Plan) -> None:
     }
     if ADDRESSES_RECORD in plan.inspection.log.records:
         records[ADDRESSES_RECORD] = b"{}"
+    if DIVERGED_RECORD in plan.inspection.log.records:
+        records[DIVERGED_RECORD] = b""
     try:
         _back_up(path, plan.backup)
     except OSError as error:

@@ -3,6 +3,7 @@ certain; refused where it is not.
 """
 
 import shutil
+import subprocess
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
@@ -206,6 +207,44 @@ def test_an_older_copy_of_the_whole_directory_is_repaired(cluster: Cluster) -> N
     wait_until(lambda: node.get("later", "raw&stale").content == b"19", "no write is lost")
 
 
+def test_a_node_keeps_the_writes_that_the_others_have_lost(tmp_path: Path) -> None:
+    """Two nodes continue without writes, because one has an older copy and the other had stopped.
+    The third node then serves nothing and says why, also after a restart. Its data can be read.
+    """
+    cluster, copy = Cluster(tmp_path), tmp_path / "copy"
+    try:
+        cluster.start_all()
+        keeper, restored, behind = cluster.leader(), *cluster.followers()
+        behind.terminate()
+        restored.terminate()
+        shutil.copytree(restored.data_dir, copy, ignore=shutil.ignore_patterns("*.sock"))
+        restored.start()
+        wait_until(lambda: keeper.put("lost", b"1").text == "true", "a write succeeds")
+        assert keeper.get("lost").content == b"1"
+        restored.kill()
+        keeper.terminate()
+        restored.wipe()
+        copy.rename(restored.data_dir)
+        for node in (restored, behind):
+            node.start()
+        wait_until(lambda: behind.put("new", b"2").text == "true", "the others continue")
+        for _ in range(2):
+            keeper.start()
+            wait_until(lambda: "have lost acknowledged writes" in keeper.unready(), "it says why")
+            assert keeper.get("lost", "raw&stale").status_code == 500
+            wait_until(lambda: restored.get("new").content == b"2", "the others still work")
+            assert keeper.terminate() == 0
+    finally:
+        cluster.stop_all()
+    rescue = [Path(keeper.python).with_name("kvorum"), "data", "recover", keeper.data_dir, "--yes"]
+    subprocess.run(rescue, env=keeper.environ, check=True)
+    try:
+        keeper.start()
+        wait_until(lambda: keeper.get("lost").content == b"1", "the write is back")
+    finally:
+        cluster.stop_all()
+
+
 def test_a_damaged_state_is_built_anew_from_the_log(cluster: Cluster) -> None:
     """While the log reaches back to the beginning the node keeps its identity, asks nobody, and
     replays it.
@@ -306,9 +345,9 @@ def test_damage_that_is_met_while_running(cluster: Cluster) -> None:
     assert "Traceback" not in node.log()
 
 
-def test_two_damaged_of_three_refuse(cluster: Cluster) -> None:
-    """Without a quorum of the others the damaged data may be the last copy: both refuse with exit
-    code 3, say why, and set nothing aside.
+def test_two_damaged_of_three_wait(cluster: Cluster) -> None:
+    """Without a quorum of the others the damaged data may be the last copy: both wait, say why,
+    and set nothing aside. They can be stopped meanwhile.
     """
     nodes = cluster.followers()
     for node in nodes:
@@ -317,9 +356,12 @@ def test_two_damaged_of_three_refuse(cluster: Cluster) -> None:
     for node in nodes:
         node.start()
     for node in nodes:
-        assert node.wait(60) == 3
-        assert "not repaired: the other nodes have no quorum without this data" in node.log()
-        assert "no leader" in node.log()
+        wait_until(
+            lambda node=node: "no leader" in node.log().partition("waiting for a repair")[2],
+            "it waits",
+        )
+    for node in nodes:
+        assert node.terminate() == 0
         assert not list(node.data_dir.glob("damaged-*"))
         assert (node.data_dir / "log.db").exists()
 

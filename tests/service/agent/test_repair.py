@@ -4,6 +4,7 @@ moved.
 
 import asyncio
 import json
+import time
 from pathlib import Path
 from typing import Any
 
@@ -31,8 +32,8 @@ ANSWER = {
 
 @pytest.fixture
 def directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """The data of n1, a member of cluster c1; nobody has patience."""
-    monkeypatch.setattr(repair, "PATIENCE_SECONDS", 0.0)
+    """The data of n1, a member of cluster c1. A repair does not pause between its questions."""
+    monkeypatch.setattr(repair, "PAUSE_SECONDS", 0.0)
     make(tmp_path)
     return tmp_path
 
@@ -105,8 +106,6 @@ def test_the_whole_directory_is_set_aside(directory: Path) -> None:
 @pytest.mark.parametrize(
     ("peers", "settings", "why"),
     [
-        (Peers(503, detail="no leader is known"), {}, "no leader is known"),
-        (Peers(committed=False), {}, "a change of its members is in progress"),
         (Peers(members=[{"name": "n2"}, {"name": "n3"}]), {}, "has no member n1"),
         (Peers(cluster_id="c2"), {}, "belongs to cluster c1, its peers belong to c2"),
         (Peers(), {"KVORUM_REPAIR": "refuse"}, "the setting `repair` has the value 'refuse'"),
@@ -114,8 +113,6 @@ def test_the_whole_directory_is_set_aside(directory: Path) -> None:
         (Peers(), {"KVORUM_NAME": "n2"}, "belongs to node 'n1'; this node is 'n2'"),
     ],
     ids=[
-        "no leader",
-        "uncommitted",
         "no member",
         "other cluster",
         "switched off",
@@ -131,6 +128,40 @@ def test_refusals(directory: Path, peers: Peers, settings: dict[str, str], why: 
     assert why in str(caught.value)
     assert names(directory) == before
     assert not list(directory.glob("damaged*"))
+
+
+@pytest.mark.parametrize(
+    ("status", "changes", "why"),
+    [
+        (503, {"detail": "no leader is known"}, "no leader is known"),
+        (200, {"committed": False}, "a change of its members is in progress"),
+    ],
+    ids=["no leader", "uncommitted"],
+)
+def test_a_repair_waits_until_it_is_safe(
+    directory: Path,
+    caplog: pytest.LogCaptureFixture,
+    status: int,
+    changes: dict[str, Any],
+    why: str,
+) -> None:
+    """The node moves nothing while the others have no quorum, however long that takes. It logs the
+    reason once.
+    """
+
+    class Recovering(Peers):
+        async def call(self, *request: Any) -> tuple[int, bytes]:
+            if len(self.asked) == 20:
+                self.status, self.answer = 200, ANSWER
+            loop, later = asyncio.get_running_loop(), 3_600.0 * len(self.asked)
+            loop.time = lambda: time.monotonic() + later  # type: ignore[method-assign]  # hours pass
+            return await super().call(*request)
+
+    peers = Recovering(status, **changes)
+    heal(directory, LOG_DAMAGE, peers)
+    assert len(peers.asked) == 21
+    assert list(directory.glob("damaged-*"))
+    assert [why in text for text in caplog.messages].count(True) == 1
 
 
 def test_a_removed_node_is_not_repaired(directory: Path) -> None:
@@ -156,18 +187,15 @@ def test_a_state_follows_from_a_whole_log(directory: Path) -> None:
 
 
 @pytest.mark.parametrize("short", [True, False], ids=["short log", "damaged log"])
-def test_a_state_does_not_follow_from_half_a_log(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, short: bool
-) -> None:
+def test_a_state_does_not_follow_from_half_a_log(tmp_path: Path, *, short: bool) -> None:
     """A log that begins later, without a snapshot, or is damaged itself, can't rebuild the state:
     the others are asked.
     """
-    monkeypatch.setattr(repair, "PATIENCE_SECONDS", 0.0)
     make(tmp_path, boundary=5 if short else 0)
     if not short:
         (tmp_path / "log.db").write_bytes(b"\x55" * 8192)
-    peers = Peers(503, detail="no leader is known")
-    with pytest.raises(RepairRefused, match="no leader is known"):
+    peers = Peers(members=[])
+    with pytest.raises(RepairRefused, match="has no member n1"):
         heal(tmp_path, STATE_DAMAGE, peers)
     assert peers.asked
     assert "CURRENT" in names(tmp_path)
