@@ -5,14 +5,27 @@ By default, Python runs the collector whenever the number of container objects h
 a worker with dozens of simultaneous requests, this happens again and again. In measurements, the
 collector took a fifth of a worker's time for PUT requests, and one request in a hundred took twice
 as long as the others.
+
+This module also returns free memory to the system.
 """
 
+import ctypes
 import gc
 
 GROWTH = 50_000
 """Run the collector for young objects when the number of container objects has grown by this
 number. This number of objects takes about five megabytes.
 """
+
+_trim = getattr(ctypes.CDLL(None), "malloc_trim", None)  # only glibc has it
+
+
+def return_free_memory() -> None:
+    """Give free pages back to the system. Otherwise each process would keep the memory of its
+    highest load, and a node would need the sum of these peaks.
+    """
+    if _trim is not None:
+        _trim(0)
 
 
 def collect_less_often() -> None:

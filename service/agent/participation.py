@@ -39,6 +39,7 @@ from service.agent.scrubber import Scrubber
 from service.agent.session_expiry import SessionExpiry
 from service.agent.shared_names import call_any
 from service.agent.trust import Trust
+from service.garbage import return_free_memory
 from service.settings import Settings
 
 if TYPE_CHECKING:
@@ -171,6 +172,7 @@ class Participation:
         server.check = self._levels.check
         server.observe(reporter.observe)
         server.observe(lambda seen: reporter.raft_log.note(seen, server.status().configuration))
+        server.observe(lambda _: return_free_memory())  # above all after a compaction of the log
         return server
 
     def _start_cache(self) -> "CacheWriter | None":

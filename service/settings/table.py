@@ -388,7 +388,7 @@ class Settings:
         live=True,
     )
     raft_snapshot_threshold_bytes: int = _raft(
-        32 * MIB,
+        8 * MIB,
         "bytes",
         1,
         16_384 * MIB,

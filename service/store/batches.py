@@ -59,7 +59,8 @@ def carry_out(
             results.append(None)
             continue
         stamp_ms, command = item
-        results.append(dispatch.apply(transaction, index + transaction.offset, stamp_ms, command))
+        result = dispatch.apply(transaction, index + transaction.offset, stamp_ms, command)
+        results.append(result if awaited else None)  # the results of a long batch can be large
     return results
 
 

@@ -55,7 +55,7 @@ _WRITER: dict[str, int | str] = {
     "cache_size": -16_384,
     "journal_size_limit": _JOURNAL_BYTES_KEPT,
 }
-_READER: dict[str, int | str] = {**_COMMON, "cache_size": -8_192, "query_only": 1}
+_READER: dict[str, int | str] = {**_COMMON, "cache_size": -1_024, "query_only": 1}
 
 
 def open_writer(path: Path) -> Connection:
@@ -67,12 +67,14 @@ def open_writer(path: Path) -> Connection:
     return _open(path, "rw", _WRITER)
 
 
-def open_reader(path: Path) -> Connection:
+def open_reader(path: Path, *, hot: bool = False) -> Connection:
     """Open a file read-only. The connection allows only queries.
 
+    :param hot: whether the connection reads the same pages again and again, so that a larger cache
+        helps.
     :raises StateUnreadable: as :func:`open_writer`.
     """
-    connection = _open(path, "ro", _READER)
+    connection = _open(path, "ro", _READER | {"cache_size": -8_192} if hot else _READER)
     found = connection.execute("PRAGMA journal_mode").fetchone()[0]
     if found != "wal":
         connection.close()

@@ -109,7 +109,7 @@ class _Connections:
     def __init__(self, path: Path, generation: int) -> None:
         self.path = path
         self.generation = generation
-        self.hot = engine.open_reader(path)
+        self.hot = engine.open_reader(path, hot=True)
         self.point = self.hot.cursor()
         self._idle: deque[Connection] = deque()
         self._closed = False

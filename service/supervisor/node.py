@@ -103,6 +103,8 @@ class Supervisor:
         self._environ = {
             name: value for name, value in os.environ.items() if not name.startswith(PREFIX)
         } | to_environ(settings)
+        # By default, glibc gives each thread a heap of its own, which other threads can't reuse.
+        self._environ.setdefault("MALLOC_ARENA_MAX", "2")
         self._agent: Child | None = None
         self._web: Child | None = None
         self._agent_ready = False

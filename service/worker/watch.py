@@ -26,6 +26,7 @@ from typing import Any
 
 import gevent
 
+from service.garbage import return_free_memory
 from service.worker.channel import State
 from service.worker.connection import Connection
 from service.worker.shared import client_of
@@ -169,6 +170,7 @@ class Watch:
             gevent.sleep(LOOK_SECONDS)
             self.look(time.monotonic())
             self.make_room(self._most)
+            return_free_memory()
 
     def _release(self, connection: Connection) -> None:
         """If the request of a connection is waiting, ask the application to respond now."""
