@@ -14,7 +14,7 @@ from service.api.acl.recheck import check_again
 from service.api.acl.resolver import Resolver
 from service.api.blocking import Blocking
 from service.api.consistency import Freshness, contact, effective, evaluate, has_lost_contact
-from service.api.errors import REASON, RequestRefused
+from service.api.errors import REASON, RequestRefused, no_room
 from service.api.http import Environ, Headers
 from service.api.params import Params
 from service.api.reads import Query, Result, StateReads
@@ -153,8 +153,8 @@ def _read(stream: Any, count: int) -> bytes:
     """
     try:
         found: bytes = stream.read(count)
-    except NoRoom as error:
-        raise RequestRefused(429, str(error), (("Retry-After", "1"),)) from None
+    except NoRoom:
+        raise no_room() from None
     except OSError as error:
         raise RequestRefused(400, str(error)) from None
     return found

@@ -8,6 +8,7 @@ from kvorum.errors import REJECTED, UNKNOWN
 from kvorum.text import escaped
 from service.api.http import Answer
 from service.errors import BackendError, LevelTooLow, NoLeader
+from service.worker.body import NO_ROOM
 
 TEXT = ("Content-Type", "text/plain; charset=utf-8")
 OUTCOME = "X-Kvorum-Outcome"
@@ -46,6 +47,11 @@ def header_text(text: str) -> str:
     """Escape and shorten a sentence that contains a client's input, so that it fits a header."""
     fitting = text[:_HEADER_CHARACTERS_MAX].encode("ascii", "backslashreplace").decode()
     return escaped(fitting)[:_HEADER_CHARACTERS_MAX]
+
+
+def no_room() -> RequestRefused:
+    """Create the refusal of a request for which the worker has no memory at the moment."""
+    return RequestRefused(HTTPStatus.TOO_MANY_REQUESTS.value, NO_ROOM, (("Retry-After", "1"),))
 
 
 def backend_failure(error: BackendError, method: str) -> Answer:

@@ -17,10 +17,9 @@ import gevent
 from gevent.lock import BoundedSemaphore
 from gevent.threadpool import ThreadPool
 
-from service.api.errors import RequestRefused
+from service.api.errors import no_room
 from service.api.responses import pretty
 from service.errors import RequestRejected
-from service.worker.body import NO_ROOM
 from service.worker.shared import client_of
 from service.worker.spool import Spool
 
@@ -53,7 +52,7 @@ class Turns:
         with ExitStack() as taken:
             for turns in (own, self._all):
                 if not turns.acquire(timeout=seconds):
-                    raise RequestRefused(429, NO_ROOM, (("Retry-After", "1"),))
+                    raise no_room()
                 taken.callback(turns.release)
             yield
 

@@ -30,7 +30,7 @@ from service.api import params as parameters
 from service.api.access import Access
 from service.api.acl.recheck import check_again
 from service.api.archived_acl import AclOfArchive
-from service.api.errors import SKIPPED, RequestRefused
+from service.api.errors import SKIPPED, RequestRefused, no_room
 from service.api.go import parse_duration
 from service.api.http import Answer, Environ
 from service.api.save import open_spool
@@ -61,6 +61,7 @@ from service.reloading import Live
 from service.settings import Settings
 from service.store import restored
 from service.store.index_offset import JUMP_INDEX_MAX
+from service.worker.body import NoRoom
 
 log = logging.getLogger(__name__)
 
@@ -124,6 +125,8 @@ class Restoring:
                 parts.flush()
             except ArchiveInvalid as error:
                 raise RequestRefused(_FAILED, str(error)) from error
+            except NoRoom:
+                raise no_room() from None
             except OSError as error:
                 raise RequestRejected(
                     f"the archive can't be written to the disk for verification: {error.strerror}"

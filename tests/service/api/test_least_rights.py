@@ -207,6 +207,15 @@ def test_values_that_a_transaction_has_written_count_too(
     assert acl.put("/v1/txn", [write, *[kv(verb, "a")] * 2])[0] == 200
 
 
+def test_a_transaction_that_writes_returns_less(acl: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The lower limit applies only if the result passes through the agents."""
+    upgrade(acl.worker)
+    store(acl, "a", "ab")
+    monkeypatch.setattr(txn_reads, "WRITING_BYTES_MAX", 2 * txn_reads.ROW_BYTES)
+    assert acl.put("/v1/txn", [kv("get-tree", "a")])[0] == 200
+    assert acl.put("/v1/txn", [kv("get-tree", "a"), kv("delete", "b")])[0] == 409
+
+
 def test_get_or_empty(acl: Any) -> None:
     """A missing key is an empty entry. Together with a write, the verb needs feature level 3."""
     store(acl, "a")

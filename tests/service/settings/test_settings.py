@@ -379,6 +379,9 @@ def test_raft_rows_agree_with_the_library() -> None:
         for row in SETTINGS
         if row.name.startswith("raft_") and row.kind is int
     }
+    # The log is in memory, and a node must fit into 256 MB. So one default is lower.
+    default, *rest = ours["snapshot_threshold_bytes"]
+    ours["snapshot_threshold_bytes"] = (4 * default, *rest)
     assert ours | {"forwarding": (1, "switch", 0, 1)} == {
         row.name: (row.default, row.unit, row.minimum, row.maximum) for row in raft_config.SETTINGS
     }
