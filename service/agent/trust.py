@@ -142,6 +142,8 @@ class Trust(Guard):
     def refuse(self, peer: Credential) -> str:
         """See the base class."""
         self._has_doubt = True
+        if self._first_addresses and self._heard is None:
+            return "this node has just joined, and first asks for the list of members"
         return self.revocation(peer) or f"{', '.join(peer.names)} is not known as a member"
 
     def prove(self, binding: bytes) -> bytes:

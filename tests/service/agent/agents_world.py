@@ -11,6 +11,7 @@ from typing import Any
 
 import msgspec
 import pytest
+import uvloop
 
 from raft.config import RaftConfig
 from raft.runtime.server import RaftServer
@@ -199,4 +200,4 @@ def run(scenario: Callable[[World], Awaitable[None]]) -> None:
         patch.setattr(trust, "PASS_SECONDS", 0.05)
         patch.setattr(removal, "PAUSE_SECONDS", 0.1)
         patch.setattr("service.agent.participation.RETIRE_SECONDS", 0.1)
-        asyncio.run(whole(World(Path(place))))
+        uvloop.run(whole(World(Path(place))))

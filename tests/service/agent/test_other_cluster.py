@@ -2,7 +2,7 @@
 
 from raft.testing.servers import until
 from service.agent.other_cluster import REMEMBER_SECONDS, OtherCluster
-from tests.service.agent.agents_world import World, free_address, run, settled
+from tests.service.agent.agents_world import World, run, settled
 
 
 def test_a_node_that_formed_a_second_cluster_says_what_to_do() -> None:
@@ -43,23 +43,11 @@ def test_only_a_node_that_is_alone_and_listed_stops() -> None:
 
 
 def test_a_node_returns_after_all_members_have_moved() -> None:
-    """No address in its list of initial members is in the configuration any more."""
+    """No address in its list of initial members is in the configuration."""
 
     async def scenario(world: World) -> None:
-        names, addresses = "abc", [free_address() for _ in range(3)]
-        ports = [address.partition(":")[2] for address in addresses]
-        initial = ",".join(f"{n}=https://localhost:{p}" for n, p in zip(names, ports, strict=True))
-        nodes = [
-            world.start(world.certificate(name), name=name, peer_bind=one, initial_cluster=initial)
-            for name, one in zip(names, addresses, strict=True)
-        ]
-        a, _, c = [await settled(node) for node in nodes]
-        await until(
-            lambda: all(
-                one.address in addresses for one in a.server.status().configuration.members
-            ),
-            "the configuration has the advertised addresses",
-        )
-        await settled(await world.wipe(c))
+        *_, c = await world.form("a", "b", "c")
+        initial = c.flags["initial_cluster"].replace("127.0.0.1", "localhost")
+        await settled(await world.wipe(c, initial_cluster=initial))
 
     run(scenario)

@@ -5,6 +5,7 @@ from datetime import timedelta
 
 import pytest
 
+from raft.core.membership import Remove
 from raft.core.messages import Heartbeat
 from raft.testing.servers import until
 from raft.transport.codec import encode
@@ -98,7 +99,9 @@ def test_an_operator_admits_a_name_again(monkeypatch: pytest.MonkeyPatch) -> Non
 
 
 def test_a_replaced_member_loses_its_key_and_a_learner_refuses_strangers() -> None:
-    """A learner has no reason to accept a node that no member knows."""
+    """A learner has no reason to accept a node that no member knows. If autopilot removes the
+    learner, its key stays valid.
+    """
 
     async def scenario(world: World) -> None:
         [a] = await world.form("a")
@@ -111,6 +114,8 @@ def test_a_replaced_member_loses_its_key_and_a_learner_refuses_strangers() -> No
         await c.knows()
         for holder in (Holder(b.flags), Holder(world.certificate("spare"))):
             assert (await holder.call(c.address, MESSAGES, forged(c)))[0] == 403
+        await a.server.change(Remove(c.server.node_id), SECONDS)  # as the caretaker does
+        await settled(await world.wipe(c, join_as="voter"))
 
     run(scenario)
 
