@@ -193,6 +193,7 @@ class Agent:
                 door.close()
                 await http.stop()
                 self._acl.close()
+                self._trust.close()
                 machine.digests.stop()
                 machine.store.close()
 

@@ -255,14 +255,15 @@ class Trust(Guard):
 
         :param others: returns the other members with their present addresses.
         """
-        try:
-            while self._security is not None:
-                self.look()
-                with suppress(RaftError, StateUnreadable, TimeoutError):
-                    await self._tend(server, others)
-                await asyncio.sleep(PASS_SECONDS)
-        finally:
-            self._state.close()
+        while self._security is not None:
+            self.look()
+            with suppress(RaftError, StateUnreadable, TimeoutError):
+                await self._tend(server, others)
+            await asyncio.sleep(PASS_SECONDS)
+
+    def close(self) -> None:
+        """Close the state file."""
+        self._state.close()
 
     # --- details
 

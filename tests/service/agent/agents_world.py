@@ -2,7 +2,6 @@
 
 import asyncio
 import shutil
-import socket
 import tempfile
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -28,6 +27,7 @@ from service.certificates.invitation import Invitation, invite, read
 from service.ipc import membership as ask
 from service.reloading import Sources
 from service.settings import load
+from tests.processes.cluster import free_ports
 
 SECONDS = 60.0
 
@@ -177,8 +177,7 @@ class Holder:
 
 def free_address() -> str:
     """An address at which nothing listens."""
-    with socket.create_server(("127.0.0.1", 0)) as sock:
-        return f"127.0.0.1:{sock.getsockname()[1]}"
+    return f"127.0.0.1:{free_ports(1)[0]}"
 
 
 async def settled(node: Node) -> Node:
@@ -195,6 +194,9 @@ def run(scenario: Callable[[World], Awaitable[None]]) -> None:
             await scenario(world)
         finally:
             await asyncio.gather(*(node.stop() for node in world.nodes))
+            # An agent does not wait for the tasks that it cancels, and they still close sockets.
+            if rest := asyncio.all_tasks() - {asyncio.current_task()}:
+                await asyncio.wait(rest, timeout=SECONDS)
 
     with tempfile.TemporaryDirectory() as place, pytest.MonkeyPatch.context() as patch:
         patch.setattr(trust, "PASS_SECONDS", 0.05)
