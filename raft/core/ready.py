@@ -104,8 +104,8 @@ class SnapshotMoved:
 @dataclass(frozen=True, slots=True)
 class CommitStalled:
     """This leader has been unable to finish entries for ``disk_stall_ms``. ``cause`` is ``disk`` if
-    its own disk is much slower than the followers' disks. It is ``quorum`` if the followers answer
-    heartbeats, but no quorum stores the entries.
+    the entries wait for its own disk. It is ``quorum`` if the followers answer heartbeats,
+    but no quorum stores the entries.
     """
 
     cause: str

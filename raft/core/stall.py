@@ -39,7 +39,8 @@ def tick(state: State) -> None:
     _measure(state, stall)
     if max(stall.disk_ticks, stall.quorum_ticks) < state.config.stall_ticks:
         return
-    state.observe(CommitStalled("disk" if stall.disk_ticks > stall.quorum_ticks else "quorum"))
+    is_own_disk = stall.disk_ticks > stall.quorum_ticks or state.log.durable <= stall.stored
+    state.observe(CommitStalled("disk" if is_own_disk else "quorum"))
     stall.disk_ticks = stall.quorum_ticks = 0
     successor = _successor(state)
     if successor is not None:

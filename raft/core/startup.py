@@ -199,7 +199,8 @@ def _take_part_if_enough(state: State, start: Startup) -> None:
     if not is_enough and state.leader not in start.answered:
         return
     hears_leader = state.leader is not None and state.election_elapsed < state.config.election_ticks
-    if not hears_leader and any(configuration.is_voter(peer) for peer in silent):
+    lacks_voter = any(configuration.is_voter(peer) for peer in silent)
+    if lacks_voter and not hears_leader and start.term > 0:  # a new cluster has nothing to lose
         _skip_terms(state)
         # Only an election can make a loss permanent, so an answer gets some more time before it.
         state.promise_silence()

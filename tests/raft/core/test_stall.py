@@ -116,6 +116,14 @@ def test_a_leader_stays_if_the_others_are_no_quorum() -> None:
     assert (leaders(cluster), stalls(cluster)) == (["a"], ["quorum"] * 2)
 
 
+def test_a_needed_leader_names_its_own_disk() -> None:
+    """No quorum stores the entries, but the cause is the leader's disk."""
+    cluster = led_by_a()
+    cluster.crash("c")
+    write_slowly(cluster, STALL + T)
+    assert (leaders(cluster), stalls(cluster)) == (["a"], ["disk"])
+
+
 def test_a_leader_stays_while_a_needed_follower_receives_a_snapshot() -> None:
     """A new leader would begin the snapshot again, so a long transfer would never end."""
     cluster = led_by_a()

@@ -217,6 +217,17 @@ def test_terms_are_skipped_only_without_a_voter_and_a_leader() -> None:
     assert (cluster["b"].state.is_starting, cluster["b"].term) == (False, 1)
 
 
+def test_a_new_cluster_skips_no_terms() -> None:
+    """Its first term is 1, even if a voter starts late."""
+    cluster = Cluster("abc")
+    cluster.asks_after_start = True
+    cluster.crash("c")
+    for node in "ab":
+        cluster.restart(node)
+    cluster.elect("a")
+    assert cluster["a"].term == 1
+
+
 def test_a_node_with_entries_that_the_cluster_has_lost_stops_at_its_start() -> None:
     """It keeps its log, also if the others have compacted theirs."""
     cluster = with_a_leader_that_lacks_entries()
