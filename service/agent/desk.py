@@ -11,11 +11,12 @@ from typing import Any
 
 import msgspec
 
-from raft.errors import NotLeader, Outcome, RaftError
+from raft.errors import DeadlinePassed, NotLeader, Outcome, RaftError
 from raft.runtime.server import RaftServer
 from service.agent.gathering import Gathering
 from service.agent.machine import ObservedMachine
 from service.agent.monitors import Monitors
+from service.agent.pacing import SHORT_BYTES_MAX, Pacing, is_long_log
 from service.agent.survey import Surveyor
 from service.domain.results import failure
 from service.ipc import membership, protocol
@@ -85,6 +86,7 @@ class Desk:
         self._contact = 0.0
         self._timer: asyncio.TimerHandle | None = None
         self._monitors = Monitors()
+        self._pacing = Pacing(self._log_is_long)
         self.lease = LeasePage()
         self.gathering = Gathering()
 
@@ -234,7 +236,44 @@ class Desk:
             self.tell_state()
 
     def _propose(self, worker: WorkerLink, ids: list[int], commands: list[bytes]) -> None:
+        if max(map(len, commands), default=0) <= SHORT_BYTES_MAX:
+            self._submit(worker, ids, commands)
+            return
+        short: dict[int, bytes] = {}
+        long: dict[int, bytes] = {}
+        for id_, command in zip(ids, commands, strict=True):
+            (short if len(command) <= SHORT_BYTES_MAX else long)[id_] = command
+        if short:
+            self._submit(worker, [*short], [*short.values()])
+        deadline = time.monotonic() + self._patience
+
+        def send(done: Callable[[], None]) -> None:
+            if time.monotonic() <= deadline:
+                self._submit(worker, [*long], [*long.values()], done)
+                return
+            done()
+            late = DeadlinePassed("the write was not sent, because other long writes took too long")
+            worker.send(protocol.Failed([*long], _kind(late), self._explain(str(late))))
+
+        self._pacing.submit(sum(map(len, long.values())), send)
+
+    def _log_is_long(self) -> bool:
+        try:
+            node = self._running.driver.node
+        except RaftError:
+            return False
+        return is_long_log(node.log_bytes, node.config.snapshot_threshold_bytes)
+
+    def _submit(
+        self,
+        worker: WorkerLink,
+        ids: list[int],
+        commands: list[bytes],
+        done: Callable[[], None] | None = None,
+    ) -> None:
         def settle(outcome: Sequence[bytes] | RaftError) -> None:
+            if done is not None:
+                done()
             if isinstance(outcome, RaftError):
                 worker.send(protocol.Failed(ids, _kind(outcome), self._explain(str(outcome))))
                 return

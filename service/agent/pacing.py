@@ -1,0 +1,65 @@
+"""Lets long commands wait, so that they don't arrive faster than the nodes can handle them.
+
+The log is in memory until its entries are applied and durable in the state. A command that is being
+replicated is in memory several times. Without this module, many writes of large values would use up
+the memory of all nodes. Short commands never wait.
+"""
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+
+SHORT_BYTES_MAX = 1024
+UNDER_WAY_BYTES_MAX = 2 * 1024 * 1024
+"""Further long commands wait while this many bytes of them have no result yet."""
+LOG_BYTES_MIN = 16 * 1024 * 1024
+BYTES_A_SECOND = 2 * 1024 * 1024
+"""The speed while the log is too long. It is not 0, because a node compacts its log only after it
+has applied further entries.
+"""
+_LOOK_SECONDS = 0.02
+
+Send = Callable[[Callable[[], None]], None]
+"""Proposes commands. It calls its argument once, when the commands have a result or have failed."""
+
+
+def is_long_log(log_bytes: int, threshold_bytes: int) -> bool:
+    """Whether the compaction of the log, which begins at ``threshold_bytes``, has fallen behind."""
+    return log_bytes > max(2 * threshold_bytes, LOG_BYTES_MIN)
+
+
+class Pacing:
+    """See the module's docstring. All methods run on the event loop's thread.
+
+    :param log_is_long: see :func:`is_long_log`.
+    """
+
+    def __init__(self, log_is_long: Callable[[], bool]) -> None:
+        self._log_is_long = log_is_long
+        self._waiting: deque[tuple[int, Send]] = deque()
+        self._under_way = 0
+        self._next_at = 0.0
+        self._look: asyncio.Handle | None = None
+
+    def submit(self, size: int, send: Send) -> None:
+        """Propose long commands with ``size`` bytes, now or after those that are waiting."""
+        self._waiting.append((size, send))
+        if self._look is None:
+            self._go_on()
+
+    def _go_on(self) -> None:
+        loop, self._look = asyncio.get_running_loop(), None
+        while self._waiting and self._under_way < UNDER_WAY_BYTES_MAX:
+            if loop.time() < self._next_at and self._log_is_long():
+                self._look = loop.call_later(_LOOK_SECONDS, self._go_on)
+                return
+            size, send = self._waiting.popleft()
+            self._under_way += size
+            self._next_at = loop.time() + size / BYTES_A_SECOND
+            send(partial(self._done, size))
+
+    def _done(self, size: int) -> None:
+        self._under_way -= size
+        if self._waiting and self._look is None:
+            self._look = asyncio.get_running_loop().call_soon(self._go_on)

@@ -1,0 +1,62 @@
+"""Long commands wait for their turn, so that the agents need a bounded amount of memory."""
+
+import asyncio
+import sys
+from pathlib import Path
+
+import pytest
+
+sys.path.insert(0, str(Path(__file__).parent))
+
+from desk_world import Node, run
+
+from service.agent import pacing
+from service.ipc import protocol
+
+MIB = 1024 * 1024
+LONG = bytes(MIB)
+
+
+def sizes(node: Node) -> list[int]:
+    """The lengths of all commands that the Raft server has got."""
+    return [len(command) for commands, _ in node.server.proposed for command in commands]
+
+
+@pytest.mark.parametrize("patience", [60.0, -1.0])
+def test_long_commands_wait_for_earlier_ones(patience: float) -> None:
+    """A short command passes. A long one follows after a result, or is rejected if it is late."""
+
+    async def scenario(node: Node) -> None:
+        node.serve()
+        node.ask(protocol.Propose([1], [LONG]))
+        node.ask(protocol.Propose([2], [LONG]))
+        node.desk._patience = patience
+        node.ask(protocol.Propose([3, 4], [LONG, b"a"]))
+        assert sizes(node) == [MIB, MIB, 1]
+        node.server.proposed[0][1]((b"1",))
+        await asyncio.sleep(0)
+        if patience > 0:
+            assert sizes(node) == [MIB, MIB, 1, MIB]
+        else:
+            assert sizes(node) == [MIB, MIB, 1]
+            assert (node.worker.sent[-1].ids, node.worker.sent[-1].kind) == ([3], "rejected")
+
+    run(scenario)
+
+
+def test_a_long_log_slows_long_commands_down(monkeypatch: pytest.MonkeyPatch) -> None:
+    """While the compaction is behind, commands pass slowly. Afterwards the others follow."""
+    monkeypatch.setattr(pacing, "BYTES_A_SECOND", 1)
+
+    async def scenario(node: Node) -> None:
+        node.serve()
+        node.server.node.log_bytes = 17 * MIB
+        for number in range(3):
+            node.ask(protocol.Propose([number], [LONG[:2000]]))
+        assert sizes(node) == [2000]
+        node.server.node.log_bytes = 4 * MIB
+        async with asyncio.timeout(60):
+            while len(sizes(node)) < 3:  # noqa: ASYNC110 - the server offers no event
+                await asyncio.sleep(0.001)
+
+    run(scenario)
