@@ -147,8 +147,8 @@ FIXES = (
         "F3.3 older copy",
         "a node does not notice that it has lost acknowledged entries",
         "raft/core/startup.py",
-        "> (start.term, start.last_index):",
-        "> (start.term, start.last_index) and False:",
+        "if acknowledged > held:",
+        "if acknowledged > held and False:",
         ("tests/raft/core/test_startup.py::test_a_follower_with_an_older_copy_stops",),
     ),
     Mutant(

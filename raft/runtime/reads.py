@@ -33,17 +33,20 @@ class Read:
         clock.
     :ivar lease: whether the leader may confirm the read under its lease, without a round of
         heartbeats.
+    :ivar attempts: the number of requests for this read, including the present one.
     """
 
     settle: Settle
     deadline: float
     lease: bool = False
+    attempts: int = 1
 
 
 class Reads:
     """All waiting reads of a node. All methods run on the event loop's thread.
 
-    :param retry_after: seconds after which an unanswered request is sent again.
+    :param retry_after: seconds after which an unanswered request is sent again. Each further
+        attempt waits that much longer, because a distant leader may need more time to respond.
     """
 
     def __init__(self, retry_after: float) -> None:
@@ -137,12 +140,12 @@ class Reads:
         """Repeat the requests that have no response yet, and refuse reads whose deadline has
         passed.
         """
-        for context in [
-            context
-            for context, (asked, _) in self._asked.items()
-            if now - asked >= self._retry_after
-        ]:
-            self._held.extend(self._asked.pop(context)[1])
+        for context, (asked, reads) in tuple(self._asked.items()):
+            if now - asked >= self._retry_after * max((one.attempts for one in reads), default=1):
+                del self._asked[context]
+                self._held.extend(reads)
+                for read in reads:
+                    read.attempts += 1
         for context, (asked, reads) in tuple(self._asked.items()):
             late_here = [read for read in reads if read.deadline <= now]
             if late_here:

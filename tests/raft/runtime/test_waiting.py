@@ -310,3 +310,15 @@ def test_joined_writes_leave_what_the_single_ones_would() -> None:
     assert _merge(
         [Ready(1, entries=entries(1, first=9)), Ready(2, entries=entries(2, 2, first=8))]
     ).entries == entries(2, 2, first=8)
+
+
+def test_a_read_gets_through_to_a_distant_leader() -> None:
+    """Each response needs longer than the first attempt waits, so a later attempt waits longer."""
+    reads, told = Reads(1.0), Told()
+    reads.add(Read(told, deadline=10.0))
+    for context, asked in ((1, 0.0), (2, 1.5)):
+        reads.take_held()
+        reads.ask(lambda _context: None, context, asked)
+        reads.expire(asked + 1.4)
+        reads.answered(ReadState(context, 7), applied=7)
+    assert told.outcomes == [7]
