@@ -59,6 +59,7 @@ of the write time. With a higher number, each checkpoint would take longer (50 m
 and the longer write-ahead log would make every sync slower.
 """
 
+_BOUND_BYTES_MAX = 32 * 1024
 _BYTES_A_PAGE = 3_500
 _PAGES_A_TRANSACTION = 3
 """The number of pages that a transaction writes in addition to the data of its entries. They
@@ -292,7 +293,13 @@ class SqliteLog:
         """
         for start in range(0, len(values), _VALUES_A_STATEMENT):
             part = values[start : start + _VALUES_A_STATEMENT]
-            self._driver.execute(schema.insert_rows(len(part) // VALUES_A_ROW), part)
+            statement = schema.insert_rows(len(part) // VALUES_A_ROW)
+            self._driver.execute(statement, part)
+            if sum(map(len, part[3::VALUES_A_ROW])) > _BOUND_BYTES_MAX:
+                # Each cached statement keeps a copy of its last parameters, and the driver can't
+                # clear them. So bind NULLs. The last number is too large, so nothing is executed.
+                with suppress(OverflowError):
+                    self._driver.execute(statement, [None] * (len(part) - 1) + [2**64])
 
     def _dead_rows_due(self, entries: int) -> int:
         """The number of dead rows to delete together with a write. It is 0 for most writes, and at

@@ -11,7 +11,7 @@ from sqlite3 import Connection
 from typing import NamedTuple
 
 from service.domain.entries import Row
-from service.store import restored, session_rows
+from service.store import restored, session_rows, statements
 from service.store.schema import to_signed
 
 ROWS_MAX = 128
@@ -85,6 +85,9 @@ def lay_aside(
             )
         ]
         connection.execute(_insert(len(chunk)), columns)
+        statements.unbind(
+            connection, _insert(len(chunk)), len(columns), [row.value for row in chunk]
+        )
     for record in records:
         connection.execute("INSERT INTO restoring_records (name, body) VALUES (?, ?)", record)
 

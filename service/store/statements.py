@@ -5,7 +5,11 @@ The statements are executed directly through the SQLite driver, and not through 
 row, SQLAlchemy alone would need several times as much time as SQLite.
 """
 
+from collections.abc import Sequence
+from contextlib import suppress
 from functools import cache
+from sqlite3 import Connection
+from typing import Any
 
 from sqlalchemy import (
     ClauseElement,
@@ -322,3 +326,20 @@ def newest_tombstone_in_range(bounded: bool) -> str:
 
 def _range(bounded: bool) -> str:
     return "key >= ? AND key < ?" if bounded else "key >= ?"
+
+
+BOUND_BYTES_MAX = 32 * 1024
+
+
+def unbind(connection: Connection, statement: str, count: int, values: Sequence[Any]) -> None:
+    """Free SQLite's copies of the values of a statement that was just executed, if they are long.
+
+    Each cached statement keeps its last parameters, and there is a statement for each number of
+    rows. The driver can't clear parameters, so this function binds NULLs. The last parameter is too
+    large for SQLite, so the statement is not executed.
+
+    :param count: the number of parameters.
+    """
+    if sum(map(len, values)) > BOUND_BYTES_MAX:
+        with suppress(OverflowError):
+            connection.execute(statement, [None] * (count - 1) + [2**64])

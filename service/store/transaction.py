@@ -135,9 +135,10 @@ class Transaction:
         for start in range(0, len(keys), _LOOKUPS_MAX):
             chunk = keys[start : start + _LOOKUPS_MAX]
             parameters = [parameter for key in chunk for parameter in (key, wanted[key])]
-            text = self._connection.execute(
-                statements.compared_rows(len(chunk)), parameters
-            ).fetchone()[0]
+            statement = statements.compared_rows(len(chunk))
+            text = self._connection.execute(statement, parameters).fetchone()[0]
+            values = [value for value in parameters if value]
+            statements.unbind(self._connection, statement, len(parameters), values)
             for item in text.split(",") if text else ():
                 position, flags, lock_index, session, created, modified, same = item.split(":")
                 key = chunk[int(position)]
@@ -445,7 +446,9 @@ class Transaction:
         keys = self._waiting
         if not keys:
             return
-        counted = self._connection.execute(statements.upsert(len(keys)), self._parameters).rowcount
+        statement, parameters = statements.upsert(len(keys)), self._parameters
+        counted = self._connection.execute(statement, parameters).rowcount
+        statements.unbind(self._connection, statement, len(parameters), parameters[4::5])
         if counted == len(keys):
             self._moved = self._last_waiting
             self.keys += keys

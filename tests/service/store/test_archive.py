@@ -319,3 +319,15 @@ def test_a_restore_needs_little_memory(node: Node) -> None:
     assert node.apply(RestoreCommit(ONE, 120, 1, 1)) == [True]
     assert peak_kib() - before < 24_000
     assert len(node.reader.keys(b"").keys) == 480
+
+
+def test_statements_keep_no_values(node: Node) -> None:
+    """Each length of a batch has its own statement. Together they must not keep 82 MB."""
+
+    def resident_kib() -> int:
+        return int(Path("/proc/self/status").read_text().split("RssAnon:")[1].split()[0])
+
+    before = resident_kib()
+    for count in range(40, 0, -1):
+        node.apply(*(KvPut(b"k", bytes([count, number]) * 50_000) for number in range(count)))
+    assert resident_kib() - before < 45_000
