@@ -261,6 +261,8 @@ def drawn(dice: Random, kind: Any) -> Any:
     match kind:
         case inspect.ListType():
             return [drawn(dice, kind.item_type) for _ in range(dice.randrange(4))]
+        case inspect.DictType():
+            return {drawn(dice, kind.key_type): drawn(dice, kind.value_type)}
         case inspect.TupleType():
             return tuple(drawn(dice, item) for item in kind.item_types)
         case inspect.UnionType():
