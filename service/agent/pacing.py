@@ -6,19 +6,20 @@ the memory of all nodes. Short commands never wait.
 """
 
 import asyncio
-from collections import deque
+from bisect import insort
 from collections.abc import Callable
 from functools import partial
 
 SHORT_BYTES_MAX = 1024
-UNDER_WAY_BYTES_MAX = 2 * 1024 * 1024
+UNDER_WAY_BYTES_MAX = 1024 * 1024
 """Further long commands wait while this many bytes of them have no result yet."""
-LOG_BYTES_MIN = 16 * 1024 * 1024
+LOG_BYTES_MIN = 12 * 1024 * 1024
 BYTES_A_SECOND = 2 * 1024 * 1024
 """The speed while the log is too long. It is not 0, because a node compacts its log only after it
 has applied further entries.
 """
 _LOOK_SECONDS = 0.02
+_OVERTAKING = 30
 
 Send = Callable[[Callable[[], None]], None]
 """Proposes commands. It calls its argument once, when the commands have a result or have failed."""
@@ -26,7 +27,7 @@ Send = Callable[[Callable[[], None]], None]
 
 def is_long_log(log_bytes: int, threshold_bytes: int) -> bool:
     """Whether the compaction of the log, which begins at ``threshold_bytes``, has fallen behind."""
-    return log_bytes > max(2 * threshold_bytes, LOG_BYTES_MIN)
+    return log_bytes > max(threshold_bytes * 3 // 2, LOG_BYTES_MIN)
 
 
 class Pacing:
@@ -37,14 +38,17 @@ class Pacing:
 
     def __init__(self, log_is_long: Callable[[], bool]) -> None:
         self._log_is_long = log_is_long
-        self._waiting: deque[tuple[int, Send]] = deque()
+        self._waiting: list[tuple[float, int, Send]] = []
         self._under_way = 0
         self._next_at = 0.0
         self._look: asyncio.Handle | None = None
 
     def submit(self, size: int, send: Send) -> None:
-        """Propose long commands with ``size`` bytes, now or after those that are waiting."""
-        self._waiting.append((size, send))
+        """Propose long commands with ``size`` bytes, now or later. Shorter ones overtake much
+        longer ones, so that a flood of the largest values delays other writes only a little.
+        """
+        rank = asyncio.get_running_loop().time() + _OVERTAKING * size / BYTES_A_SECOND
+        insort(self._waiting, (rank, size, send), key=lambda one: one[0])
         if self._look is None:
             self._go_on()
 
@@ -54,7 +58,7 @@ class Pacing:
             if loop.time() < self._next_at and self._log_is_long():
                 self._look = loop.call_later(_LOOK_SECONDS, self._go_on)
                 return
-            size, send = self._waiting.popleft()
+            _, size, send = self._waiting.pop(0)
             self._under_way += size
             self._next_at = loop.time() + size / BYTES_A_SECOND
             send(partial(self._done, size))

@@ -6,6 +6,7 @@ the read transaction, a slow client would keep the transaction open, and the nod
 its log.
 """
 
+import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from itertools import chain
@@ -14,6 +15,7 @@ from typing import Any, TypeVar
 from weakref import WeakValueDictionary
 
 import gevent
+from gevent.event import Event
 from gevent.lock import BoundedSemaphore
 from gevent.threadpool import ThreadPool
 
@@ -25,6 +27,9 @@ from service.worker.spool import Spool
 
 IN_MEMORY_BYTES_MAX = 1024 * 1024
 THREADS = 3
+LONG_SECONDS = 0.5
+PAUSE_SECONDS = 0.5
+PAUSE_WAIT_SECONDS_MAX = 30.0
 
 Page = TypeVar("Page")
 Read = TypeVar("Read")
@@ -58,17 +63,39 @@ class Turns:
 
 
 class Threads:
-    """The threads for long reads."""
+    """The threads for long reads.
+
+    The agent can compact its log only at a moment without an older read. So after a long read, its
+    turn stays taken until no read is running, and then for a pause.
+    """
 
     def __init__(self) -> None:
         self._pool = ThreadPool(THREADS)
         self._turns = Turns(THREADS, THREADS - 1)
+        self._running = 0
+        self._idle = Event()
 
     def apply(self, read: Callable[..., Read], arguments: tuple[Any, ...]) -> Read:
         """Call a function in a thread, and wait for its result."""
-        with self._turns.take():
-            result: Read = self._pool.apply(read, arguments)
+        with ExitStack() as turn:
+            turn.enter_context(self._turns.take())
+            began = time.monotonic()
+            self._running += 1
+            self._idle.clear()
+            try:
+                result: Read = self._pool.apply(read, arguments)
+            finally:
+                self._running -= 1
+                if not self._running:
+                    self._idle.set()
+                if time.monotonic() - began > LONG_SECONDS:
+                    gevent.spawn(self._pause, turn.pop_all())
         return result
+
+    def _pause(self, turn: ExitStack) -> None:
+        with turn:
+            self._idle.wait(PAUSE_WAIT_SECONDS_MAX)
+            gevent.sleep(PAUSE_SECONDS)
 
 
 def array(

@@ -14,7 +14,8 @@ from service.agent import pacing
 from service.ipc import protocol
 
 MIB = 1024 * 1024
-LONG = bytes(MIB)
+HALF = MIB // 2
+LONG = bytes(HALF)
 
 
 def sizes(node: Node) -> list[int]:
@@ -32,13 +33,13 @@ def test_long_commands_wait_for_earlier_ones(patience: float) -> None:
         node.ask(protocol.Propose([2], [LONG]))
         node.desk._patience = patience
         node.ask(protocol.Propose([3, 4], [LONG, b"a"]))
-        assert sizes(node) == [MIB, MIB, 1]
+        assert sizes(node) == [HALF, HALF, 1]
         node.server.proposed[0][1]((b"1",))
         await asyncio.sleep(0)
         if patience > 0:
-            assert sizes(node) == [MIB, MIB, 1, MIB]
+            assert sizes(node) == [HALF, HALF, 1, HALF]
         else:
-            assert sizes(node) == [MIB, MIB, 1]
+            assert sizes(node) == [HALF, HALF, 1]
             assert (node.worker.sent[-1].ids, node.worker.sent[-1].kind) == ([3], "rejected")
 
     run(scenario)

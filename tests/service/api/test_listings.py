@@ -139,3 +139,17 @@ def test_writes_that_return_values_take_turns(worker: Any, monkeypatch: pytest.M
     assert (refused.status, refused.headers["X-Kvorum-Outcome"]) == (429, "rejected")
     worker.until(lambda: sum(len(one.ids) for one in worker.agent.received(Propose)) == 2)
     gevent.killall(calls)
+
+
+def test_long_reads_leave_a_pause(monkeypatch: pytest.MonkeyPatch) -> None:
+    """After two long reads, a client's next read waits. Another client's read does not."""
+    monkeypatch.setattr(listings, "LONG_SECONDS", -1.0)
+    monkeypatch.setattr(listings, "PAUSE_SECONDS", 600.0)
+    threads = listings.Threads()
+    reads = [gevent.Greenlet(threads.apply, int, ()) for _ in range(4)]
+    for one, client in zip(reads, "aaab", strict=True):
+        one.client = client
+        one.start()
+        one.join(0.01 if one is reads[2] else None)
+    assert [one.dead for one in reads] == [True, True, False, True]
+    reads[2].kill()
