@@ -8,11 +8,13 @@ needs more CPU time.
 """
 
 import time
+from bisect import bisect_left
 from collections.abc import Callable, Hashable, Sequence
 from dataclasses import dataclass, field
 
 from raft import Entry, EntryKind
 from raft.runtime.backlog import Backlog
+from service.domain.acl.authorizer import Range
 from service.domain.plain_puts import keys_of_puts
 from service.ipc.protocol import Interest, Watch
 
@@ -22,9 +24,9 @@ STREAM_GAP_SECONDS = 0.1
 """A stream is more than :data:`STREAM_ENTRIES` entries without a gap of this length. Gathering
 fewer writes would save little, and would still delay them for ``?stale`` reads.
 """
-PREFIXES_MAX = 256
-"""If a worker watches more prefixes, every key counts as watched. Comparing each key with all of
-them would cost more than gathering saves.
+RANGES_MAX = 256
+"""If a worker watches more ranges of keys, every key counts as watched. Comparing the keys with all
+of them would cost more than gathering saves.
 """
 
 
@@ -33,13 +35,24 @@ class _Watched:
     """What the blocking queries of one worker wait for."""
 
     keys: set[bytes] = field(default_factory=set)
-    prefixes: set[bytes] = field(default_factory=set)
+    ranges: set[Range] = field(default_factory=set)
+
+    def note(self, message: Interest) -> None:
+        part = Range(message.first, message.end)
+        if part == Range.only(part.first):
+            (self.keys.add if message.on else self.keys.discard)(part.first)
+        else:
+            (self.ranges.add if message.on else self.ranges.discard)(part)
 
     def includes_any(self, keys: list[bytes]) -> bool:
-        if len(self.prefixes) > PREFIXES_MAX or not self.keys.isdisjoint(keys):
+        if len(self.ranges) > RANGES_MAX or not self.keys.isdisjoint(keys):
             return True
-        prefixes = tuple(self.prefixes)
-        return bool(prefixes) and any(key.startswith(prefixes) for key in keys)
+        ordered = sorted(keys) if self.ranges else []
+        for first, end in self.ranges:
+            at = bisect_left(ordered, first)
+            if at < len(ordered) and (end is None or ordered[at] < end):
+                return True
+        return False
 
 
 class Gathering:
@@ -74,9 +87,7 @@ class Gathering:
         if isinstance(message, Watch):
             (self._subscribed.add if message.on else self._subscribed.discard)(worker)
         else:
-            watched = self._watched.setdefault(worker, _Watched())
-            names = watched.prefixes if message.is_prefix else watched.keys
-            (names.add if message.on else names.discard)(message.key)
+            self._watched.setdefault(worker, _Watched()).note(message)
         if message.on and self._backlog is not None:
             self._backlog.flush()  # the new query may wait for an entry that is already gathered
 

@@ -119,7 +119,10 @@ class Services:
         """Use the settings that the agent has sent."""
         self.live.take(configured.values)
         was_open = not self.access.permissions.enabled
+        epoch = self.access.permissions.epoch
         self.access.permissions.configure(self.live.now)
+        if self.access.permissions.epoch != epoch:
+            self.access.blocking.permissions_changed()
         if was_open and self.live.now.acl_enabled:
             self.access.blocking.refuse_unchecked()
 

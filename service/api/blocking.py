@@ -19,7 +19,7 @@ When the node is cut off, the requests that need a leader fail (:mod:`service.ap
 
 import logging
 import random
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -33,8 +33,6 @@ from service.api.errors import RequestRefused
 from service.api.interests import Interests
 from service.api.latch import Latch
 from service.api.reads import TABLES, Kind, Query, Result, StateReads
-from service.domain.acl.rules import READ
-from service.domain.keys import Prefixes
 from service.errors import BackendError, StateUnreadable
 from service.ipc.client import AgentClient
 from service.ipc.protocol import Changed, NodeState
@@ -55,15 +53,9 @@ WOKEN_AT_ONCE = 50
 """The number of waiting requests that get their response in one step. A step takes the worker some
 milliseconds. Between two steps, the worker handles other requests.
 """
-PREFIX_BYTES_MAX = 256
-"""Waiting listings are indexed by the beginning of their prefix, with at most this number of bytes.
-For each changed key, the index is searched once for every length that occurs in the index, so the
-number of lengths must be limited.
-"""
 KEPT_BYTES_MAX = 2 * 1024
 """A waiting request keeps a result only up to this size. A longer result is read again."""
 _NOT_KEPT = object()
-_LISTINGS = (Kind.TREE, Kind.NAMES)
 
 
 @dataclass(slots=True, eq=False)
@@ -119,16 +111,13 @@ class Blocking:
             else connections * 3 // 4
         )
         self._waiting = 0
-        self._groups: dict[Query, _Group] = {}
         # With access control, requests for the same query are in one group only if they have the
         # same token.
-        self._keys: dict[bytes, set[_Group]] = {}
-        self._prefixes: dict[bytes, set[_Group]] = {}
-        self._prefix_lengths: dict[int, int] = {}
+        self._groups: dict[Query, _Group] = {}
         self._waiters: dict[Any, _Waiter] = {}
         self._clients: dict[str, dict[_Waiter, None]] = {}  # the oldest request comes first
         self._watching = False
-        self._interests = Interests(backend)
+        self._interests = Interests(backend, reads)
         self._watch_lock = BoundedSemaphore()
         self._generation = 0
         self._quitting = False
@@ -168,6 +157,7 @@ class Blocking:
         group = self._register(query, waiter)
         try:
             self._watch()
+            self._interests.update(query)  # from now on, the agent reports changes of the ACL
             first = self._reads.read(query, **freshness._asdict())
             if query.is_news(first.index, index):
                 return first
@@ -234,6 +224,12 @@ class Blocking:
                 for waiter in group.waiters:
                     waiter.answer.fail(refused)
 
+    def permissions_changed(self) -> None:
+        """Evaluate all queries again that depend on permissions. A client that has lost its
+        permission stops waiting, and a client with more permissions waits for more keys.
+        """
+        self._mark(group for group in self._groups.values() if group.query.token is not None)
+
     def release(self) -> None:
         """Respond to all waiting requests with the current results. From now on, new requests don't
         wait. Called when the worker stops.
@@ -250,19 +246,14 @@ class Blocking:
         if message.everything:
             self._mark(self._groups.values(), forced=REPLACED in message.tables)
             return
-        for key in message.keys:
-            self._mark(self._touched(key))
-        if message.prefixes:
-            deleted = Prefixes(message.prefixes)
-            self._mark(one for one in self._groups.values() if self._overlaps(one.query, deleted))
+        touched = self._interests.touched(message.keys, message.prefixes)
+        self._mark(self._groups[query] for query in touched)
         for table in message.tables:
             self._mark(
                 group for group in self._groups.values() if TABLES.get(group.query.kind) == table
             )
-            if table == acl_rows.TABLE:  # a client that has lost its permission stops waiting
-                self._mark(
-                    group for group in self._groups.values() if group.query.token is not None
-                )
+            if table == acl_rows.TABLE:
+                self.permissions_changed()
         if message.sessions:
             names = {id_.encode() for id_ in message.sessions}
             self._mark(group for group in self._groups.values() if _is_about(group.query, names))
@@ -284,30 +275,6 @@ class Blocking:
         if state.quitting and not self._quitting:
             self.release()
 
-    def _touched(self, key: bytes) -> Iterator[_Group]:
-        yield from self._keys.get(key, ())
-        for length in self._prefix_lengths:
-            if length <= len(key):
-                yield from (
-                    group
-                    for group in self._prefixes.get(key[:length], ())
-                    if key.startswith(group.query.key) and self._may_see(group.query, key)
-                )
-
-    def _may_see(self, query: Query, key: bytes) -> bool:
-        """Whether a listing can show a key. A response after the change of a hidden key would
-        reveal a part of its name.
-        """
-        return query.token is None or self._reads.last_known(query.token).may(READ, "key", key)
-
-    def _overlaps(self, query: Query, deleted: Prefixes) -> bool:
-        """Whether deleting all keys with certain prefixes can change the result of a query."""
-        if query.kind not in _LISTINGS:
-            return query.kind is Kind.KEY and deleted.cover(query.key)
-        return deleted.overlap(query.key) and any(
-            deleted.meet(*part) for part in self._reads.last_known(query.token).ranges(query.key)
-        )
-
     def _mark(self, groups: Iterable[_Group], *, forced: bool = False) -> None:
         for group in list(groups):
             group.dirty = True
@@ -322,6 +289,7 @@ class Blocking:
                 forced, group.dirty, group.forced = group.forced, False, False
                 # The work counts as that of the first waiting client, like its first evaluation.
                 gevent.getcurrent().client = next(iter(group.waiters)).client  # type: ignore[attr-defined]  # gevent allows further attributes
+                self._interests.update(group.query)
                 result = self._reads.local(group.query)
                 group.latest = _to_keep(result)
                 self._answer(group, result, forced=forced)
@@ -358,13 +326,6 @@ class Blocking:
         group = self._groups.get(query)
         if group is None:
             group = self._groups[query] = _Group(query)
-            self._interests.count(query, 1)
-            if query.kind is Kind.KEY:
-                self._keys.setdefault(query.key, set()).add(group)
-            elif query.kind in _LISTINGS:
-                prefix = query.key[:PREFIX_BYTES_MAX]
-                self._prefixes.setdefault(prefix, set()).add(group)
-                self._prefix_lengths[len(prefix)] = self._prefix_lengths.get(len(prefix), 0) + 1
         group.waiters[waiter] = None
         self._waiting += 1
         return group
@@ -373,27 +334,10 @@ class Blocking:
         del group.waiters[waiter]
         self._waiting -= 1
         if not group.waiters:
-            self._forget(group)
+            del self._groups[group.query]
+            self._interests.remove(group.query)
         if not self._waiting and self._watching:
             gevent.spawn_later(UNWATCH_SECONDS, self._unwatch)
-
-    def _forget(self, group: _Group) -> None:
-        query = group.query
-        del self._groups[query]
-        self._interests.count(query, -1)
-        if query.kind is Kind.KEY:
-            self._keys[query.key].discard(group)
-            if not self._keys[query.key]:
-                del self._keys[query.key]
-        if query.kind not in _LISTINGS:
-            return
-        prefix = query.key[:PREFIX_BYTES_MAX]
-        self._prefixes[prefix].discard(group)
-        if not self._prefixes[prefix]:
-            del self._prefixes[prefix]
-        self._prefix_lengths[len(prefix)] -= 1
-        if not self._prefix_lengths[len(prefix)]:
-            del self._prefix_lengths[len(prefix)]
 
     def _watch(self) -> None:
         with self._watch_lock:

@@ -302,15 +302,15 @@ class StateReads:
             if granted.may is used or granted.may.rules == used.rules:
                 return result
 
-    def last_known(self, token: str | None) -> Authorizer:
-        """Return a token's permissions, from the cache if possible. If the token can't be resolved,
-        return all permissions, so that the caller evaluates its query and finds the error.
+    def current_permissions(self, token: str | None) -> Authorizer | None:
+        """Return a token's permissions in the local state; None if the token is not valid. If the
+        state can't be read, return all permissions, so that a blocking query misses no change.
         """
-        if token is not None and self._resolver and (known := self._resolver.remembered(token)):
-            return known[0]
         try:
             return self._granted(token).may
-        except (RequestRefused, StateUnreadable, TimeoutError):
+        except RequestRefused:
+            return None
+        except (StateUnreadable, TimeoutError):
             return EVERYTHING
 
     def _granted(self, token: str | None) -> _Granted:

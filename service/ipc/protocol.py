@@ -26,7 +26,7 @@ from service.errors import (
 from service.ipc.survey import Traffic
 from service.summary import Discreet
 
-VERSION = 5
+VERSION = 6
 FRAME_BYTES_MAX = 64 * 1024 * 1024
 HEADER_BYTES = 4
 
@@ -76,12 +76,13 @@ class Watch(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=5):
 
 
 class Interest(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=32):
-    """Worker to agent: blocking queries now wait for a key or a prefix (``on`` is True), or no
-    longer wait for it. There is no response. See :mod:`service.agent.gathering`.
+    """Worker to agent: blocking queries now wait for the keys from ``first`` up to before ``end``
+    (``on`` is True), or no longer wait for them. If ``end`` is None, the range has no upper limit.
+    There is no response. See :mod:`service.agent.gathering`.
     """
 
-    key: bytes
-    is_prefix: bool
+    first: bytes
+    end: bytes | None
     on: bool
 
 

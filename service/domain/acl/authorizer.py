@@ -36,6 +36,15 @@ class Range(NamedTuple):
     first: bytes
     end: bytes | None
 
+    @classmethod
+    def only(cls, name: bytes) -> "Range":
+        """Return the range that contains a single name."""
+        return cls(name, name + b"\0")
+
+    def includes(self, name: bytes) -> bool:
+        """Whether a name is in the range."""
+        return self.first <= name and (self.end is None or name < self.end)
+
     @property
     def bounded(self) -> bool:
         """Whether the range has an upper limit."""

@@ -15,7 +15,7 @@ from desk_world import Node, run
 from raft import Entry, EntryKind
 from raft.runtime.backlog import ENTRIES_MAX, Backlog
 from service.agent import gathering as module
-from service.agent.gathering import PREFIXES_MAX, STREAM_ENTRIES, Gathering
+from service.agent.gathering import RANGES_MAX, STREAM_ENTRIES, Gathering
 from service.domain import commands
 from service.domain.commands import Command, KvPut, Permitted
 from service.ipc.protocol import Interest, Watch
@@ -76,22 +76,24 @@ def test_only_plain_puts_are_gathered(streaming: Gathering, other: Entry) -> Non
 
 
 @pytest.mark.parametrize(
-    ("key", "is_prefix", "delay"),
+    ("first", "end", "delay"),
     [
-        (b"a/b", False, 0),
-        (b"a/", True, 0),
-        (b"", True, 0),
-        (b"a/", False, NEVER),
-        (b"b", True, NEVER),
+        (b"a/b", b"a/b\0", 0),
+        (b"a/", b"a0", 0),
+        (b"", None, 0),
+        (b"a/", b"a/\0", NEVER),
+        (b"a/", b"a/b", NEVER),
+        (b"b", b"c", NEVER),
+        (b"zz", None, NEVER),
     ],
 )
 def test_watched_keys_do_not_wait(
-    streaming: Gathering, key: bytes, is_prefix: bool, delay: float
+    streaming: Gathering, first: bytes, end: bytes | None, delay: float
 ) -> None:
     """A key is urgent until the last worker stops watching it."""
     for worker in "xy":
-        streaming.note(worker, Interest(key, is_prefix, on=True))
-    streaming.note("x", Interest(key, is_prefix, on=False))
+        streaming.note(worker, Interest(first, end, on=True))
+    streaming.note("x", Interest(first, end, on=False))
     assert streaming.delay([entry(KvPut(b"z", b"")), PUT], USUAL) == delay
     streaming.forget("y")
     assert streaming.delay([PUT], USUAL) == NEVER
@@ -101,7 +103,7 @@ def test_a_transaction_of_puts_counts_as_puts(streaming: Gathering) -> None:
     """It is gathered unless one of its keys is watched."""
     puts = entry(Permitted(1, commands.Txn([commands.TxnOperation("set", b"s"), SET])))
     assert streaming.delay([puts], USUAL) == NEVER
-    streaming.note("worker", Interest(SET.key, is_prefix=False, on=True))
+    streaming.note("worker", Interest(SET.key, SET.key + b"\0", on=True))
     assert streaming.delay([puts], USUAL) == 0
 
 
@@ -109,8 +111,8 @@ def test_redis_and_many_prefixes_end_gathering(streaming: Gathering) -> None:
     """Neither the cache nor the queries get a change later than without gathering."""
     streaming.feeds_cache = lambda: True
     assert streaming.delay([PUT], USUAL) == USUAL
-    for number in range(PREFIXES_MAX + 1):
-        streaming.note("worker", Interest(b"%d" % number, is_prefix=True, on=True))
+    for number in range(RANGES_MAX + 1):
+        streaming.note("worker", Interest(b"%d" % number, b"%d~" % number, on=True))
     assert streaming.delay([PUT], USUAL) == 0
 
 
@@ -124,7 +126,7 @@ def gather(node: Node, gathering: Gathering, applied: list[Entry]) -> Backlog:
     return backlog
 
 
-@pytest.mark.parametrize("message", [Watch(1, on=True), Interest(b"a/b", is_prefix=False, on=True)])
+@pytest.mark.parametrize("message", [Watch(1, on=True), Interest(b"a/b", b"a/c", on=True)])
 def test_a_new_query_gets_the_gathered_entries(streaming: Gathering, message: Any) -> None:
     """A ``?stale`` blocking query has no barrier that would apply them."""
 

@@ -5,20 +5,23 @@ from typing import Any
 import gevent
 import pytest
 
-from service.ipc.protocol import Interest
+from service.domain.acl.authorizer import Authorizer, Range
+from service.ipc.protocol import Changed, Interest
+
+APP = 'key_prefix "app/" { policy = "read" } key_prefix "app/hidden/" { policy = "deny" }'
 
 
 @pytest.mark.parametrize(
-    ("options", "is_prefix"), [(["raw", "stale"], False), (["keys", "recurse"], True)]
+    ("options", "end"), [(["raw", "stale"], b"a\0"), (["keys", "recurse"], b"b")]
 )
-def test_the_agent_knows_the_watched_keys(worker: Any, options: list[str], is_prefix: bool) -> None:
+def test_the_agent_knows_the_watched_keys(worker: Any, options: list[str], end: bytes) -> None:
     """The first query begins an interest, a new connection renews it, and the last ends it."""
 
     def announced() -> list[bool]:
         worker.client.barrier()  # after this response, the worker has handled the agent's greeting
         worker.client.barrier()
         found = worker.agent.received(Interest)
-        assert {(one.key, one.is_prefix) for one in found} == {(b"a", is_prefix)}
+        assert {(one.first, one.end) for one in found} == {(b"a", end)}
         return [one.on for one in found]
 
     worker.put("a")
@@ -33,3 +36,66 @@ def test_the_agent_knows_the_watched_keys(worker: Any, options: list[str], is_pr
         worker.blocking.gone(job)
         job.get()
     assert announced() == [True, True, False]
+
+
+def waiting(acl: Any, uri: str, token: str) -> Any:
+    """Start a blocking query, and return its greenlet after the first evaluation."""
+    alarm, subscribed = acl.worker.blocking.alarm, []
+    subscribe = alarm.subscribe
+    alarm.subscribe = lambda fail: subscribed.append(subscribe(fail))
+    job = gevent.spawn(acl.get, uri, token)
+    acl.worker.until(lambda: subscribed or job.ready())
+    del alarm.subscribe
+    return job
+
+
+def test_the_agent_watches_no_hidden_key(acl: Any) -> None:
+    """Otherwise the time at which a follower applies a put would reveal the name of its key."""
+    secret = acl.token(APP)["SecretID"]
+    jobs = [
+        waiting(acl, f"/v1/kv/{query}index=999", token)
+        for query in ("?keys&", "other/?recurse&", "app/hidden/a?", "app/hidden/a?keys&")
+        for token in (secret, "", "unknown")
+    ]
+    acl.worker.client.barrier()
+    assert sorted(acl.worker.agent.received(Interest), key=lambda one: one.first) == [
+        Interest(b"app/", b"app/hidden/", on=True),
+        Interest(b"app/hidden0", b"app0", on=True),
+    ]
+    gevent.killall(jobs)
+
+
+def test_more_listings_cause_no_more_work_for_hidden_keys(
+    acl: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A changed key is compared with ranges of keys, and not with each waiting query."""
+    secret = acl.token(APP)["SecretID"]
+    checks: list[None] = []
+    monkeypatch.setattr(Range, "includes", lambda *_: checks.append(None))
+    jobs, counts = [], []
+    for number in range(3):
+        uri = f"/v1/kv/?keys&separator={number}&index=999"
+        jobs += [waiting(acl, uri, token) for token in (secret, "")]
+        with monkeypatch.context() as patch:
+            patch.setattr(Authorizer, "may", lambda *_: checks.append(None))
+            acl.worker.blocking.changed(Changed(99, [b"other/a", b"app/hidden/a"], []))
+        counts.append(len(checks))
+        checks.clear()
+    assert counts == [counts[0]] * 3
+    gevent.killall(jobs)
+
+
+@pytest.mark.parametrize("by_default", [False, True])
+def test_a_listing_waits_for_keys_that_become_readable(acl: Any, by_default: bool) -> None:
+    """The permissions grow while the query waits, and the key is written afterwards."""
+    made = acl.token(APP)
+    index = acl.call("GET", "/v1/kv/new/?keys").headers["X-Consul-Index"]
+    job = waiting(acl, f"/v1/kv/new/?keys&index={index}", made["SecretID"])
+    if by_default:
+        acl.worker.agent.configure(acl_enabled=True, acl_default_policy="allow")
+    else:
+        policy = {"Name": "p", "Rules": 'key_prefix "new/" { policy = "read" }'}
+        assert acl.put(f"/v1/acl/policy/{made['Policies'][0]['ID']}", policy)[0] == 200
+    acl.worker.until(lambda: acl.worker.agent.received(Interest))
+    acl.put("/v1/kv/new/a", b"v")
+    assert job.get(timeout=60) == (200, '["new/a"]')

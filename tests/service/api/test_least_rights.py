@@ -1,6 +1,8 @@
 """What a client can learn, and what it can make a node do, depends on its token."""
 
 import json
+import re
+from pathlib import Path
 from typing import Any
 
 import gevent
@@ -293,6 +295,21 @@ def test_a_write_is_not_repeated_after_access_control_was_turned_off(acl: Any) -
 
 
 # -- other routes --
+
+
+def test_the_security_policy_names_every_route_that_needs_no_token(acl: Any) -> None:
+    """Every other route refuses a request without a token, or returns an empty result."""
+    policy = (Path(__file__).parents[3] / "SECURITY.md").read_text()
+    named = set(re.findall(r"`(/[\w/.]+)`", policy.partition("## Routes that need no token")[2]))
+    store(acl, "a")
+    answering = set()
+    for rule in acl.worker.app.url_map.iter_rules():
+        path = re.sub("<.*?>", "a", rule.rule)
+        status, body = acl.get(path, token="")
+        # The result is empty if only the names of fields and empty values remain.
+        if status == 200 and re.sub(r'"\w+":|null|true|false|\b0\b|[][{},]', "", body):
+            answering.add(path)
+    assert answering == named
 
 
 def test_the_whole_acl_is_read_only_with_a_right(acl: Any, monkeypatch: pytest.MonkeyPatch) -> None:
