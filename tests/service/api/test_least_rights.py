@@ -79,8 +79,8 @@ def test_hidden_keys_cost_no_work(acl: Any, monkeypatch: pytest.MonkeyPatch, uri
     steps: list[None] = []
     open_reader = engine.open_reader
 
-    def counting(path: Any) -> Any:
-        connection = open_reader(path)
+    def counting(path: Any, **options: Any) -> Any:
+        connection = open_reader(path, **options)
         connection.set_progress_handler(lambda: steps.append(None), 1)
         return connection
 
