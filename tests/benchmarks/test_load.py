@@ -38,9 +38,8 @@ def test_a_pause_shows_in_the_open_loop() -> None:
 def test_the_same_pause_hides_from_the_closed_loop() -> None:
     """The same pause is one slow answer a connection, and no percentile tells of it."""
     with Stub(pause_at=200, pause_seconds=PAUSE_SECONDS) as stub:
-        figures = load.run((stub.address,), requests(), 4, 1.5)
-    assert figures.bad == 0
-    assert len(figures.ended) > 2_000
+        figures = load.run((stub.address,), requests(2_000), 4, 20)
+    assert (figures.bad, len(figures.ended)) == (0, 2_000)
     assert quantile(figures.latencies, 0.99) < 0.1
     assert (
         sum(took > PAUSE_SECONDS / 2 for took in figures.latencies) <= 4 < PAUSE_SECONDS * 400 / 4

@@ -138,7 +138,7 @@ def test_inspection(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
         asked = ["data", "inspect", str(tmp_path), "--entries", "1:", "--output", form]
         assert run(asked) == 0
         told = capsys.readouterr().out
-        assert all(type(command).__name__ in told for command in commands)
+        assert [name for one in commands if (name := type(one).__name__) not in told] == []
         assert not gives_away(told)
         assert run([*asked, "--values"]) == 0
         told = capsys.readouterr().out
