@@ -59,6 +59,8 @@ def _samples(node: inspect.Type, name: str) -> Iterator[Any]:
             yield list(_samples(item, name))
         case inspect.TupleType(items):
             yield tuple(next(_samples(item, name)) for item in items)
+        case inspect.DictType(inspect.BytesType(), item):
+            yield {b"harmless": next(_samples(item, name))}
         case inspect.DictType():
             yield {"value": VALUE.encode(), "secret": SECRET}
         case inspect.EnumType(cls):
