@@ -19,8 +19,12 @@ from service.domain.levels import FIRST
 from service.store import engine, statements
 
 ROWS_A_STEP = 64
-"""The number of rows that one statement reads. This number is a part of the digest, so it must be
-the same on all nodes.
+"""The number of rows in one step. This number is a part of the digest, so it must be the same on
+all nodes.
+"""
+BYTES_AT_ONCE_MAX = 1024 * 1024
+"""The rows of a larger step are read one by one, because their text needs several times as much
+memory. The digest does not depend on this number.
 """
 
 
@@ -96,13 +100,24 @@ def digest(connection: Connection, go_on: Callable[[], bool] = lambda: True) -> 
     return Digest(index, term, keys, total.hexdigest())
 
 
-def _steps(connection: Connection, first: str, following: str) -> Iterator[tuple[int, bytes]]:
-    """Read a table in steps, in the order of its keys. For each step, return the number of rows,
-    and all these rows as one text.
+def _steps(
+    connection: Connection, first: tuple[str, str], following: tuple[str, str]
+) -> Iterator[tuple[int, bytes]]:
+    """Read a table in steps, in the order of its keys. Return the text of all rows in pieces, each
+    with its number of rows. A line break separates the rows of one step.
     """
-    count, last, text = connection.execute(first, (ROWS_A_STEP,)).fetchone()
-    while count:
-        yield count, text
-        if count < ROWS_A_STEP:
-            return
-        count, last, text = connection.execute(following, (last, ROWS_A_STEP)).fetchone()
+    measure, read = first
+    after: tuple[object, ...] = ()
+    while True:
+        (size,) = connection.execute(measure, (*after, ROWS_A_STEP)).fetchone()
+        rows = ROWS_A_STEP if size <= BYTES_AT_ONCE_MAX else 1
+        for done in range(0, ROWS_A_STEP, rows):
+            count, last, text = connection.execute(read, (*after, rows)).fetchone()
+            if not count:
+                return
+            if done:
+                yield 0, b"\n"
+            yield count, text
+            if count < rows:
+                return
+            (measure, read), after = following, (last,)

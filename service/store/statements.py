@@ -205,16 +205,20 @@ SET_META = (
 SUPERSEDE = "UPDATE meta SET superseded_by = ? WHERE id = 1"
 
 
-def _digest_step(table: Table, condition: str) -> str:
-    """Return the statement that reads the next rows of a table for the digest. The result of the
-    statement is the number of rows, the last key, and all rows as one text, in the order of their
-    keys.
+def _digest_step(table: Table, condition: str) -> tuple[str, str]:
+    """Return two statements about the next rows of a table, for the digest. The first returns their
+    size in bytes. The second returns the number of rows, the last key, and all rows as one text, in
+    the order of their keys.
     """
     key = "key" if "key" in table.columns else table.primary_key.columns[0].name
     row = " || ',' || ".join(f"quote({column.name})" for column in table.columns)
-    rows = f"SELECT * FROM {table.name} {condition.format(key=key)} ORDER BY {key} LIMIT ?"  # noqa: S608  # no user input
+    size = " + ".join(f"ifnull(octet_length({column.name}), 0)" for column in table.columns)
+    rows = f"FROM {table.name} {condition.format(key=key)} ORDER BY {key} LIMIT ?"
     joined = f"CAST(group_concat({row}, x'0a' ORDER BY {key}) AS BLOB)"
-    return f"SELECT count(*), max({key}), {joined} FROM ({rows})"  # noqa: S608  # no user input
+    return (
+        f"SELECT total(size) FROM (SELECT {size} AS size {rows})",  # noqa: S608  # no user input
+        f"SELECT count(*), max({key}), {joined} FROM (SELECT * {rows})",  # noqa: S608  # no user input
+    )
 
 
 _REPLICATED = (
@@ -235,10 +239,10 @@ _REPLICATED = (
 )
 
 
-def digested(level: int) -> tuple[tuple[str, str], ...]:
+def digested(level: int) -> tuple[tuple[tuple[str, str], tuple[str, str]], ...]:
     """Return the statements that read the whole replicated state at a feature level, in a fixed
-    order. Each table is read in steps. So there are two statements for each table: one for the
-    first step, and one for all further steps.
+    order. Each table is read in steps. So there are two pairs of statements for each table: one
+    for the first step, and one for all further steps.
     """
     tables = [table for table in _REPLICATED if TABLES.get(table.name, FIRST) <= level]
     return tuple(

@@ -2,6 +2,7 @@
 goes on.
 """
 
+import tracemalloc
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -117,3 +118,21 @@ def test_inspection(make_node: Callable[[str], object], tmp_path: Path) -> None:
     assert inspect_state(path, path).problems
     missing = tmp_path / "state-9.db"
     assert "is missing" in inspect_state(missing, missing).problems[0]
+
+
+@pytest.mark.parametrize("count", [digest.ROWS_A_STEP, digest.ROWS_A_STEP + 1, KEYS])
+def test_large_rows_are_read_one_by_one(
+    make_node: Callable[[str], Any], monkeypatch: pytest.MonkeyPatch, count: int
+) -> None:
+    """This needs little memory, and gives the same digest as whole steps, which 1.0.0 reads."""
+    node = make_node("large")
+    node.apply(*(KvPut(_key(number), bytes(20_000)) for number in range(count)))
+    tracemalloc.start()
+    try:
+        found = node.machine.digest()
+        peak = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+    assert peak < 1024 * 1024
+    monkeypatch.setattr(digest, "BYTES_AT_ONCE_MAX", 2**40)
+    assert node.machine.digest() == found
