@@ -21,6 +21,7 @@ from typing import NamedTuple
 
 from service.api.consistency import Freshness, contact
 from service.api.errors import backend_failure
+from service.api.params import request_id
 from service.api.required_index import RequiredIndex
 from service.api.responses import complete
 from service.errors import BackendError
@@ -32,6 +33,8 @@ from service.worker.short_path import PENDING, Caller
 BYTES_MAX = 16 * 1024 * 1024
 """The maximum total size of all cached responses."""
 RESPONSE_BYTES_MAX = 1024 * 1024
+ENTRY_BYTES = 512
+"""The memory for the objects of a cached response, in addition to its bytes."""
 CLIENTS_MAX = 64
 """The number of different sets of header lines that the cache remembers. A response is cached only
 if an earlier request had the same header lines.
@@ -70,14 +73,13 @@ class Basis:
 class Entry(NamedTuple):
     """A cached response.
 
-    :ivar variables: the headers of the request. For identical header lines, the web server always
-        provides the same object.
+    :ivar request_id: the client's X-Request-Id, for an error response; empty if there is none.
     :ivar contact: for a ``?stale`` read: the header lines to replace; otherwise empty.
     """
 
     response: Complete
     status: int
-    variables: Mapping[str, str]
+    request_id: str
     as_of: int
     freshness: Freshness
     place: int | None
@@ -184,7 +186,7 @@ class ResponseCache:
     def _failure(self, entry: Entry, error: BackendError, began: float) -> Complete:
         failed = backend_failure(error, "GET")
         self._count("GET", failed[0], monotonic() - began)
-        return Complete(*complete(entry.variables, failed))
+        return Complete(*complete({"HTTP_X_REQUEST_ID": entry.request_id}, failed))
 
     def store(
         self, basis: Basis, response: Complete, status: int, variables: Mapping[str, str]
@@ -193,7 +195,8 @@ class ResponseCache:
         state. A response is also not stored if a new epoch has begun since the request arrived, or
         if no earlier request had the same header lines.
 
-        :param variables: the headers of the request; see :class:`Entry`.
+        :param variables: the headers of the request. For identical header lines, the web server
+            always provides the same object.
         """
         if not basis.as_of or basis.epoch != self._epoch or response.spool is not None:
             return
@@ -203,11 +206,11 @@ class ResponseCache:
             self._clients[id(variables)] = variables
             return
         head = basis.head
-        size = response.bytes_kept + len(head)
+        size = _size(head, response)
         if size > RESPONSE_BYTES_MAX:
             return
         before = self._by_head.get(head)
-        self._bytes += size - (before.response.bytes_kept + len(head) if before is not None else 0)
+        self._bytes += size - (_size(head, before.response) if before is not None else 0)
         if self._bytes > BYTES_MAX:
             self._by_head.clear()
             self._bytes = size
@@ -215,9 +218,13 @@ class ResponseCache:
         self._by_head[head] = Entry(
             response,
             status,
-            variables,
+            request_id(variables),
             basis.as_of,
             basis.freshness,
             basis.place,
             found[0] if found else b"",
         )
+
+
+def _size(head: bytes, response: Complete) -> int:
+    return ENTRY_BYTES + len(head) + response.bytes_kept

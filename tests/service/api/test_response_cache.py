@@ -3,6 +3,7 @@ somebody who may not have them.
 """
 
 import json
+import tracemalloc
 from types import MappingProxyType, SimpleNamespace
 from typing import Any
 
@@ -341,5 +342,23 @@ def test_memory_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     assert [store(b"/same", 1_000) for _ in range(100)] == [True] * 100
     assert isinstance(cache.find(b"/same", 1), Complete)
     assert all(store(b"/%d" % number, 1_000) for number in range(100))
-    taken = sum(one.response.bytes_kept + len(asked) for asked, one in cache._by_head.items())
+    taken = sum(response_cache._size(asked, one.response) for asked, one in cache._by_head.items())
     assert cache._bytes == taken <= 10_000
+
+
+def test_the_limit_covers_all_that_an_entry_keeps(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Short responses to requests with many headers need about as much memory as is counted."""
+    monkeypatch.setattr(response_cache, "CLIENTS_MAX", 1)
+    cache = make_cache()
+    cache.find(b"", 1)
+    tracemalloc.start()
+    try:
+        for number in range(500):
+            client = {f"HTTP_{name}": "" for name in range(99)}
+            for _ in range(2):
+                cache.store(based_on(b"/%d" % number, 1), Complete("200 OK", [], b""), 200, client)
+        size = tracemalloc.get_traced_memory()[0]
+    finally:
+        tracemalloc.stop()
+    assert len(cache._by_head) == 500
+    assert size < 1.5 * cache._bytes
