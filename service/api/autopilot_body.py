@@ -8,7 +8,7 @@ from service.api.go import format_duration, parse_duration
 from service.api.gojson import JsonRefused, Number, Pairs
 from service.api.long_input import in_thread_when_long
 from service.domain.autopilot import AutopilotConfiguration, Stored
-from service.domain.quoting import quote
+from service.domain.quoting import quote_start
 
 _STRUCT = "Go struct field AutopilotConfiguration"
 _FIELDS = {
@@ -62,7 +62,7 @@ def _read(value: Any) -> AutopilotConfiguration:
     found: dict[str, Any] = {}
     for field, name, given in gojson.fields(value, (*_FIELDS, *_READ_ONLY)):
         if not field:
-            raise JsonRefused(f"json: unknown field {quote(name)}")
+            raise JsonRefused(f"json: unknown field {quote_start(name)}")
         if given is not None and field in _FIELDS:
             found[_FIELDS[field]] = _value(field, given)
         elif given is not None:

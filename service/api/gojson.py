@@ -7,7 +7,6 @@ reasons: if several pairs have the same name, Go uses the last pair, and if ther
 errors, Go reports the first error.
 """
 
-import codecs
 import json
 import re
 from collections.abc import Iterable
@@ -21,12 +20,11 @@ VALUES_MAX = 10_000
 _SPACE = re.compile(rb"[ \t\n\r]*")
 _LITERALS = {ord("t"): b"true", ord("f"): b"false", ord("n"): b"null"}
 _SURROGATES = re.compile("[\ud800-\udfff]")
-_PLAIN_STRING = re.compile(rb'[^"\\\x00-\x1f]*')
+# The number of repetitions is limited, because each of them needs memory.
+_VALID_STRING = re.compile(rb'(?:[^"\\\x00-\x1f]+|\\["\\/bfnrt]|\\u[0-9a-fA-F]{4}){1,1000}')
 _DIGITS = re.compile(rb"[0-9]*")
 _HEX = b"0123456789abcdefABCDEF"
 _OPEN, _CLOSE = b"{[", {ord("{"): ord("}"), ord("["): ord("]")}
-_EACH_BYTE = "kvorum-each-byte"
-codecs.register_error(_EACH_BYTE, lambda error: ("\ufffd", getattr(error, "start", 0) + 1))
 
 
 class JsonRefused(Exception):
@@ -51,7 +49,7 @@ def decode(data: bytes, values_max: int = VALUES_MAX) -> Any:
     :raises JsonRefused: with Go's error text.
     """
     end = _Scanner(data, values_max).scan()
-    text = data[:end].decode("utf-8", _EACH_BYTE)
+    text = data[:end].decode("utf-8", "surrogateescape")
     return _clean(json.loads(text, object_pairs_hook=Pairs, parse_int=Number, parse_float=Number))
 
 
@@ -98,8 +96,8 @@ def text(value: Any, place: str, wanted: str = "string") -> str:
 
 
 def _clean(value: Any) -> Any:
-    """Replace unpaired surrogates by U+FFFD, as Go does. The caller has already replaced invalid
-    UTF-8 bytes.
+    """Replace unpaired surrogates by U+FFFD, as Go does. Each invalid UTF-8 byte has become
+    such a surrogate.
     """
     if isinstance(value, Number):
         return value
@@ -194,27 +192,21 @@ class _Scanner:
 
     def _string(self) -> None:
         self._at += 1
-        while True:
-            plain = _PLAIN_STRING.match(self._data, self._at)
-            self._at = plain.end() if plain else self._at
-            found = self._peek()
-            if found == ord('"'):
-                self._at += 1
-                return
-            if found != ord("\\"):
-                raise self._unexpected("in string literal")
+        while valid := _VALID_STRING.match(self._data, self._at):
+            self._at = valid.end()
+        found = self._peek()
+        if found == ord('"'):
             self._at += 1
-            escaped = self._peek()
-            if escaped == ord("u"):
-                self._at += 1
-                for _ in range(4):
-                    if self._peek() not in _HEX:
-                        raise self._unexpected("in \\u hexadecimal character escape")
-                    self._at += 1
-            elif escaped in b'"\\/bfnrt':
-                self._at += 1
-            else:
-                raise self._unexpected("in string escape code")
+            return
+        if found != ord("\\"):
+            raise self._unexpected("in string literal")
+        self._at += 1
+        if self._peek() != ord("u"):
+            raise self._unexpected("in string escape code")
+        self._at += 1
+        while self._peek() in _HEX:  # fewer than four
+            self._at += 1
+        raise self._unexpected("in \\u hexadecimal character escape")
 
     def _literal(self, literal: bytes) -> None:
         for position, expected in enumerate(literal):

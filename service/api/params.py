@@ -6,7 +6,7 @@ Unknown parameters are ignored. A flag such as ``recurse`` is true if the query 
 parameter, even with the value ``false``.
 
 A query has at most :data:`PARAMETERS_MAX` parameters. Consul has no such limit. kvorum needs the
-limit because a worker takes about a microsecond to parse each parameter.
+limit because each parameter needs about 200 bytes while a request waits, and in the cache.
 """
 
 from collections.abc import Mapping, Sequence
@@ -26,7 +26,7 @@ WAIT_SECONDS_DEFAULT = 300.0
 WAIT_SECONDS_MAX = 600.0
 REQUEST_ID_CHARACTERS_MAX = 128
 REASON_BYTES_MAX = 1024
-PARAMETERS_MAX = 1_000
+PARAMETERS_MAX = 32
 """The maximum number of parameters in a query, including repeated and empty parameters."""
 REMEMBERED = 1024
 REMEMBERED_CHARACTERS_MAX = 1024
@@ -287,7 +287,8 @@ def max_age_seconds(environ: Mapping[str, Any]) -> float | None:
     for directive in str(environ.get("HTTP_CACHE_CONTROL", "")).lower().split(","):
         name, sign, value = directive.strip().partition("=")
         if name in ("max-age", "stale-if-error") and sign:
-            if not value.removeprefix("-").removeprefix("+").isdecimal() or len(value) > 18:
+            digits = value[1:] if value.startswith(("-", "+")) else value
+            if not digits.isdecimal() or len(value) > 18:
                 raise RequestRefused(_BAD, "Invalid Cache-Control header.")
             if name == "max-age":
                 age = float(value)

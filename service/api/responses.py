@@ -34,13 +34,12 @@ INDENT = 4
 _PLAIN = re.compile(rb"[ !#-%'-;=?-\[\]-\x7f]*")
 _SPECIAL = re.compile('[\x00-\x1f"\\\\<>&\u2028\u2029\udc80-\udcff]')
 _SHORT = {'"': '\\"', "\\": "\\\\", "\n": "\\n", "\r": "\\r", "\t": "\\t"}
-_ESCAPES = (
-    (b"<", b"\\u003c"),
-    (b">", b"\\u003e"),
-    (b"&", b"\\u0026"),
-    (b"\xe2\x80\xa8", b"\\u2028"),
-    (b"\xe2\x80\xa9", b"\\u2029"),
-)
+_INVALID = range(0xDC80, 0xDD00)
+_EXACT_ESCAPES = {
+    code: _SHORT.get(chr(code), f"\\u{code:04x}")
+    for code in (*range(0x20), *b'"\\<>&', 0x2028, 0x2029, *_INVALID)
+}
+_ESCAPES = _EXACT_ESCAPES | dict.fromkeys(_INVALID, "\\ufffd")
 _ENCODER = msgspec.json.Encoder()
 
 
@@ -123,18 +122,10 @@ def text(data: bytes, *, exact: bool = False) -> bytes:
     """
     if _PLAIN.fullmatch(data):
         return b'"%b"' % data
-    escaped = _SPECIAL.sub(
-        _escape_exactly if exact else _escape, data.decode("utf-8", "surrogateescape")
-    )
-    return b'"%b"' % escaped.encode()
-
-
-def _escape(match: re.Match[str]) -> str:
-    return "\\ufffd" if "\udc80" <= match[0] <= "\udcff" else _escape_exactly(match)
-
-
-def _escape_exactly(match: re.Match[str]) -> str:
-    return _SHORT.get(match[0]) or f"\\u{ord(match[0]):04x}"
+    decoded = data.decode("utf-8", "surrogateescape")
+    if _SPECIAL.search(decoded):
+        data = decoded.translate(_EXACT_ESCAPES if exact else _ESCAPES).encode()
+    return b'"%b"' % data
 
 
 def json(value: Any) -> bytes:

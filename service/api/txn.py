@@ -32,7 +32,7 @@ from service.domain.acl.authorizer import EVERYTHING, Authorizer
 from service.domain.acl.rules import READ, WRITE
 from service.domain.commands import BoundedTxn, Txn, TxnOperation
 from service.domain.entries import Row
-from service.domain.quoting import quote_key
+from service.domain.quoting import SHOWN_MAX, quote_start
 from service.domain.results import decode_txn
 from service.domain.txn import GETTING, only_reads
 from service.errors import BackendError
@@ -138,10 +138,13 @@ class Transactions:
         )
 
     def _command(self, requested: Txn, narrowed: _Narrowed) -> Txn:
-        """Choose the command. Older nodes know only :class:`Txn`, which reads whole prefixes."""
+        """Choose the command. Older nodes know only :class:`Txn`, which reads whole prefixes
+        and quotes whole keys in its failures.
+        """
         verbs = {operation.verb for operation in narrowed.operations}
         supported = self._backend.node_state.level >= levels.COMMANDS[BoundedTxn.__name__]
-        if verbs & levels.VERBS.keys() or (supported and verbs & GETTING):
+        long_key = any(len(operation.key) > SHOWN_MAX for operation in narrowed.operations)
+        if verbs & levels.VERBS.keys() or (supported and (long_key or verbs & GETTING)):
             return BoundedTxn(narrowed.operations, requested.origin, narrowed.readable)
         return Txn(narrowed.operations, requested.origin)
 
@@ -263,7 +266,7 @@ def _check_values(operations: Iterable[TxnOperation], bytes_max: int) -> None:
         if size > bytes_max:
             raise RequestRefused(
                 413,
-                f"Value for key {quote_key(operation.key)} is too large ({size} > {bytes_max}"
+                f"Value for key {quote_start(operation.key)} is too large ({size} > {bytes_max}"
                 " bytes)",
             )
 

@@ -16,13 +16,15 @@ from service.api.go import UINT64_MAX
 from service.api.gojson import JsonRefused, Number, Pairs
 from service.api.long_input import in_thread_when_long
 from service.domain.commands import TxnOperation
-from service.domain.quoting import quote
+from service.domain.quoting import quote_start
 from service.summary import Discreet
 
 VALUES_PER_OPERATION = 16
 """The maximum number of (name, value) pairs in an operation. Consul's own client writes eleven
 pairs.
 """
+NAME_CHARACTERS_MAX = 128
+"""The maximum length of a verb and of a session's id. Failures quote them in full."""
 
 _CATALOG = ("Node", "Service", "Check")
 _IGNORED = "Namespace"
@@ -64,7 +66,18 @@ def parse(body: bytes, operations_max: int) -> list[TxnOperation]:
         except (JsonRefused, gobase64.Base64Refused) as refused:
             raise RequestRefused(400, f"Failed to parse body: {refused}") from None
         _check_count(len(found), operations_max)
-    return [operation for operation in found if operation is not None]
+    operations = [operation for operation in found if operation is not None]
+    for operation in operations:
+        _check_name("Verb", operation.verb)
+        _check_name("Session", operation.session)
+    return operations
+
+
+def _check_name(field: str, name: str) -> None:
+    if len(name) > NAME_CHARACTERS_MAX:
+        raise RequestRefused(
+            400, f"{field} has {len(name)} characters; at most {NAME_CHARACTERS_MAX} are allowed."
+        )
 
 
 def _check_count(count: int, most: int) -> None:
@@ -106,7 +119,7 @@ def _item(value: Any) -> TxnOperation | None:
     catalog = ""
     for field, name, given in gojson.fields(value, ("KV", *_CATALOG)):
         if not field:
-            raise JsonRefused(f"json: unknown field {quote(name)}")
+            raise JsonRefused(f"json: unknown field {quote_start(name)}")
         if given is not None and not isinstance(given, Pairs):
             raise gojson.misfit(given, f"Go struct field TxnOp.{field}", f"api.{field}TxnOp")
         if field == "KV":
@@ -158,7 +171,7 @@ def _from_pairs(pairs: Pairs) -> TxnOperation:
     values: dict[str, Any] = {"verb": "", "key": b""}
     for name, written, given in gojson.fields(pairs, (*_FIELDS, _IGNORED)):
         if not name:
-            raise JsonRefused(f"json: unknown field {quote(written)}")
+            raise JsonRefused(f"json: unknown field {quote_start(written)}")
         place = f"Go struct field KVTxnOp.KV.{name}"
         if name == _IGNORED:
             if given is not None:

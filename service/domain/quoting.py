@@ -1,5 +1,10 @@
 """Quotes text as Go's ``%q`` does, because Consul's messages quote keys in that way."""
 
+SHOWN_MAX = 512
+"""The number of bytes or characters that :func:`quote_start` shows. Results of transactions contain
+such text, so a change needs a new feature level.
+"""
+
 _ESCAPES = {
     "\a": "\\a",
     "\b": "\\b",
@@ -24,6 +29,15 @@ def quote(text: str) -> str:
 def quote_key(key: bytes) -> str:
     """Quote a key as Go's strconv.Quote does."""
     return quote(key.decode("utf-8", "surrogateescape"))
+
+
+def quote_start(text: str | bytes) -> str:
+    """Quote a text or a key, but only its start if it is long. A quoted text can need 24 times as
+    much memory as the text in the request.
+    """
+    start = text[:SHOWN_MAX]
+    quoted = quote(start) if isinstance(start, str) else quote_key(start)
+    return quoted if len(text) <= SHOWN_MAX else f"{quoted}... (length {len(text)})"
 
 
 def _quoted(character: str) -> str:

@@ -15,8 +15,8 @@ from typing import NamedTuple, Protocol
 from service.domain.commands import TxnOperation
 from service.domain.entries import Row
 from service.domain.keys import Prefixes, range_of
-from service.domain.levels import FEATURE_LEVEL, VERBS
-from service.domain.quoting import quote, quote_key
+from service.domain.levels import FEATURE_LEVEL, FIRST, VERBS
+from service.domain.quoting import quote, quote_key, quote_start
 
 WRITING = frozenset({"set", "cas", "lock", "unlock", "delete", "delete-cas", "delete-tree"})
 """The verbs that need a log entry. All others, even unknown ones, only read."""
@@ -127,17 +127,19 @@ def evaluate(
     """Evaluate a transaction.
 
     :param index: the index of the transaction's log entry; 0 if the transaction only reads.
-    :param level: the feature level of the command. Verbs of later levels are unknown.
+    :param level: the feature level of the command. Verbs of later levels are unknown. At the
+        first level, failures quote long keys in full.
     :returns: all failures, or the rows to return and the effects to apply.
     """
+    show = quote_key if level == FIRST else quote_start
     failures = [
         (number, text)
         for number, operation in enumerate(operations)
-        if (text := _objection(base, operation))
+        if (text := _objection(base, operation, show))
     ]
     if failures:
         return Outcome(failures, [], [])
-    workspace = Workspace(base, index)
+    workspace = Workspace(base, index, show)
     rows: list[Row] = []
     for number, operation in enumerate(operations):
         try:
@@ -151,19 +153,19 @@ def evaluate(
     return Outcome([], rows, workspace.effects)
 
 
-def missing(key: bytes) -> str:
+def missing(key: bytes, show: Callable[[bytes], str] = quote_start) -> str:
     """Return the error text for a ``get`` of a missing key."""
-    return f"key {quote_key(key)} doesn't exist"
+    return f"key {show(key)} doesn't exist"
 
 
-def _objection(base: Base, operation: TxnOperation) -> str:
+def _objection(base: Base, operation: TxnOperation, show: Callable[[bytes], str]) -> str:
     """Return the reason why an operation is impossible; empty if there is none. As in Consul, all
     operations are checked before the first operation is evaluated.
     """
     if not operation.key and operation.verb != "delete-tree":
         return "Must provide key"
     if operation.verb == "lock" and base.is_delayed(operation.key):
-        return f"failed to lock key {quote_key(operation.key)} due to lock delay"
+        return f"failed to lock key {show(operation.key)} due to lock delay"
     return ""
 
 
@@ -173,13 +175,15 @@ class Workspace:
     The workspace keeps the changed keys in byte order, so that an operation on a prefix finds them
     quickly.
 
+    :param show: quotes a key for the text of a failure.
     :ivar effects: the effects of the operations, in order.
     """
 
-    def __init__(self, base: Base, index: int) -> None:
+    def __init__(self, base: Base, index: int, show: Callable[[bytes], str] = quote_key) -> None:
         self.effects: list[Effect] = []
         self._base = base
         self._index = index
+        self._show = show
         self._changed: dict[bytes, Row | None] = {}
         self._order: list[bytes] = []
         self._deleted = Prefixes()
@@ -213,7 +217,7 @@ class Workspace:
         """
         old = self.row(operation.key)
         if (old.modify_index if old else 0) != operation.index:
-            raise OperationFailed(f"failed to set key {quote_key(operation.key)}, index is stale")
+            raise OperationFailed(f"failed to set key {self._show(operation.key)}, index is stale")
         return self._put(operation, old)
 
     def lock(self, operation: TxnOperation) -> list[Row]:
@@ -227,7 +231,7 @@ class Workspace:
             raise OperationFailed(problem)
         if old is not None and old.session not in {None, operation.session}:
             raise LockRefused(
-                f"failed to lock key {quote_key(operation.key)}, lock is already held"
+                f"failed to lock key {self._show(operation.key)}, lock is already held"
             )
         lock_index = old.lock_index if old else 0
         if old is None or old.session is None:
@@ -241,7 +245,7 @@ class Workspace:
         old = self.row(operation.key)
         if old is None or old.session != operation.session:
             raise LockRefused(
-                f"failed to unlock key {quote_key(operation.key)}, lock isn't held, or is held by"
+                f"failed to unlock key {self._show(operation.key)}, lock isn't held, or is held by"
                 " another session"
             )
         return self._put_lock(operation, old, old.lock_index, None)
@@ -250,7 +254,7 @@ class Workspace:
         """Return the key with its value."""
         row = self.row(operation.key)
         if row is None:
-            raise OperationFailed(missing(operation.key))
+            raise OperationFailed(missing(operation.key, self._show))
         if operation.key not in self._changed:
             return [row._replace(value=self._base.value(operation.key))]
         self._base.count(row.key, row.value)
@@ -280,12 +284,12 @@ class Workspace:
         row = self.row(operation.key)
         if row is None:
             raise OperationFailed(
-                f"failed to check index, key {quote_key(operation.key)} doesn't exist"
+                f"failed to check index, key {self._show(operation.key)} doesn't exist"
             )
         if row.modify_index != operation.index:
             reason = f"current modify index {row.modify_index} != {operation.index}"
             raise OperationFailed(
-                f"failed index check for key {quote_key(operation.key)}, {reason}"
+                f"failed index check for key {self._show(operation.key)}, {reason}"
             )
         return [_without_value(row)]
 
@@ -294,19 +298,19 @@ class Workspace:
         row = self.row(operation.key)
         if row is None:
             raise OperationFailed(
-                f"failed to check session, key {quote_key(operation.key)} doesn't exist"
+                f"failed to check session, key {self._show(operation.key)} doesn't exist"
             )
         if (row.session or "") != operation.session:
             reason = f"current session {quote(row.session or '')} != {quote(operation.session)}"
             raise OperationFailed(
-                f"failed session check for key {quote_key(operation.key)}, {reason}"
+                f"failed session check for key {self._show(operation.key)}, {reason}"
             )
         return [_without_value(row)]
 
     def check_not_exists(self, operation: TxnOperation) -> list[Row]:
         """Fail if the key exists. Otherwise return an empty list."""
         if self.row(operation.key) is not None:
-            raise OperationFailed(f"key {quote_key(operation.key)} exists")
+            raise OperationFailed(f"key {self._show(operation.key)} exists")
         return []
 
     def delete(self, operation: TxnOperation) -> list[Row]:
@@ -323,7 +327,7 @@ class Workspace:
         row = self.row(operation.key)
         if row is not None and row.modify_index != operation.index:
             raise OperationFailed(
-                f"failed to delete key {quote_key(operation.key)}, index is stale"
+                f"failed to delete key {self._show(operation.key)}, index is stale"
             )
         return self.delete(operation)
 

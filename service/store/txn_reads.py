@@ -24,6 +24,7 @@ ROW_BYTES = 256
 cost time and memory. All nodes must compute the same result, so a change of this number or of
 :data:`WRITING_BYTES_MAX` needs a new feature level.
 """
+_ESCAPED = bytes(range(0x20)) + b'"\\<>&'
 
 
 class Moment:
@@ -82,7 +83,7 @@ class Moment:
 
         :raises OperationFailed: when this row and all earlier ones together exceed the limit.
         """
-        self._bytes += ROW_BYTES + len(key) + len(value)
+        self._bytes += ROW_BYTES + _size_in_json(key) + len(value)
         if self._bytes > self._bytes_max:
             raise OperationFailed(
                 f"the results are longer than {self._bytes_max} bytes, the limit for one"
@@ -97,6 +98,12 @@ class Moment:
     def is_delayed(self, _key: bytes) -> bool:
         """Never used, because a read-only transaction can't lock keys."""
         return False
+
+
+def _size_in_json(key: bytes) -> int:
+    """Estimate the length of a key in a response, where an escaped or invalid byte takes six."""
+    valid = key if key.isascii() else key.decode(errors="ignore").encode()
+    return 6 * len(key) - 5 * len(valid.translate(None, _ESCAPED))
 
 
 def _row(columns: tuple[bytes, bytes, int, int, str | None, int, int]) -> Row:

@@ -48,6 +48,9 @@ WHOLE_BODY_BYTES_MAX = 64 * 1024
 """The largest body that is read completely before the application is called. The application
 receives longer bodies as a stream.
 """
+FEW_HEADERS = 32
+HEADER_BYTES = 200
+"""The memory for a parsed header. It counts if a request has more than :data:`FEW_HEADERS`."""
 
 
 class Connection(ShortPathChannel):
@@ -192,6 +195,8 @@ class Connection(ShortPathChannel):
                 self._send(recalled.to_bytes(service.date, 1, keeps=keeps))
                 return keeps or self._send_last(b"")
         head = parser.parse(raw)
+        if len(head.fields.variables) > FEW_HEADERS:
+            self._require_room(HEADER_BYTES * len(head.fields.variables))
         if log.isEnabledFor(logging.DEBUG):
             _tell(head.method, head.target)
         body = self._take_body(head)

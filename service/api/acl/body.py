@@ -10,7 +10,7 @@ from service.api.errors import RequestRefused
 from service.api.go import parse_duration
 from service.api.gojson import JsonRefused, Number, Pairs
 from service.api.long_input import in_thread_when_long
-from service.domain.quoting import quote
+from service.domain.quoting import quote_start
 
 QUESTIONS_MAX = 64
 """The maximum number of permission checks in one request to ``/v1/internal/acl/authorize``, as in
@@ -99,7 +99,7 @@ def _fields(value: Pairs, known: Mapping[str, Reader], place: str) -> Fields:
     for field, name, item in gojson.fields(value, known):
         if not field:
             rest = _ENTERPRISE if name.casefold() == "namespace" else ""
-            raise JsonRefused(f"json: unknown field {quote(name)}{rest}")
+            raise JsonRefused(f"json: unknown field {quote_start(name)}{rest}")
         if item is not None:
             found[field] = known[field](item, f"{place}.{field}")
     return found

@@ -1,17 +1,22 @@
 """Limits of what a request may hold, and long input that leaves others their turn."""
 
 import json
+import sys
+import threading
+import tracemalloc
+from collections.abc import Callable
 from typing import Any
 
 import gevent
 import pytest
 
-from service.api import gojson, txn_body
+from service.api import gojson, params, responses, txn_body
 from service.api.access import read_body
 from service.api.acl.body import QUESTIONS_MAX
 from service.api.conditions import TAGS_MAX
 from service.api.errors import RequestRefused
 from service.api.params import PARAMETERS_MAX
+from service.domain.commands import KvPut, RaiseLevel, encode, stamp
 from service.store import txn_reads
 
 LONG = 400_000
@@ -140,15 +145,21 @@ def test_too_many_authorizations(acl: Any) -> None:
 
 
 @pytest.mark.parametrize("path", ["/v1/session/create", "/v1/txn"])
-def test_others_have_their_turn(worker: Any, path: str) -> None:
+def test_others_have_their_turn(worker: Any, path: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """While a long body is read, other requests of the worker are answered."""
+    decode, began, served = gojson.decode, threading.Event(), threading.Event()
+
+    def slowly(*arguments: Any) -> Any:
+        began.set()
+        assert served.wait(30)
+        return decode(*arguments)
+
+    monkeypatch.setattr(gojson, "decode", slowly)
     job = gevent.spawn(worker.call, "PUT", path, b'"' + b"\\u0041" * (LONG // 6) + b'"')
-    turns = 0
-    while not job.ready():
-        gevent.sleep(0.000_1)
-        turns += 1
+    worker.until(began.is_set)
+    assert worker.call("GET", "/v1/kv/x").status == 404
+    served.set()
     assert job.get().status == 400
-    assert turns > 3
 
 
 def test_others_have_their_turn_while_rules_are_read(acl: Any) -> None:
@@ -179,3 +190,79 @@ def test_a_malformed_body_is_refused(head: dict[str, str]) -> None:
     with pytest.raises(RequestRefused, match="body is malformed") as refused:
         read_body({**head, "wsgi.input": Malformed()}, 100)
     assert refused.value.status == 400
+
+
+def _txn(worker: Any, *operations: dict[str, Any]) -> Any:
+    return worker.call("PUT", "/v1/txn", json.dumps([{"KV": one} for one in operations]).encode())
+
+
+def test_parsed_parameters_are_small() -> None:
+    """The longest query needs little memory, in the cache and while its request waits."""
+    query = "&".join(f"p{number}=v{number}" for number in range(PARAMETERS_MAX))
+    tracemalloc.start()
+    try:
+        parsed = params.parse(query)
+        size = tracemalloc.get_traced_memory()[0]
+    finally:
+        tracemalloc.stop()
+    assert len(parsed.query) == PARAMETERS_MAX
+    assert size < 16 * 1024
+
+
+@pytest.mark.parametrize(("age", "status"), [("-+5", 400), ("+-5", 400), ("+5", 404), ("-5", 404)])
+def test_an_age_has_one_sign(worker: Any, age: str, status: int) -> None:
+    """A second sign is the client's mistake."""
+    assert worker.call("GET", "/v1/kv/x", Cache_Control=f"max-age={age}").status == status
+
+
+def test_errors_quote_the_start_of_long_text(worker: Any) -> None:
+    """A write quotes the whole key below level 3, because older nodes store the same result."""
+    long = "k" * 20_000
+    write = {"Verb": "cas", "Key": long, "Index": 5}
+    assert long.encode() in _txn(worker, write).body
+    worker.agent.apply(stamp(encode(RaiseLevel(3)), 1))
+    worker.agent.tell(level=3)
+    worker.until(lambda: worker.client.node_state.level == 3)
+    for operation, status, text in (
+        (write, 409, b"... (length 20000), index is stale"),
+        ({"Verb": "get", "Key": long}, 409, b"... (length 20000) doesn't exist"),
+        ({long: 1}, 400, b"... (length 20000)"),
+        ({"Verb": long, "Key": "k"}, 400, b"Verb has 20000 characters; at most 128"),
+        ({"Verb": "lock", "Key": "k", "Session": long}, 400, b"Session has 20000 characters"),
+    ):
+        reply = _txn(worker, operation)
+        assert (reply.status, text in reply.body, len(reply.body) < 1_000) == (status, True, True)
+    assert _txn(worker, {"Verb": "set", "Key": long}).status == 200
+
+
+@pytest.mark.parametrize(
+    ("end", "status"), [(b"x", 200), ("é".encode(), 200), (b"<", 409), (b"\xff", 409)]
+)
+def test_escapes_count(
+    worker: Any, monkeypatch: pytest.MonkeyPatch, end: bytes, status: int
+) -> None:
+    """The limit of a transaction counts a key as it is sent."""
+    monkeypatch.setattr(txn_reads, "ANSWER_BYTES_MAX", 3_500)
+    worker.agent.apply(stamp(encode(KvPut(b"a" + end * 1_000, b"")), 1))
+    assert _txn(worker, {"Verb": "get-tree", "Key": "a"}).status == status
+
+
+@pytest.mark.parametrize(
+    ("convert", "data"),
+    [
+        (responses.text, b"<\xff" * 1_000),
+        (gojson.decode, b'"%b"' % (b"\\n\\u0041" * 1_000)),
+        (gojson.decode, b'"%b"' % (b"\xff" * 1_000)),
+    ],
+    ids=["encode", "escapes", "invalid bytes"],
+)
+def test_no_call_for_each_character(convert: Callable[[bytes], object], data: bytes) -> None:
+    """A call for each character would occupy the event loop, or the thread for long input."""
+    events: list[str] = []
+    before = sys.getprofile()
+    sys.setprofile(lambda _frame, event, _argument: events.append(event))
+    try:
+        convert(data)
+    finally:
+        sys.setprofile(before)
+    assert len(events) < 500

@@ -185,6 +185,13 @@ def test_the_hoarding_client_pays(server: Server, data: bytes) -> None:
     until(lambda: server.served[0] in server.application.waiting)
 
 
+def test_many_short_headers_count(server: Server) -> None:
+    """Parsed headers need much more memory than their bytes."""
+    server.send("a", (GET % b"/wait")[:-2] + b"".join(b"%d:\r\n" % n for n in range(90)) + b"\r\n")
+    until(lambda: server.served[0] in server.application.waiting)
+    assert server.buffers.memory.total > 10 * KIB
+
+
 def test_unread_responses_wait_in_files(server: Server) -> None:
     """Responses that don't fit into the memory still arrive completely."""
     clients = [server.send("a", GET % b"/long") for _ in range(8)]
