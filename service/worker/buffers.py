@@ -110,7 +110,9 @@ class Budget:
             if excess <= 0:
                 break
             excess -= holders[holder]
-            if holder.stalled_since < math.inf:  # it ends in the next turn of the event loop
+            # A connection keeps its memory until the next turn of the event loop, and thousands of
+            # other connections can receive data before that. A file may stay for this moment.
+            if isinstance(holder, _File):
                 self.release(holder)
             holder.drop()
         if (now := time.monotonic()) > self._told_at + _REMIND_SECONDS:

@@ -150,9 +150,10 @@ class Connection(ShortPathChannel):
                 if gathered.startswith(b"\r\n"):
                     del gathered[:2]
             if begun and gathered.find(b"\r\n\r\n", max(0, searched - 3)) >= 0:
+                self._release()  # the complete request is counted anew
                 return bytes(gathered)
             parser.check_beginning(gathered, searched)
-            self._require_room(len(gathered) - searched)
+            self._require_room(COPIES * (len(gathered) - searched))
             searched = len(gathered)
             received = self._receive(HEAD_BYTES)
             if not received:
