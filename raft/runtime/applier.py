@@ -25,6 +25,8 @@ BATCHES_MAX = 64
 """The largest number of batches that the state machine gets in one call. With more batches, the
 callers of the first batch would wait too long for their results.
 """
+QUEUED_BYTES_MAX = 8 * 1024 * 1024
+"""The state machine is behind while more than this many bytes of entries wait for it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,7 +72,9 @@ class Applier:
         self._on_applied = on_applied
         self._on_failure = on_failure
         self._waits = False  # True after an EntryUnknown: no more entries are applied
-        self._inbox: Inbox[tuple[tuple[Entry, ...], bool]] = Inbox()
+        self._inbox: Inbox[tuple[tuple[Entry, ...], bool, int]] = Inbox()
+        self._queued_bytes = 0  # only the event loop writes this total
+        self._finished_bytes = 0  # only the thread writes this total
         self._thread = Thread(target=self._run, name="raft-apply", daemon=True)
 
     def start(self) -> None:
@@ -83,7 +87,13 @@ class Applier:
         :param awaited: whether a caller waits for the results. If False, the state machine does not
             have to return results.
         """
-        self._inbox.put((entries, awaited))
+        self._queued_bytes += sum([len(entry.data) for entry in entries])
+        self._inbox.put((entries, awaited, self._queued_bytes))
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether entries with more than :data:`QUEUED_BYTES_MAX` bytes wait to be applied."""
+        return self._queued_bytes - self._finished_bytes > QUEUED_BYTES_MAX
 
     def call(self, run: Callable[[], object], done: Callable[[object], None]) -> None:
         """Queue the function ``run``. The state machine's thread calls it after all entries and
@@ -124,11 +134,12 @@ class Applier:
             if isinstance(work, Task):
                 self._perform(work)
                 continue
-            entries = list(chain.from_iterable(entries for entries, _ in work))
+            entries = list(chain.from_iterable(entries for entries, _, _ in work))
             if not self._waits and not self._apply(
-                entries, awaited=any(awaited for _, awaited in work)
+                entries, awaited=any(awaited for _, awaited, _ in work)
             ):
                 return
+            self._finished_bytes = work[-1][2]
 
     def _apply(self, entries: list[Entry], *, awaited: bool) -> bool:
         command = EntryKind.COMMAND

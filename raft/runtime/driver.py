@@ -255,6 +255,8 @@ class Driver:
             self._snapshotter.take(message)
         elif isinstance(message, TimeoutNow) and self._retiring:
             return  # the leader will choose another node
+        elif isinstance(message, AppendRequest) and message.entries and self.applier.is_behind:
+            return  # more entries would fill the memory; the leader sends them again
         elif not self._lease_answers.take(message):
             self.node.step(message)
             if isinstance(message, AppendRequest):

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from raft.core.model import NodeId
+from raft.runtime import applier
 from raft.runtime.snapshotter import HELD_FACTOR
 from raft.testing.servers import BRISK, Servers, until
 from raft.transport.memory import MemoryTransport
@@ -135,3 +136,27 @@ def length(servers: Servers, node: NodeId) -> int:
     """Of its log."""
     status = servers[node].status()
     return status.last_index - status.first_index
+
+
+def test_a_follower_that_applies_slowly_accepts_no_more_entries(
+    run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The entries would fill its memory. It gets them when it has applied the earlier ones."""
+    monkeypatch.setattr(applier, "QUEUED_BYTES_MAX", 100)
+
+    async def scenario() -> None:
+        async with Servers("abc") as servers:
+            leader = await servers.led()
+            slow = next(name for name in "abc" if name != leader)
+            servers.machines[slow].apply_gate.shut()
+            commands = [bytes(101)]
+            await servers[leader].propose(commands)
+            await until(lambda: servers[slow].driver.applier.is_behind, "the entry waits")
+            held = servers[slow].status().last_index
+            await write(servers, leader, commands, 10)
+            await servers.ticks(slow, 5)
+            assert servers[slow].status().last_index == held
+            servers.machines[slow].apply_gate.open()
+            await servers.applied(commands)
+
+    run(scenario())
