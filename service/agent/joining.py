@@ -34,6 +34,7 @@ PAUSE_SECONDS = 0.25
 AS_VOTER, AS_LEARNER, BY_HAND = "voter", "learner", "by-hand"
 
 Ask = Callable[[asking.Operation], Awaitable[Reply]]
+Begin = Callable[[str, str, str], Awaitable[bool]]
 
 
 class Joined(NamedTuple):
@@ -86,24 +87,36 @@ class Joining:
             ticket=ticket,
         )
 
-    async def run(self, tell: Callable[[str], None]) -> Joined:
+    async def run(self, tell: Callable[[str], None], begin: Begin | None = None) -> Joined:
         """Wait until this node is a member.
 
         :param tell: called with the reason why this node is not a member yet. Each new reason is
             also logged.
+        :param begin: see :meth:`service.agent.trust.Trust.begin`. If it fails, the server repeats
+            its request, and so learns the present leader.
         :raises FormationFailed: when another running node already has this name.
         """
         said = ""
         while True:
             for target, ask in self._targets:
                 status, answer = await ask(asking.Members() if self._by_hand else self._wanted)
-                if joined := self._judge(target, status, answer):
+                joined = self._judge(target, status, answer)
+                if joined and (begin is None or await self._meet_leader(answer, begin)):
                     return joined
                 tell(self.waiting_for)
                 if self.waiting_for != said:
                     said = self.waiting_for
                     log.info("%s", said)
             await asyncio.sleep(PAUSE_SECONDS)
+
+    async def _meet_leader(self, answer: dict[str, Any], begin: Begin) -> bool:
+        """Call ``begin`` for the leader that a response names, and return its result."""
+        self.waiting_for = "this node was added, and waits for the leader's list of members"
+        for one in answer["members"]:
+            if one.get("leader"):
+                self.waiting_for += f" from {one['name']} at {one['address']}"
+                return await begin(str(answer["cluster_id"]), str(one["name"]), str(one["address"]))
+        return False
 
     def _judge(self, target: str, status: int, answer: dict[str, Any]) -> Joined | None:
         """Evaluate a response to the request to join, and prepare the next request.

@@ -217,6 +217,7 @@ class Agent:
         """
         data_dir = self._settings.data_dir
         aside.finish(data_dir)
+        self._trust.recall()
         while True:
             try:
                 return open_stores(data_dir, self._settings.name)
@@ -438,7 +439,7 @@ class Agent:
         def tell(reason: str) -> None:
             found.waiting_for = reason
 
-        cluster_id, addresses = await joining.run(tell)
+        cluster_id, addresses = await joining.run(tell, self._trust.begin)
         identity.join_later(store, cluster_id, addresses)
         log.info("this node was added to cluster %s", cluster_id)
         return Cluster(cluster_id, [])

@@ -112,7 +112,7 @@ class Participation:
         :raises LogDiverged: when the cluster has lost writes that this node has.
         """
         server, tasks = self._make_server(store), list[asyncio.Task[Any]]()
-        self._trust.attach(server, identity.load_addresses(store))
+        self._trust.attach(server, self._reporter.cluster_id, identity.load_addresses(store))
         writer = self._start_cache()
         keep_acl = AclKeeper(
             server,

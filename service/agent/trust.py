@@ -6,10 +6,15 @@ A node counts as a member if the configuration has its name, and if it fits the 
 The configuration of this node may be outdated, so a stranger may be the new leader. A node that has
 refused a stranger and hears from no leader therefore asks the members that it knows. It uses the
 newest of their views until its own log has caught up.
+
+A node keeps its view in a file of its own. So it also knows the members and their keys while its
+log or its state is damaged, and before its Raft server runs. A node that joins gets its first view
+from the leader.
 """
 
 import asyncio
 import logging
+import os
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
@@ -21,9 +26,11 @@ from raft.core.model import Configuration, Member, NodeId
 from raft.core.node import RaftNode
 from raft.errors import NodeStopped, RaftError
 from raft.runtime.server import RaftServer
+from raft.storage.directory import sync_directory
+from raft.storage.failures import from_os
 from raft.transport import http_client
 from raft.transport.security import Credential, Guard, Security
-from service.agent import membership, node_keys
+from service.agent import aside, membership, node_keys
 from service.agent.formation import Call
 from service.agent.node_keys import History, Record, Secret, facts_of
 from service.certificates import invited
@@ -92,6 +99,13 @@ class _Response(msgspec.Struct):
     view: View | None = None
 
 
+class _Stored(msgspec.Struct, frozen=True):
+    """The content of the file with the view."""
+
+    cluster_id: str
+    view: View
+
+
 class Trust(Guard):
     """See the module's docstring. All methods run on the event loop's thread.
 
@@ -113,6 +127,10 @@ class Trust(Guard):
         self._node: RaftNode | None = None
         self._configuration: Configuration | None = None
         self._history, self._history_index = History([], 0, is_kept=False), -1
+        self._path = settings.data_dir / invited.VIEW_FILE
+        self._cluster_id = ""
+        self._stored: _Stored | None = None
+        self._is_new = True  # until the configuration of this node contains the node
         self._first_addresses: list[str] = []
         self._own: View | None = None
         self._heard: tuple[Credential, View] | None = None
@@ -142,8 +160,6 @@ class Trust(Guard):
     def refuse(self, peer: Credential) -> str:
         """See the base class."""
         self._has_doubt = True
-        if self._first_addresses and self._heard is None:
-            return "this node has just joined, and first asks for the list of members"
         return self.revocation(peer) or f"{', '.join(peer.names)} is not known as a member"
 
     def prove(self, binding: bytes) -> bytes:
@@ -183,14 +199,44 @@ class Trust(Guard):
         self.look()
         return {"view": self._own}
 
-    def attach(self, server: RaftServer, addresses: Mapping[NodeId, str]) -> None:
+    def recall(self) -> None:
+        """Use the stored view. Call this method before the log and the state are opened."""
+        with suppress(OSError, ValueError, RecursionError):
+            if not aside.files_of(self._settings.data_dir):  # an operator has removed the data
+                self._path.unlink()
+            self._stored = msgspec.json.decode(self._path.read_bytes(), type=_Stored)
+            self._use(self._stored.view)
+
+    async def begin(self, cluster_id: str, name: str, address: str) -> bool:
+        """Get the first view of a node that has joined, and store it. Only the leader is asked,
+        because the list of members may still contain the machine that this node replaces.
+
+        :param name: the leader's name, from the response to the request to join; also ``address``.
+        :returns: whether the leader has responded.
+        :raises StorageError: when the view can't be stored.
+        """
+        if self._security is None:
+            return True
+        answer = await self._ask(address, View(), lambda peer: name in peer.names)
+        if answer is None or answer[1].position == (0, 0):  # strangers get no records
+            return False
+        try:
+            await asyncio.to_thread(self._store, _Stored(cluster_id, answer[1]), sync=True)
+        except OSError as error:
+            raise from_os("storing the list of members", error, self._path) from error
+        self._use(answer[1])
+        return True
+
+    def attach(self, server: RaftServer, cluster_id: str, addresses: Mapping[NodeId, str]) -> None:
         """Follow a Raft server. Call this method before the server starts.
 
         :param addresses: the addresses that the members had when this node joined.
         """
         self._server, self._node, self._history_index = server, None, -1
         self._first_addresses = [one for node, one in addresses.items() if node != server.node_id]
-        self._heard, self._has_doubt = None, bool(self._first_addresses)
+        self._cluster_id, self._is_new, self._heard = cluster_id, True, None
+        if self._stored and self._stored.cluster_id != cluster_id:  # as after a recovery
+            self._stored = None
 
     def look(self) -> None:
         """Update the view from the configuration and the state of this node."""
@@ -214,13 +260,14 @@ class Trust(Guard):
             if one.id == node.leader:
                 members[one.id] = one.name
         history, position = self._history, (status.last_term, status.configuration_index)
-        self._own = View(members, position, history.newest(), history.number, history.is_kept)
-        if node.node_id in members:
-            self._first_addresses = []
-        view = self._with_heard(self._own)
-        if view != self._view:
-            self._view = view
-            self._verdicts.clear()
+        self._is_new = self._is_new and node.node_id not in members
+        own = self._own = self._with_stored(
+            View(members, position, history.newest(), history.number, history.is_kept)
+        )
+        self._keep(own)
+        # What another node has said counts only as long as that node is a member.
+        heard = self._heard
+        self._use(own.merged(heard[1]) if heard and self._judge(own, heard[0]) else own)
 
     def history(self) -> History:
         """Read the records in the state of this node.
@@ -267,15 +314,43 @@ class Trust(Guard):
 
     # --- details
 
-    def _with_heard(self, own: View) -> View:
-        """Add what another node has said, as long as that node is a member. A node that joins
-        receives old configurations first, so it relies only on what it has heard.
+    def _use(self, view: View) -> None:
+        if view != self._view:
+            self._view = view
+            self._verdicts.clear()
+
+    def _with_stored(self, own: View) -> View:
+        """Add the stored records, because a state that is being rebuilt lacks them. A node that
+        joins receives old configurations first, so it also uses the stored members.
         """
-        if self._first_addresses:
-            return self._heard[1] if self._heard else View(is_kept=True)
-        if self._heard and self._judge(own, self._heard[0]):
-            return own.merged(self._heard[1])
-        return own
+        if self._stored is None:
+            return own
+        stored = self._stored.view
+        members = stored if self._is_new else own
+        return msgspec.structs.replace(
+            own.merged(stored), members=members.members, position=members.position
+        )
+
+    def _keep(self, own: View) -> None:
+        """Store a view if more than its position has changed. The file is not synced, because the
+        event loop must not wait for the disk. The next start replaces an outdated file.
+        """
+        old = self._stored and msgspec.structs.replace(self._stored.view, position=own.position)
+        if self._security is not None and own.members and own != old:
+            with suppress(OSError):  # the next call tries again
+                self._store(_Stored(self._cluster_id, own), sync=False)
+
+    def _store(self, stored: _Stored, *, sync: bool) -> None:
+        unfinished = self._path.with_suffix(".new")
+        with unfinished.open("wb") as file:
+            file.write(msgspec.json.encode(stored))
+            if sync:
+                file.flush()
+                os.fsync(file.fileno())
+        unfinished.replace(self._path)
+        if sync:
+            sync_directory(self._path.parent)
+        self._stored = stored
 
     def _judge(self, view: View, peer: Credential) -> tuple[str, ...]:
         """The names under which a view accepts a node."""
@@ -295,9 +370,7 @@ class Trust(Guard):
             if self._has_doubt:
                 self._has_doubt = False
                 await self._ask_all(server, others())
-        elif (
-            self._history.is_kept and not self._first_addresses and self._own_record(self._history)
-        ):
+        elif self._history.is_kept and not self._is_new and self._own_record(self._history):
             await self.record(server, self._own_record)
 
     def _own_record(self, history: History) -> Record | None:
@@ -314,8 +387,13 @@ class Trust(Guard):
         return msgspec.structs.replace(record, secret=self._secret.public, ticket=ticket)
 
     async def _ask_all(self, server: RaftServer, others: Iterable[Member]) -> None:
-        addresses = self._first_addresses or [one.address for one in others]
-        answers = [one for one in await asyncio.gather(*map(self._ask, addresses)) if one]
+        own = self._own or View()
+        addresses = {one.address for one in others}
+        addresses.update(self._first_addresses if self._is_new else ())
+        found = await asyncio.gather(
+            *(self._ask(one, own, lambda peer: bool(self._judge(own, peer))) for one in addresses)
+        )
+        answers = [(one[0], one[1], one[2]) for one in found if one and one[0]]
         if not answers:
             return
         peer, view, listed = max(answers, key=lambda one: (one[1].position, one[1].number))
@@ -325,13 +403,17 @@ class Trust(Guard):
         known = server.driver.node.configuration
         server.know({one.id: one.address for one in listed if one.id not in known})
 
-    async def _ask(self, address: str) -> tuple[Credential, View, list[_Listed]] | None:
-        """Ask the node at an address for its view; None if no known member responds there."""
-        own, found = self._own or View(), []
+    async def _ask(
+        self, address: str, own: View, is_trusted: Callable[[Credential], bool]
+    ) -> tuple[Credential | None, View, list[_Listed]] | None:
+        """Ask the node at an address for its view; None if no trusted node responds there. The
+        credential is None without TLS.
+        """
+        found: list[Credential] = []
 
         def check(peer: Credential) -> str:
             found.append(peer)
-            return "" if self._first_addresses or self._judge(own, peer) else "it is not a member"
+            return "" if is_trusted(peer) else "it is not a member"
 
         try:
             status, body = await self.calling(check)(
@@ -340,11 +422,11 @@ class Trust(Guard):
             response = msgspec.json.decode(body, type=_Response)
         except (OSError, ValueError, RecursionError):
             return None
-        if status != 200 or not found:
+        if status != 200:
             return None
         members = {one.id: one.name for one in response.members}
         position = (own.position[0], response.index) if response.index else (0, 0)
-        return found[0], response.view or View(members, position), response.members
+        return next(iter(found), None), response.view or View(members, position), response.members
 
 
 def _load_secret(settings: Settings) -> Secret | None:

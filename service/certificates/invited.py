@@ -14,6 +14,8 @@ import msgspec
 SETTINGS_FILE = "invitation.json"
 SECRET_FILE = "node.secret"  # noqa: S105 - the name of a file
 """The node looks for this file in the directory of its key."""
+VIEW_FILE = "members.json"
+"""The file in the data directory in which a member keeps its view (:mod:`service.agent.trust`)."""
 
 
 def directory_for(data_dir: Path) -> Path:

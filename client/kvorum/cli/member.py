@@ -153,8 +153,7 @@ def demote(*, name: str, output: str, address: str | None, token: str | None) ->
 @node_options
 def remove(*, name: str, yes: bool, output: str, address: str | None, token: str | None) -> None:
     """Remove MEMBER from the cluster. The removed server can join again only with an empty data
-    directory, and only if you add or invite it. The
-    command first shows the effect, and asks.
+    directory, and only if you add or invite it. The command first shows the effect, and asks.
     """
     with Client(address, token) as client:
         if not yes:

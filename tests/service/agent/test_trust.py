@@ -1,8 +1,12 @@
 """What a valid certificate permits when its node is not, or no longer, a member."""
 
 import asyncio
+import threading
 from datetime import timedelta
+from pathlib import Path
+from typing import Any
 
+import msgspec
 import pytest
 
 from raft.core.membership import Remove
@@ -11,9 +15,11 @@ from raft.testing.servers import until
 from raft.transport.codec import encode
 from raft.transport.dialer import Dialer
 from raft.transport.http_client import Caller
-from service.agent import checks, locator, survey
+from raft.transport.http_server import HttpServer
+from service.agent import checks, locator, membership, repair, survey, trust
 from service.certificates import authority
 from service.ipc import membership as ask
+from service.store.machine import KvMachine
 from tests.service.agent.agents_world import SECONDS, Holder, Node, World, run, settled
 
 MESSAGES, SNAPSHOT = "/raft/v1/messages", "/raft/v1/snapshot"
@@ -32,6 +38,20 @@ async def lead(node: Node) -> None:
     async with asyncio.timeout(SECONDS):
         while not node.server.leads:
             await node.desk._ask_members(ask.encode(ask.Transfer(node.flags["name"])))
+
+
+async def liar(node: Node, response: dict[str, Any]) -> HttpServer:
+    """Listen with the address and the key of a stopped node, and forge each list of members."""
+    server = HttpServer(node.address, security=Holder(node.flags).security)
+    server.add_sync_route(membership.PATH, lambda *_: (200, msgspec.json.encode(response)))
+    await server.start()
+    return server
+
+
+def damage(node: Node, pattern: str) -> None:
+    """Overwrite files of a stopped node."""
+    for path in Path(node.flags["data_dir"]).glob(pattern):
+        path.write_bytes(b"junk" * 4096)
 
 
 def test_a_removed_member_has_no_power() -> None:
@@ -151,5 +171,87 @@ def test_a_lagging_node_finds_a_leader_that_it_does_not_know() -> None:
         c = await settled(world.start(c.flags))
         await c.knows()
         assert d.server.node_id in c.server.status().configuration
+
+    run(scenario)
+
+
+def test_a_new_node_does_not_believe_the_machine_that_it_replaces() -> None:
+    """The old machine is still in the list of members, and claims to have the newest view."""
+
+    async def scenario(world: World) -> None:
+        a, _, c = await world.form("a", "b", "c")
+        await c.stop()
+        view = trust.View({"c": "c"}, (10**9, 10**9), number=10**9)
+        old = await liar(c, {"members": [], "view": view})
+        new = world.start(world.unpack(world.invite("c", a.address)))
+        try:
+            await until(lambda: new._trust._view and new._trust._view.members, "c has a view")
+            assert (await Holder(c.flags).call(new.address, survey.PATH, b""))[0] == 403
+            await settled(new)
+        finally:
+            await old.stop()
+
+    run(scenario)
+
+
+def test_a_node_knows_revoked_keys_without_its_log(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A removed member can't allow a repair. A removed node also refuses strangers."""
+    monkeypatch.setattr(repair, "PAUSE_SECONDS", 0.05)
+    responses: list[str] = []
+    usual = repair.Repair._judge
+
+    def judge(*arguments: Any) -> str:
+        responses.append(usual(*arguments))
+        return responses[-1]
+
+    monkeypatch.setattr(repair.Repair, "_judge", judge)
+
+    async def scenario(world: World) -> None:
+        a, b = await world.form("a", "b")
+        await a.operate(ask.Remove("b"))
+        await a.knows()
+        await until(lambda: "was removed" in b.waits_for, "b notices its removal")
+        await asyncio.gather(a.stop(), b.stop())
+        b = world.start(b.flags)
+        await until(lambda: "was removed" in b.waits_for, "b has started")
+        assert (await Holder(world.certificate("x")).call(b.address, survey.PATH, b""))[0] == 403
+        await b.stop()
+
+        damage(a, "log.db")
+        old = await liar(b, {"cluster_id": "x", "committed": True, "members": [{"name": "a"}]})
+        a = world.start(a.flags)
+        await until(lambda: responses, "a has asked")
+        a.task.cancel()
+        await old.stop()
+        assert "its key is revoked" in responses[0]
+
+    run(scenario)
+
+
+def test_a_node_knows_revoked_keys_while_it_rebuilds_its_state(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The node has applied no entry yet, and still accepts the present members."""
+    may_apply, usual = threading.Event(), KvMachine.apply
+
+    def apply(*arguments: Any, **more: Any) -> Any:
+        may_apply.wait(SECONDS)
+        return usual(*arguments, **more)
+
+    async def scenario(world: World) -> None:
+        a, b, c = await world.form("a", "b", "c")
+        await c.stop()
+        new = await settled(world.start(world.unpack(world.invite("c", a.address))))
+        await a.knows()
+        await asyncio.gather(a.stop(), b.stop(), new.stop())
+        damage(a, "state-*.db")
+        monkeypatch.setattr(KvMachine, "apply", apply)
+        a = world.start(a.flags)
+        try:
+            await until(lambda: a.reporter and a.reporter.running, "a runs")
+            assert not await Holder(c.flags).is_member_at(a)
+            assert await Holder(new.flags).is_member_at(a)
+        finally:
+            may_apply.set()
 
     run(scenario)
