@@ -23,6 +23,7 @@ from service.agent.membership import Admission
 from service.agent.node_keys import LEVEL, History, Record, facts_of
 from service.agent.trust import Trust
 from service.certificates.invitation import InvitationInvalid, ticket_id, verify
+from service.certificates.invited import SECRET_FILE
 from service.domain.commands import KeepNote, encode
 from service.errors import StateUnreadable
 from service.ipc import membership as ask
@@ -83,12 +84,25 @@ class Invitations(Admission):
             detail = f"the request to join can't be checked at the moment: {error}"
             raise Refused(ask.NO_LEADER, detail) from error
 
-    async def admit(self, member: Member, peer: Credential, ticket: str, *, is_new: bool) -> None:
+    async def admit(self, member: Member, peer: Credential, ticket: str, *, is_new: bool) -> str:
         """See the base class."""
         facts = facts_of(peer.certificate)
         made = Record(
             member.name, member.id, peer.proven, facts.key, facts.issued, ticket_id(ticket)
         )
+
+        before = self._trust.history()
+        previous = before.newest().get(member.name)
+        has_known_secret = any(
+            peer.proven and (one.name, one.secret) == (member.name, peer.proven)
+            for one in before.records
+        )
+        if has_known_secret and self._trust.revocation(peer):
+            raise Refused(
+                ask.INVITATION_REFUSED,
+                f"{member.name} has the secret of a removed or replaced member; delete its file"
+                f" {SECRET_FILE}, and restart it",
+            )
 
         def make(history: History) -> Record | None:
             old = history.newest().get(member.name)
@@ -99,6 +113,18 @@ class Invitations(Admission):
             return None if old.id == member.id else msgspec.structs.replace(old, id=member.id)
 
         await self._trust.record(self._server, make)
+        if not is_new and not (previous and previous.removed):
+            return ""
+        start = f"the key of the old {member.name} is not revoked"
+        if not before.is_kept:
+            return f"{start}, because the cluster is below feature level {LEVEL}"
+        if peer.proven:
+            return f"{start}, because the new one has the same secret" if has_known_secret else ""
+        # The cluster can't know which renewals the old machine has received.
+        return (
+            f"{start}, unless the new one has a later certificate, as from 'kvorum tls node"
+            f" {member.name} --force'"
+        )
 
     async def revoke(self, member: Member) -> str:
         """See the base class."""
@@ -137,8 +163,11 @@ class Invitations(Admission):
         """
         ticket = verify(wanted.ticket, wanted.name, self._settings.peer_tls_ca.read_bytes())
         record = history.newest().get(wanted.name)
-        if any(one.ticket == ticket.id for one in history.records) and (
-            record is None or record.ticket != ticket.id or record.removed or not record.fits(peer)
+        # An operator can admit a server without its ticket. The record then has only the key.
+        marks = {ticket.id, facts_of(peer.certificate).key}
+        used = [one for one in history.records if marks & {one.ticket, one.key}]
+        if used and (
+            record is None or record not in used or record.removed or not record.fits(peer)
         ):
             raise InvitationInvalid(_USED)
         # The id of a server is public, so only its secret identifies it.

@@ -74,11 +74,13 @@ class Admission:
     async def check(self, _wanted: ask.Add, _peer: Credential) -> None:
         """Check whether a stranger may add itself, and raise :class:`Refused` if it may not."""
 
-    async def admit(self, member: Member, peer: Credential, ticket: str, *, is_new: bool) -> None:
+    async def admit(self, member: Member, peer: Credential, ticket: str, *, is_new: bool) -> str:  # noqa: ARG002 - for subclasses
         """Accept the key of a server from now on. The leader calls this before it adds the server.
 
         :param is_new: whether the server takes its name from another machine.
+        :returns: a warning if the key of that machine may still count.
         """
+        return ""
 
     async def revoke(self, _member: Member) -> str:
         """Refuse the key of a member as soon as it has left. The leader calls this before the
@@ -345,12 +347,13 @@ class Membership:
         change = admit(self._server.status())
         if isinstance(change, AddLearner) and change.replaces:
             await self._step_aside(change.replaces)
+        notices = []
         if peer is not None:
             # A node that returns by itself at its old address is being repaired.
             same_name = [old for old in replaced if old.name == member.name]
             is_new = any(applicant is None or old.address != member.address for old in same_name)
-            await self.admission.admit(member, peer, wanted.ticket, is_new=is_new)
-        notices = [await self.admission.revoke(old) for old in replaced if old.name != member.name]
+            notices.append(await self.admission.admit(member, peer, wanted.ticket, is_new=is_new))
+        notices += [await self.admission.revoke(old) for old in replaced if old.name != member.name]
         await self._submit(admit)
         return member.id, "; ".join(dict.fromkeys(filter(None, notices)))
 

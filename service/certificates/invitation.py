@@ -61,16 +61,21 @@ class Invitation(msgspec.Struct, frozen=True):
     authorities: str
     ticket: str
 
-    def settings(self, directory: Path) -> dict[str, str]:
+    def settings(self, directory: Path, *, is_member: bool = False) -> dict[str, str]:
         """Store the certificate and the settings in a directory, and return the settings. A second
         call keeps the stored certificate, because it may have been renewed in the meantime.
+
+        :param is_member: whether the node has the data of a member. It then keeps its secret.
+            Otherwise a new invitation creates a new secret, because the old one may be stolen.
         """
+        is_stored = invited.stored_settings(directory).get("join_ticket") == self.ticket
         try:
             directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+            if not is_stored and not is_member:
+                (directory / invited.SECRET_FILE).unlink(missing_ok=True)
             invited.provide_secret(directory)
         except OSError as error:
             raise InvitationInvalid(f"{directory} can't be created: {error.strerror}") from error
-        is_stored = invited.stored_settings(directory).get("join_ticket") == self.ticket
         if not is_stored or folder.certificate_in(directory) is None:
             write(directory / folder.AUTHORITY, self.authorities.encode())
             write(directory / folder.KEY, self.key.encode())

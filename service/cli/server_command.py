@@ -93,7 +93,8 @@ def _invited(
     if invitation:
         from service.certificates.invitation import read  # noqa: PLC0415 - few nodes start with an invitation
 
-        settings = read(invitation).settings(place)
+        is_member = os.access(Path(str(data_dir)) / invited.VIEW_FILE, os.F_OK)
+        settings = read(invitation).settings(place, is_member=is_member)
         say(f"the certificate of this node is in {place}; later starts need no invitation")
     else:
         settings = invited.stored_settings(place)

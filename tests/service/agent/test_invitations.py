@@ -1,6 +1,7 @@
 """An invitation admits one machine once, and is worthless afterwards."""
 
 from datetime import timedelta
+from pathlib import Path
 
 import pytest
 
@@ -74,3 +75,44 @@ def test_a_proof_is_valid_for_one_connection() -> None:
     assert node_keys.verify(secret.prove(b"one"), b"one") == secret.public
     assert node_keys.verify(secret.prove(b"one"), b"two") == ""
     assert node_keys.verify(b"", b"one") == ""
+
+
+def test_a_node_that_was_added_by_hand_can_not_return_after_its_removal() -> None:
+    """Its invitation counts as used, and a new invitation does not revive its secret."""
+
+    async def scenario(world: World) -> None:
+        [a] = await world.form("a")
+        invitation = world.invite("b", a.address)
+        b = world.start(world.unpack(invitation), join_as="by-hand")
+        await a.operate(ask.Add("b", b.address, voter=False))
+        await a.operate(ask.Remove("b"))
+        wanted = ask.Add("b", "x:1", id="x", ticket=invitation.ticket)
+        _, problem = await Holder(world.unpack(invitation)).ask(a, wanted)
+        assert ask.kind_of(problem) == ask.INVITATION_REFUSED
+
+        place = Path(b.flags["peer_tls_key"]).parent
+        secret = (place / "node.secret").read_bytes()
+        world.invite("b", a.address).settings(place, is_member=True)
+        assert (place / "node.secret").read_bytes() == secret
+        b = await world.wipe(b)
+        await until(lambda: "waiting to be added" in b.waits_for, "b waits")
+        _, problem = await a.desk._ask_members(ask.encode(ask.Add("b", b.address)))
+        assert "has the secret of a removed" in problem["detail"]
+        world.invite("b", a.address).settings(place)
+        assert (place / "node.secret").read_bytes() != secret
+
+    run(scenario)
+
+
+def test_a_replacement_with_the_same_key_warns() -> None:
+    """The old machine can still use this key."""
+
+    async def scenario(world: World) -> None:
+        [a] = await world.form("a")
+        b = world.start(world.certificate("b"), name="b", join=a.address, join_as="by-hand")
+        await a.operate(ask.Add("b", b.address, voter=False))
+        b = await world.wipe(b)
+        done = await a.operate(ask.Add("b", b.address, replaces="b"))
+        assert "the key of the old b is not revoked" in done["notice"]
+
+    run(scenario)
