@@ -44,6 +44,7 @@ from service.agent.members import (
     predecessors,
     suffrage,
 )
+from service.agent.sharing import SharedReply
 from service.domain.levels import FIRST
 from service.errors import FormationFailed, StateUnreadable
 from service.ipc import membership as ask
@@ -132,6 +133,7 @@ class Membership:
         self.health: Callable[[], dict[str, Any]] = dict
         self.required_level: Callable[[], int] = lambda: FIRST
         self.admission = Admission()
+        self._for_strangers = SharedReply(lambda: self.answer(ask.encode(ask.Members())))
 
     async def answer_peer(self, body: bytes, origin: Origin = PLAIN) -> tuple[int, bytes]:
         """Handle a request from another node, or from a server that wants to join. A server that is
@@ -155,9 +157,11 @@ class Membership:
         except NodeStopped as error:
             status, answer = problem(ask.NO_LEADER, str(error))
         else:
-            status, answer = await self.answer(
-                bytes(envelope.operation), forwarded=envelope.forwarded, applicant=applicant
-            )
+            asked, forwarded = bytes(envelope.operation), envelope.forwarded
+            if origin.is_stranger and operation == ask.Members():
+                status, answer = await self._for_strangers.get()
+            else:
+                status, answer = await self.answer(asked, forwarded=forwarded, applicant=applicant)
         if status == 200 and origin.is_stranger:
             answer = for_stranger(answer)
         elif status == 200 and operation == ask.Members(stale=True):

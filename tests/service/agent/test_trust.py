@@ -5,6 +5,7 @@ import threading
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import msgspec
 import pytest
@@ -14,8 +15,10 @@ from raft.core.messages import Heartbeat
 from raft.testing.servers import until
 from raft.transport.codec import encode
 from raft.transport.dialer import Dialer
+from raft.transport.http_answer import Origin
 from raft.transport.http_client import Caller
 from raft.transport.http_server import HttpServer
+from raft.transport.security import Credential
 from service.agent import checks, locator, membership, repair, survey, trust
 from service.certificates import authority
 from service.ipc import membership as ask
@@ -253,5 +256,20 @@ def test_a_node_knows_revoked_keys_while_it_rebuilds_its_state(
             assert await Holder(new.flags).is_member_at(a)
         finally:
             may_apply.set()
+
+    run(scenario)
+
+
+def test_strangers_share_a_list_of_members() -> None:
+    """Many requests at once cause one question to the leader."""
+
+    async def scenario(world: World) -> None:
+        [a] = await world.form("a")
+        changes = membership.Membership("id", a.server, a._call, 10, 50)
+        body = msgspec.json.encode(membership.Envelope(msgspec.Raw(ask.encode(ask.Members()))))
+        origin = Origin(False, (), Credential(("x",)))
+        with mock.patch.object(changes, "answer", wraps=changes.answer) as answer:
+            replies = await asyncio.gather(*(changes.answer_peer(body, origin) for _ in range(20)))
+        assert ({status for status, _ in replies}, answer.call_count) == ({200}, 1)
 
     run(scenario)
