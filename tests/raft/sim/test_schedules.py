@@ -20,6 +20,10 @@ FOUND = {
         "the rule `one change` took the change of an outdated leader for a violation: the leader of"
         " a later term had committed the same entries first"
     ),
+    5_565: (
+        "the simulator expected a loss of writes, but a message that was still on its way had"
+        " revealed the older copy"
+    ),
 }
 """Seeds that once failed, and the reason. The first ones fail again when the fault of the core is
 planted again (:mod:`raft.testing.mutants`).
