@@ -314,8 +314,11 @@ MUTANTS: tuple[Mutant, ...] = (
     ),
     Mutant(
         "votes after a start",
-        "grants votes when it has just started",
-        ((State, "__init__", lease_faults.vote_after_the_start),),
+        "grants votes when it has just started, and waits for no member",
+        (
+            (State, "__init__", lease_faults.vote_after_the_start),
+            (startup, "begin", core_faults.take_part_at_once),
+        ),
     ),
     Mutant(
         "late ticks caught up",
