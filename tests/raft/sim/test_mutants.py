@@ -13,16 +13,21 @@ raft.testing.mutants`` hunts these too.
 """
 
 FIRST_SEEDS = {
-    "M24 install in two": 29,
-    "applied on arrival": 16,
-    "late ticks caught up": 44,
-    "lease after a transfer": 149,
-    "old acknowledgements": 24,
-    "old snapshots": 28,
-    "old votes": 32,
-    "older copy": 100,
+    "M13 own sync": 10,
+    "M19 change stays": 21,
+    "M24 install in two": 16,
+    "appends blindly": 17,
+    "applied on arrival": 45,
+    "late ticks caught up": 8,
+    "lease after a transfer": 161,
+    "lease before a commit": 41,
+    "lease from the answers": 8,
+    "lease without margin": 21,
+    "old acknowledgements": 13,
+    "old snapshots": 29,
+    "old votes": 15,
+    "terms used again": 29,
     "votes after a start": 27,
-    "votes twice": 14,
 }
 """The first seed to try for faults that few schedules show. Other seeds follow."""
 

@@ -24,6 +24,8 @@ FOUND = {
         "the simulator expected a loss of writes, but a message that was still on its way had"
         " revealed the older copy"
     ),
+    9_087: "the same",
+    9_622: "the same",
 }
 """Seeds that once failed, and the reason. The first ones fail again when the fault of the core is
 planted again (:mod:`raft.testing.mutants`).
