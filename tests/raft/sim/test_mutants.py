@@ -19,7 +19,7 @@ FIRST_SEEDS = {
     "appends blindly": 17,
     "applied on arrival": 45,
     "late ticks caught up": 8,
-    "lease after a transfer": 161,
+    "lease after a transfer": 204,
     "lease before a commit": 41,
     "lease from the answers": 8,
     "lease without margin": 21,
