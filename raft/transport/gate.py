@@ -12,6 +12,7 @@ import asyncio
 import os
 import socket
 from collections.abc import Callable
+from functools import partial
 from typing import cast
 
 from raft.transport.limits import HttpLimits
@@ -53,7 +54,12 @@ class Gate:
             oldest.cancel()
         task = asyncio.get_running_loop().create_task(self._admit(sock))
         self._newcomers[task] = None
-        task.add_done_callback(lambda done: self._newcomers.pop(done, None))
+        task.add_done_callback(partial(self._forget, sock))
+
+    def _forget(self, sock: socket.socket, task: asyncio.Task[None]) -> None:
+        self._newcomers.pop(task, None)
+        if task.cancelled():  # the task may not have started, so it can't close the socket itself
+            sock.close()
 
     async def _admit(self, sock: socket.socket) -> None:
         loop = asyncio.get_running_loop()

@@ -1,0 +1,22 @@
+"""The gate for connections that are not authenticated yet."""
+
+import asyncio
+import socket
+from unittest.mock import Mock
+
+from raft.transport.gate import Gate
+from raft.transport.limits import HttpLimits
+
+
+def test_a_stop_closes_a_connection_that_has_just_arrived() -> None:
+    """The task of this connection is cancelled before its first step."""
+
+    async def scenario() -> None:
+        gate = Gate(Mock(), HttpLimits(), asyncio.Protocol)
+        ours, theirs = socket.socketpair()
+        with ours, theirs:
+            gate._take(ours)
+            await gate.stop()
+            assert ours.fileno() == -1
+
+    asyncio.run(scenario())
