@@ -26,6 +26,11 @@ from collections import deque
 from raft.core.model import ENTRY_OVERHEAD_BYTES, Boundary, Entry, weight_of
 from raft.errors import InvariantViolation, LogDiverged
 
+INDEX_JUMP_MAX = 2**48
+"""The largest plausible difference between an index in a message and this node's last index. At
+100,000 entries per second, a cluster would need 89 years to commit so many entries.
+"""
+
 
 class RaftLog:
     """The log of one node; see the module's docstring.
@@ -97,6 +102,8 @@ class RaftLog:
         :param holder: the id of the node that has the entry.
         :raises LogDiverged: when the two logs can't have the same committed entries.
         """
+        if index - self.last_index > INDEX_JUMP_MAX:
+            return  # no log has this entry, so it proves nothing
         nearest = max(self.boundary.index, min(index, self.commit))
         own = self.term_at(nearest) or 0
         # Terms never decrease within a log, so entries with different indexes can be compared, too.

@@ -6,6 +6,7 @@ If a function raises an exception, the state of the node is unchanged, unless th
 """
 
 from raft.core import candidate, elections, follower, leader, startup
+from raft.core.log import INDEX_JUMP_MAX
 from raft.core.messages import (
     AppendAccepted,
     AppendRejected,
@@ -44,10 +45,6 @@ so many elections while a member is disconnected. A new node, which has no term 
 term from a leader.
 """
 
-INDEX_JUMP_MAX = 2**48
-"""The largest accepted difference between a snapshot's index and this node's last index. At 100,000
-entries per second, a cluster would need 89 years to commit so many entries.
-"""
 
 _FROM_LEADER = (AppendRequest, Heartbeat, InstallSnapshot, PositionNotice)
 _ANY_TERM = (ProposeRequest, ReadIndexRequest, ReadIndexResponse)

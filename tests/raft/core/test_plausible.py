@@ -4,9 +4,10 @@ terms or indexes.
 
 import pytest
 
+from raft.core.log import INDEX_JUMP_MAX
 from raft.core.messages import AppendRequest, Heartbeat, InstallSnapshot, VoteRequest
 from raft.core.model import NUMBER_MAX, Boundary
-from raft.core.reception import INDEX_JUMP_MAX, TERM_JUMP_MAX
+from raft.core.reception import TERM_JUMP_MAX
 from raft.errors import ImplausibleJump, MalformedMessage
 from raft.testing.cluster import Cluster
 

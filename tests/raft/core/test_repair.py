@@ -89,6 +89,13 @@ def test_lr_03_a_conflict_below_commit_stops_the_node() -> None:
     assert cluster.log_terms("b") == [1, 1, 1]
 
 
+def test_an_index_that_no_cluster_reaches_does_not_stop_the_node() -> None:
+    """Its early term would otherwise contradict the committed entries."""
+    cluster = Cluster("abc", logs={"b": (entries(1, 2), HardState(2, None, 2))})
+    cluster.hand_over(AppendRequest("a", "b", 2, 2**50, 1, (), 0))
+    assert cluster.log_terms("b") == [1, 2]
+
+
 def probing_leader() -> Cluster:
     """``a`` leads with 20 entries and has heard nothing of ``b`` yet."""
     cluster = Cluster("abc", logs={node: (entries(*(1,) * 20), HardState(1)) for node in "ac"})
