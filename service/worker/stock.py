@@ -82,8 +82,9 @@ def relax_parser() -> None:
     """
     gunicorn.http.message.RFC9112_TARGET_INVALID = re.compile(r"[\x00-\x20\x7f]")
     gunicorn.http.message.MAX_REQUEST_LINE = TARGET_LINE_BYTES_MAX
+    # gunicorn also counts the bytes after the headers that it has read, up to 8 KiB.
     gunicorn.http.message.Message.max_buffer_headers = property(
-        lambda _: FIELDS_BYTES_MAX + 4, lambda _, _value: None
+        lambda _: FIELDS_BYTES_MAX + 4 + 8192, lambda _, _value: None
     )
 
 
