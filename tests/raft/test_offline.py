@@ -317,9 +317,9 @@ def test_a_cluster_begins_with_a_state(new_disk: Callable[[], Disk]) -> None:
         servers = {name: disk.server(name, network) for name, disk in disks.items()}
         await asyncio.gather(*(server.start() for server in servers.values()))
         try:
-            await servers["a"].propose([b"c3"])
+            await servers["a"].propose([b"c3"], within=20)
             for name, server in servers.items():
-                assert await server.barrier() > 70
+                assert await server.barrier(20) > 70
                 assert disks[name].machine.commands == commands(1, 2, 3)
         finally:
             await asyncio.gather(*(server.stop() for server in servers.values()))
