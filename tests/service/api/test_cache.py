@@ -360,7 +360,7 @@ def test_a_node_without_redis_does_not_load_its_client() -> None:
 
 
 def test_forged_entries_are_not_served(cached: Any, server: Redis) -> None:
-    """Whoever can write to Redis can't invent a value."""
+    """A program that can write to Redis can't invent a value."""
     cached.put("a", b"1")
     assert [get(cached)[0] for _ in range(2)] == ["MISS", "HIT"]
     name = SPACE.entry_key(b"a")
