@@ -21,6 +21,7 @@ from gevent.threadpool import ThreadPool
 
 from service.api.errors import no_room
 from service.api.responses import pretty
+from service.api.threads import call_in_thread
 from service.errors import RequestRejected
 from service.worker.shared import client_of
 from service.worker.spool import Spool
@@ -83,7 +84,7 @@ class Threads:
             self._running += 1
             self._idle.clear()
             try:
-                result: Read = self._pool.apply(read, arguments)
+                result = call_in_thread(self._pool, lambda: read(*arguments))
             finally:
                 self._running -= 1
                 if not self._running:

@@ -8,8 +8,10 @@ from pathlib import Path
 from tempfile import TemporaryFile
 
 PIECE_BYTES = 64 * 1024
-FREE_BYTES_MIN = 64 * 1024 * 1024
-"""Responses never use this last part of the disk, because the node needs it for its data."""
+FREE_BYTES_MIN, FREE_SHARE_MIN = 64 * 1024 * 1024, 1 / 8
+"""Responses never use the last part of the disk, because the node needs it for its data. The
+smaller of the two limits applies, so that long responses also work on a small disk.
+"""
 
 
 class Spool:
@@ -31,8 +33,9 @@ class Spool:
         :raises OSError: when the data can't be written, or when the disk is almost full.
         """
         disk = os.fstatvfs(self._file.fileno())
-        if disk.f_bavail * disk.f_frsize < FREE_BYTES_MIN + len(data):
-            raise OSError(errno.ENOSPC, f"fewer than {FREE_BYTES_MIN} bytes would remain free")
+        reserve = min(FREE_BYTES_MIN, int(disk.f_blocks * disk.f_frsize * FREE_SHARE_MIN))
+        if disk.f_bavail * disk.f_frsize < reserve + len(data):
+            raise OSError(errno.ENOSPC, f"fewer than {reserve} bytes would remain free")
         self._bytes += self._file.write(data)
         self._file.flush()
 

@@ -3,6 +3,7 @@
 import json
 import random
 import tracemalloc
+from types import SimpleNamespace
 from typing import Any
 
 import gevent
@@ -62,13 +63,21 @@ def test_a_file_is_not_cached(worker: Any, monkeypatch: pytest.MonkeyPatch) -> N
         assert json.loads(b"".join(made.spool))[0]["Key"] == "k"
 
 
-def test_a_listing_does_not_fill_the_disk(worker: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without free space, a long listing fails and names an alternative."""
+def test_a_listing_does_not_fill_the_disk(
+    worker: Any, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """Without free space, a long listing fails, names an alternative, and prints no traceback. A
+    small disk that is half empty has enough space.
+    """
     monkeypatch.setattr(listings, "IN_MEMORY_BYTES_MAX", 10)
-    monkeypatch.setattr(spool, "FREE_BYTES_MIN", 2**62)
+    disk = SimpleNamespace(f_frsize=2**20, f_blocks=48, f_bavail=24)
+    monkeypatch.setattr(spool.os, "fstatvfs", lambda _descriptor: disk)
     worker.put("k")
-    reply = worker.call("GET", "/v1/kv/k?recurse")
+    assert worker.call("GET", "/v1/kv/k?recurse").status == 200
+    disk.f_bavail = 5
+    reply = worker.call("GET", "/v1/kv/?recurse")
     assert (reply.status, b"/v1/scan" in reply.body) == (500, True)
+    assert "Traceback" not in capsys.readouterr().err
 
 
 def test_one_client_does_not_get_all_threads() -> None:
