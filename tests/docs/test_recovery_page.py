@@ -224,8 +224,9 @@ def test_the_term_is_out_of_range(cluster: Cluster, page: Page, term: int, missi
     for node in cluster.nodes:
         node.start()
     for node in cluster.nodes:
-        assert node.wait() == 3
+        wait_until(lambda node=node: "waiting for a repair" in node.log(), "the node waits")
         assert symptom.text.strip() in node.log()
+    cluster.stop_all()
     reader = Reader(cluster)
     assert reader.recover(page, way_out) == ("node2" if missing else "")
     reader.start(page)
