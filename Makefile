@@ -232,7 +232,7 @@ lock: $(STAMP) ## refresh the lock files (needs uv, which it installs into .venv
 
 docs: $(STAMP) ## the reference pages that are generated from the code
 	@$(BIN)/python -m service.settings.page > docs/settings.md
-	@$(BIN)/python -m service.api.metric_names > docs/metrics.md
+	@$(BIN)/python -m service.api.monitoring.metric_names > docs/metrics.md
 	@$(BIN)/python -m raft.testing.pages
 	@$(BIN)/python -m raft.testing.record_page docs/testing.md
 	@$(BIN)/python -m tests.compatibility

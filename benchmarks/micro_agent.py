@@ -12,12 +12,12 @@ from pathlib import Path
 import uvloop
 
 from service.ipc import protocol, worker_links
-from service.ipc.page import LeasePage
+from service.ipc.shared_memory import LeasePage
 
 LEASE_NS = 3_600 * 10**9
 
 
-class Desk:
+class WorkerRequests:
     """Every command has succeeded, every barrier has passed, and it holds the lease.
 
     :param index: of the state that reads are about.
@@ -47,7 +47,7 @@ class Desk:
 
 async def serve(path: Path, index: int) -> None:
     """Until this process is ended."""
-    async with await worker_links.listen(path, Desk(index)) as listening:
+    async with await worker_links.listen(path, WorkerRequests(index)) as listening:
         await listening.serve_forever()
 
 

@@ -17,7 +17,7 @@ import gevent
 from micro_case import Case, Run, over, plain, repeated
 
 from service.api.app import create_app
-from service.api.fastpath import FastPath
+from service.api.fast.application import FastPath
 from service.domain import commands
 from service.domain.commands import KvPut, Txn, TxnOperation
 from service.ipc.client import AgentClient
@@ -25,7 +25,7 @@ from service.settings import load
 from service.store.machine import KvMachine
 from service.store.reader import Reader
 from service.worker import parser
-from service.worker.response import Complete, Date
+from service.worker.response import Date, EncodedResponse
 
 KEYS = 10_000
 VALUE = random.Random(1).randbytes(128)
@@ -174,7 +174,7 @@ def reads(uri: str, directory: Path, *, kept: bool) -> Iterator[Run]:
             recalled = fast.recall(head) if kept else None
             answer = (
                 recalled
-                if isinstance(recalled, Complete)
+                if isinstance(recalled, EncodedResponse)
                 else fast.fast("GET", uri, variables, b"", recalled)
             )
             if answer is None or not answer.status.startswith(b"200 "):
@@ -197,7 +197,7 @@ def new_heads(_: Path) -> Iterator[Run]:
 
 def answer(date: Date) -> bytes:
     """An answer from status, headers and body to bytes."""
-    return Complete("200 OK", [*HEADERS, ("Content-Length", "128")], VALUE).to_bytes(
+    return EncodedResponse("200 OK", [*HEADERS, ("Content-Length", "128")], VALUE).to_bytes(
         date, 1, keeps=True
     )
 

@@ -20,8 +20,8 @@ from typing import Any, NamedTuple
 import requests
 
 from benchmarks.processes import end_on_sigterm, table
-from service.agent.survey import LINGER_SECONDS
-from service.api.ui.files import FOLDER
+from service.features.ui.files import FOLDER
+from service.features.ui.survey import LINGER_SECONDS
 from service.ipc.survey import now_ms
 from tests.processes.cluster import Cluster, Node, processor_seconds
 from tests.processes.many_keys import add_many_keys

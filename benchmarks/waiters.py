@@ -20,7 +20,7 @@ from benchmarks.compare.crowd import Crowd
 from benchmarks.compare.ours import Kvorum
 from benchmarks.compare.systems import started
 from benchmarks.processes import end_on_sigterm, memory
-from service.open_files import raise_limit
+from service.process.open_files import raise_limit
 
 CHANGES = 5
 PROBES_A_SECOND = 100.0

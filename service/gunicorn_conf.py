@@ -13,11 +13,11 @@ from typing import Any
 
 import gunicorn.glogging
 
-from service.lifetime import MEMORY_ADVICE, die_with_parent
-from service.logs import make_handler
-from service.open_files import connections_that_fit
-from service.reloading import WORKER_VARIABLE
+from service.process.lifetime import MEMORY_ADVICE, die_with_parent
+from service.process.logs import make_handler
+from service.process.open_files import connections_that_fit
 from service.settings import load
+from service.settings.reloadable import WORKER_VARIABLE
 from service.settings.rules import https_files
 from service.worker.drain import BACKLOG, STOP_SECONDS
 from service.worker.gunicorn_worker import Worker

@@ -7,10 +7,10 @@ import os
 import gevent
 
 from service.api.app import EXTENSION, create_app
-from service.api.fastpath import FastPath
-from service.api.ui.traffic import report_traffic
-from service.garbage import collect_less_often
+from service.api.fast.application import FastPath
+from service.features.ui.traffic import report_traffic
 from service.ipc.client import AgentClient
+from service.process.gc_tuning import collect_less_often
 from service.settings import load
 from service.store.reader import Reader
 

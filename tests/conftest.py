@@ -26,8 +26,8 @@ THOROUGH = (
     "tests/raft/sim/",
     "tests/raft/test_scenarios.py",
     "tests/raft/transport/test_http_failures.py",
-    "tests/service/agent/test_foresight.py",
-    "tests/service/agent/test_formation_random.py",
+    "tests/service/agent/test_early_results.py",
+    "tests/service/agent/test_bootstrap_random.py",
     "tests/service/store/test_acl_model.py",
     "tests/service/store/test_model.py",
     "tests/service/worker/test_fuzz.py",
@@ -70,5 +70,5 @@ def pytest_collection_finish() -> None:
 @pytest.fixture(autouse=True)
 def _whole_log_budget() -> None:
     """Earlier tests must not use up the lines that a test expects in the log."""
-    if logs := sys.modules.get("service.logs"):
+    if logs := sys.modules.get("service.process.logs"):
         logs.BUDGET.used.clear()

@@ -69,7 +69,7 @@ FIXES = (
     Mutant(
         "F1.4 parameters",
         "a query can have any number of parameters",
-        "service/api/params.py",
+        "service/api/http/params.py",
         "if count > PARAMETERS_MAX:",
         "if False:",
         ("tests/service/api/test_limits.py::test_too_many_parameters",),
@@ -77,7 +77,7 @@ FIXES = (
     Mutant(
         "F1.5 backtracking",
         "matching a filter takes exponential time",
-        "service/domain/filters.py",
+        "service/features/events/filters.py",
         "re2.compile(text, _OPTIONS)",
         "re.compile(text)",
         ("tests/service/domain/test_filters.py::test_matching_does_not_go_back",),
@@ -85,7 +85,7 @@ FIXES = (
     Mutant(
         "F1.5 long filter",
         "a filter is compiled before its length is checked",
-        "service/api/events.py",
+        "service/features/events/endpoints.py",
         "if not fits(event):",
         "if compile_filter(event.node_filter) and not fits(event):",
         ("tests/service/api/test_events_wire.py::test_a_long_filter_is_not_compiled",),
@@ -101,7 +101,7 @@ FIXES = (
     Mutant(
         "F1.6 idle connections",
         "idle connections keep new clients out",
-        "service/worker/watch.py",
+        "service/worker/timeouts.py",
         "if excess <= 0:",
         "if True:",
         (
@@ -114,7 +114,7 @@ FIXES = (
     Mutant(
         "F2.5 file modes",
         "other users can read new files",
-        "service/private.py",
+        "service/process/file_modes.py",
         "os.umask(_OTHERS)",
         "os.umask(0o022)",  # also undoes the umask that the agent inherits from the command line
         ("tests/processes/test_private_files.py",),
@@ -122,7 +122,7 @@ FIXES = (
     Mutant(
         "F2.6 values",
         "data inspect shows values without --values",
-        "service/summary.py",
+        "service/redaction.py",
         "(values and name in VALUES)",
         "name in VALUES",
         ("tests/service/offline/test_secrets.py::test_inspection",),
@@ -130,7 +130,7 @@ FIXES = (
     Mutant(
         "F2.6 secrets",
         "data inspect shows the secrets of tokens",
-        "service/summary.py",
+        "service/redaction.py",
         "if name in SECRETS and value else",
         "if False else",
         ("tests/service/offline/test_secrets.py::test_inspection",),

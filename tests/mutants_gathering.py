@@ -1,9 +1,9 @@
 """Faults in the gathering of committed entries, as rows for :mod:`tests.mutants_service`."""
 
-RULES = "service/agent/gathering.py"
-TESTS = "tests/service/agent/test_gathering.py"
+RULES = "service/agent/apply_batching.py"
+TESTS = "tests/service/agent/test_apply_batching.py"
 NEEDED = ("tests/raft/runtime/test_foresight.py::test_gathered_entries_are_applied_when_needed",)
-INTERESTS = ("tests/service/api/test_interests.py::test_the_agent_knows_the_watched_keys",)
+INTERESTS = ("tests/service/api/test_subscriptions.py::test_the_agent_knows_the_watched_keys",)
 
 GATHERING = (
     (
@@ -83,7 +83,7 @@ GATHERING = (
     (
         "gather: too stale",
         "?max_stale ignores gathered entries",
-        "service/agent/desk.py",
+        "service/agent/worker_requests.py",
         "self.gathering.age_seconds",
         "0.0",
         (f"{TESTS}::test_gathered_entries_count_for_max_stale",),
@@ -91,7 +91,7 @@ GATHERING = (
     (
         "gather: new agent",
         "a restarted agent does not learn the watched keys",
-        "service/api/blocking.py",
+        "service/api/reads/blocking.py",
         "self._interests.renew()",
         "pass",
         INTERESTS,

@@ -35,13 +35,13 @@ EXPIRY = "tests/service/agent/test_session_expiry.py"
 DELAYS = "tests/service/agent/test_lock_delays.py"
 STORE = "tests/service/store/test_sessions.py"
 BLOCKING = "tests/service/api/test_blocking.py"
-ONCE = "tests/service/store/test_once.py"
+ONCE = "tests/service/store/test_idempotency.py"
 CLIENT = "tests/service/api/test_client.py"
 CACHED = "tests/service/api/test_response_cache.py"
 PERMITTED = "tests/service/store/test_permitted.py"
 PERMISSIONS = "tests/service/api/test_acl_wire.py"
 LEVELS = "tests/service/agent/test_levels.py"
-FORESIGHT = "tests/service/agent/test_foresight.py"
+FORESIGHT = "tests/service/agent/test_early_results.py"
 FORESEEN = "tests/raft/runtime/test_foresight.py"
 FAILURES = "tests/service/store/test_failures.py"
 COMMANDS = "tests/service/domain/test_levels.py"
@@ -71,7 +71,7 @@ MUTANTS = (
     Mutant(
         "level of the newest",
         "the level rises although a member does not know it",
-        "service/agent/levels.py",
+        "service/agent/tasks/feature_level.py",
         "lowest = min(level for",
         "lowest = max(level for",
         (f"{LEVELS}::test_the_level_rises_once_all_members_know_it",),
@@ -79,7 +79,7 @@ MUTANTS = (
     Mutant(
         "level beside a join",
         "the level rises although a member has joined since the others were asked",
-        "service/agent/levels.py",
+        "service/agent/tasks/feature_level.py",
         " or now.configuration != asked:",
         ":",
         (f"{LEVELS}::test_a_member_that_joins_meanwhile_is_asked_first",),
@@ -87,7 +87,7 @@ MUTANTS = (
     Mutant(
         "level unchecked",
         "a leader appends commands that older members do not know",
-        "service/agent/levels.py",
+        "service/agent/tasks/feature_level.py",
         "        self.check(command)\n        return admit(",
         "        return admit(",
         (f"{LEVELS}::test_a_command_of_a_later_level_never_enters_the_log",),
@@ -119,7 +119,7 @@ MUTANTS = (
     Mutant(
         "twice in an archive",
         "an archive that holds a session twice fails on every node",
-        "service/store/session_rows.py",
+        "service/store/rows/sessions.py",
         "INSERT OR REPLACE INTO sessions",
         "INSERT INTO sessions",
         (f"{ARCHIVES}::test_an_archive_is_restored_or_refused",),
@@ -135,7 +135,7 @@ MUTANTS = (
     Mutant(
         "foreseen despite the ACL",
         "a write is answered by a permission that a committed change of the ACL has taken away",
-        "service/agent/foresight.py",
+        "service/agent/early_results.py",
         "                self._acl_unknown_until = index\n",
         "                pass\n",
         (f"{FORESIGHT}::test_a_permission_counts_until_the_acl_changes",),
@@ -143,7 +143,7 @@ MUTANTS = (
     Mutant(
         "left out of the floor",
         "a reader of one key does not wait for an entry about many",
-        "service/ipc/page.py",
+        "service/ipc/shared_memory.py",
         "words[_FLOOR if key is None else place_of(key)] = index",
         "words[place_of(key or b'')] = index",
         (f"{FORESIGHT}::test_a_reader_is_asked_for_every_change_of_its_key",),
@@ -151,15 +151,15 @@ MUTANTS = (
     Mutant(
         "M30 nothing remembered",
         "a request that comes again under its key is carried out again",
-        "service/store/apply/once.py",
-        "    once_rows.remember(\n",
+        "service/store/apply/idempotency.py",
+        "    idempotency.remember(\n",
         "    (lambda *_: None)(\n",
         (f"{ONCE}::test_a_second_attempt_gets_the_first_one_s_answer",),
     ),
     Mutant(
         "M31 local clock",
         "when remembered requests are forgotten depends on the clock of each node",
-        "service/store/apply/once.py",
+        "service/store/apply/idempotency.py",
         "command.bytes_max)\n    known = ",
         'command.bytes_max if __import__("time").time_ns() >> 10 & 1 else 0)\n    known = ',
         (f"{ONCE}::test_cl_03_replicas_agree_however_the_log_is_cut",),
@@ -200,7 +200,7 @@ MUTANTS = (
     Mutant(
         "M32 wall clock",
         "the time of sessions is that of the wall clock, which may be set",
-        "service/agent/session_expiry.py",
+        "service/agent/tasks/session_expiry.py",
         "self.tick(self._now(), has_leader",
         'self.tick(__import__("time").time(), has_leader',
         (f"{EXPIRY}::test_sl_02_the_wall_clock_does_not_count",),
@@ -208,7 +208,7 @@ MUTANTS = (
     Mutant(
         "M32 any node",
         "every node proposes the end of sessions, not the leader alone",
-        "service/agent/session_expiry.py",
+        "service/agent/tasks/session_expiry.py",
         "if server.leads and (due := self.due()):",
         "if due := self.due():",
         (f"{EXPIRY}::test_only_a_leader_proposes",),
@@ -216,7 +216,7 @@ MUTANTS = (
     Mutant(
         "M32 no leader",
         "time without a leader counts, though nobody could renew in it",
-        "service/agent/session_expiry.py",
+        "service/agent/tasks/session_expiry.py",
         "if has_leader and self._ticked is not None:",
         "if self._ticked is not None:",
         (f"{EXPIRY}::test_time_without_a_leader_does_not_count",),
@@ -224,7 +224,7 @@ MUTANTS = (
     Mutant(
         "lock-delay cut short",
         "a node that did not see when a lock was lost takes its delay for over",
-        "service/agent/lock_delays.py",
+        "service/agent/tasks/lock_delays.py",
         "_Delay(index, applied_ns + duration_ns)",
         "_Delay(index, applied_ns)",
         (f"{DELAYS}::test_a_restarted_node_counts_from_its_start",),
@@ -232,7 +232,7 @@ MUTANTS = (
     Mutant(
         "lock-delay on a tick",
         "the end of a lock-delay waits for the next sweep",
-        "service/agent/lock_delays.py",
+        "service/agent/tasks/lock_delays.py",
         "return self._ends(dict.fromkeys(",
         "return [] and self._ends(dict.fromkeys(",
         (f"{DELAYS}::test_a_delay_lasts_as_long_as_it_says",),
@@ -256,7 +256,7 @@ MUTANTS = (
     Mutant(
         "M34 late registration",
         "a blocking query is evaluated first, and registered a turn of the loop later",
-        "service/api/blocking.py",
+        "service/api/reads/blocking.py",
         """\
         group = self._register(query, waiter)
         try:
@@ -277,7 +277,7 @@ MUTANTS = (
     Mutant(
         "M34 change in an evaluation",
         "a change that comes while a query is evaluated anew is forgotten",
-        "service/api/blocking.py",
+        "service/api/reads/blocking.py",
         "            while group.dirty and group.waiters:\n                forced,",
         "            for _ in range(1):\n                forced,",
         (f"{BLOCKING}::test_wa_02_no_wakeup_is_lost",),
@@ -317,7 +317,7 @@ MUTANTS = (
     Mutant(
         "answers outdated",
         "a cached response is sent again although the request needs a newer state",
-        "service/api/response_cache.py",
+        "service/api/reads/response_cache.py",
         "if required > entry.as_of:",
         "if False:",
         (CACHED,),
@@ -325,7 +325,7 @@ MUTANTS = (
     Mutant(
         "answers of others",
         "a cached response is sent again to requests with other headers",
-        "service/api/response_cache.py",
+        "service/api/reads/response_cache.py",
         "entry = self._by_head.get(head)\n        if entry is None:",
         "entry = next((one for known, one in self._by_head.items() if known.split()[1] =="
         " head.split()[1]), None)\n        if entry is None:",
@@ -334,7 +334,7 @@ MUTANTS = (
     Mutant(
         "answers by old permissions",
         "an answer counts as new as its value, however old the permission is that it was given by",
-        "service/api/reads.py",
+        "service/api/reads/queries.py",
         "return Result(index, applied, row, as_of=min(as_of, applied))",
         "return Result(index, applied, row, as_of=applied)",
         (CACHED,),

@@ -1,8 +1,8 @@
 """Faults on the short path of the web worker, as rows for :mod:`tests.mutants_service`."""
 
-WRITES = "service/api/plain_writes.py"
-CACHE = "service/api/response_cache.py"
-REQUIRED = "service/api/required_index.py"
+WRITES = "service/api/fast/plain_writes.py"
+CACHE = "service/api/reads/response_cache.py"
+REQUIRED = "service/api/reads/required_index.py"
 SERVER = "service/worker/short_path.py"
 
 

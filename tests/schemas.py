@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import Any
 
-from service.api.openapi_schemas import SCHEMAS, Schema
+from service.api.openapi.schemas import SCHEMAS, Schema
 
 _TYPES = {
     "string": (str,),

@@ -54,7 +54,11 @@ def test_the_hunt_tells_them_apart() -> None:
         in hunt(HARMLESS._replace(tests=("tests/service/settings/test_none.py",))).problem
     )
     verdict = hunt(
-        HARMLESS._replace(path="service/reloading.py", before="class Live", after="class Dead")
+        HARMLESS._replace(
+            path="service/settings/reloadable.py",
+            before="class ReloadableSettings",
+            after="class Dead",
+        )
     )
     assert (verdict.killed_by, bool(verdict.problem)) == ((), True), (
         "what can't be imported was not noticed by a test"

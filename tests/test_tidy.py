@@ -66,7 +66,7 @@ BANNED_CALLS = {
     "pickle.dumps": "msgspec",
     "marshal.loads": "msgspec",
     "asyncio.get_event_loop": "asyncio.get_running_loop",
-    "logging.basicConfig": "service.logs.configure",
+    "logging.basicConfig": "service.process.logs.configure",
     "datetime.datetime.now": "time.time_ns, in the runtime or in the agent",
     "datetime.datetime.utcnow": "time.time_ns, in the runtime or in the agent",
 }

@@ -23,7 +23,7 @@ from benchmarks.compare.side_by_side import Row
 from benchmarks.compare.systems import PEERS, present, started
 from benchmarks.compare.workloads import CACHED, WORKLOADS, Workload
 from benchmarks.processes import end_on_sigterm
-from service.open_files import raise_limit
+from service.process.open_files import raise_limit
 
 OUT = "docs/performance"
 CONNECTIONS = (1, 4, 16, 64, 256, 1024)
@@ -54,7 +54,7 @@ class Run:
         minutes, seconds = divmod(int(time.monotonic() - self._began), 60)
         print(f"[{minutes:2}:{seconds:02}] {line}", flush=True)
 
-    def carry_out(self, folder: Path) -> None:
+    def execute(self, folder: Path) -> None:
         """All parts; files are written after each, so that a run that is broken off leaves what it
         had.
 
@@ -284,7 +284,7 @@ def main() -> int:
     raise_limit()
     run = Run(options)
     with tempfile.TemporaryDirectory(prefix="kvorum-compare-") as folder:
-        run.carry_out(Path(folder))
+        run.execute(Path(folder))
     run.tell(f"written to {options.out}")
     void = [row.void for rows in run.rows.values() for row in rows]
     void += [one["void"] for some in run.wakeups.values() for one in some]

@@ -72,7 +72,7 @@ class Asker:
         """
         self._begun.clear()
         self._stopped.clear()
-        running = self._pool.submit(_carry_out, order)
+        running = self._pool.submit(_execute, order)
         while not self._begun.wait(0.01) and not running.done():
             pass
         if error := running.exception() if running.done() else None:
@@ -122,7 +122,7 @@ def _remember(begun: Event, stopped: Event) -> None:
     _begun, _stopped = begun, stopped
 
 
-def _carry_out(order: Order) -> Figures:
+def _execute(order: Order) -> Figures:
     dialect = DIALECTS[order.dialect](order.token)
     requests = dialect.fill() if order.kind == "fill" else getattr(dialect, order.kind)(order.query)
     if order.rate:

@@ -17,8 +17,8 @@ from raft.errors import EntryUnknown, StorageCorrupt, StorageFull
 from raft.ports.machine import Capture, StateMachine
 from raft.storage.driver_failures import DRIVER_ERRORS, from_driver
 from raft.storage.failures import RESTORE_HINT
-from service.agent.digests import Digests
-from service.agent.failures import Failures
+from service.agent.integrity.digests import Digests
+from service.agent.integrity.failed_commands import Failures
 from service.domain.commands import STAMP_BYTES, is_check
 from service.errors import StateDamaged, StateUnreadable, UpgradeNeeded
 from service.store.changes import Changes
@@ -32,7 +32,7 @@ class StateCorrupt(StorageCorrupt):
 
 
 @contextmanager
-def told_apart(
+def translate_errors(
     operation: str, data_dir: Path, *, opening: bool = False, foreign: bool = False
 ) -> Iterator[None]:
     """In a ``with`` block, convert the store's errors for a full disk and for a damaged state. All
@@ -62,8 +62,8 @@ def told_apart(
 
 
 class _WatchedCapture(Capture):
-    """A snapshot of the store. :func:`told_apart` converts the errors that occur while the snapshot
-    is written.
+    """A snapshot of the store. :func:`translate_errors` converts the errors that occur while the
+    snapshot is written.
     """
 
     def __init__(self, capture: Capture, data_dir: Path) -> None:
@@ -82,7 +82,7 @@ class _WatchedCapture(Capture):
 
     def write(self, sink: Callable[[bytes], object]) -> None:
         """See the base class."""
-        with told_apart("copy the state", self._data_dir):
+        with translate_errors("copy the state", self._data_dir):
             self._capture.write(sink)
 
     def close(self) -> None:
@@ -158,12 +158,12 @@ class ObservedMachine(StateMachine):
 
     def checkpoint(self) -> int:
         """See the base class."""
-        with told_apart("write the state to disk", self._data_dir):
+        with translate_errors("write the state to disk", self._data_dir):
             return self.store.checkpoint()
 
     def capture(self) -> Capture:
         """See the base class."""
-        with told_apart("hold the state for a snapshot", self._data_dir):
+        with translate_errors("hold the state for a snapshot", self._data_dir):
             return _WatchedCapture(self.store.capture(), self._data_dir)
 
     def check_some(self) -> bool:
@@ -171,7 +171,7 @@ class ObservedMachine(StateMachine):
 
         :raises StateCorrupt: when a page does not match its checksum.
         """
-        with told_apart("compare the state with its checksums", self._data_dir):
+        with translate_errors("compare the state with its checksums", self._data_dir):
             return self.store.check_some()
 
     def check_all(self) -> None:
@@ -179,7 +179,7 @@ class ObservedMachine(StateMachine):
 
         :raises StateCorrupt: see :meth:`check_some`.
         """
-        with told_apart("compare the state with its checksums", self._data_dir):
+        with translate_errors("compare the state with its checksums", self._data_dir):
             self.store.check_all()
 
     def check_snapshot(self, index: int, term: int, read: Callable[[int], bytes]) -> None:
@@ -188,14 +188,14 @@ class ObservedMachine(StateMachine):
 
     def restore(self, index: int, term: int, read: Callable[[int], bytes]) -> None:
         """See the base class."""
-        with told_apart("install a snapshot", self._data_dir, foreign=True):
+        with translate_errors("install a snapshot", self._data_dir, foreign=True):
             self.store.restore(index, term, read)
         self._tell([])
 
     def _apply(
         self, entries: Sequence[tuple[int, int, bytes | None]], *, awaited: bool
     ) -> Sequence[bytes]:
-        with told_apart(f"apply from index {entries[0][0]}", self._data_dir):
+        with translate_errors(f"apply from index {entries[0][0]}", self._data_dir):
             try:
                 return self.store.apply(entries, awaited=awaited)
             finally:

@@ -32,30 +32,35 @@ from raft.storage.directory import DirectoryLock
 from raft.storage.sqlite import SqliteLog
 from raft.transport.http_server import HttpServer, not_attached
 from raft.transport.limits import HttpLimits
-from service import logs
-from service.agent import aside, formation, identity, locator, membership, survey
-from service.agent.acl_switch import AclSwitch
 from service.agent.certificates import Certificates
-from service.agent.desk import Desk
-from service.agent.identity import Cluster, Identity
-from service.agent.joining import Joining
+from service.agent.integrity import quarantine
+from service.agent.integrity.full_disk import MIB, ROOM_BYTES, Space
+from service.agent.integrity.repair import Repair, RepairRefused
 from service.agent.machine import ObservedMachine
-from service.agent.participation import DATA_DIRECTORY, LISTENER, Participation
+from service.agent.membership import bootstrap as formation
+from service.agent.membership import changes as membership
+from service.agent.membership import discovery as locator
+from service.agent.membership import identity
+from service.agent.membership.identity import Cluster, Identity
+from service.agent.membership.joining import Joining
+from service.agent.membership.removal import MemberView, check_disk
+from service.agent.membership.shared_names import call_any
+from service.agent.membership.trust import Trust
+from service.agent.raft_lifecycle import DATA_DIRECTORY, LISTENER, Participation
 from service.agent.reloading import Reloading
-from service.agent.removal import MemberView, check_disk
-from service.agent.repair import Repair, RepairRefused
 from service.agent.report import Reporter
-from service.agent.shared_names import call_any
-from service.agent.space import MIB, ROOM_BYTES, Space
 from service.agent.stores import Stores, open_stores
-from service.agent.trust import Trust
+from service.agent.tasks.acl_switch import AclSwitch
+from service.agent.worker_requests import WorkerRequests
 from service.errors import SettingsInvalid
-from service.garbage import collect_less_often
+from service.features.ui import survey
 from service.ipc.worker_links import listen
-from service.open_files import connections_that_fit
-from service.private import keep_new_files_private, narrow
-from service.reloading import REPORT_VARIABLE, Sources
+from service.process import logs
+from service.process.file_modes import keep_new_files_private, narrow
+from service.process.gc_tuning import collect_less_often
+from service.process.open_files import connections_that_fit
 from service.settings import Settings, load
+from service.settings.reloadable import REPORT_VARIABLE, Sources
 
 log = logging.getLogger(__name__)
 
@@ -150,7 +155,7 @@ class Agent:
                 security=self._certificates.security,
             )
             reporter = Reporter(me, machine, self._formation(stores), self._config.tick_ms)
-            desk = Desk(
+            desk = WorkerRequests(
                 machine,
                 reporter.describe,
                 lambda: reporter.waits_for,
@@ -186,7 +191,7 @@ class Agent:
             self._certificates.server = lambda: reporter.server
             watching = asyncio.create_task(self._certificates.watch())
             try:
-                return await self._live(stores, http, reporter, desk)
+                return await self._run_with_recovery(stores, http, reporter, desk)
             finally:
                 watching.cancel()
                 desk.close()
@@ -197,7 +202,7 @@ class Agent:
                 machine.digests.stop()
                 machine.store.close()
 
-    def _connect_reports(self, reporter: Reporter, desk: Desk, http: HttpServer) -> None:
+    def _connect_reports(self, reporter: Reporter, desk: WorkerRequests, http: HttpServer) -> None:
         """Make the state of this node available to its web workers and to the other members."""
         surveyor = survey.Surveyor(
             reporter, survey.browser_url(self._settings), self._certificates.security
@@ -216,7 +221,7 @@ class Agent:
         :raises RepairRefused: when the files are damaged and can't be repaired safely.
         """
         data_dir = self._settings.data_dir
-        aside.finish(data_dir)
+        quarantine.finish(data_dir)
         self._trust.recall()
         while True:
             try:
@@ -224,14 +229,16 @@ class Agent:
             except StorageCorrupt as damage:
                 await self._repair.heal(damage)
 
-    async def _live(self, stores: Stores, http: HttpServer, reporter: Reporter, desk: Desk) -> int:
+    async def _run_with_recovery(
+        self, stores: Stores, http: HttpServer, reporter: Reporter, desk: WorkerRequests
+    ) -> int:
         """Take part in the cluster until the agent stops. If the disk is full or data are damaged,
         solve this problem, open the files again, and continue.
         """
         while True:
             trouble: StorageError
             try:
-                return await self._be_node(stores.log, http, reporter, desk)
+                return await self._join_and_run(stores.log, http, reporter, desk)
             except (StorageFull, StorageCorrupt) as error:
                 trouble = error
             finally:
@@ -255,7 +262,9 @@ class Agent:
                 log.error("the node can't listen on %s again: %s", self._settings.peer_bind, error)  # noqa: TRY400 - users need no traceback
                 return LISTENER
 
-    async def _reopen(self, trouble: StorageError, reporter: Reporter, desk: Desk) -> Stores | None:
+    async def _reopen(
+        self, trouble: StorageError, reporter: Reporter, desk: WorkerRequests
+    ) -> Stores | None:
         """If the disk is full, wait for free space. If data are damaged, repair them. Then open the
         log and the state again.
 
@@ -304,8 +313,8 @@ class Agent:
         found.acl = lambda: self._acl.own
         return found
 
-    async def _be_node(
-        self, store: SqliteLog, http: HttpServer, reporter: Reporter, desk: Desk
+    async def _join_and_run(
+        self, store: SqliteLog, http: HttpServer, reporter: Reporter, desk: WorkerRequests
     ) -> int:
         """Join or form a cluster if necessary. Then run the Raft server until it stops."""
         http.add_route(formation.PATH, reporter.formation.answer)
@@ -337,7 +346,7 @@ class Agent:
         return code if others is None else await self._leave(reporter, desk, others)
 
     async def _keep_lost_writes(
-        self, cause: str, reporter: Reporter, desk: Desk, http: HttpServer
+        self, cause: str, reporter: Reporter, desk: WorkerRequests, http: HttpServer
     ) -> int:
         """Serve nothing, and keep the data until an operator has decided about them. The port for
         peers stays open, so that the other nodes can show the reason.
@@ -358,7 +367,9 @@ class Agent:
         await self._stop.wait()
         return 0
 
-    async def _leave(self, reporter: Reporter, desk: Desk, members: list[MemberView]) -> int:
+    async def _leave(
+        self, reporter: Reporter, desk: WorkerRequests, members: list[MemberView]
+    ) -> int:
         """Handle the removal of this node from the cluster: record the removal on the disk, and
         from then on serve only stale reads.
 
@@ -444,7 +455,7 @@ class Agent:
         log.info("this node was added to cluster %s", cluster_id)
         return Cluster(cluster_id, [])
 
-    def _handle_signals(self, desk: Desk) -> None:
+    def _handle_signals(self, desk: WorkerRequests) -> None:
         loop = asyncio.get_running_loop()
         for number in (signal.SIGTERM, signal.SIGINT):
             loop.add_signal_handler(number, self._stop.set)

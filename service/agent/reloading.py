@@ -19,8 +19,8 @@ from raft.config import RaftConfig
 from raft.errors import ConfigInvalid, NodeStopped
 from raft.runtime.server import RaftServer
 from service.errors import SettingsInvalid
-from service.reloading import Live, Sources, changes, reloadable_values
 from service.settings import Settings
+from service.settings.reloadable import ReloadableSettings, Sources, changes, reloadable_values
 
 log = logging.getLogger(__name__)
 
@@ -46,7 +46,7 @@ class Reloading:
         self._server: RaftServer | None = None
         self.listeners: list[Callable[[Settings], None]] = []
         self._sources = sources
-        self._live = Live(settings)
+        self._live = ReloadableSettings(settings)
         self._config = config
         self._report = report
         self._stopping = stopping

@@ -14,17 +14,17 @@ from raft.core.status import Status
 from raft.errors import NodeStopped
 from raft.runtime.measures import Measured
 from raft.runtime.server import RaftServer
-from service.agent.formation import Formation
-from service.agent.identity import Identity
-from service.agent.levels import Levels
-from service.agent.locator import Locator
 from service.agent.machine import ObservedMachine
-from service.agent.observations import RaftEventLog
-from service.agent.other_cluster import OtherCluster
+from service.agent.membership.bootstrap import Formation
+from service.agent.membership.discovery import Locator
+from service.agent.membership.identity import Identity
+from service.agent.membership.other_cluster import OtherCluster
+from service.agent.raft_logging import RaftEventLog
+from service.agent.tasks.feature_level import Levels
 from service.domain.levels import FEATURE_LEVEL
 from service.ipc.report import Durations, MemberReport, NodeReport, PeerReport
 from service.ipc.survey import Vitals, now_ms
-from service.logs import dropped_lines
+from service.process.logs import dropped_lines
 
 
 class Reporter:

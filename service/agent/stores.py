@@ -6,9 +6,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 from raft.storage.sqlite import SqliteLog
-from service.agent import identity
-from service.agent.identity import Identity
-from service.agent.machine import told_apart
+from service.agent.machine import translate_errors
+from service.agent.membership import identity
+from service.agent.membership.identity import Identity
 from service.settings.node_name import remember_name
 from service.store.machine import FIRST_GENERATION, KvMachine
 
@@ -38,7 +38,7 @@ def open_stores(data_dir: Path, name: str, generation: int = FIRST_GENERATION) -
     try:
         me = identity.load_identity(log, name)
         remember_name(data_dir, name)
-        with told_apart("open the state", data_dir, opening=True):
+        with translate_errors("open the state", data_dir, opening=True):
             return Stores(log, me, KvMachine(data_dir, generation))
     except BaseException:
         log.close()

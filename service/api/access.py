@@ -12,18 +12,18 @@ from msgspec import structs
 from service.api.acl.permissions import Permissions
 from service.api.acl.recheck import check_again
 from service.api.acl.resolver import Resolver
-from service.api.blocking import Blocking
-from service.api.consistency import Freshness, contact, effective, evaluate, has_lost_contact
-from service.api.errors import REASON, RequestRefused, no_room
-from service.api.http import Environ, Headers
-from service.api.params import Params
-from service.api.reads import Query, Result, StateReads
-from service.api.response_cache import Basis
-from service.api.responses import FILTERED
+from service.api.http.errors import REASON, RequestRefused, no_room
+from service.api.http.params import Params
+from service.api.http.responses import FILTERED
+from service.api.http.types import Environ, Headers
+from service.api.reads.blocking import Blocking
+from service.api.reads.consistency import Freshness, contact, effective, evaluate, has_lost_contact
+from service.api.reads.queries import Query, Result, StateReads
+from service.api.reads.response_cache import CacheDependencies
 from service.api.writes import Writes
 from service.ipc.client import AgentClient
-from service.ipc.page import place_of
-from service.reloading import Live
+from service.ipc.shared_memory import place_of
+from service.settings.reloadable import ReloadableSettings
 from service.store.reader import Reader
 from service.worker.body import NoRoom
 
@@ -41,7 +41,7 @@ class Access:
     :ivar blocking: the blocking queries.
     """
 
-    def __init__(self, backend: AgentClient, state: Reader, live: Live) -> None:
+    def __init__(self, backend: AgentClient, state: Reader, live: ReloadableSettings) -> None:
         self._backend = backend
         self._datacenter = live.now.datacenter
         self.resolver = resolver = Resolver(state, live.now)
@@ -55,7 +55,7 @@ class Access:
         if params.datacenter and params.datacenter != self._datacenter:
             raise RequestRefused(500, "No path to datacenter")
 
-    def read(self, query: Query, params: Params, basis: Basis | None = None) -> Result:
+    def read(self, query: Query, params: Params, basis: CacheDependencies | None = None) -> Result:
         """Evaluate a query with the consistency that the request asks for. If the request is a
         blocking query, wait for a result that the client does not know yet.
 

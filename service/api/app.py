@@ -16,64 +16,51 @@ from werkzeug.exceptions import HTTPException
 from werkzeug.routing import Rule
 
 from kvorum.errors import UNKNOWN
-from service.api import browsers, paths
 from service.api.access import Access
-from service.api.audit import Audit
-from service.api.compression import Compression
-from service.api.errors import OUTCOME, READ_METHODS, TEXT, RequestRefused, backend_failure
-from service.api.events import Events
-from service.api.http import Answer
-from service.api.kv import KeyValue
-from service.api.metrics import Requests
-from service.api.monitoring import Monitoring
-from service.api.params import request_id
-from service.api.request_log import RequestLog
-from service.api.responses import REQUEST_ID, from_file, respond
-from service.api.restore import Restoring
-from service.api.routes import (
-    acl,
-    acl_switch,
-    agent,
-    browse,
-    catalog,
-    check,
-    cluster,
-    event,
-    health,
-    kv,
-    leadership,
-    monitor,
-    node,
-    openapi,
-    operator,
-    overview,
-    reload,
-    rights,
-    scan,
-    sessions,
-    snapshot,
-    telemetry,
-    txn,
-    validate,
-)
-from service.api.routing import Route
-from service.api.save import Saving
-from service.api.sessions import Sessions
-from service.api.txn import Transactions
-from service.api.ui import files
-from service.api.ui.traffic import is_traffic
+from service.api.acl import routes as acl
+from service.api.acl import switch_routes
+from service.api.cluster import check, leadership, members, node, reload
+from service.api.http import origins, paths
+from service.api.http.compression import Compression
+from service.api.http.errors import OUTCOME, READ_METHODS, TEXT, RequestRefused, backend_failure
+from service.api.http.params import request_id
+from service.api.http.responses import REQUEST_ID, from_file, respond
+from service.api.http.routing import Route
+from service.api.http.types import Answer
+from service.api.keys import routes as kv
+from service.api.keys import scan
+from service.api.keys.endpoints import KeyValue
+from service.api.monitoring import health, log_routes, telemetry
+from service.api.monitoring.log_stream import Monitoring
+from service.api.monitoring.metrics import Requests
+from service.api.monitoring.request_log import RequestLog
+from service.api.monitoring.security_log import Audit
+from service.api.openapi import routes as openapi
+from service.api.sessions import routes as sessions
+from service.api.sessions.endpoints import Sessions
+from service.api.txn import routes as txn
+from service.api.txn.endpoints import Transactions
 from service.errors import BackendError
+from service.features.backup import routes as snapshot
+from service.features.backup.restore import Restoring
+from service.features.backup.save import Saving
+from service.features.catalog import agent_routes, operator_routes
+from service.features.catalog import routes as catalog
+from service.features.events import routes as event
+from service.features.events.endpoints import Events
+from service.features.ui import access_routes, browse_routes, files, overview_routes, syntax_routes
+from service.features.ui.traffic import is_traffic
 from service.ipc.client import AgentClient
 from service.ipc.protocol import Configured, NodeState
 from service.ipc.report import read
-from service.logs import BUDGET
-from service.reloading import Live
+from service.process.logs import BUDGET
 from service.settings import Settings
+from service.settings.reloadable import ReloadableSettings
 from service.store.reader import Reader
 from service.worker.spool import Spool
 
 if TYPE_CHECKING:
-    from service.api.cache import Cache
+    from service.features.redis_cache.reads import Cache
 
 log = logging.getLogger(__name__)
 log.addFilter(BUDGET)
@@ -94,7 +81,7 @@ class Services:
 
     def __init__(self, backend: AgentClient, state: Reader, settings: Settings) -> None:
         self.backend = backend
-        self.live = Live(settings)
+        self.live = ReloadableSettings(settings)
         self.requests = Requests()
         self.cache = _open_cache(self.live, backend, state) if settings.redis_url else None
         self.access = Access(backend, state, self.live)
@@ -127,8 +114,8 @@ class Services:
             self.access.blocking.refuse_unchecked()
 
 
-def _open_cache(live: Live, backend: AgentClient, state: Reader) -> "Cache":
-    from service.api.cache import Cache  # noqa: PLC0415 - slow to import, and only nodes with Redis need it
+def _open_cache(live: ReloadableSettings, backend: AgentClient, state: Reader) -> "Cache":
+    from service.features.redis_cache.reads import Cache  # noqa: PLC0415 - slow to import, and only nodes with Redis need it
 
     return Cache(live, ClusterId(backend), state)
 
@@ -173,22 +160,22 @@ def create_app(backend: AgentClient, state: Reader, settings: Settings) -> Flask
         *event.routes(services.events),
         *sessions.routes(services.sessions),
         *node.routes(about),
-        *agent.routes(about, services.access),
+        *agent_routes.routes(about, services.access),
         *catalog.routes(about, services.access),
-        *operator.routes(about, services.access),
-        *monitor.routes(services.monitoring),
+        *operator_routes.routes(about, services.access),
+        *log_routes.routes(services.monitoring),
         *snapshot.routes(services.saving, services.restoring),
         *telemetry.routes(about),
         *reload.routes(about),
-        *cluster.routes(about, services.access),
-        *acl_switch.routes(backend, services.access),
+        *members.routes(about, services.access),
+        *switch_routes.routes(backend, services.access),
         *leadership.routes(about),
         *check.routes(about),
         *openapi.routes(),
-        *overview.routes(about),
-        *browse.routes(backend, services.access),
-        *rights.routes(about, services.access),
-        *validate.routes(services.access.permissions),
+        *overview_routes.routes(about),
+        *browse_routes.routes(backend, services.access),
+        *access_routes.routes(about, services.access),
+        *syntax_routes.routes(services.access.permissions),
         *health.routes(about, services.requests, services.access.blocking),
         *acl.routes(backend, services.access, settings),
     ]:
@@ -258,7 +245,7 @@ class PathGuard:
 
     A request for an unclean path, such as ``/v1//kv/a``, is redirected to the clean path. A path
     with unprintable characters is refused. If any other path contains a key, the key is removed
-    from the path, and stored in the WSGI environment under :data:`service.api.paths.KEY`.
+    from the path, and stored in the WSGI environment under :data:`service.api.http.paths.KEY`.
     """
 
     def __init__(self, app: WSGIApplication, services: Services) -> None:
@@ -274,12 +261,12 @@ class PathGuard:
         method = environ["REQUEST_METHOD"]
         target = paths.raw_uri(environ)
         seen: list[int] = []
-        from_browser = browsers.is_browser(environ)
+        from_browser = origins.is_browser(environ)
 
         def start(status: str, headers: list[tuple[str, str]], *rest: Any) -> Any:
             seen.append(int(status[:3]))
-            if from_browser and environ["PATH_INFO"].startswith(browsers.API):
-                headers = [*headers, *browsers.PRIVATE_HEADERS]
+            if from_browser and environ["PATH_INFO"].startswith(origins.API):
+                headers = [*headers, *origins.PRIVATE_HEADERS]
             return start_response(status, headers, *rest)
 
         try:
@@ -301,13 +288,13 @@ class PathGuard:
 
     def _guard(self, environ: dict[str, Any], method: str, from_browser: bool) -> Answer | None:
         if from_browser and not self._permissions.enabled:
-            browsers.check_host(environ, self._live.now)
+            origins.check_host(environ, self._live.now)
         if page := files.serve(environ, paths.raw_uri(environ)):
             return page
         target = paths.parse(paths.raw_uri(environ))
         path = target.path
         if from_browser:
-            browsers.check_site(environ, path, self._live.now.api_origins)
+            origins.check_site(environ, path, self._live.now.api_origins)
         if path == b"*":
             return (200, [], b"") if method == "OPTIONS" else (400, [], b"")
         if not paths.is_clean(path):
@@ -321,4 +308,4 @@ class PathGuard:
             environ[paths.KEY] = behind
         environ["PATH_INFO"] = path.decode("latin-1")
         environ["SCRIPT_NAME"] = ""
-        return browsers.check_content_type(environ)
+        return origins.check_content_type(environ)

@@ -16,10 +16,10 @@ from typing import Any, NamedTuple
 import msgspec
 
 from kvorum.errors import REJECTED, UNKNOWN
-from service.api.errors import OUTCOME, READ_METHODS, RequestRefused
-from service.api.go import parse_uint64
-from service.api.http import Answer, Headers
-from service.api.responses import json
+from service.api.go.numbers import parse_uint64
+from service.api.http.errors import OUTCOME, READ_METHODS, RequestRefused
+from service.api.http.responses import json
+from service.api.http.types import Answer, Headers
 from service.domain.commands import (
     KeyCommand,
     KvConditional,
@@ -34,7 +34,7 @@ from service.domain.quoting import quote
 from service.domain.results import OnceResult, Verdict, acl_moved, decode_once
 from service.ipc.client import AgentClient
 from service.ipc.membership import TYPE_PREFIX
-from service.reloading import Live
+from service.settings.reloadable import ReloadableSettings
 
 IDEMPOTENCY_KEY, SINCE = "HTTP_IDEMPOTENCY_KEY", "HTTP_X_KVORUM_SINCE"
 KEY_CHARACTERS_MAX = 255
@@ -92,7 +92,7 @@ class PermissionOutdated(Exception):
 class Writes:
     """Replicates the writes of a worker."""
 
-    def __init__(self, backend: AgentClient, live: Live) -> None:
+    def __init__(self, backend: AgentClient, live: ReloadableSettings) -> None:
         self._backend = backend
         self._live = live
 

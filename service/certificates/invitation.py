@@ -6,7 +6,7 @@ signed. Every node can verify the signature with the certificate of the authorit
 
 The key of an invitation exists nowhere else, and its certificate is marked. The members accept such
 a certificate only together with the secret of the node that has used the ticket
-(:mod:`service.agent.node_keys`).
+(:mod:`service.agent.membership.node_keys`).
 """
 
 import binascii

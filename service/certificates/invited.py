@@ -2,7 +2,7 @@
 
 An invitation contains a private key, so operators should not keep it. Later starts of the node use
 the stored files instead. The directory also contains the secret that the node has created itself
-(:mod:`service.agent.node_keys`).
+(:mod:`service.agent.membership.node_keys`).
 """
 
 import os
@@ -15,7 +15,9 @@ SETTINGS_FILE = "invitation.json"
 SECRET_FILE = "node.secret"  # noqa: S105 - the name of a file
 """The node looks for this file in the directory of its key."""
 VIEW_FILE = "members.json"
-"""The file in the data directory in which a member keeps its view (:mod:`service.agent.trust`)."""
+"""The file in the data directory in which a member keeps its view
+(:mod:`service.agent.membership.trust`).
+"""
 
 
 def directory_for(data_dir: Path) -> Path:

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Generic, TypeVar
 
 from service.certificates.checks import CertificateUnusable, Files, Period, check, problem_of
-from service.file_versions import versions
+from service.process.file_versions import versions
 
 _Loaded = TypeVar("_Loaded")
 

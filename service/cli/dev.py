@@ -14,7 +14,7 @@ from kvorum import Client, ClientError
 from kvorum.cli.commands import Command
 from kvorum.cli.console import leave, output_option, say
 from service.settings import Settings
-from service.supervisor.loopback import LoopbackCluster, api_url, plan_cluster, restart_command
+from service.supervisor.dev_cluster import LoopbackCluster, api_url, plan_cluster, restart_command
 
 _READY_ANSWER_SECONDS = 2.0
 

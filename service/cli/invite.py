@@ -7,10 +7,10 @@ import click
 from kvorum import Client
 from kvorum.cli.commands import Command
 from kvorum.cli.console import node_options, output_option, print_result, say
-from service.addresses import NAME, NAME_RULE
 from service.certificates.authority import Authority
 from service.certificates.invitation import invite as create
 from service.cli.tls import directory_option, host_option
+from service.settings.addresses import NAME, NAME_RULE
 
 
 @click.command(cls=Command, examples=["n4", "n4 --dir /etc/kvorum-tls --join 10.0.0.1:8300"])

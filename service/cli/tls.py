@@ -13,7 +13,6 @@ from cryptography.x509.oid import ExtensionOID
 
 from kvorum.cli.commands import Group
 from kvorum.cli.console import FAILED, leave, output_option, print_result, say
-from service.addresses import NAME, NAME_RULE
 from service.certificates import folder
 from service.certificates.authority import (
     CERTIFICATE,
@@ -27,6 +26,7 @@ from service.certificates.authority import (
     period_of,
     write,
 )
+from service.settings.addresses import NAME, NAME_RULE
 
 _Command = TypeVar("_Command", bound=Callable[..., Any])
 

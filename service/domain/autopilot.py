@@ -9,10 +9,10 @@ from typing import NamedTuple
 
 import msgspec
 
-from service.summary import Discreet
+from service.redaction import Redacted
 
 
-class AutopilotConfiguration(Discreet, msgspec.Struct, array_like=True, frozen=True):
+class AutopilotConfiguration(Redacted, msgspec.Struct, array_like=True, frozen=True):
     """The autopilot's configuration, with Consul's fields. Durations are in nanoseconds."""
 
     cleanup_dead_servers: bool = False

@@ -22,7 +22,7 @@ from service.domain.entries import Row, Session
 from service.domain.levels import FEATURE_LEVEL, FIRST, may_need_more, needed
 from service.domain.servers import ServerRecord
 from service.errors import CommandInvalid, CommandUnknown
-from service.summary import Discreet
+from service.redaction import Redacted
 
 STAMP_BYTES = 8
 COPIED_BYTES_MAX = 2_048
@@ -31,7 +31,7 @@ memoryview is faster than a copy.
 """
 
 
-class Origin(Discreet, msgspec.Struct, array_like=True, frozen=True):
+class Origin(Redacted, msgspec.Struct, array_like=True, frozen=True):
     """The origin of a change: the accessor id of the client's token, the request id, and the reason
     that the client gave. The origin is a part of the command, so the Raft log of every node
     contains it.
@@ -45,7 +45,7 @@ class Origin(Discreet, msgspec.Struct, array_like=True, frozen=True):
 NOBODY = Origin()
 
 
-class KvPut(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=1):
+class KvPut(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=1):
     """Set a key.
 
     :param cas: the condition. None: set the key in any case. 0: set the key only if it does not
@@ -60,7 +60,7 @@ class KvPut(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=1):
     origin: Origin = NOBODY
 
 
-class KvDelete(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=2):
+class KvDelete(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=2):
     """Delete a key.
 
     :param cas: the condition. None: delete the key in any case. A number: delete the key only if it
@@ -73,7 +73,7 @@ class KvDelete(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=2):
     origin: Origin = NOBODY
 
 
-class KvDeleteTree(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=3):
+class KvDeleteTree(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=3):
     """Delete every key that begins with ``prefix``. The prefix is compared byte by byte, and need
     not end with a slash.
     """
@@ -82,7 +82,7 @@ class KvDeleteTree(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=3
     origin: Origin = NOBODY
 
 
-class ReapTombstones(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=4):
+class ReapTombstones(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=4):
     """Remove the tombstones (records of deleted keys) up to and including index ``up_to``. Only the
     leader proposes this command, from time to time.
     """
@@ -90,14 +90,14 @@ class ReapTombstones(Discreet, msgspec.Struct, array_like=True, frozen=True, tag
     up_to: int
 
 
-class CheckState(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=5):
+class CheckState(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=5):
     """Let every node compute a digest of its state directly after this entry. The command does not
     change the state. This class must never get a field, because :func:`is_check` compares the
     encoded bytes.
     """
 
 
-class TxnOperation(Discreet, msgspec.Struct, array_like=True, frozen=True):
+class TxnOperation(Redacted, msgspec.Struct, array_like=True, frozen=True):
     """An operation of a transaction. :mod:`service.domain.txn` defines the verbs and the fields
     that each verb uses.
 
@@ -112,7 +112,7 @@ class TxnOperation(Discreet, msgspec.Struct, array_like=True, frozen=True):
     session: str = ""
 
 
-class Txn(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=6):
+class Txn(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=6):
     """Apply several operations, in order and in one log entry. If one operation fails, none is
     applied.
     """
@@ -122,7 +122,7 @@ class Txn(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=6):
 
 
 class BoundedTxn(Txn, frozen=True, tag=13):
-    """A transaction whose reads have the limit of :mod:`service.store.txn_reads`.
+    """A transaction whose reads have the limit of :mod:`service.store.rows.txn_reads`.
 
     :param readable: maps a prefix of ``get-tree`` to the ranges of keys that the client may read.
         The client may read all keys of any other prefix.
@@ -135,8 +135,8 @@ EventId = Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0
 """The code that reads events relies on this format. A command with another format is invalid."""
 
 
-class FireEvent(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=20):
-    """Fire a user event; see :mod:`service.domain.events`.
+class FireEvent(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=20):
+    """Fire a user event; see :mod:`service.features.events.model`.
 
     :param id: a UUID in lower case, created by the worker that received the request.
     :param node_filter: a regular expression for the names of nodes; empty for all nodes.
@@ -152,7 +152,7 @@ class FireEvent(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=20):
     origin: Origin = NOBODY
 
 
-class RecordServers(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=21):
+class RecordServers(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=21):
     """Record all members of the cluster, and whether each member is alive. Only the leader proposes
     this command, when a member has changed.
     """
@@ -160,7 +160,7 @@ class RecordServers(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=
     servers: list[ServerRecord]
 
 
-class SetAutopilot(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=22):
+class SetAutopilot(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=22):
     """Replace the autopilot's configuration.
 
     :param cas: the condition. None: replace the configuration in any case. 0: set the configuration
@@ -173,7 +173,7 @@ class SetAutopilot(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=2
     origin: Origin = NOBODY
 
 
-class KvLock(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=7):
+class KvLock(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=7):
     """Set a key, and lock or unlock this key.
 
     :param operation: an operation with the verb ``lock`` or ``unlock``.
@@ -183,27 +183,27 @@ class KvLock(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=7):
     origin: Origin = NOBODY
 
 
-class SessionCreate(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=8):
+class SessionCreate(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=8):
     """Create a session with the given id."""
 
     session: Session
     origin: Origin = NOBODY
 
 
-class SessionDestroy(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=9):
+class SessionDestroy(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=9):
     """End a session, if it exists. The keys that the session holds are unlocked or deleted."""
 
     id: str
     origin: Origin = NOBODY
 
 
-class SessionRenew(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=10):
+class SessionRenew(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=10):
     """Renew a session."""
 
     id: str
 
 
-class SessionExpire(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=11):
+class SessionExpire(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=11):
     """End an expired session. Only the leader proposes this command.
 
     :param renewed_index: the index at which the session was created or last renewed before the
@@ -215,7 +215,7 @@ class SessionExpire(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=
     renewed_index: int
 
 
-class EndLockDelay(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=12):
+class EndLockDelay(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=12):
     """End a key's lock delay. Only the leader proposes this command.
 
     :param since_index: the index at which the delay began. If another lock delay of the key has
@@ -226,7 +226,7 @@ class EndLockDelay(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=1
     since_index: int
 
 
-class AclChange(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=30):
+class AclChange(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=30):
     """Change the ACL. A worker validates the change before it proposes this command. If the ACL has
     changed since the validation, the command has no effect. So the nodes that apply the command
     need not validate the change again.
@@ -247,13 +247,13 @@ class AclChange(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=30):
     origin: Origin = NOBODY
 
 
-class ReapTokens(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=31):
+class ReapTokens(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=31):
     """Remove all tokens that had expired when the leader appended this entry. Only the leader
     proposes this command.
     """
 
 
-class SwitchAcl(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=32):
+class SwitchAcl(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=32):
     """Turn access control on or off for the whole cluster.
 
     :param denies: whether requests without a matching rule are refused; None to keep the present
@@ -267,7 +267,7 @@ class SwitchAcl(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=32):
     initial: bool = False
 
 
-class KeepNote(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=33):
+class KeepNote(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=33):
     """Store a value that only the nodes use. If a note with this name exists, nothing changes. So a
     name can also mark something that may happen only once.
     """
@@ -276,7 +276,7 @@ class KeepNote(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=33):
     value: bytes
 
 
-class KvConditional(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=40):
+class KvConditional(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=40):
     """Apply a command on a key if the key meets a condition. If the command also has a ``cas``
     condition, the key must meet both conditions.
     """
@@ -290,7 +290,7 @@ class KvConditional(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=
         return self.command.operation.key if isinstance(self.command, KvLock) else self.command.key
 
 
-class RestoreBegin(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=60):
+class RestoreBegin(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=60):
     """Begin a restore. If another restore is in progress, that restore fails, and its stored parts
     are removed.
 
@@ -300,7 +300,7 @@ class RestoreBegin(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=6
     id: str
 
 
-class RestorePart(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=61):
+class RestorePart(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=61):
     """Store a part of an archive. Clients see the content of this part only after
     :class:`RestoreCommit`.
 
@@ -308,7 +308,7 @@ class RestorePart(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=61
         stored is ignored.
     :param rows: the keys in this part.
     :param records: the other records in this part. Each record has a name from
-        :mod:`service.store.restored` and a body in msgpack.
+        :mod:`service.features.backup.record_kinds` and a body in msgpack.
     """
 
     id: str
@@ -317,7 +317,7 @@ class RestorePart(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=61
     records: list[tuple[str, bytes]] = []
 
 
-class RestoreCommit(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=62):
+class RestoreCommit(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=62):
     """Replace the whole state with the stored parts, in one step.
 
     :param parts: the number of parts in the archive. If any part is missing, the command fails.
@@ -337,13 +337,13 @@ class RestoreCommit(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=
     members: list[str] = []
 
 
-class RestoreAbandon(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=63):
+class RestoreAbandon(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=63):
     """Abandon a restore, and remove its stored parts."""
 
     id: str
 
 
-class RaiseLevel(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=50):
+class RaiseLevel(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=50):
     """Raise the feature level of the cluster. Only the leader proposes this command, as soon as
     every member supports the new level.
 
@@ -365,7 +365,7 @@ KeyCommand = KvPut | KvDelete | KvDeleteTree | KvLock | Txn | BoundedTxn | KvCon
 SessionCommand = SessionCreate | SessionDestroy | SessionRenew | SessionExpire | EndLockDelay
 
 
-class Once(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=41):
+class Once(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=41):
     """Apply a command that a client has sent with an idempotency key. If a command with the same
     idempotency key was already applied, return the earlier result instead.
 
@@ -394,7 +394,7 @@ class Once(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=41):
     bytes_max: int
 
 
-class Permitted(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=42):
+class Permitted(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=42):
     """Apply a command, unless the ACL has changed since a worker checked the client's permission.
     So the worker can use its local state for this check, even if this state is not up to date.
 

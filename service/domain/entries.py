@@ -2,7 +2,7 @@
 
 from typing import NamedTuple
 
-from service.summary import summary
+from service.redaction import summary
 
 
 class Row(NamedTuple):

@@ -10,10 +10,10 @@ from collections.abc import Iterable
 import msgspec
 
 from service.domain.commands import STAMP_BYTES, KvPut, Permitted, Txn
-from service.summary import Discreet
+from service.redaction import Redacted
 
 
-class _PermittedPut(Discreet, msgspec.Struct, array_like=True, tag=Permitted.__struct_config__.tag):
+class _PermittedPut(Redacted, msgspec.Struct, array_like=True, tag=Permitted.__struct_config__.tag):
     seen_index: int
     command: KvPut | Txn
 

@@ -5,10 +5,10 @@ from enum import IntEnum
 import msgspec
 
 from service.domain.entries import Row, Session
-from service.summary import Discreet
+from service.redaction import Redacted
 
 
-class WriteResult(Discreet, msgspec.Struct, array_like=True, frozen=True):
+class WriteResult(Redacted, msgspec.Struct, array_like=True, frozen=True):
     """The result of a write.
 
     :param ok: False if a condition did not hold, or if the request is impossible (see ``error``).
@@ -29,7 +29,7 @@ class WriteResult(Discreet, msgspec.Struct, array_like=True, frozen=True):
     unmet: bool = False
 
 
-class SessionResult(Discreet, msgspec.Struct, array_like=True, frozen=True):
+class SessionResult(Redacted, msgspec.Struct, array_like=True, frozen=True):
     """The result of a command on a session.
 
     :param session: the session after the command; None if the session does not exist.
@@ -39,7 +39,7 @@ class SessionResult(Discreet, msgspec.Struct, array_like=True, frozen=True):
     session: Session | None = None
 
 
-class AclResult(Discreet, msgspec.Struct, array_like=True, frozen=True):
+class AclResult(Redacted, msgspec.Struct, array_like=True, frozen=True):
     """The result of an ACL change.
 
     :param ok: False if the command had no effect, because the ACL had changed since the worker read
@@ -52,7 +52,7 @@ class AclResult(Discreet, msgspec.Struct, array_like=True, frozen=True):
     stamp_ms: int
 
 
-class TxnResult(Discreet, msgspec.Struct, array_like=True, frozen=True):
+class TxnResult(Redacted, msgspec.Struct, array_like=True, frozen=True):
     """The result of a transaction.
 
     :param failures: for each failed operation, its position in the transaction (from 0) and the
@@ -82,7 +82,7 @@ class Verdict(IntEnum):
     FORGOTTEN = 3
 
 
-class OnceResult(Discreet, msgspec.Struct, array_like=True, frozen=True):
+class OnceResult(Redacted, msgspec.Struct, array_like=True, frozen=True):
     """The result of a command with an idempotency key.
 
     :param result: the encoded result of the command if it was applied now or earlier; otherwise
@@ -99,7 +99,7 @@ class OnceResult(Discreet, msgspec.Struct, array_like=True, frozen=True):
     first_index: int = 0
 
 
-class AclMoved(Discreet, msgspec.Struct, array_like=True, frozen=True):
+class AclMoved(Redacted, msgspec.Struct, array_like=True, frozen=True):
     """The result of a :class:`service.domain.commands.Permitted` if the ACL has changed since the
     permission was checked. The command was not applied. This class must never get a field, because
     :func:`acl_moved` compares the encoded bytes.

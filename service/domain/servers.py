@@ -6,7 +6,7 @@ from typing import Annotated, NamedTuple
 
 import msgspec
 
-from service.summary import Discreet
+from service.redaction import Redacted
 
 
 class Server(NamedTuple):
@@ -35,7 +35,7 @@ ServerAddress = Annotated[str, msgspec.Meta(pattern=r":[0-9]{1,5}\Z")]
 """The code that reads servers relies on this format. A command with another format is invalid."""
 
 
-class ServerRecord(Discreet, msgspec.Struct, array_like=True, frozen=True):
+class ServerRecord(Redacted, msgspec.Struct, array_like=True, frozen=True):
     """A member of the cluster as the leader sees it; see :class:`Server`."""
 
     id: str

@@ -145,7 +145,7 @@ def evaluate(
         try:
             if VERBS.get(operation.verb, level) > level:
                 raise _unknown(operation)
-            rows += workspace.carry_out(operation)
+            rows += workspace.execute(operation)
         except OperationFailed as failure:
             failures.append((number, str(failure)))
     if failures:
@@ -188,7 +188,7 @@ class Workspace:
         self._order: list[bytes] = []
         self._deleted = Prefixes()
 
-    def carry_out(self, operation: TxnOperation) -> list[Row]:
+    def execute(self, operation: TxnOperation) -> list[Row]:
         """Evaluate an operation.
 
         :returns: the keys that the operation returns.

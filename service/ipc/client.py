@@ -36,7 +36,7 @@ from service.errors import (
 from service.ipc import protocol
 from service.ipc.connecting import connect, receive, send, take_frame
 from service.ipc.listeners import tell
-from service.ipc.page import LeaseView
+from service.ipc.shared_memory import LeaseView
 from service.ipc.waiting import BROKEN, LATE, Barriers, Done, Proposal, Proposals, Question, Waiter
 
 log = logging.getLogger(__name__)
@@ -187,13 +187,14 @@ class AgentClient:
         leader's lease. Without the lease, call :meth:`barrier` instead.
 
         :param place: for a read of a single key: the place of this key in the shared memory
-            (:func:`service.ipc.page.place_of`).
+            (:func:`service.ipc.shared_memory.place_of`).
         """
         return None if self._lease is None else self._lease.index(place)
 
     def answered_index(self, place: int | None = None) -> int:
         """This node can acknowledge a write before applying it. Return the index of the last write
-        that the node may have acknowledged; see :meth:`service.ipc.page.LeaseView.answered`.
+        that the node may have acknowledged; see
+        :meth:`service.ipc.shared_memory.LeaseView.answered`.
         """
         return 0 if self._lease is None else self._lease.answered(place)
 
@@ -230,7 +231,7 @@ class AgentClient:
 
     def check(self, index: int, timeout: float = REQUEST_SECONDS_MAX) -> dict[str, Any]:
         """Return the digest of each member's state at a log index. If a member has no digest, the
-        result contains the reason (see :mod:`service.agent.checks`).
+        result contains the reason (see :mod:`service.agent.integrity.state_comparison`).
         """
         answer: protocol.Status = self.ask(lambda number: protocol.AskCheck(number, index), timeout)
         return answer.fields
@@ -259,7 +260,7 @@ class AgentClient:
         """
         self._watching = on
         answer: protocol.BarrierPassed = self.ask(
-            lambda number: protocol.Watch(number, on), timeout
+            lambda number: protocol.Subscribe(number, on), timeout
         )
         return answer.index
 
@@ -336,7 +337,7 @@ class AgentClient:
     def _resume_watch(self) -> None:
         # The response wakes all blocking queries, because changes may have been missed.
         self._resuming = next(self._numbers)
-        self.send(protocol.Watch(self._resuming, on=True))
+        self.send(protocol.Subscribe(self._resuming, on=True))
 
     def _write(self, sock: Any) -> None:
         try:

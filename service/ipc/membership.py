@@ -2,7 +2,7 @@
 requests. Web workers, other nodes and the HTTP API use the same format.
 
 A result consists of an HTTP status and a JSON object. The object contains the members (see
-:func:`service.agent.members.document`), their health, or a problem (RFC 9457). The field
+:func:`service.agent.membership.members.document`), their health, or a problem (RFC 9457). The field
 ``outcome`` of a problem is ``rejected`` if the change was certainly not made, and otherwise
 ``unknown``.
 """
@@ -13,8 +13,8 @@ import msgspec
 
 from kvorum.addresses import parse_address
 from kvorum.errors import REJECTED
-from service.addresses import NAME, NAME_RULE, PEER_PORT
-from service.summary import Discreet
+from service.redaction import Redacted
+from service.settings.addresses import NAME, NAME_RULE, PEER_PORT
 
 Reply = tuple[int, dict[str, Any]]
 
@@ -63,7 +63,7 @@ _KINDS = {
 
 
 class Add(
-    Discreet,
+    Redacted,
     msgspec.Struct,
     frozen=True,
     tag="add",
@@ -127,7 +127,7 @@ class Members(msgspec.Struct, frozen=True, tag="members"):
 
 class Health(msgspec.Struct, frozen=True, tag="health"):
     """Report the health of the servers, as the leader sees it; see
-    :meth:`service.agent.caretaker.Caretaker.health`.
+    :meth:`service.features.catalog.tasks.Autopilot.health`.
     """
 
 

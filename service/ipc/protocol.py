@@ -24,21 +24,21 @@ from service.errors import (
     RequestRejected,
 )
 from service.ipc.survey import Traffic
-from service.summary import Discreet
+from service.redaction import Redacted
 
 VERSION = 6
 FRAME_BYTES_MAX = 64 * 1024 * 1024
 HEADER_BYTES = 4
 
 
-class Hello(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=1):
+class Hello(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=1):
     """Both directions: the first message of a connection."""
 
     version: int
     pid: int
 
 
-class Propose(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=2):
+class Propose(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=2):
     """Worker to agent: asks the agent to replicate commands. ``ids`` contains one number for each
     command, in the order of the commands. The response refers to the commands by these numbers.
     """
@@ -47,7 +47,7 @@ class Propose(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=2):
     commands: list[bytes]
 
 
-class Barrier(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=3):
+class Barrier(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=3):
     """Worker to agent: asks for a response as soon as the local state includes all writes that any
     node acknowledged before this message was sent.
 
@@ -59,13 +59,13 @@ class Barrier(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=3):
     lease: bool = False
 
 
-class AskStatus(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=4):
+class AskStatus(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=4):
     """Worker to agent: asks for a report on the node and its peers."""
 
     id: int
 
 
-class Watch(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=5):
+class Subscribe(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=5):
     """Worker to agent: subscribes to changes if ``on`` is True, and otherwise ends the
     subscription. A subscribed worker gets a :class:`Changed` for every applied batch of log
     entries.
@@ -75,10 +75,10 @@ class Watch(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=5):
     on: bool
 
 
-class Interest(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=32):
+class Interest(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=32):
     """Worker to agent: blocking queries now wait for the keys from ``first`` up to before ``end``
     (``on`` is True), or no longer wait for them. If ``end`` is None, the range has no upper limit.
-    There is no response. See :mod:`service.agent.gathering`.
+    There is no response. See :mod:`service.agent.apply_batching`.
     """
 
     first: bytes
@@ -86,7 +86,7 @@ class Interest(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=32):
     on: bool
 
 
-class AskMembers(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=6):
+class AskMembers(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=6):
     """Worker to agent: asks the agent to list or change the members of the cluster; see
     :mod:`service.ipc.membership`.
     """
@@ -95,7 +95,7 @@ class AskMembers(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=6):
     operation: bytes
 
 
-class AskCheck(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=7):
+class AskCheck(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=7):
     """Worker to agent: asks for the digest of each member's state at a log index. The response is a
     :class:`Status`.
     """
@@ -104,19 +104,19 @@ class AskCheck(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=7):
     index: int
 
 
-class Suspect(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=8):
+class Suspect(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=8):
     """Worker to agent: asks the agent to verify the whole state, because the worker could not read
     the state. There is no response.
     """
 
 
-class AskReload(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=20):
+class AskReload(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=20):
     """Worker to agent: asks the node to reload its settings. The response is :class:`Reloaded`."""
 
     id: int
 
 
-class Monitor(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=9):
+class Monitor(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=9):
     """Worker to agent: subscribes to the agent's future log lines. The agent sends each line as a
     :class:`Logged`, and does not confirm the subscription.
 
@@ -127,7 +127,7 @@ class Monitor(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=9):
     level: int
 
 
-class AskNews(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=30):
+class AskNews(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=30):
     """Worker to agent: asks for the Raft events and the state of all members. The response is a
     :class:`Status` with the fields of :class:`service.ipc.survey.News`.
 
@@ -140,14 +140,14 @@ class AskNews(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=30):
     steps: int
 
 
-class Served(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=31):
+class Served(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=31):
     """Worker to agent: the requests that the worker has served in a step. There is no response."""
 
     step: int
     traffic: Traffic
 
 
-class Results(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=10):
+class Results(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=10):
     """Agent to worker: the results of commands, encoded by :mod:`service.domain.results`. ``ids``
     contains the numbers of these commands, in the order of the results.
     """
@@ -156,7 +156,7 @@ class Results(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=10):
     results: list[bytes]
 
 
-class Failed(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=11):
+class Failed(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=11):
     """Agent to worker: one or more requests have failed, all for the same reason.
 
     :param kind: ``no-leader``, ``rejected``, ``failed`` or ``unknown``.
@@ -167,9 +167,10 @@ class Failed(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=11):
     reason: str
 
 
-class BarrierPassed(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=12):
-    """Agent to worker: the response to :class:`Barrier` and to :class:`Watch`. The local state now
-    includes all entries up to ``index``. ``generation`` is the number of the current state file.
+class BarrierPassed(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=12):
+    """Agent to worker: the response to :class:`Barrier` and to :class:`Subscribe`. The local state
+    now includes all entries up to ``index``. ``generation`` is the number of the current state
+    file.
     """
 
     id: int
@@ -177,16 +178,16 @@ class BarrierPassed(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=
     generation: int
 
 
-class Status(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=13):
+class Status(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=13):
     """Agent to worker: the response to :class:`AskStatus` or :class:`AskCheck`. See
-    :mod:`service.agent.report` and :mod:`service.agent.checks` for the fields.
+    :mod:`service.agent.report` and :mod:`service.agent.integrity.state_comparison` for the fields.
     """
 
     id: int
     fields: dict[str, Any]
 
 
-class Changed(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=14):
+class Changed(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=14):
     """Agent to worker: all entries up to ``index`` were applied and are visible to readers. The
     agent sends this message after the database transaction was committed. The messages are sent in
     ascending order of ``index``.
@@ -208,7 +209,7 @@ class Changed(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=14):
     sessions: tuple[str, ...] = ()
 
 
-class NodeState(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=15):
+class NodeState(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=15):
     """Agent to worker: the state of the node. The agent sends this message at the beginning of a
     connection, after every change, and every 100 ms.
 
@@ -244,7 +245,7 @@ class NodeState(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=15):
     has_diverged: bool = False
 
 
-class Members(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=16):
+class Members(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=16):
     """Agent to worker: the response to :class:`AskMembers`. ``body`` is a JSON object."""
 
     id: int
@@ -252,7 +253,7 @@ class Members(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=16):
     body: bytes
 
 
-class Logged(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=17):
+class Logged(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=17):
     """Agent to worker: one line of the node's log. Worker to agent: a line about a request.
 
     :param level: the level of the line, as in :mod:`logging`.
@@ -265,26 +266,26 @@ class Logged(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=17):
     message: str
 
 
-class Configured(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=18):
+class Configured(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=18):
     """Agent to worker: the current settings. The agent sends them when a worker connects, and after
     every change.
 
     :param values: the names and values of all settings that can be changed without a restart; see
-        :func:`service.reloading.reloadable_values`.
+        :func:`service.settings.reloadable.reloadable_values`.
     """
 
     values: dict[str, bool | int | float | str]
 
 
-class Lease(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=20):
+class Lease(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=20):
     """Agent to worker: the path of the shared memory that contains the leader's lease; see
-    :mod:`service.ipc.page`.
+    :mod:`service.ipc.shared_memory`.
     """
 
     path: str
 
 
-class Reloaded(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=19):
+class Reloaded(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=19):
     """Agent to worker: the response to :class:`AskReload`. If settings have changed, the agent
     first sends :class:`Configured` to every worker.
 
@@ -314,7 +315,7 @@ FromWorker = (
     | Propose
     | Barrier
     | AskStatus
-    | Watch
+    | Subscribe
     | Interest
     | AskMembers
     | AskCheck

@@ -81,7 +81,8 @@ class NodeReport(msgspec.Struct, frozen=True):
     :param level_held_by: the members that prevent a higher feature level, because they do not
         support it or do not respond. Empty if this node is not the leader.
     :param waits_for: the reason why the node is not ready; empty if it is ready.
-    :param numbers: further values for ``/metrics``; :mod:`service.api.metric_names` explains them.
+    :param numbers: further values for ``/metrics``; :mod:`service.api.monitoring.metric_names`
+        explains them.
     :param durations: histograms for ``/metrics``.
     :param warnings: one sentence for each other member that has a problem.
     :param unreachable: the names of the members that don't respond to this node.

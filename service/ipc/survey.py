@@ -1,5 +1,5 @@
 """The data behind the overview of the cluster and its live events. Agents send these data to each
-other and to their web workers; see :mod:`service.agent.survey`.
+other and to their web workers; see :mod:`service.features.ui.survey`.
 
 A field that ends with ``at_ms`` or ``since_ms`` is a time in milliseconds since 1970.
 """

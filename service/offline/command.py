@@ -19,12 +19,12 @@ from raft.errors import RaftError
 from raft.storage.directory import DirectoryLock
 from raft.storage.inspection import hold_for_reading, read_entries
 from raft.storage.sqlite import FILE_NAME
-from service.addresses import PEER_PORT
-from service.agent.aside import Kind, files_of, set_aside
+from service.agent.integrity.quarantine import Kind, files_of, set_aside
 from service.offline import peers, recovery, report, survivors
 from service.offline.directory import DataUnusable, Inspection, inspect
 from service.offline.explanation import explained
-from service.private import narrow
+from service.process.file_modes import narrow
+from service.settings.addresses import PEER_PORT
 
 _DIRECTORY = click.Path(path_type=Path)
 _RANGE = re.compile(r"([0-9]{1,18}):([0-9]{1,18})?")
@@ -168,7 +168,7 @@ def recover_command(
                 return
             _confirm(yes)
             with progress("recovering"):
-                recovery.carry_out(plan)
+                recovery.execute(plan)
     except RaftError as error:
         raise DataUnusable(str(error)) from error
     print_result(

@@ -13,7 +13,7 @@ from raft.core.model import Boundary
 from raft.errors import RaftError
 from raft.storage.inspection import Damage, LogReport, inspect_log, still
 from raft.storage.snapshots import SnapshotReport, inspect_snapshots
-from service.agent.identity import (
+from service.agent.membership.identity import (
     CLUSTER_RECORD,
     DIVERGED_RECORD,
     IDENTITY_RECORD,
@@ -23,8 +23,8 @@ from service.agent.identity import (
     Identity,
 )
 from service.errors import StateUnreadable
-from service.store import files
-from service.store.inspection import StateReport, inspect_state
+from service.store.disk import files
+from service.store.disk.inspection import StateReport, inspect_state
 
 
 class DataUnusable(KvorumError):

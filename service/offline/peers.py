@@ -14,7 +14,7 @@ from raft.core.model import Configuration, NodeId
 from raft.core.quorum import is_quorum
 from raft.transport.http_client import call
 from raft.transport.security import Security, load_contexts
-from service.agent.formation import PATH, Hello
+from service.agent.membership.bootstrap import PATH, Hello
 from service.certificates.folder import SETTINGS
 from service.offline.directory import DataUnusable
 

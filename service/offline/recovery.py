@@ -23,8 +23,8 @@ from raft.storage.directory import sync_directory
 from raft.storage.inspection import StoredEntry
 from raft.storage.snapshots import FileSnapshots
 from raft.storage.sqlite import SqliteLog
-from service.agent.aside import files_of
-from service.agent.identity import (
+from service.agent.integrity.quarantine import files_of
+from service.agent.membership.identity import (
     ADDRESSES_RECORD,
     CLUSTER_RECORD,
     DIVERGED_RECORD,
@@ -139,7 +139,7 @@ def plan(
     )
 
 
-def carry_out(plan: Plan) -> None:
+def execute(plan: Plan) -> None:
     """Copy all files of the node, and then carry out the recovery. The caller must hold the lock of
     the directory.
 

@@ -11,8 +11,8 @@ from raft.storage.inspection import StoredEntry
 from service.domain.commands import decode
 from service.errors import CommandInvalid, CommandUnknown
 from service.offline.directory import Inspection
+from service.redaction import fields
 from service.store.schema import level_of
-from service.summary import fields
 
 UNREAD = "can't be read"
 

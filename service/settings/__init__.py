@@ -1,8 +1,8 @@
 """The settings of a node. :func:`load` reads the settings, :class:`Settings` contains their values,
 and :data:`SETTINGS` describes each setting.
 
-An empty environment variable counts as not set. :mod:`service.reloading` changes settings while the
-node runs.
+An empty environment variable counts as not set. :mod:`service.settings.reloadable` changes settings
+while the node runs.
 """
 
 from service.settings.loading import Effective, load, load_with_origins, to_environ

@@ -9,8 +9,8 @@ from pathlib import Path
 from tempfile import gettempdir
 
 from kvorum.addresses import WILDCARDS, Address, parse_address
-from service.addresses import parse_members
 from service.certificates.checks import Files
+from service.settings.addresses import parse_members
 from service.settings.node_name import host_name
 from service.settings.table import SETTINGS, Settings
 

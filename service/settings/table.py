@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from kvorum.addresses import parse_address
-from service.addresses import Member, parse_members, parse_targets
+from service.settings.addresses import Member, parse_members, parse_targets
 from service.settings.values import Setting
 
 KIB = 1024

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from kvorum.addresses import parse_address
-from service.addresses import NAME, NAME_RULE, parse_targets
+from service.settings.addresses import NAME, NAME_RULE, parse_targets
 from service.settings.sources import PREFIX
 
 Value = str | int | float | Path

@@ -35,7 +35,7 @@ def read(
     return found, None
 
 
-def carry_out(
+def execute(
     transaction: Transaction,
     entries: Sequence[tuple[int, int, bytes | None]],
     commands: Sequence[tuple[int, Command | CommandInvalid] | None],

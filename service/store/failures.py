@@ -27,5 +27,5 @@ node itself.
 
 MemoryError, RecursionError and the other errors of SQLite depend on the machine. Invalid UTF-8 in
 the state file causes a ValueError, too, but is handled earlier, as damage
-(:func:`service.store.engine.is_damage`).
+(:func:`service.store.disk.engine.is_damage`).
 """

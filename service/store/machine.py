@@ -21,23 +21,15 @@ from service.errors import (
     StateUnreadable,
     UpgradeNeeded,
 )
-from service.store import (
-    batches,
-    capture,
-    engine,
-    failures,
-    files,
-    index_offset,
-    session_rows,
-    statements,
-    sums,
-    upgrade,
-)
-from service.store.capture import FileCapture
+from service.store import batches, failures, index_offset, statements
 from service.store.changes import ChangeLog, Changes, Timer
-from service.store.creation import find_or_create
-from service.store.digest import Digest, Held
-from service.store.sums import PageSums
+from service.store.disk import engine, files, page_checksums, upgrade
+from service.store.disk import snapshots as capture
+from service.store.disk.creation import find_or_create
+from service.store.disk.digest import Digest, Held
+from service.store.disk.page_checksums import PageSums
+from service.store.disk.snapshots import FileCapture
+from service.store.rows import sessions as session_rows
 from service.store.transaction import Transaction
 
 FIRST_GENERATION = 1
@@ -195,7 +187,7 @@ class KvMachine(StateMachine):
             answering=awaited,
         )
         try:
-            results = batches.carry_out(transaction, entries, commands, awaited=awaited)
+            results = batches.execute(transaction, entries, commands, awaited=awaited)
             last_index, last_term, _ = entries[-1]
             transaction.commit(last_index, last_term)
         except engine.DATABASE_ERRORS as error:
@@ -321,7 +313,7 @@ class KvMachine(StateMachine):
                 self.check_snapshot(index, term, read)
             with files.explained(f"the snapshot can't be written to {new}"):
                 files.publish(new, path)
-            sums.seal(path, index)
+            page_checksums.seal(path, index)
         finally:
             self._received = None
             files.remove(new)

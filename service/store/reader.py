@@ -25,7 +25,11 @@ from service.domain.acl.authorizer import Range
 from service.domain.entries import Row, Session
 from service.domain.keys import after_folded, fold, upper_bound
 from service.errors import StateUnreadable
-from service.store import acl_rows, engine, files, scans, session_rows, statements
+from service.store import statements
+from service.store.disk import engine, files
+from service.store.rows import acl as acl_rows
+from service.store.rows import scans
+from service.store.rows import sessions as session_rows
 from service.store.schema import to_unsigned
 
 _ROWS_A_PAGE = 512

@@ -30,7 +30,7 @@ statement sets the applied index. A crash between the two statements is harmless
 these entries again, and again they change nothing.
 
 SQLite does not store checksums of its pages. kvorum stores them in a separate file
-(:mod:`service.store.sums`).
+(:mod:`service.store.disk.page_checksums`).
 """
 
 from sqlalchemy import (
@@ -60,7 +60,8 @@ number by one. So a version of kvorum that does not support the level refuses th
 
 UNSUMMED_VERSION = 1
 """The format number of older state files, which have the same tables but no checksums. When the
-agent opens such a file, it verifies the file and adds the checksums (:mod:`service.store.upgrade`).
+agent opens such a file, it verifies the file and adds the checksums
+(:mod:`service.store.disk.upgrade`).
 """
 
 metadata = MetaData()

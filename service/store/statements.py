@@ -251,7 +251,7 @@ def digested(level: int) -> tuple[tuple[tuple[str, str], tuple[str, str]], ...]:
 
 
 DELETE = "DELETE FROM kv WHERE key = ?"
-BURY = (
+INSERT_TOMBSTONE = (
     "INSERT INTO tombstones (key, modify_index, deleted_at_ms) VALUES (?, ?, ?) ON CONFLICT (key)"
     " DO UPDATE SET modify_index = excluded.modify_index, deleted_at_ms = excluded.deleted_at_ms"
 )

@@ -23,8 +23,12 @@ import msgspec
 from service.domain.commands import TxnOperation
 from service.domain.entries import Row, Session
 from service.domain.keys import upper_bound
-from service.store import acl_rows, engine, index_offset, once_rows, session_rows, statements
+from service.store import index_offset, statements
 from service.store.changes import Timer
+from service.store.disk import engine
+from service.store.rows import acl as acl_rows
+from service.store.rows import idempotency
+from service.store.rows import sessions as session_rows
 from service.store.schema import to_signed, to_unsigned
 
 ROWS_MAX = 128
@@ -277,7 +281,7 @@ class Transaction:
         self._flush_inside()
         self._begin()
         if self._connection.execute(statements.DELETE, (key,)).rowcount:
-            self._connection.execute(statements.BURY, (key, index, stamp_ms))
+            self._connection.execute(statements.INSERT_TOMBSTONE, (key, index, stamp_ms))
             self.keys.append(key)
             self._kv_index = index
         self._known[key] = 0
@@ -391,7 +395,7 @@ class Transaction:
         connection = self.open()
         self.offset += count
         index_offset.store(connection, self.offset)
-        once_rows.shift(connection, count)
+        idempotency.shift(connection, count)
 
     def changed(self, table: str) -> None:
         """Record that a table has changed, so that blocking queries on this table return."""

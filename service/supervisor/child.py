@@ -8,7 +8,7 @@ import subprocess
 from collections.abc import Mapping, Sequence
 from typing import IO
 
-from service.lifetime import MEMORY_ADVICE, die_with_parent
+from service.process.lifetime import MEMORY_ADVICE, die_with_parent
 
 
 class Child:

@@ -16,7 +16,7 @@ An orderly stop has these steps. The supervisor sends SIGUSR2 to the agent, whic
 workers respond to all blocking queries. The supervisor sends SIGTERM to gunicorn. When gunicorn has
 ended, the supervisor sends SIGTERM to the agent, which transfers leadership to another node. All
 steps share one deadline. The supervisor kills all processes that still run at the deadline. If the
-supervisor itself is killed, the kernel kills its children (:mod:`service.lifetime`).
+supervisor itself is killed, the kernel kills its children (:mod:`service.process.lifetime`).
 
 When the supervisor receives SIGHUP, it sends SIGHUP to the agent. The agent reads the settings
 again (:mod:`service.agent.reloading`) and sends the new settings to the supervisor through a pipe.
@@ -34,13 +34,13 @@ from importlib.metadata import version
 from typing import NamedTuple
 
 from kvorum.addresses import parse_address
-from service import logs, open_files
-from service.reloading import REPORT_VARIABLE, Live, Sources
+from service.process import logs, open_files
 from service.settings import Settings, to_environ
+from service.settings.reloadable import REPORT_VARIABLE, ReloadableSettings, Sources
 from service.settings.sources import PREFIX
 from service.supervisor.child import Child, advice, describe_end, reap_strangers
 from service.supervisor.listening import accepts, require_free
-from service.supervisor.told import Told
+from service.supervisor.settings_pipe import Told
 
 CLEAN = 0
 FAILED = 1
@@ -94,7 +94,7 @@ class Supervisor:
         agent_argv: Sequence[str] = AGENT_ARGV,
         web_argv: Sequence[str] = WEB_ARGV,
     ) -> None:
-        self._live = Live(settings)
+        self._live = ReloadableSettings(settings)
         self._sources = sources
         self._told = Told()
         self._reload_asked = False

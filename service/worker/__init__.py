@@ -4,9 +4,9 @@ kvorum's own.
 :mod:`~service.worker.parser` and :mod:`~service.worker.body` parse requests, and
 :mod:`~service.worker.response` creates responses. :mod:`~service.worker.connection` serves one
 client connection, with :mod:`~service.worker.channel` and :mod:`~service.worker.short_path`.
-:mod:`~service.worker.watch` detects slow clients and disconnected clients.
+:mod:`~service.worker.timeouts` detects slow clients and disconnected clients.
 :mod:`~service.worker.buffers` limits the memory for requests and responses.
-:mod:`~service.worker.shares` refuses a client that overloads the worker.
+:mod:`~service.worker.load_shedding` refuses a client that overloads the worker.
 :mod:`~service.worker.gunicorn_worker` is the worker class for gunicorn, and
 :mod:`~service.worker.drain` stops a worker without losing requests. :mod:`~service.worker.stock` is
 an alternative worker class. It uses gunicorn's own HTTP server, and also stops without losing

@@ -1,6 +1,6 @@
 """Receives and sends the bytes of one client connection, and records the client's progress.
 
-Each connection has its own greenlet and I/O watchers, but no timers. :mod:`service.worker.watch`
+Each connection has its own greenlet and I/O watchers, but no timers. :mod:`service.worker.timeouts`
 finds slow clients by the connection's state and the time of its last progress.
 
 Sending never blocks. The channel keeps what the kernel has not accepted, and sends it when the
@@ -63,7 +63,7 @@ class Channel:
     :param sock: a gevent socket or a :class:`~service.worker.https.TlsSocket`.
     :ivar state: the current state of the connection.
     :ivar since: the time of the last progress, on the monotonic clock.
-    :ivar watched: whether :mod:`service.worker.watch` will report a disconnection of the client.
+    :ivar watched: whether :mod:`service.worker.timeouts` will report a disconnection of the client.
     :ivar greenlet: the greenlet that serves the connection.
     """
 

@@ -9,8 +9,8 @@ connection at once, the client could get a write error before reading the respon
 
 An application can have a method ``fast(method, target, variables, body, recalled)``. The server
 calls this method with the headers in WSGI's form and the whole body. ``fast`` returns a
-:class:`~service.worker.response.Complete`. If ``fast`` returns None instead, the server calls the
-application through WSGI.
+:class:`~service.worker.response.EncodedResponse`. If ``fast`` returns None instead, the server
+calls the application through WSGI.
 
 The application can also have a method ``recall(head)``, which looks for a cached response. The
 server calls this method before it parses the request. ``head`` contains the request line and the
@@ -31,13 +31,13 @@ from typing import Any
 
 import gevent
 
-from service.logs import BUDGET
+from service.process.logs import BUDGET
 from service.worker import parser
 from service.worker.body import NO_ROOM, PIECE_BYTES, Body, BodyBroken, Decoder, NoRoom, decoder
 from service.worker.buffers import COPIES, HOLD_FILE
 from service.worker.channel import ANSWERING, BODY, HEAD, HEAD_BYTES, ClientGone
 from service.worker.parser import Fields, Head, Refused
-from service.worker.response import CONTINUE, FAILED, Complete, Response, refusal
+from service.worker.response import CONTINUE, FAILED, EncodedResponse, Response, refusal
 from service.worker.shared import Service
 from service.worker.short_path import SHORT_BYTES, ShortPathChannel
 
@@ -189,7 +189,7 @@ class Connection(ShortPathChannel):
             except Exception:
                 log.exception("a request failed")
                 return self._send_last(FAILED)
-            if isinstance(recalled, Complete):
+            if isinstance(recalled, EncodedResponse):
                 if log.isEnabledFor(logging.DEBUG):
                     _tell(*raw.decode("latin-1").split(" ", 2)[:2])
                 keeps = not service.is_last()

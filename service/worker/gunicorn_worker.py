@@ -3,7 +3,7 @@ greenlet; see decision 22. With the setting ``worker_class``, gunicorn's own wor
 used instead.
 
 The setting ``worker_connections`` limits the number of open connections. Above this limit,
-:mod:`service.worker.watch` makes room. Until there is room, new connections wait in the kernel's
+:mod:`service.worker.timeouts` makes room. Until there is room, new connections wait in the kernel's
 queue.
 """
 
@@ -18,9 +18,9 @@ from service.worker.channel import State
 from service.worker.connection import Connection
 from service.worker.drain import DrainingWorker
 from service.worker.https import TlsSocket
+from service.worker.load_shedding import Shares
 from service.worker.shared import Service
-from service.worker.shares import Shares
-from service.worker.watch import Watch
+from service.worker.timeouts import ConnectionTimeouts
 
 UNSENT_BYTES_MAX = 128 * 1024
 """The most unsent bytes that the kernel keeps for a connection. By default it keeps megabytes,
@@ -34,7 +34,7 @@ class Worker(DrainingWorker):
 
     def run(self) -> None:
         """Serve clients until SIGTERM."""
-        self._watch = Watch(self.wsgi, int(self.worker_connections))
+        self._watch = ConnectionTimeouts(self.wsgi, int(self.worker_connections))
         self._watch.start()
         environ = {**base_environ(self.cfg), "wsgi.multithread": True}
         self._service = Service(

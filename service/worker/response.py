@@ -88,7 +88,7 @@ def check_headers(headers: Iterable[tuple[str, str]]) -> None:
             )  # without the value, which may be a secret
 
 
-class Complete:
+class EncodedResponse:
     """A complete response with its body. The object can be cached and sent several times.
 
     :param status: the status code with the reason phrase, such as ``200 OK``.
@@ -118,11 +118,11 @@ class Complete:
         """The approximate size of this object in memory."""
         return len(self.body) + len(self.lines) + 300
 
-    def replacing(self, old: bytes, new: bytes) -> "Complete":
+    def replacing(self, old: bytes, new: bytes) -> "EncodedResponse":
         """Return a copy in which ``new`` replaces the first ``old`` in the header lines. This is
         faster than creating a response. ``new`` is not checked, so it must not come from a client.
         """
-        copy = object.__new__(Complete)
+        copy = object.__new__(EncodedResponse)
         copy.body, copy.spool, copy.status = self.body, None, self.status
         copy.lines = self.lines.replace(old, new, 1)
         return copy
@@ -282,7 +282,7 @@ class Response:
             [("Transfer-Encoding", "chunked"), *self._headers] if self._chunked else self._headers
         )
         joined = len(piece) <= JOINED_BYTES_MAX
-        data = Complete(self._status, headers, piece if joined else b"").to_bytes(
+        data = EncodedResponse(self._status, headers, piece if joined else b"").to_bytes(
             self._date, self._request.minor, keeps=self.keeps
         )
         self.started = True

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from service.worker.buffers import Buffers
-from service.worker.response import Complete, Date
+from service.worker.response import Date, EncodedResponse
 
 
 @dataclass(slots=True, kw_only=True)
@@ -26,7 +26,7 @@ class Service:
     finished: Callable[[Any], None] = lambda _: None
     date: Date = field(default_factory=Date)
     buffers: Buffers = field(default_factory=Buffers)
-    fast: Callable[[str, str, Mapping[str, str], bytes, Any], Complete | None] | None = None
+    fast: Callable[[str, str, Mapping[str, str], bytes, Any], EncodedResponse | None] | None = None
     recall: Callable[[bytes], Any] | None = None
     take: Callable[[bytes, Any], Any] | None = None
     admit: Callable[[bytes], None] | None = None

@@ -4,7 +4,7 @@ When data arrive on an idle connection, the server offers them to the applicatio
 ``take(data, caller)``, if the application has one. This method never blocks. It accepts the data
 only if they are exactly one HTTP/1.1 request after which the connection stays open. It returns:
 
-* a :class:`~service.worker.response.Complete`, which the server sends at once;
+* a :class:`~service.worker.response.EncodedResponse`, which the server sends at once;
 * :data:`PENDING`, if the response follows through :meth:`Caller.later`;
 * anything else to decline. The greenlet then serves the same data in the normal way. A value other
   than None replaces the result of ``recall`` (see :mod:`service.worker.connection`).
@@ -24,10 +24,10 @@ from typing import Any, Protocol
 
 from gevent import getcurrent
 
-from service.logs import BUDGET
+from service.process.logs import BUDGET
 from service.worker.buffers import COPIES, SMALL_BYTES
 from service.worker.channel import ANSWERING, HEAD_BYTES, IDLE, Channel
-from service.worker.response import FAILED, Complete
+from service.worker.response import FAILED, EncodedResponse
 from service.worker.shared import Service
 
 log = logging.getLogger(__name__)
@@ -136,13 +136,13 @@ class ShortPathChannel(Channel):
         request, self._request = self._request, b""
         if self._held:
             self._release()
-        if isinstance(result, Complete):
+        if isinstance(result, EncodedResponse):
             self._respond(result)
         else:
             self._recalled = result
             self._hand_over(partial(bytes, request))
 
-    def _respond(self, response: Complete) -> None:
+    def _respond(self, response: EncodedResponse) -> None:
         service = self._service
         if service.is_last():
             self._end_with(response.to_bytes(service.date, 1, keeps=False))

@@ -12,7 +12,7 @@ import gunicorn.http.message
 import gunicorn.http.wsgi
 import gunicorn.util
 
-from service.logs import BUDGET
+from service.process.logs import BUDGET
 from service.worker.drain import DrainingWorker
 from service.worker.https import is_from_another_node
 from service.worker.parser import FIELDS_BYTES_MAX, TARGET_LINE_BYTES_MAX

@@ -53,9 +53,10 @@ from service.domain.commands import (
 )
 from service.domain.conditions import Condition
 from service.domain.entries import Row, ServiceCheck, Session
-from service.store import acl_rows, restored
+from service.features.backup import record_kinds
 from service.store.machine import KvMachine
 from service.store.reader import Reader
+from service.store.rows import acl as acl_rows
 
 BATCHES = 400
 STAMP_MS = 1_700_000_000_000
@@ -245,8 +246,8 @@ class Author:
             self._restore = id_, parts + 1
             row = Row(b"restored/%d" % parts, self._value(), 1, 0, None, 1, 2)
             records = [
-                (restored.TOMBSTONES, restored.encode([(b"gone", 1)])),
-                (restored.AUTOPILOT, restored.encode((DEFAULT, 1, 1))),
+                (record_kinds.TOMBSTONES, record_kinds.encode([(b"gone", 1)])),
+                (record_kinds.AUTOPILOT, record_kinds.encode((DEFAULT, 1, 1))),
             ]
             return RestorePart(id_, parts, [row], records if parts == 0 else [])
         self._restore = "", 0

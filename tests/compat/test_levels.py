@@ -22,8 +22,8 @@ from service.domain.commands import Command
 from service.domain.levels import FIRST
 from service.domain.results import Result
 from service.domain.txn import _VERBS
-from service.store import engine
-from service.store.restored import KINDS
+from service.features.backup.record_kinds import KINDS
+from service.store.disk import engine
 
 HERE = Path(__file__).parent
 HELP = """

@@ -3,7 +3,7 @@
 import re
 from pathlib import Path
 
-from service.api.metric_names import METRICS, page
+from service.api.monitoring.metric_names import METRICS, page
 
 DOCS = Path(__file__).parents[2] / "docs"
 

@@ -12,10 +12,10 @@ from kvorum.archive import state_bin
 from kvorum.archive.container import Writer
 from kvorum.archive.errors import ArchiveInvalid
 from kvorum.archive.msgpack import FALSE, NIL, TRUE, Unpacker, integer, mapping, sequence, text
-from service.archive import acl_records, records
 from service.domain.acl.records import Policy, Role, Token, secret_hash
 from service.domain.autopilot import AutopilotConfiguration
 from service.domain.entries import Row, Session
+from service.features.backup import consul_acl_records, consul_records
 from tests.fuzz.inputs import ARCHIVE, LEADER, Input
 from tests.fuzz.values import (
     DEPTHS,
@@ -49,7 +49,7 @@ def archive(dice: Random) -> bytes:
     found = [_record(dice) for _ in range(dice.choice((0, 1, 2, 4, 8, 20)))]
     if chance(dice, 0.8):
         found = _damaged(dice, found)
-    header = records.pack_header(number(dice) % 2**63)
+    header = consul_records.pack_header(number(dice) % 2**63)
     if chance(dice, 0.03):
         header = _packed(damaged_value(dice, {b"LastIndex": 5}))
     state = header + b"".join(found)
@@ -146,11 +146,11 @@ def _key(dice: Random) -> bytes:
     session = dice.choice((None, None, *SESSIONS))
     value = dice.randbytes(dice.choice((0, 1, 30)))
     row = Row(dice.choice(KEYS), value, _small(dice), 0, session, _small(dice), _small(dice))
-    return records.pack_key(row)
+    return consul_records.pack_key(row)
 
 
 def _tombstone(dice: Random) -> bytes:
-    return records.pack_tombstone(dice.choice(KEYS), _small(dice))
+    return consul_records.pack_tombstone(dice.choice(KEYS), _small(dice))
 
 
 def _session(dice: Random) -> bytes:
@@ -167,29 +167,33 @@ def _session(dice: Random) -> bytes:
         create_index=_small(dice),
         modify_index=_small(dice),
     )
-    return records.pack_session(session)
+    return consul_records.pack_session(session)
 
 
 def _autopilot(dice: Random) -> bytes:
-    return records.pack_autopilot(AutopilotConfiguration(min_quorum=3), _small(dice), _small(dice))
+    return consul_records.pack_autopilot(
+        AutopilotConfiguration(min_quorum=3), _small(dice), _small(dice)
+    )
 
 
 def _index(dice: Random) -> bytes:
     names = (b"kvs", b"sessions", b"tombstones", b"acl-tokens", b"acl-policies", b"nodes")
-    return records.pack_index(dice.choice(names), _small(dice))
+    return consul_records.pack_index(dice.choice(names), _small(dice))
 
 
 def _token(dice: Random) -> bytes:
     secret = dice.choice(SESSIONS)
     token = Token(dice.choice(SESSIONS), secret_hash(secret), secret, "", [dice.choice(SESSIONS)])
-    return acl_records.pack_token(token, {}, {})
+    return consul_acl_records.pack_token(token, {}, {})
 
 
 def _policy(dice: Random) -> bytes:
     name = dice.choice("abc")
-    return acl_records.pack_policy(Policy(dice.choice(SESSIONS), name, "", dice.choice(_RULES)))
+    return consul_acl_records.pack_policy(
+        Policy(dice.choice(SESSIONS), name, "", dice.choice(_RULES))
+    )
 
 
 def _role(dice: Random) -> bytes:
     role = Role(dice.choice(SESSIONS), dice.choice("abc"), "", [dice.choice(SESSIONS)])
-    return acl_records.pack_role(role, {})
+    return consul_acl_records.pack_role(role, {})

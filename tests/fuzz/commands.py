@@ -16,7 +16,7 @@ from service.domain.commands import CheckState, Command, SwitchAcl, decode, enco
 from service.domain.entries import Row
 from service.domain.levels import FEATURE_LEVEL, FIRST
 from service.errors import CommandInvalid, CommandUnknown
-from service.store import restored
+from service.features.backup import record_kinds as restored
 from tests.fuzz.by_type import Maker, maker_of, some
 from tests.fuzz.inputs import COMMAND, LEADER, Input
 from tests.fuzz.values import DEPTHS, chance, damaged_bytes, damaged_value, number, weighted

@@ -28,7 +28,9 @@ from raft.errors import MessageRefused
 from raft.transport import codec
 from raft.transport.http_server import MESSAGES_PATH, SNAPSHOT_PATH
 from raft.transport.security import PROOF_PATH
-from service.agent import checks, formation, locator, membership, survey
+from service.agent.integrity import state_comparison
+from service.agent.membership import bootstrap, changes, discovery
+from service.features.ui import survey
 from tests.fuzz.by_type import maker_of
 from tests.fuzz.inputs import (
     CLUSTER_ID,
@@ -173,13 +175,13 @@ def _question(dice: Random) -> Input:
     question: Any
     path, question = dice.choice(
         (
-            (formation.PATH, {}),
-            (locator.PATH, _announcement(dice)),
+            (bootstrap.PATH, {}),
+            (discovery.PATH, _announcement(dice)),
             (survey.PATH, _survey(dice)),
-            (checks.PATH, {"cluster_id": CLUSTER_ID, "index": dice.choice(NUMBERS)}),
-            (membership.PATH, {"operation": {"type": "members", "stale": chance(dice, 0.5)}}),
-            (membership.PATH, {"operation": {"type": "health"}}),
-            (membership.PATH, {"operation": _change(dice), "forwarded": chance(dice, 0.5)}),
+            (state_comparison.PATH, {"cluster_id": CLUSTER_ID, "index": dice.choice(NUMBERS)}),
+            (changes.PATH, {"operation": {"type": "members", "stale": chance(dice, 0.5)}}),
+            (changes.PATH, {"operation": {"type": "health"}}),
+            (changes.PATH, {"operation": _change(dice), "forwarded": chance(dice, 0.5)}),
         )
     )
     if chance(dice, 0.5):
@@ -217,9 +219,7 @@ def _change(dice: Random) -> dict[str, Any]:
 
 def _no_request(dice: Random) -> Input:
     """What is no request for peers, or not a whole one."""
-    path = dice.choice(
-        (MESSAGES_PATH, SNAPSHOT_PATH, membership.PATH, PROOF_PATH, "/", "/raft/v1/")
-    )
+    path = dice.choice((MESSAGES_PATH, SNAPSHOT_PATH, changes.PATH, PROOF_PATH, "/", "/raft/v1/"))
     whole = _request(dice.randrange(NODES), path, b"{}", dice.choice(("GET", "POST", "PUT")))
     head = b"POST " + path.encode() + b" HTTP/1.1\r\nHost: x\r\n"
     data = dice.choice(

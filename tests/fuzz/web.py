@@ -18,7 +18,7 @@ from unittest.mock import MagicMock
 from urllib.parse import quote
 
 from service.api.app import create_app
-from service.api.ui.preview import EFFECTS
+from service.features.ui.preview import EFFECTS
 from service.settings import load
 from tests.differential import generate, samples
 from tests.differential.operations import REFERENCE, Operation

@@ -25,7 +25,7 @@ sys.path.insert(0, str(Path(__file__).parent))
 
 from cluster import Cluster, wait_until
 
-from service.open_files import raise_limit
+from service.process.open_files import raise_limit
 
 WAITING, IDLE, SLOW, BUSY = 12_000, 5_000, 1_000, 4
 AT_ONCE = 200

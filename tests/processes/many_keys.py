@@ -3,7 +3,8 @@
 from contextlib import closing
 from pathlib import Path
 
-from service.store import engine, files, statements, sums
+from service.store import statements
+from service.store.disk import engine, files, page_checksums
 
 _INSERT = """
     WITH RECURSIVE numbers (n) AS (SELECT 0 UNION ALL SELECT n + 1 FROM numbers WHERE n + 1 < ?)
@@ -27,4 +28,4 @@ def add_many_keys(data_dir: Path, count: int = 1_000_000) -> None:
         connection.execute(_INSERT, (count,))
         connection.execute(statements.SET_META, applied)  # a trigger has changed these indexes
         connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()
-    sums.seal(path, applied[0])
+    page_checksums.seal(path, applied[0])

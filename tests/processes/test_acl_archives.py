@@ -14,8 +14,8 @@ from cluster import Cluster, wait_until
 from consul_server import PATIENCE_SECONDS, ConsulServer, find_consul
 
 from kvorum.archive.container import Writer
-from service.archive import records
 from service.domain.entries import Row
+from service.features.backup import consul_records
 
 PROGRAM = find_consul()
 pytestmark = [
@@ -203,7 +203,8 @@ def test_there_and_back(consul: ConsulServer, kvorum: Api, tmp_path: Path) -> No
     without = tmp_path / "without.tgz"
     writer = Writer(io.BytesIO())
     writer.write(
-        records.pack_header(9, "3 ACL tokens") + records.pack_key(Row(b"a", b"1", 0, 0, None, 4, 4))
+        consul_records.pack_header(9, "3 ACL tokens")
+        + consul_records.pack_key(Row(b"a", b"1", 0, 0, None, 4, 4))
     )
     without.write_bytes(b"".join(writer.finish(9, 2, 0)))
     assert (

@@ -9,7 +9,7 @@ import requests
 from cluster import Cluster, Node, free_ports, wait_until
 from prometheus_client.parser import text_string_to_metric_families
 
-from service.api.metric_names import METRICS, PREFIX
+from service.api.monitoring.metric_names import METRICS, PREFIX
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(300)]
 

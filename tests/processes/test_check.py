@@ -14,7 +14,7 @@ from cluster import Cluster, Node, wait_until
 from pysqlite3 import dbapi2
 
 from service.domain.levels import FEATURE_LEVEL
-from service.store import sums
+from service.store.disk import page_checksums
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.timeout(180)]
 
@@ -107,7 +107,7 @@ def test_difference_is_found(cluster: Cluster) -> None:
     connection.execute("UPDATE kv SET value = x'00' WHERE key = CAST('colour' AS BLOB)")
     (applied,) = connection.execute("SELECT applied_index FROM meta").fetchone()
     connection.close()
-    sums.seal(state, applied)
+    page_checksums.seal(state, applied)
     follower.start()
     wait_until(follower.ready, "the follower is back")
     code, found = check(leader)

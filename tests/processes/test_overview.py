@@ -14,7 +14,7 @@ from cluster import PATIENCE_SECONDS, Cluster, Node, wait_until
 sys.path.insert(0, str(Path(__file__).parents[2]))
 
 from kvorum.cli.main import run
-from service.api.openapi_schemas import ref
+from service.api.openapi.schemas import ref
 from tests.schemas import mismatches
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow]

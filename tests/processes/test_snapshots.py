@@ -17,7 +17,7 @@ from cluster import Cluster, Node, wait_until
 from kvorum import Client
 from kvorum.archive.container import Writer
 from kvorum.cli import import_command
-from service.archive import records
+from service.features.backup import consul_records
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -137,7 +137,7 @@ def test_indexes_continue_above_an_archive(cluster: Cluster) -> None:
     starts from such an index, a killed node keeps the offset, and the states can be compared.
     """
     high, writer, first = 10**12, Writer(io.BytesIO()), cluster.nodes[0]
-    writer.write(records.pack_header(high))
+    writer.write(consul_records.pack_header(high))
     archive = b"".join(writer.finish(high, 1, 0))
     wait_until(lambda: send(first, archive), "the archive is restored")
     first.kill()

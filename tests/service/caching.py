@@ -4,8 +4,8 @@ from typing import Any
 
 import pytest
 
-from service.cache import Link, space_of
-from service.store import note_rows
+from service.features.redis_cache.entries import Link, space_of
+from service.store.rows import internal_values
 
 SECRET = b"known to the nodes only"
 SPACE = space_of("c1", SECRET)
@@ -13,7 +13,7 @@ SPACE = space_of("c1", SECRET)
 
 def share_secret(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let the state contain the secret."""
-    monkeypatch.setattr(note_rows, "find_cache_secret", lambda _: SECRET)
+    monkeypatch.setattr(internal_values, "find_cache_secret", lambda _: SECRET)
 
 
 def fill_by_writes(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -9,7 +9,7 @@ import pytest
 
 PROGRAM = """
 import resource
-from service import open_files
+from service.process import open_files
 open_files.raise_limit()
 open_files.raise_limit()
 fit = open_files.connections_that_fit

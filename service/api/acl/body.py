@@ -5,11 +5,11 @@ from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
 from typing import Any
 
-from service.api import gojson
-from service.api.errors import RequestRefused
-from service.api.go import parse_duration
-from service.api.gojson import JsonRefused, Number, Pairs
-from service.api.long_input import in_thread_when_long
+from service.api.go import json as gojson
+from service.api.go.json import JsonRefused, Number, Pairs
+from service.api.go.numbers import parse_duration
+from service.api.http.errors import RequestRefused
+from service.api.http.long_input import in_thread_when_long
 from service.domain.quoting import quote_start
 
 QUESTIONS_MAX = 64

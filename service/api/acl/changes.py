@@ -7,9 +7,9 @@ from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
 from service.api.acl.recheck import check_again
-from service.api.errors import RequestRefused
-from service.api.params import origin
-from service.api.reads import Kind, Query, StateReads
+from service.api.http.errors import RequestRefused
+from service.api.http.params import origin
+from service.api.reads.queries import Kind, Query, StateReads
 from service.domain.acl.records import (
     ANONYMOUS_ID,
     MANAGEMENT_ID,
@@ -20,7 +20,7 @@ from service.domain.acl.records import (
 from service.domain.commands import AclChange, encode
 from service.domain.results import AclResult, decode_acl
 from service.ipc.client import AgentClient
-from service.store.acl_rows import Everything
+from service.store.rows.acl import Everything
 
 ATTEMPTS = 10
 
@@ -44,7 +44,7 @@ class Changes:
         self._backend = backend
         self._reads = reads
 
-    def carry_out(
+    def execute(
         self, environ: Mapping[str, Any], actor: str, judge: Callable[[Everything], Draft | None]
     ) -> tuple[Everything, AclResult | None]:
         """Make a change.

@@ -13,7 +13,7 @@ from service.domain.acl.records import (
     ServiceIdentity,
     Token,
 )
-from service.store.acl_rows import Everything
+from service.store.rows.acl import Everything
 
 Document = dict[str, Any]
 

@@ -10,18 +10,18 @@ from typing import Any
 
 import msgspec
 
-from service.api import params as parameters
 from service.api.access import Access, read_body
 from service.api.acl import body, documents, links, policies, tokens
 from service.api.acl.changes import Changes, Draft
 from service.api.acl.permissions import NO_INDEX, secret_of
 from service.api.acl.resolver import FORBIDDEN, NOT_FOUND, is_expired
-from service.api.consistency import Freshness
-from service.api.errors import RequestRefused
-from service.api.http import Answer, Environ
-from service.api.params import Params
-from service.api.reads import Kind, Query
-from service.api.responses import JSON, OK, json, json_answer, pretty
+from service.api.http import params as parameters
+from service.api.http.errors import RequestRefused
+from service.api.http.params import Params
+from service.api.http.responses import JSON, OK, json, json_answer, pretty
+from service.api.http.types import Answer, Environ
+from service.api.reads.consistency import Freshness
+from service.api.reads.queries import Kind, Query
 from service.domain.acl.records import (
     ANONYMOUS_ID,
     ANONYMOUS_SECRET,
@@ -40,7 +40,7 @@ from service.domain.acl.records import (
 from service.domain.acl.rules import READ, WRITE
 from service.domain.results import AclResult
 from service.settings import Settings
-from service.store.acl_rows import BOOTSTRAP, Everything, indexes
+from service.store.rows.acl import BOOTSTRAP, Everything, indexes
 
 log = logging.getLogger(__name__)
 
@@ -84,7 +84,7 @@ class Endpoints:
 
         # This request needs no token, so refuse it before the whole ACL is read.
         self._check_bootstrap(self._access.reads.look(indexes, Freshness(fresh=True)))
-        acl, done = self._changes.carry_out(environ, token.accessor, judge)
+        acl, done = self._changes.execute(environ, token.accessor, judge)
         (self._data_dir / RESET_FILE).unlink(missing_ok=True)
         told = documents.token(_now(token, None, done), acl, secret)
         return json_answer(json({"ID": secret} | told), indent=params.pretty)
@@ -189,7 +189,7 @@ class Endpoints:
                 wanted[:] = [tokens.new(given, acl, keep=self._keep)]
             return Draft([wanted[0][0]])
 
-        acl, done = self._changes.carry_out(environ, actor, judge)
+        acl, done = self._changes.execute(environ, actor, judge)
         token, secret = wanted[0]
         return json_answer(
             json(documents.token(_now(token, acl.tokens.get(token.accessor), done), acl, secret)),
@@ -210,7 +210,7 @@ class Endpoints:
             wanted[:] = [tokens.cloned(old, given.get("Description", ""), keep=self._keep)]
             return Draft([wanted[0][0]])
 
-        acl, done = self._changes.carry_out(environ, actor, judge)
+        acl, done = self._changes.execute(environ, actor, judge)
         token, secret = wanted[0]
         return json_answer(
             json(documents.token(_now(token, None, done), acl, secret)), indent=params.pretty
@@ -391,7 +391,7 @@ class Endpoints:
             wanted[:] = [judge(acl)]
             return Draft([wanted[0]])
 
-        acl, done = self._changes.carry_out(environ, actor, draft)
+        acl, done = self._changes.execute(environ, actor, draft)
         record = wanted[0]
         old: Policy | Role | None = (
             acl.policies.get(record.id) if isinstance(record, Policy) else acl.roles.get(record.id)
@@ -407,7 +407,7 @@ class Endpoints:
             ]
             return Draft(deletes=[row_id(kind, id_)]) if id_ in known else None
 
-        self._changes.carry_out(environ, actor, judge)
+        self._changes.execute(environ, actor, judge)
         return json_answer(b"true", indent=_params(environ).pretty)
 
 

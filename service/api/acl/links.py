@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from service.api.errors import RequestRefused
+from service.api.http.errors import RequestRefused
 from service.domain.acl.records import (
     IDENTITY_NAME,
     NAME,

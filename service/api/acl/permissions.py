@@ -22,11 +22,11 @@ from typing import Any, TypeVar
 
 from service.api.acl.recheck import check_and_record, rechecking
 from service.api.acl.resolver import FORBIDDEN, Resolver, denied
-from service.api.errors import RequestRefused
-from service.api.http import Environ
-from service.api.params import parse_for_write
-from service.api.reads import StateReads
-from service.api.routing import Route
+from service.api.http.errors import RequestRefused
+from service.api.http.params import parse_for_write
+from service.api.http.routing import Route
+from service.api.http.types import Environ
+from service.api.reads.queries import StateReads
 from service.api.writes import PermissionOutdated
 from service.domain.acl.authorizer import EVERYTHING, Authorizer
 from service.domain.acl.rules import READ, WRITE
@@ -159,7 +159,7 @@ class Permissions:
             raise RequestRefused(FORBIDDEN, "ACL not found") from None
         return self._resolve(environ)
 
-    def carry_out(
+    def execute(
         self,
         environ: Environ,
         may: Callable[[Authorizer], bool],

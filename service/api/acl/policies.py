@@ -6,13 +6,13 @@ import uuid
 from typing import Any
 
 from service.api.acl import links
-from service.api.errors import REASON, SKIPPED, RequestRefused, header_text
-from service.api.http import Headers
-from service.api.long_input import in_thread_when_long
+from service.api.http.errors import REASON, SKIPPED, RequestRefused, header_text
+from service.api.http.long_input import in_thread_when_long
+from service.api.http.types import Headers
 from service.domain.acl.records import MANAGEMENT_ID, ROLE_NAME, Policy, Role
 from service.domain.acl.rules import Rule, RulesRefused, read, unknown_resources
 from service.domain.quoting import quote
-from service.store.acl_rows import Everything
+from service.store.rows.acl import Everything
 
 _BUILTIN = "the builtin global-management policy"
 

@@ -17,9 +17,9 @@ from collections.abc import Callable, Generator, Hashable, Iterator
 from contextlib import suppress
 from typing import TypeVar
 
-from service.api.errors import RequestRefused
-from service.api.http import Environ, LongAnswer
-from service.api.routing import Stream
+from service.api.http.errors import RequestRefused
+from service.api.http.routing import Stream
+from service.api.http.types import Environ, LongAnswer
 from service.errors import BackendError
 from service.worker.body import BodyBroken
 from service.worker.spool import Spool

@@ -8,7 +8,7 @@ from sqlite3 import Connection
 from typing import NamedTuple
 
 from service.api.acl.policies import read_rules
-from service.api.errors import REASON, RequestRefused, header_text
+from service.api.http.errors import REASON, RequestRefused, header_text
 from service.domain.acl.authorizer import Authorizer
 from service.domain.acl.records import (
     ANONYMOUS_SECRET,
@@ -26,8 +26,8 @@ from service.domain.acl.records import ROLES as KIND_ROLES
 from service.domain.acl.rules import READ, WRITE, Rule, RulesRefused
 from service.domain.quoting import quote
 from service.settings import Settings
-from service.store import acl_rows
 from service.store.reader import Reader
+from service.store.rows import acl as acl_rows
 
 FORBIDDEN = 403
 NOT_FOUND = "ACL not found"

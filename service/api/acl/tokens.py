@@ -12,11 +12,11 @@ import msgspec
 
 from service.api.acl import links
 from service.api.acl.documents import HIDDEN
-from service.api.errors import RequestRefused
-from service.api.go import format_duration
+from service.api.go.numbers import format_duration
+from service.api.http.errors import RequestRefused
 from service.domain.acl.records import RESERVED_PREFIX, Token, made, secret_hash
 from service.domain.quoting import quote
-from service.store.acl_rows import Everything
+from service.store.rows.acl import Everything
 
 _SECOND_NS = 10**9
 _LIFETIME_NS_MIN, _LIFETIME_NS_MAX = 60 * _SECOND_NS, 24 * 3600 * _SECOND_NS

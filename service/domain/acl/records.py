@@ -7,7 +7,7 @@ from hashlib import blake2b, sha256
 
 import msgspec
 
-from service.summary import Discreet
+from service.redaction import Redacted
 
 MANAGEMENT_ID = "00000000-0000-0000-0000-000000000001"
 ANONYMOUS_ID = "00000000-0000-0000-0000-000000000002"
@@ -24,7 +24,7 @@ _HASH_BYTES = 32
 _NANOSECONDS = 1_000_000
 
 
-class ServiceIdentity(Discreet, msgspec.Struct, array_like=True, frozen=True):
+class ServiceIdentity(Redacted, msgspec.Struct, array_like=True, frozen=True):
     """Grants the permissions that the service ``service_name`` needs. The permissions apply in the
     given datacenters, or in all datacenters if none is given.
     """
@@ -33,14 +33,14 @@ class ServiceIdentity(Discreet, msgspec.Struct, array_like=True, frozen=True):
     datacenters: list[str] = []
 
 
-class NodeIdentity(Discreet, msgspec.Struct, array_like=True, frozen=True):
+class NodeIdentity(Redacted, msgspec.Struct, array_like=True, frozen=True):
     """Grants the permissions that the agent on the node ``node_name`` needs."""
 
     node_name: str
     datacenter: str
 
 
-class Policy(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=1):
+class Policy(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=1):
     """A named set of rules."""
 
     id: str
@@ -57,7 +57,7 @@ class Policy(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=1):
         return _digest(self.name, self.description, self.rules, *self.datacenters)
 
 
-class Role(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=2):
+class Role(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=2):
     """A named set of policies and identities. ``policies`` contains the ids of the policies."""
 
     id: str
@@ -75,7 +75,7 @@ class Role(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=2):
         return _digest(self.name, self.description, *self.policies, *_identities(self))
 
 
-class Token(Discreet, msgspec.Struct, array_like=True, frozen=True, tag=3):
+class Token(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=3):
     """A token. A client that sends the secret of the token has the permissions of the token's
     policies, roles and identities. ``policies`` and ``roles`` contain ids.
 

@@ -19,8 +19,8 @@ from service.domain.acl.records import (
 )
 from service.domain.commands import AclChange, Command, Permitted, ReapTokens, SwitchAcl
 from service.domain.results import AclMoved, AclResult, Result
-from service.store import acl_rows
 from service.store.apply.tables import Tables
+from service.store.rows import acl as acl_rows
 
 
 class View(Protocol):
@@ -31,7 +31,7 @@ class View(Protocol):
         ...
 
 
-def carry_out(view: View, command: Permitted, apply: Callable[[Command], Result]) -> Result:
+def execute(view: View, command: Permitted, apply: Callable[[Command], Result]) -> Result:
     """Apply the command in a :class:`service.domain.commands.Permitted`, unless the ACL has changed
     since the client's permission was checked.
 

@@ -5,9 +5,7 @@ from service.domain.results import WriteResult
 from service.store.apply import kv, sessions
 
 
-def carry_out(
-    view: sessions.View, index: int, stamp_ms: int, command: KvConditional
-) -> WriteResult:
+def execute(view: sessions.View, index: int, stamp_ms: int, command: KvConditional) -> WriteResult:
     """Apply the command if the condition holds. Otherwise the result contains the key's
     ModifyIndex, so that the client sees the current version of the key.
     """

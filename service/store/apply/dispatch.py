@@ -37,17 +37,16 @@ from service.domain.commands import (
 )
 from service.domain.results import Result, WriteResult
 from service.errors import CommandInvalid
+from service.features.backup import apply as archive
+from service.features.catalog import apply_autopilot, apply_servers
+from service.features.events import apply as events
 from service.store.apply import (
     acl,
-    archive,
-    autopilot,
     conditions,
-    events,
+    idempotency,
+    internal_values,
     kv,
     levels,
-    notes,
-    once,
-    servers,
     sessions,
     txn,
 )
@@ -86,11 +85,11 @@ _HANDLERS: dict[type[Command | CommandInvalid], Callable[[Any, int, int, Any], b
     KvPut: kv.put,
     KvDelete: kv.delete,
     KvDeleteTree: kv.delete_tree,
-    KvConditional: conditions.carry_out,
+    KvConditional: conditions.execute,
     ReapTombstones: _reap,
     CheckState: _check_state,
-    Txn: txn.carry_out,
-    BoundedTxn: txn.carry_out,
+    Txn: txn.execute,
+    BoundedTxn: txn.execute,
     KvLock: sessions.lock,
     SessionCreate: sessions.create,
     SessionDestroy: sessions.destroy,
@@ -98,22 +97,22 @@ _HANDLERS: dict[type[Command | CommandInvalid], Callable[[Any, int, int, Any], b
     SessionExpire: sessions.expire,
     EndLockDelay: sessions.end_lock_delay,
     FireEvent: events.fire,
-    RecordServers: servers.record,
-    SetAutopilot: autopilot.configure,
-    KeepNote: notes.keep,
+    RecordServers: apply_servers.record,
+    SetAutopilot: apply_autopilot.configure,
+    KeepNote: internal_values.keep,
     RaiseLevel: levels.rise,
     RestoreBegin: archive.begin,
-    RestorePart: archive.lay_aside,
+    RestorePart: archive.stage,
     RestoreCommit: archive.commit,
     RestoreAbandon: archive.abandon,
-    Once: lambda view, index, stamp_ms, command: once.carry_out(
+    Once: lambda view, index, stamp_ms, command: idempotency.execute(
         view, index, command, partial(apply, view, index, stamp_ms)
     ),
     AclChange: acl.change,
     ReapTokens: acl.reap,
     SwitchAcl: acl.switch,
     CommandInvalid: _refuse,
-    Permitted: lambda view, index, stamp_ms, command: acl.carry_out(
+    Permitted: lambda view, index, stamp_ms, command: acl.execute(
         view, command, partial(apply, view, index, stamp_ms)
     ),
 }

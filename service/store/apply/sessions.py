@@ -75,7 +75,7 @@ def lock(view: View, index: int, _stamp_ms: int, command: KvLock) -> WriteResult
         return WriteResult(ok=False, index=index)
     workspace = Workspace(txn.Found(view, [operation]), index)
     try:
-        workspace.carry_out(operation)
+        workspace.execute(operation)
     except LockRefused:
         return WriteResult(ok=False, index=index)
     except OperationFailed as failure:

@@ -13,7 +13,7 @@ from service.domain.sessions import SessionIdRefused, canonical_id, unknown
 from service.domain.txn import Delete, DeleteTree, OperationFailed, Put, PutLock, evaluate
 from service.store.apply import kv
 from service.store.apply.tables import Tables
-from service.store.txn_reads import Moment
+from service.store.rows.txn_reads import Moment
 
 ANSWER_BYTES_MAX = 16 * 1024 * 1024
 """The maximum size of all keys and values that a :class:`Txn` can return. From feature level 3 on,
@@ -145,7 +145,7 @@ class Bounded(Found):
         self._reads.count(key, value)
 
 
-def carry_out(view: View, index: int, stamp_ms: int, command: Txn) -> TxnResult:
+def execute(view: View, index: int, stamp_ms: int, command: Txn) -> TxnResult:
     """Apply either all operations of a transaction or none of them."""
     if _only_sets(command.operations):
         return TxnResult(index, [], view.set_all(index, command.operations))

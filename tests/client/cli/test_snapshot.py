@@ -14,8 +14,8 @@ import pytest
 from kvorum import Client, ClientError
 from kvorum.archive.container import Writer
 from kvorum.cli.main import run
-from service.archive import records
 from service.domain.entries import Row
+from service.features.backup import consul_records
 
 REAL = Path(__file__).parents[2] / "service" / "archive" / "consul-1.8.7.tgz"
 REAL_ACL = REAL.with_name("consul-1.8.7-acl.tgz")
@@ -25,7 +25,8 @@ def archive(left_out: str = "") -> bytes:
     """One with a key."""
     writer = Writer(spool := io.BytesIO())
     writer.write(
-        records.pack_header(9, left_out) + records.pack_key(Row(b"a", b"1", 0, 0, None, 4, 4))
+        consul_records.pack_header(9, left_out)
+        + consul_records.pack_key(Row(b"a", b"1", 0, 0, None, 4, 4))
     )
     assert spool
     return b"".join(writer.finish(9, 2, 0))

@@ -17,16 +17,16 @@ from raft.runtime.server import RaftServer
 from raft.testing.servers import until
 from raft.transport.http_client import call
 from raft.transport.security import Security, load_contexts
-from service.agent import membership, node_keys, removal, trust
-from service.agent.desk import Desk
 from service.agent.main import Agent
+from service.agent.membership import changes, node_keys, removal, trust
 from service.agent.report import Reporter
+from service.agent.worker_requests import WorkerRequests
 from service.certificates import folder
 from service.certificates.authority import Authority
 from service.certificates.invitation import Invitation, invite, read
 from service.ipc import membership as ask
-from service.reloading import Sources
 from service.settings import load
+from service.settings.reloadable import Sources
 from tests.processes.cluster import free_ports
 
 SECONDS = 60.0
@@ -36,7 +36,7 @@ class Node(Agent):
     """An agent whose parts a test can reach."""
 
     reporter: Reporter | None = None
-    desk: Desk
+    desk: WorkerRequests
 
     def __init__(self, flags: dict[str, str]) -> None:
         settings = load({}, flags=flags)
@@ -44,11 +44,11 @@ class Node(Agent):
         self.flags, self.address = flags, settings.peer_advertise
         self.task = asyncio.create_task(self.run())
 
-    def _connect_reports(self, reporter: Reporter, desk: Desk, http: Any) -> None:
+    def _connect_reports(self, reporter: Reporter, desk: WorkerRequests, http: Any) -> None:
         self.reporter, self.desk = reporter, desk
         super()._connect_reports(reporter, desk, http)
 
-    def _handle_signals(self, _desk: Desk) -> None:
+    def _handle_signals(self, _desk: WorkerRequests) -> None:
         """Signals belong to pytest."""
 
     @property
@@ -164,8 +164,8 @@ class Holder:
 
     async def ask(self, node: Node, operation: ask.Operation) -> ask.Reply:
         """Send a request about members."""
-        envelope = msgspec.json.encode(membership.Envelope(msgspec.Raw(ask.encode(operation))))
-        status, body = await self.call(node.address, membership.PATH, envelope)
+        envelope = msgspec.json.encode(changes.Envelope(msgspec.Raw(ask.encode(operation))))
+        status, body = await self.call(node.address, changes.PATH, envelope)
         return status, msgspec.json.decode(body)
 
     async def is_member_at(self, node: Node) -> bool:
@@ -201,5 +201,5 @@ def run(scenario: Callable[[World], Awaitable[None]]) -> None:
     with tempfile.TemporaryDirectory() as place, pytest.MonkeyPatch.context() as patch:
         patch.setattr(trust, "PASS_SECONDS", 0.05)
         patch.setattr(removal, "PAUSE_SECONDS", 0.1)
-        patch.setattr("service.agent.participation.RETIRE_SECONDS", 0.1)
+        patch.setattr("service.agent.raft_lifecycle.RETIRE_SECONDS", 0.1)
         uvloop.run(whole(World(Path(place))))

@@ -12,10 +12,10 @@ from typing import Any
 import pytest
 import redis
 
-from service.agent.cache_writer import CacheWriter
 from service.agent.machine import ObservedMachine
-from service.cache import Entry, Link, Links, now_ms
 from service.domain.commands import Command, encode, stamp
+from service.features.redis_cache.entries import Entry, Link, Links, now_ms
+from service.features.redis_cache.writer import CacheWriter
 from service.settings import Settings, load
 from service.store.machine import KvMachine
 from tests.service.caching import SPACE, fill_by_writes, share_secret

@@ -7,8 +7,8 @@ from types import SimpleNamespace
 from typing import Any
 
 from raft.errors import RaftError
-from service.agent.desk import Desk
 from service.agent.machine import ObservedMachine
+from service.agent.worker_requests import WorkerRequests
 from service.ipc import protocol
 
 
@@ -69,7 +69,9 @@ class Node:
             SimpleNamespace(applied_index=9, generation=4, level=2), Path()
         )  # type: ignore[arg-type]  # all that is asked of it
         self.reason = "the cluster is not formed yet"
-        self.desk = Desk(self.machine, lambda: {"name": "n1"}, lambda: self.reason, patience)
+        self.desk = WorkerRequests(
+            self.machine, lambda: {"name": "n1"}, lambda: self.reason, patience
+        )
         self.server = Server()
         self.worker = Worker()
 

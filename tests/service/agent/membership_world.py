@@ -12,10 +12,10 @@ import pytest
 from raft.core.model import Boundary, HardState
 from raft.storage.memory import MemorySnapshots
 from raft.testing.servers import BRISK, ListMachine, Servers, SlowLog
-from service.agent import formation, joining, membership, removal
-from service.agent.formation import VERSION, Hello
-from service.agent.identity import Cluster
-from service.agent.membership import Membership
+from service.agent.membership import bootstrap, changes, joining, removal
+from service.agent.membership.bootstrap import VERSION, Hello
+from service.agent.membership.changes import Membership
+from service.agent.membership.identity import Cluster
 from service.ipc import membership as ask
 
 OURS = "c1"
@@ -23,8 +23,8 @@ OURS = "c1"
 
 def be_impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let nothing wait for long."""
-    monkeypatch.setattr(membership, "PATIENCE_SECONDS", 1.0)
-    monkeypatch.setattr(membership, "PAUSE_SECONDS", 0.01)
+    monkeypatch.setattr(changes, "PATIENCE_SECONDS", 1.0)
+    monkeypatch.setattr(changes, "PAUSE_SECONDS", 0.01)
     monkeypatch.setattr(joining, "PAUSE_SECONDS", 0.01)
     monkeypatch.setattr(removal, "PAUSE_SECONDS", 0.01)
 
@@ -39,7 +39,7 @@ class World:
 
     def _serve(self, name: str) -> Membership:
         made = Membership(OURS, self.servers[name], self.call, BRISK.election_ticks, BRISK.tick_ms)
-        self.at[name, membership.PATH] = made.answer_peer
+        self.at[name, changes.PATH] = made.answer_peer
         self.tell(Hello(VERSION, name, name, [], Cluster(OURS, [])), name)
         return made
 
@@ -58,7 +58,7 @@ class World:
         async def answer(_: bytes) -> tuple[int, bytes]:
             return 200, msgspec.json.encode(hello)
 
-        self.at[address.removesuffix(":8300"), formation.PATH] = answer
+        self.at[address.removesuffix(":8300"), bootstrap.PATH] = answer
 
     async def empty(self, name: str, id_: str) -> None:
         """An empty server starts; id and address are one here."""

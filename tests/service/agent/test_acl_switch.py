@@ -12,13 +12,13 @@ import pytest
 
 from raft.core.model import Configuration, Member
 from raft.errors import NotLeader
-from service.agent import acl_switch
-from service.agent.acl_switch import AclSwitch
-from service.agent.formation import VERSION, Hello
+from service.agent.membership.bootstrap import VERSION, Hello
+from service.agent.tasks import acl_switch
+from service.agent.tasks.acl_switch import AclSwitch
 from service.domain.commands import SwitchAcl, decode, encode, stamp
 from service.settings import load
-from service.store.acl_rows import Switch
 from service.store.machine import KvMachine
+from service.store.rows.acl import Switch
 
 
 class Node:

@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 
-from service.agent import cache_writer
-from service.cache import now_ms
 from service.domain.commands import KvDelete, KvDeleteTree, KvPut, ReapTombstones
+from service.features.redis_cache import writer as cache_writer
+from service.features.redis_cache.entries import now_ms
 from tests.service.caching import SPACE
 
 pytestmark = [pytest.mark.processes]

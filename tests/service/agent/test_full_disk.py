@@ -12,13 +12,13 @@ import pytest
 from pysqlite3 import dbapi2
 
 from raft.errors import StorageFailed, StorageFull
-from service.agent import space
-from service.agent.machine import ObservedMachine, StateCorrupt, told_apart
-from service.agent.space import Space, has_room
+from service.agent.integrity import full_disk
+from service.agent.integrity.full_disk import Space, has_room
+from service.agent.machine import ObservedMachine, StateCorrupt, translate_errors
 from service.agent.stores import open_stores
 from service.domain.commands import KvPut, encode, stamp
 from service.errors import StateUnreadable
-from service.store import files
+from service.store.disk import files
 from service.store.machine import KvMachine
 
 
@@ -62,7 +62,7 @@ def test_a_capture_without_room(machine: ObservedMachine, monkeypatch: pytest.Mo
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     capture = machine.capture()
-    monkeypatch.setattr("service.store.capture.tempfile.NamedTemporaryFile", refuse)
+    monkeypatch.setattr("service.store.disk.snapshots.tempfile.NamedTemporaryFile", refuse)
     with pytest.raises(StorageFull):
         capture.write(lambda _: None)
     capture.close()
@@ -74,7 +74,7 @@ def test_a_copy_without_room(tmp_path: Path, machine: ObservedMachine) -> None:
     put(machine, 2, bytes(3_000_000))
     with closing(dbapi2.connect(str(tmp_path / "copy"), isolation_level=None)) as target:
         target.execute("PRAGMA max_page_count = 10").fetchall()
-        with pytest.raises(StorageFull), told_apart("copy the state", tmp_path):
+        with pytest.raises(StorageFull), translate_errors("copy the state", tmp_path):
             machine.store._connection.backup(target)
     machine.store.close()
 
@@ -88,7 +88,7 @@ def test_a_failing_disk_is_not_a_full_one(
         raise OSError(errno.EIO, os.strerror(errno.EIO))
 
     capture = machine.capture()
-    monkeypatch.setattr("service.store.capture.tempfile.NamedTemporaryFile", refuse)
+    monkeypatch.setattr("service.store.disk.snapshots.tempfile.NamedTemporaryFile", refuse)
     with pytest.raises(OSError, match=os.strerror(errno.EIO)):
         capture.write(lambda _: None)
     capture.close()
@@ -129,7 +129,7 @@ def test_a_sync_that_fails_is_no_full_disk(
     capture.write(picture.append)
     capture.close()
     content = iter([*picture, b""])
-    monkeypatch.setattr("service.store.files.os.fsync", refuse)
+    monkeypatch.setattr("service.store.disk.files.os.fsync", refuse)
     with pytest.raises(StateUnreadable, match=f"the sync failed: {os.strerror(reason)}") as failed:
         machine.restore(1, 1, lambda _: next(content))
     assert not isinstance(failed.value, StorageFull)
@@ -202,8 +202,8 @@ def test_waiting_for_room(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> No
     async def sleep(seconds: float) -> None:
         slept.append(seconds)
 
-    monkeypatch.setattr(space, "has_room", lambda _directory: next(answers))
-    monkeypatch.setattr(space.asyncio, "sleep", sleep)
+    monkeypatch.setattr(full_disk, "has_room", lambda _directory: next(answers))
+    monkeypatch.setattr(full_disk.asyncio, "sleep", sleep)
 
     async def scenario() -> None:
         room = Space(tmp_path)

@@ -9,7 +9,7 @@ import pytest
 from raft.core.model import Boundary, HardState
 from raft.ports.storage import WriteBatch
 from raft.storage.sqlite import SqliteLog
-from service.agent.identity import (
+from service.agent.membership.identity import (
     FORMAT,
     Cluster,
     FormedMember,

@@ -7,7 +7,7 @@ import pytest
 
 from raft.testing.servers import until
 from raft.transport.http_server import HttpServer
-from service.agent import formation, node_keys
+from service.agent.membership import bootstrap, node_keys
 from service.certificates.invitation import invite, read
 from service.ipc import membership as ask
 from tests.service.agent.agents_world import Holder, World, run, settled
@@ -57,7 +57,7 @@ def test_the_key_of_a_replaced_machine_is_refused() -> None:
         impostor = HttpServer("127.0.0.1:0", security=old.security)
         await impostor.start()
         with pytest.raises(OSError, match="c was admitted with another key or secret"):
-            await formation.ask_hello(a._trust.calling(a._trust.objection), impostor.address)
+            await bootstrap.ask_hello(a._trust.calling(a._trust.objection), impostor.address)
         await impostor.stop()
 
         own, node_id = Holder(new.flags), new.server.node_id

@@ -15,7 +15,7 @@ from membership_world import World, be_impatient, kind, others, others_than, run
 
 from raft.core.messages import TimeoutNow
 from raft.testing.servers import BRISK, until
-from service.agent.members import Refused
+from service.agent.membership.members import Refused
 from service.ipc import membership as ask
 
 

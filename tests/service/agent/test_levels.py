@@ -13,10 +13,10 @@ from raft.core.roles import Role
 from raft.core.status import Status
 from raft.errors import ProposalInvalid, Rejected
 from raft.testing.servers import BRISK, Servers
-from service.agent import formation
-from service.agent.formation import VERSION, Hello
-from service.agent.levels import LevelledServer, Levels
 from service.agent.machine import ObservedMachine
+from service.agent.membership import bootstrap
+from service.agent.membership.bootstrap import VERSION, Hello
+from service.agent.tasks.feature_level import LevelledServer, Levels
 from service.domain.commands import KvPut, RaiseLevel, encode
 from service.domain.levels import FEATURE_LEVEL, FIRST
 from service.errors import LevelTooLow
@@ -76,7 +76,7 @@ class Leader:
 
     async def call(self, address: str, path: str, _body: bytes, _: float) -> tuple[int, bytes]:
         """Every member tells who it is; meanwhile another one may join."""
-        assert path == formation.PATH
+        assert path == bootstrap.PATH
         self.members += self.joins
         self.joins = []
         if address not in self.known:

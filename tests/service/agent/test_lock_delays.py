@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, cast
 import pytest
 
 from raft.errors import NotLeader
-from service.agent import lock_delays
-from service.agent.lock_delays import LockDelays
+from service.agent.tasks import lock_delays
+from service.agent.tasks.lock_delays import LockDelays
 from service.domain.commands import (
     EndLockDelay,
     KvConditional,

@@ -18,13 +18,13 @@ from raft.core.membership import AddLearner, JointChange, Remove
 from raft.core.model import Configuration, Member, Promotion
 from raft.errors import StorageCorrupt
 from raft.testing.servers import until
-from service.agent import formation, membership
-from service.agent.formation import VERSION, Hello
-from service.agent.identity import FORMAT, Cluster, Identity
-from service.agent.joining import Joined, Joining
-from service.agent.members import Refused, addition, find
-from service.agent.membership import Envelope
-from service.agent.removal import MemberView, check_disk, until_removed
+from service.agent.membership import bootstrap, changes
+from service.agent.membership.bootstrap import VERSION, Hello
+from service.agent.membership.changes import Envelope
+from service.agent.membership.identity import FORMAT, Cluster, Identity
+from service.agent.membership.joining import Joined, Joining
+from service.agent.membership.members import Refused, addition, find
+from service.agent.membership.removal import MemberView, check_disk, until_removed
 from service.errors import FormationFailed
 from service.ipc import membership as ask
 
@@ -196,7 +196,7 @@ def test_a_name_is_not_taken_from_the_living() -> None:
             kind(await world.ask(others(world)[1], ask.Add(old, "again", replaces=old)))
             == ask.SECOND_NODE
         )
-        del world.at[old, formation.PATH]
+        del world.at[old, bootstrap.PATH]
         assert (
             kind(await world.ask(others(world)[1], ask.Add(old, "again", replaces=old)))
             == ask.MEMBER_ALIVE
@@ -246,7 +246,7 @@ def test_a_leader_that_does_not_answer(
             asked.append(body)
             raise failure
 
-        world.at[leader, membership.PATH] = broken
+        world.at[leader, changes.PATH] = broken
         assert kind(await world.ask(others(world)[0], operation)) == expected
         assert (len(asked) == 1) is (expected == ask.OUTCOME_UNKNOWN)
 
@@ -311,7 +311,7 @@ def test_a_server_asks_until_it_is_a_member() -> None:
         )
         await world.servers.stop("d:8300")
         await world.empty("d", "d2:8300")
-        world.at.pop(("d", formation.PATH))
+        world.at.pop(("d", bootstrap.PATH))
         for returning in (False, True):
             joined = await joins(world, "d", "d2:8300", returning=returning).run(told.append)
             assert "d2:8300" in joined.addresses

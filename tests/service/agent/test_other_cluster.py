@@ -1,7 +1,7 @@
 """A node that has lost its disk must find its own cluster, and must not live in another one."""
 
 from raft.testing.servers import until
-from service.agent.other_cluster import REMEMBER_SECONDS, OtherCluster
+from service.agent.membership.other_cluster import REMEMBER_SECONDS, OtherCluster
 from tests.service.agent.agents_world import World, run, settled
 
 

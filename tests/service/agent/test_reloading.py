@@ -16,8 +16,8 @@ import pytest
 from raft.config import RaftConfig
 from raft.testing.servers import Servers
 from service.agent.reloading import Reloading
-from service.reloading import Sources
 from service.settings import Settings
+from service.settings.reloadable import Sources
 
 BRISK = {"raft_tick_ms": 5, "raft_heartbeat_ms": 20, "raft_election_timeout_ms": 100}
 

@@ -13,10 +13,11 @@ import pytest
 from raft.core.model import Boundary
 from raft.errors import StorageCorrupt, StorageFailed
 from raft.storage.sqlite import SqliteLog
-from service.agent import aside, identity, repair
-from service.agent.identity import Cluster, FormedMember
+from service.agent.integrity import quarantine, repair
+from service.agent.integrity.repair import REPAIRS_MAX, Repair, RepairRefused
 from service.agent.machine import StateCorrupt
-from service.agent.repair import REPAIRS_MAX, Repair, RepairRefused
+from service.agent.membership import identity
+from service.agent.membership.identity import Cluster, FormedMember
 from service.agent.stores import open_stores
 from service.settings import load
 
@@ -63,7 +64,7 @@ class Peers:
     async def call(
         self, address: str, _path: str, _body: bytes, _seconds: float
     ) -> tuple[int, bytes]:
-        """See :data:`service.agent.formation.Call`."""
+        """See :data:`service.agent.membership.bootstrap.Call`."""
         self.asked.append(address)
         return self.status, json.dumps(self.answer).encode()
 
@@ -231,10 +232,10 @@ def test_a_crash_while_files_move(directory: Path, monkeypatch: pytest.MonkeyPat
         heal(directory, LOG_DAMAGE, Peers())
     monkeypatch.setattr(Path, "rename", rename)
     assert len(list(directory.glob("damaged-*.unfinished"))) == 1
-    aside.finish(directory)
+    quarantine.finish(directory)
     assert names(directory) == {"NAME", "unrelated"}
     assert {path.name for path in next(directory.glob("damaged-*Z")).iterdir()} == before
-    aside.finish(directory)
+    quarantine.finish(directory)
     assert len(list(directory.iterdir())) == 3
 
 

@@ -16,9 +16,9 @@ from raft.core.status import PeerStatus, Status
 from raft.runtime.server import Ports, RaftServer
 from raft.storage.memory import MemoryLog, MemorySnapshots
 from raft.transport.memory import MemoryNetwork, MemoryTransport
-from service.agent.formation import Formation
-from service.agent.identity import Cluster, FormedMember, Identity
 from service.agent.machine import ObservedMachine
+from service.agent.membership.bootstrap import Formation
+from service.agent.membership.identity import Cluster, FormedMember, Identity
 from service.agent.report import Reporter
 from service.domain.commands import KvPut, encode, stamp
 from service.ipc import protocol, report

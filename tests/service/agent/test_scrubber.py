@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING
 import pytest
 
 from raft.errors import StorageCorrupt
+from service.agent.integrity.scrubber import Scrubber
 from service.agent.machine import ObservedMachine
-from service.agent.scrubber import Scrubber
 from service.domain.commands import KvPut, encode, stamp
 from service.store.machine import KvMachine
 

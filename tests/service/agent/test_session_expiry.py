@@ -11,8 +11,13 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from raft.errors import NotLeader
-from service.agent import session_expiry
-from service.agent.session_expiry import TICK_SECONDS_MAX, TTL_FACTOR, Deadlines, SessionExpiry
+from service.agent.tasks import session_expiry
+from service.agent.tasks.session_expiry import (
+    TICK_SECONDS_MAX,
+    TTL_FACTOR,
+    Deadlines,
+    SessionExpiry,
+)
 from service.domain import commands
 from service.domain.commands import (
     KvPut,

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from raft.transport.resolver import Resolver
-from service.agent.shared_names import call_any
+from service.agent.membership.shared_names import call_any
 
 STATUSES = {"joining:1": 404, "repairing:1": 503, "member:1": 200, "refusing:1": 409}
 

@@ -9,8 +9,8 @@ import pytest
 
 from raft.core.messages import Heartbeat, ProposeRequest, VoteResponse
 from raft.core.model import Configuration, Member
-from service.agent import raft_events, survey
-from service.agent.raft_events import EventLog, Recorder
+from service.features.ui import raft_events, survey
+from service.features.ui.raft_events import EventLog, Recorder
 from service.ipc.protocol import Served
 from service.ipc.survey import STEPS_KEPT, Event, Traffic, Vitals
 from service.settings import load

@@ -19,8 +19,11 @@ from raft.transport.http_answer import Origin
 from raft.transport.http_client import Caller
 from raft.transport.http_server import HttpServer
 from raft.transport.security import Credential
-from service.agent import checks, locator, membership, repair, survey, trust
+from service.agent.integrity import repair, state_comparison
+from service.agent.membership import changes as membership
+from service.agent.membership import discovery, trust
 from service.certificates import authority
+from service.features.ui import survey
 from service.ipc import membership as ask
 from service.store.machine import KvMachine
 from tests.service.agent.agents_world import SECONDS, Holder, Node, World, run, settled
@@ -76,11 +79,11 @@ def test_a_removed_member_has_no_power() -> None:
         )
         await still_open.close()
         await dialer.stop()
-        for path in (MESSAGES, SNAPSHOT, survey.PATH, checks.PATH):
+        for path in (MESSAGES, SNAPSHOT, survey.PATH, state_comparison.PATH):
             assert (await former.call(a.address, path, forged(a)))[0] == 403
         assert a.reporter is not None
-        announcement = locator.Announcement(a.reporter.cluster_id, "x", "x", "x:1")
-        assert (await former.call(a.address, locator.PATH, ask.encode(announcement)))[0] == 403
+        announcement = discovery.Announcement(a.reporter.cluster_id, "x", "x", "x:1")
+        assert (await former.call(a.address, discovery.PATH, ask.encode(announcement)))[0] == 403
         assert (await former.call(a.address, "/kvorum/v1/hello", b"x" * 20_000))[0] == 403
         for stale in (False, True):
             _, listed = await former.ask(a, ask.Members(stale))

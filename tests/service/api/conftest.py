@@ -23,12 +23,12 @@ sys.path.insert(0, str(Path(__file__).parent))
 from acl_keeper import ON, Keeper
 
 from service.api.app import create_app
-from service.api.fastpath import FastPath
+from service.api.fast.application import FastPath
 from service.domain import commands
 from service.ipc import protocol
 from service.ipc.client import AgentClient
-from service.ipc.page import LeasePage
 from service.ipc.report import MemberReport, NodeReport
+from service.ipc.shared_memory import LeasePage
 from service.ipc.survey import News, Survey, Surveyed, Vitals
 from service.settings import load
 from service.store.machine import KvMachine
@@ -173,7 +173,7 @@ class FakeAgent:
                 if self.drop_on_propose:
                     return False
                 sock.sendall(protocol.frame(protocol.Results(message.ids, answers)))
-            case protocol.Watch():
+            case protocol.Subscribe():
                 self._sockets[sock] = message.on
                 sock.sendall(
                     protocol.frame(

@@ -7,7 +7,7 @@ import pytest
 
 from service.domain.levels import FEATURE_LEVEL
 from service.ipc.protocol import Configured
-from service.store import acl_rows
+from service.store.rows import acl as acl_rows
 from tests.service.api.acl_keeper import Keeper
 
 PATH = "/v1/cluster/acl"

@@ -10,11 +10,11 @@ import gevent
 import pytest
 from acl_keeper import ON, Keeper
 
-from service.api.routing import Route
+from service.api.http.routing import Route
 from service.domain.acl.records import POLICIES, TOKENS, Policy, row_id
 from service.domain.commands import AclChange, encode, stamp
 from service.ipc import protocol
-from service.store import acl_rows
+from service.store.rows import acl as acl_rows
 
 NOBODY = "adf4238a-882b-9ddc-4a9d-5b6758e4159e"
 RULES = (
@@ -137,7 +137,7 @@ def test_lost_permission_ends_a_wait(acl: Keeper) -> None:
     acl.put("/v1/kv/a/1", b"v")
     index = acl.call("GET", "/v1/kv/a/1", token=made["SecretID"]).headers["X-Consul-Index"]
     waiting = gevent.spawn(acl.get, f"/v1/kv/a/1?index={index}&wait=60s", made["SecretID"])
-    while not acl.worker.agent.received(protocol.Watch):
+    while not acl.worker.agent.received(protocol.Subscribe):
         gevent.sleep(0.01)
     assert acl.call("DELETE", f"/v1/acl/token/{made['AccessorID']}").body == b"true"
     assert waiting.get(timeout=30) == (403, "ACL not found")

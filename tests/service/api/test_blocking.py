@@ -8,9 +8,9 @@ from typing import Any
 import gevent
 import pytest
 
-from service.api import blocking as module
-from service.api.consistency import Freshness
-from service.api.reads import Kind, Query
+from service.api.reads import blocking as module
+from service.api.reads.consistency import Freshness
+from service.api.reads.queries import Kind, Query
 from service.domain import commands
 from service.ipc import protocol
 
@@ -376,11 +376,11 @@ def test_watching_follows_the_need(worker: Any, monkeypatch: pytest.MonkeyPatch)
     """The agent announces changes only while somebody waits, or did a moment ago."""
     monkeypatch.setattr(module, "UNWATCH_SECONDS", 0.01)
     index = worker.put("a")
-    assert not worker.agent.received(protocol.Watch)
+    assert not worker.agent.received(protocol.Subscribe)
     for _ in range(2):
         worker.call("GET", f"/v1/kv/a?index={index}&wait=1ms")
     worker.until(
-        lambda: [frame.on for frame in worker.agent.received(protocol.Watch)][-1:] == [False]
+        lambda: [frame.on for frame in worker.agent.received(protocol.Subscribe)][-1:] == [False]
     )
     job = wait(worker, f"/v1/kv/a?index={index}&{LONG}")
     worker.call("PUT", "/v1/kv/a", b"new")

@@ -16,10 +16,10 @@ import gevent
 import pytest
 import redis
 
-from service import cache as module
-from service.agent.cache_writer import CacheWriter
-from service.cache import CacheUnavailable, Entry, Link, Links
 from service.domain.commands import KvDelete, KvPut, encode, stamp
+from service.features.redis_cache import entries as module
+from service.features.redis_cache.entries import CacheUnavailable, Entry, Link, Links
+from service.features.redis_cache.writer import CacheWriter
 from service.store.changes import Changes
 from tests.service.caching import SPACE, fill_by_writes, share_secret
 
@@ -350,7 +350,8 @@ def test_all_connections_in_use(server: Redis) -> None:
 
 def test_a_node_without_redis_does_not_load_its_client() -> None:
     """Starting is mostly importing; what nobody configured is not imported."""
-    told = "import sys, service.agent.main, service.api.fastpath; print('redis' in sys.modules)"
+    told = "import sys, service.agent.main, service.api.fast.application\n"
+    told += "print('redis' in sys.modules)"
     assert (
         subprocess.run(
             [sys.executable, "-c", told], capture_output=True, text=True, check=True
@@ -385,7 +386,7 @@ def test_an_old_entry_is_served_only_for_its_time_to_live(
     assert get(cached) == ("HIT", b"1")
     assert cached.call("GET", "/v1/kv/a?raw").body == b"2"
     expiry = int(old[b"written"]) + cached.settings.cache_ttl_seconds * 1000
-    monkeypatch.setattr("service.cache.now_ms", lambda: expiry)
+    monkeypatch.setattr("service.features.redis_cache.entries.now_ms", lambda: expiry)
     assert get(cached) == ("MISS", b"2")
 
 

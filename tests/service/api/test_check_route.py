@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from service.api.routes.check import PATH, routes
-from service.api.routes.node import Node
+from service.api.cluster.check import PATH, routes
+from service.api.cluster.node import Node
 from service.domain.commands import CheckState, encode
 from service.domain.results import WriteResult
 from service.domain.results import encode as encode_result

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from service.api import compression
-from service.worker.response import Complete
+from service.api.http import compression
+from service.worker.response import EncodedResponse
 
 TEXT = b"level = info\n" * 3_000
 GZIP = {"HTTP_ACCEPT_ENCODING": "gzip"}
@@ -36,7 +36,7 @@ def test_the_cache_keeps_both_forms(worker: Any) -> None:
         for _ in range(2):
             worker.fast.fast("GET", "/v1/kv/a?raw", variables, b"", worker.fast.recall(head))
         cached = worker.fast.recall(head)
-        assert isinstance(cached, Complete)
+        assert isinstance(cached, EncodedResponse)
         assert decode(cached.body) == TEXT
 
 

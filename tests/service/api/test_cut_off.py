@@ -7,7 +7,7 @@ import gevent
 import gevent.event
 import pytest
 
-from service.api import cut_off
+from service.api.reads import cut_off
 from service.errors import NoLeader
 from tests.service.api.acl_keeper import Keeper
 

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from service.api.reads import Kind, Query, StateReads
+from service.api.reads.queries import Kind, Query, StateReads
 from service.errors import RequestRejected
 from service.ipc import protocol
 from service.ipc.client import AgentClient

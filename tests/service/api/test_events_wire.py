@@ -10,8 +10,8 @@ import pytest
 
 from service.domain import commands
 from service.domain.commands import FireEvent
-from service.domain.events import KEPT, index_of
-from service.domain.filters import compile_filter
+from service.features.events.filters import compile_filter
+from service.features.events.model import KEPT, index_of
 
 LIST = "/v1/event/list"
 TEXT = "text/plain; charset=utf-8"

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from service.worker.response import Complete, Date
+from service.worker.response import Date, EncodedResponse
 
 PARAMETERS = [
     "raw",
@@ -72,7 +72,7 @@ transactions = st.tuples(
 requests = st.one_of(of_keys, transactions)
 
 
-def read(answer: Complete) -> tuple[int, dict[str, str], bytes]:
+def read(answer: EncodedResponse) -> tuple[int, dict[str, str], bytes]:
     """An answer as the test's client tells it, without what the web server adds."""
     head, _, body = answer.to_bytes(Date(), 1, keeps=True).partition(b"\r\n\r\n")
     lines = head.decode("latin-1").split("\r\n")

@@ -4,7 +4,7 @@ library as Consul 1.8 shows it.
 
 import pytest
 
-from service.api.go import UINT64_MAX, format_duration, parse_duration, parse_uint64
+from service.api.go.numbers import UINT64_MAX, format_duration, parse_duration, parse_uint64
 from service.domain.quoting import quote
 
 SECOND = 10**9

@@ -6,9 +6,10 @@ from typing import Any
 
 import pytest
 
-from service.api import gobase64, gojson
-from service.api.gobase64 import Base64Refused
-from service.api.gojson import JsonRefused, Number, Pairs
+from service.api.go import base64 as gobase64
+from service.api.go import json as gojson
+from service.api.go.base64 import Base64Refused
+from service.api.go.json import JsonRefused, Number, Pairs
 
 REFUSED = [
     (b"", "EOF"),

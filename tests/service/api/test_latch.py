@@ -3,7 +3,7 @@
 import gevent
 import pytest
 
-from service.api.latch import Latch
+from service.api.reads.latch import Latch
 
 LONG = 600.0
 

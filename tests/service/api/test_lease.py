@@ -10,12 +10,12 @@ import gevent
 import pytest
 
 from raft import Entry, EntryKind
-from service.agent.foresight import Foresight
-from service.api import reads
+from service.agent.early_results import EarlyResults
+from service.api.reads import queries as reads
 from service.domain import commands
 from service.domain.commands import Command, KvDelete, KvPut
 from service.ipc import protocol
-from service.ipc.page import LeasePage
+from service.ipc.shared_memory import LeasePage
 
 FAR = 2**62
 
@@ -28,7 +28,7 @@ class Behind:
     def __init__(self, worker: Any, page: LeasePage) -> None:
         self._agent = worker.agent
         self._agent.mute = True
-        self._foresight, self._page = Foresight(page, lambda: (0, 0), lambda: (0, 0)), page
+        self._foresight, self._page = EarlyResults(page, lambda: (0, 0), lambda: (0, 0)), page
         self._waiting: list[bytes] = []
         self._answered = len(self.barriers)
 

@@ -11,7 +11,10 @@ import pytest
 from service.domain import commands
 from service.domain.acl import rules
 from service.domain.results import decode_txn
-from service.store import acl_rows, engine, session_rows, txn_reads
+from service.store.disk import engine
+from service.store.rows import acl as acl_rows
+from service.store.rows import sessions as session_rows
+from service.store.rows import txn_reads
 
 SESSION = "12345678-1234-1234-1234-123456789012"
 REPLAYED = "Idempotency-Replayed"

@@ -10,14 +10,16 @@ from typing import Any
 import gevent
 import pytest
 
-from service.api import gojson, params, responses, txn_body
 from service.api.access import read_body
 from service.api.acl.body import QUESTIONS_MAX
-from service.api.conditions import TAGS_MAX
-from service.api.errors import RequestRefused
-from service.api.params import PARAMETERS_MAX
+from service.api.go import json as gojson
+from service.api.http import params, responses
+from service.api.http.errors import RequestRefused
+from service.api.http.params import PARAMETERS_MAX
+from service.api.keys.conditions import TAGS_MAX
+from service.api.txn import body as txn_body
 from service.domain.commands import KvPut, RaiseLevel, encode, stamp
-from service.store import txn_reads
+from service.store.rows import txn_reads
 
 LONG = 400_000
 DEEP = b'{"a":' * 3_000 + b"["

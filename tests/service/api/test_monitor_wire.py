@@ -12,9 +12,9 @@ import pytest
 from msgspec import structs
 from prometheus_client.parser import text_string_to_metric_families
 
-from service.api.monitoring import FOLLOWERS_MAX, LINES_MAX, as_text
-from service.api.routes import monitor
-from service.api.routes.node import Node
+from service.api.cluster.node import Node
+from service.api.monitoring import log_routes
+from service.api.monitoring.log_stream import FOLLOWERS_MAX, LINES_MAX, as_text
 from service.ipc import protocol
 from service.ipc.report import PeerReport
 
@@ -127,12 +127,12 @@ def test_ends_with_the_node(worker: Any) -> None:
 def test_client_that_goes() -> None:
     """A connection that the client closed is noticed without a write."""
     ours, theirs = socket.socketpair()
-    is_gone = monitor._is_gone({"gunicorn.socket": ours})
+    is_gone = log_routes._is_gone({"gunicorn.socket": ours})
     assert not is_gone()
     theirs.close()
     assert is_gone()
     ours.close()
-    assert not monitor._is_gone({})()
+    assert not log_routes._is_gone({})()
 
 
 @pytest.mark.parametrize("query", ["", "?format=bogus"])

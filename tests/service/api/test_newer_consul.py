@@ -12,9 +12,9 @@ from kvorum.archive import state_bin
 from kvorum.archive.container import Writer
 from kvorum.archive.msgpack import integer, mapping, sequence, text
 from kvorum.cli.main import run
-from service.archive import acl_records, records
 from service.domain.acl.records import Policy, management_policy, management_token
 from service.domain.entries import Row
+from service.features.backup import consul_acl_records, consul_records
 
 READER = "22222222-2222-4222-8222-222222222222"
 READ_ONLY = Policy(
@@ -42,7 +42,7 @@ def record(number: int, **fields: bytes) -> bytes:
 def archive(*packed: bytes, index: int = 3) -> bytes:
     """An archive of some records."""
     writer = Writer(io.BytesIO())
-    writer.write(records.pack_header(index) + b"".join(packed))
+    writer.write(consul_records.pack_header(index) + b"".join(packed))
     return b"".join(writer.finish(index, 1, 0))
 
 
@@ -57,7 +57,7 @@ NEWER = archive(
         Policies=sequence([mapping([(b"ID", text(READ_ONLY.id.encode()))])]),
         TemplatedPolicies=sequence([mapping([(b"TemplateName", text(b"builtin/dns"))])]),
     ),
-    acl_records.pack_policy(READ_ONLY),
+    consul_acl_records.pack_policy(READ_ONLY),
     record(state_bin.KEY, Key=text(b"a"), Value=text(b"1"), Namespace=text(b"default")),
     record(state_bin.INDEX, Key=text(b"peering"), Value=integer(1)),
 )
@@ -79,8 +79,8 @@ def test_a_newer_archive_is_restored(acl: Keeper) -> None:
 
 def test_a_restored_policy_can_keep_its_slash(acl: Keeper) -> None:
     """An operator can change its rules. A new name must follow the usual rules."""
-    first = acl_records.pack_token(management_token(READER, READER, "", keep=True), {}, {})
-    policies = map(acl_records.pack_policy, (management_policy(), READ_ONLY))
+    first = consul_acl_records.pack_token(management_token(READER, READER, "", keep=True), {}, {})
+    policies = map(consul_acl_records.pack_policy, (management_policy(), READ_ONLY))
     assert acl.call("PUT", "/v1/snapshot", archive(first, *policies)).status == 200
     uri = f"/v1/acl/policy/{READ_ONLY.id}"
     assert acl.put(uri, {"Name": READ_ONLY.name}, READER)[0] == 200
@@ -98,10 +98,19 @@ def test_inspect_lists_what_is_skipped(tmp_path: Path, capsys: pytest.CaptureFix
 @pytest.mark.parametrize(
     ("body", "reason"),
     [
-        (archive(acl_records.pack_policy(Policy(READER, "a/b/c", "", ""))), "an invalid name"),
-        (archive(acl_records.pack_policy(Policy(READER, "p", "", "key {"))), "rules that can't"),
-        (archive(acl_records.pack_policy(READ_ONLY) * 2), "the same name as another policy"),
-        (archive(records.pack_key(Row(b"a", bytes(600_000), 0, 0, None, 1, 1))), "600000 bytes"),
+        (
+            archive(consul_acl_records.pack_policy(Policy(READER, "a/b/c", "", ""))),
+            "an invalid name",
+        ),
+        (
+            archive(consul_acl_records.pack_policy(Policy(READER, "p", "", "key {"))),
+            "rules that can't",
+        ),
+        (archive(consul_acl_records.pack_policy(READ_ONLY) * 2), "the same name as another policy"),
+        (
+            archive(consul_records.pack_key(Row(b"a", bytes(600_000), 0, 0, None, 1, 1))),
+            "600000 bytes",
+        ),
         (archive(record(2, Key=text(b"a"), Namespace=text(b"shop"))), "the default namespace"),
         (archive(index=2**62 + 1), "contains the index"),
     ],

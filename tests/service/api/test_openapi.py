@@ -8,8 +8,8 @@ from typing import Any
 
 sys.path.insert(0, str(Path(__file__).parents[3]))
 
-from service.api.openapi_schemas import ref
-from service.api.routes.openapi import document
+from service.api.openapi.routes import document
+from service.api.openapi.schemas import ref
 from tests.compatibility import endpoints
 from tests.schemas import mismatches
 

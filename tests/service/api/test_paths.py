@@ -2,8 +2,8 @@
 
 import pytest
 
-from service.api import paths
-from service.api.errors import RequestRefused
+from service.api.http import paths
+from service.api.http.errors import RequestRefused
 
 
 @pytest.mark.parametrize(

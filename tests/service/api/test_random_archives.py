@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 
 from kvorum.archive.container import Writer
-from service.archive import acl_records, records
 from service.domain.acl.records import (
     ANONYMOUS_ID,
     NodeIdentity,
@@ -20,6 +19,7 @@ from service.domain.acl.records import (
 )
 from service.domain.autopilot import AutopilotConfiguration
 from service.domain.entries import Row, ServiceCheck, Session
+from service.features.backup import consul_acl_records, consul_records
 
 SNAPSHOT = "/v1/snapshot"
 IDS = [f"{digit * 8}-aaaa-4aaa-8aaa-{digit * 12}" for digit in "1a"]
@@ -45,7 +45,7 @@ class Drawn:
             spoiled[self._dice.randrange(len(spoiled))] = self._dice.randrange(256)
             found[-1] = bytes(spoiled)
         writer = Writer(io.BytesIO())
-        writer.write(records.pack_header(3) + b"".join(found))
+        writer.write(consul_records.pack_header(3) + b"".join(found))
         return b"".join(writer.finish(3, 1, 0))
 
     def _number(self) -> int:
@@ -66,10 +66,10 @@ class Drawn:
         return Row(key, b"v", flags, lock_index, session, self._number(), self._number())
 
     def _key(self) -> bytes:
-        return records.pack_key(self._row())
+        return consul_records.pack_key(self._row())
 
     def _tombstone(self) -> bytes:
-        return records.pack_tombstone(self._dice.choice(KEYS), self._number())
+        return consul_records.pack_tombstone(self._dice.choice(KEYS), self._number())
 
     def _session(self) -> bytes:
         behavior = self._dice.choice(["release", "delete"])
@@ -81,11 +81,11 @@ class Drawn:
         node = self._text()
         id_, name = self._id(), self._text()
         session = Session(id_, name, node, delay, behavior, ttl, 0, names, checks, index, index)
-        return records.pack_session(session)
+        return consul_records.pack_session(session)
 
     def _autopilot(self) -> bytes:
         configuration = AutopilotConfiguration(max_trailing_logs=self._number())
-        return records.pack_autopilot(configuration, self._number(), self._number())
+        return consul_records.pack_autopilot(configuration, self._number(), self._number())
 
     def _index(self) -> bytes:
         names = [
@@ -97,24 +97,24 @@ class Drawn:
             b"acl-token-bootstrap",
             b"x",
         ]
-        return records.pack_index(self._dice.choice(names), self._number())
+        return consul_records.pack_index(self._dice.choice(names), self._number())
 
     def _token(self) -> bytes:
         anonymous = ANONYMOUS_ID, "anonymous"
         accessor, secret = self._dice.choice([(self._id(), self._id()), anonymous])
         token = Token(accessor, secret_hash(secret), secret, self._text(), [self._id()])
-        return acl_records.pack_token(token, {}, {})
+        return consul_acl_records.pack_token(token, {}, {})
 
     def _policy(self) -> bytes:
         name = self._dice.choice("abc")
         policy = Policy(self._id(), name, self._text(), "", [], self._number())
-        return acl_records.pack_policy(policy)
+        return consul_acl_records.pack_policy(policy)
 
     def _role(self) -> bytes:
         name = self._dice.choice("abc")
         services, nodes = [ServiceIdentity("web")], [NodeIdentity("n1", "dc1")]
         role = Role(self._id(), name, self._text(), [self._id()], services, nodes)
-        return acl_records.pack_role(role, {})
+        return consul_acl_records.pack_role(role, {})
 
 
 @pytest.mark.parametrize("seed", range(3))

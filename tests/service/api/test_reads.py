@@ -7,7 +7,7 @@ from typing import Any
 import gevent
 import pytest
 
-from service.api import reads as module
+from service.api.reads import queries as module
 from service.ipc import protocol
 
 

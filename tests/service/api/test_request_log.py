@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from service.api.request_log import LINES_A_SECOND_MAX
+from service.api.monitoring.request_log import LINES_A_SECOND_MAX
 from service.ipc import protocol
 
 

@@ -10,12 +10,12 @@ from typing import Any
 import pytest
 from acl_keeper import Keeper
 
-from service.api import response_cache
-from service.api.response_cache import Basis, Entry, ResponseCache
+from service.api.reads import response_cache
+from service.api.reads.response_cache import CacheDependencies, Entry, ResponseCache
 from service.ipc import protocol
-from service.ipc.page import LeasePage
+from service.ipc.shared_memory import LeasePage
 from service.store.reader import Reader
-from service.worker.response import Complete, Date
+from service.worker.response import Date, EncodedResponse
 
 FAR = 2**62
 CLIENT = MappingProxyType({"HTTP_HOST": "x"})
@@ -30,12 +30,12 @@ def head(uri: str, client: Any) -> bytes:
     return f"GET {uri} HTTP/1.1{lines}".encode()
 
 
-def answer(worker: Any, uri: str = "/v1/kv/a", client: Any = CLIENT) -> Complete:
+def answer(worker: Any, uri: str = "/v1/kv/a", client: Any = CLIENT) -> EncodedResponse:
     """The answer to a GET that needs no environment, as the web server asks for it."""
     recalled = worker.fast.recall(head(uri, client))
-    if isinstance(recalled, Complete):
+    if isinstance(recalled, EncodedResponse):
         return recalled
-    found: Complete = worker.fast.fast("GET", uri, client, b"", recalled)
+    found: EncodedResponse = worker.fast.fast("GET", uri, client, b"", recalled)
     return found
 
 
@@ -50,9 +50,9 @@ def cached(worker: Any, uri: str, client: Any) -> Entry | None:
     return found
 
 
-def based_on(asked: bytes, connection: int) -> Basis:
+def based_on(asked: bytes, connection: int) -> CacheDependencies:
     """The basis of a response that depends on the first entry only."""
-    basis = Basis(asked, connection)
+    basis = CacheDependencies(asked, connection)
     basis.as_of = 1
     return basis
 
@@ -217,11 +217,11 @@ def test_another_agent_may_have_another_state(worker: Any, reads: list[bytes]) -
 
 def test_an_answer_that_took_longer_than_the_connection() -> None:
     """It comes from the files of the agent before, which may have set them aside."""
-    cache, made = make_cache(), Complete("200 OK", [], b"")
+    cache, made = make_cache(), EncodedResponse("200 OK", [], b"")
     for connection in (1, 1, 2):
         cache.find(b"GET /v1/kv/a", connection)
         cache.store(based_on(b"GET /v1/kv/a", 1), made, 200, CLIENT)
-    assert isinstance(cache.find(b"GET /v1/kv/a", 2), Basis)
+    assert isinstance(cache.find(b"GET /v1/kv/a", 2), CacheDependencies)
     cache.store(based_on(b"GET /v1/kv/a", 2), made, 200, CLIENT)
     assert cache.find(b"GET /v1/kv/a", 2) is made
 
@@ -235,7 +235,7 @@ def test_absence_and_listings_are_kept_too(
     first = [[get(worker, uri) for _ in range(2)] for uri in uris]
     page.publish(FAR, worker.agent.machine.applied_index)
     with monkeypatch.context() as patched:
-        patched.setattr("service.api.reads.StateReads.read", None)
+        patched.setattr("service.api.reads.queries.StateReads.read", None)
         assert [get(worker, uri) for uri in uris] == [again for _, again in first]
     page.publish(FAR, worker.put("a/c", b"v"))
     assert get(worker, "/v1/kv/a?keys") == b'["a","a/b","a/c"]'
@@ -334,13 +334,13 @@ def test_memory_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
 
     def store(asked: bytes, length: int) -> bool:
         cache.find(asked, 1)
-        cache.store(based_on(asked, 1), Complete("200 OK", [], b"x" * length), 200, CLIENT)
-        return isinstance(cache.find(asked, 1), Complete)
+        cache.store(based_on(asked, 1), EncodedResponse("200 OK", [], b"x" * length), 200, CLIENT)
+        return isinstance(cache.find(asked, 1), EncodedResponse)
 
     assert not store(b"/first", 1)  # this client's header lines are new
     assert not store(b"/long", 2_000)
     assert [store(b"/same", 1_000) for _ in range(100)] == [True] * 100
-    assert isinstance(cache.find(b"/same", 1), Complete)
+    assert isinstance(cache.find(b"/same", 1), EncodedResponse)
     assert all(store(b"/%d" % number, 1_000) for number in range(100))
     taken = sum(response_cache._size(asked, one.response) for asked, one in cache._by_head.items())
     assert cache._bytes == taken <= 10_000
@@ -356,7 +356,9 @@ def test_the_limit_covers_all_that_an_entry_keeps(monkeypatch: pytest.MonkeyPatc
         for number in range(500):
             client = {f"HTTP_{name}": "" for name in range(99)}
             for _ in range(2):
-                cache.store(based_on(b"/%d" % number, 1), Complete("200 OK", [], b""), 200, client)
+                cache.store(
+                    based_on(b"/%d" % number, 1), EncodedResponse("200 OK", [], b""), 200, client
+                )
         size = tracemalloc.get_traced_memory()[0]
     finally:
         tracemalloc.stop()

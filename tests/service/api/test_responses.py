@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
-from service.api.responses import entries, entry, pretty, text, texts
-from service.api.responses import json as go_json
+from service.api.http.responses import entries, entry, pretty, text, texts
+from service.api.http.responses import json as go_json
 from service.domain.entries import Row
 
 

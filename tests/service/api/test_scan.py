@@ -10,8 +10,8 @@ import pytest
 from acl_keeper import Keeper
 
 from service.domain.commands import KvPut, encode
-from service.store import scans
 from service.store.reader import Reader
+from service.store.rows import scans
 
 KEYS = [b"a", b"a/", b"a/1", b"a/2", b"a0", b"b", b"\xc3\xbc", b"\xff", b"\xff\xff"]
 

@@ -13,12 +13,12 @@ from typing import Any
 import pytest
 from acl_keeper import Keeper
 
-from service.api import plain_writes
+from service.api.fast import plain_writes
 from service.domain.results import WriteResult, encode
 from service.ipc import protocol, waiting
-from service.ipc.page import LeasePage
+from service.ipc.shared_memory import LeasePage
 from service.worker.channel import State
-from service.worker.watch import Watch
+from service.worker.timeouts import ConnectionTimeouts
 from tests.service.worker.serving import DATE, Own, connected, exchange, receive_all
 
 FAR = 2**62
@@ -128,7 +128,7 @@ def test_the_normal_path_has_no_step_that_the_short_path_forgets(acl: Keeper) ->
 
     def note(frame: Any, event: str, _: Any) -> None:
         caller = frame.f_back and frame.f_back.f_globals["__name__"]
-        if event == "call" and caller in ("service.api.kv", "service.api.writes"):
+        if event == "call" and caller in ("service.api.keys.endpoints", "service.api.writes"):
             steps.add(frame.f_code.co_name)
 
     acl.put("/v1/kv/a")
@@ -138,7 +138,7 @@ def test_the_normal_path_has_no_step_that_the_short_path_forgets(acl: Keeper) ->
     finally:
         sys.setprofile(None)
     checks = {"check_headers", "_require", "parse_put", "read_body", "check_datacenter", "may"}
-    sending = {"_write", "carry_out", "origin", "_put", "propose", "_send", "encode"}
+    sending = {"_write", "execute", "origin", "_put", "propose", "_send", "encode"}
     assert steps - {"<lambda>"} == checks | sending | {"acl_moved", "decode", "written"}
 
 
@@ -242,7 +242,7 @@ def test_responses_keep_their_order(worker: Any, client: Client) -> None:
 
 def test_a_client_can_disconnect_during_a_write(worker: Any, client: Client) -> None:
     """The connection ends after the result, and the watch forgets it."""
-    number, watch = held(worker, client), Watch(worker.fast)
+    number, watch = held(worker, client), ConnectionTimeouts(worker.fast)
     (connection,) = client.server.connections
     client.server.service.finished = watch.finished
     watch.add(connection)

@@ -15,7 +15,6 @@ from acl_keeper import ON, Keeper
 from kvorum.archive import msgpack, state_bin
 from kvorum.archive.container import Reader, Writer
 from kvorum.archive.msgpack import Unpacker
-from service.archive import acl_records, records
 from service.domain import commands
 from service.domain.acl.records import (
     ANONYMOUS_ID,
@@ -30,8 +29,9 @@ from service.domain.acl.records import (
     management_token,
     secret_hash,
 )
+from service.features.backup import consul_acl_records, consul_records
 from service.ipc import protocol
-from service.store import acl_rows
+from service.store.rows import acl as acl_rows
 
 REAL = Path(__file__).parents[1] / "archive" / "consul-1.8.7-acl.tgz"
 REAL_FIRST, REAL_FULL = (
@@ -46,7 +46,7 @@ def archive(*packed: bytes, left_out: str = "") -> bytes:
     """An archive of some records."""
     spool = io.BytesIO()
     writer = Writer(spool)
-    writer.write(records.pack_header(3, left_out) + b"".join(packed))
+    writer.write(consul_records.pack_header(3, left_out) + b"".join(packed))
     return b"".join(writer.finish(3, 1, 0))
 
 
@@ -137,7 +137,7 @@ def test_without_an_acl_in_it(acl: Keeper) -> None:
     token = acl.token(KEY_RULES)["SecretID"]
     before = everything(acl)
     acl.worker.agent.tell(level=2)
-    assert acl.put(SNAPSHOT, archive(records.pack_index(b"acl-tokens", 9)))[0] == 200
+    assert acl.put(SNAPSHOT, archive(consul_records.pack_index(b"acl-tokens", 9)))[0] == 200
     assert everything(acl) == before
     assert acl.put("/v1/kv/a/1", b"v", token) == (200, "true")
 
@@ -150,7 +150,7 @@ def test_a_wait_ends_when_the_token_is_gone(acl: Keeper) -> None:
     waiting = gevent.spawn(
         acl.get, f"/v1/kv/a/1?index={acl.worker.agent.machine.applied_index + 100}&wait=60s", token
     )
-    acl.worker.until(lambda: acl.worker.agent.received(protocol.Watch))
+    acl.worker.until(lambda: acl.worker.agent.received(protocol.Subscribe))
     assert acl.put(SNAPSHOT, saved)[0] == 200
     assert waiting.get(timeout=30) == (403, "ACL not found")
 
@@ -251,19 +251,19 @@ ID, OTHER = "11111111-aaaa-4aaa-8aaa-111111111111", "22222222-bbbb-4bbb-8bbb-222
 
 def token(accessor: str = ID, secret: str = OTHER, **fields: Any) -> bytes:
     """The record of a token."""
-    return acl_records.pack_token(
+    return consul_acl_records.pack_token(
         made(Token(accessor, secret_hash(secret), secret, **fields)), {}, {}
     )
 
 
 def policy(id_: str = ID, name: str = "p", rules: str = "") -> bytes:
     """The record of a policy."""
-    return acl_records.pack_policy(Policy(id_, name, "", rules))
+    return consul_acl_records.pack_policy(Policy(id_, name, "", rules))
 
 
 def role(id_: str = ID, name: str = "r", nodes: tuple[str, ...] = ()) -> bytes:
     """The record of a role."""
-    return acl_records.pack_role(
+    return consul_acl_records.pack_role(
         Role(id_, name, "", [], [], [NodeIdentity(one, "dc1") for one in nodes]), {}
     )
 
@@ -332,8 +332,8 @@ def test_refused(acl: Keeper, packed: list[bytes], text: str) -> None:
     """
     before, index = stored(acl.worker), acl.worker.agent.machine.applied_index
     good = [
-        acl_records.pack_policy(management_policy()),
-        acl_records.pack_token(anonymous_token(), {}, {}),
+        consul_acl_records.pack_policy(management_policy()),
+        consul_acl_records.pack_token(anonymous_token(), {}, {}),
     ]
     reply = acl.call("PUT", SNAPSHOT, archive(*packed, *good))
     assert (reply.status, reply.headers["X-Kvorum-Outcome"]) == (500, "rejected")
@@ -345,7 +345,9 @@ def test_ids_of_different_kinds_do_not_meet(acl: Keeper) -> None:
     """A token, a policy and a role with one id, and policies and roles with one name, are all
     there.
     """
-    first = acl_records.pack_token(management_token(OTHER, acl.secret, "", keep=True), {}, {})
+    first = consul_acl_records.pack_token(
+        management_token(OTHER, acl.secret, "", keep=True), {}, {}
+    )
     assert (
         acl.put(
             SNAPSHOT,
@@ -354,7 +356,7 @@ def test_ids_of_different_kinds_do_not_meet(acl: Keeper) -> None:
                 token(secret="s"),
                 policy(),
                 role(name="p"),
-                acl_records.pack_policy(management_policy()),
+                consul_acl_records.pack_policy(management_policy()),
             ),
         )[0]
         == 200

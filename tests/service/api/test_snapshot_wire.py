@@ -15,10 +15,9 @@ import pytest
 
 from kvorum.archive import msgpack
 from kvorum.archive.container import META, SUMS, Writer
-from service.api import restore
-from service.archive import records
 from service.domain.commands import Command, RestoreCommit, RestorePart
 from service.domain.entries import Row, Session
+from service.features.backup import consul_records, restore
 
 REAL = Path(__file__).parents[1] / "archive" / "consul-1.8.7.tgz"
 SNAPSHOT = "/v1/snapshot"
@@ -29,7 +28,7 @@ def archive(*packed: bytes, index: int = 3) -> bytes:
     """An archive of some records."""
     spool = io.BytesIO()
     writer = Writer(spool)
-    writer.write(records.pack_header(index) + b"".join(packed))
+    writer.write(consul_records.pack_header(index) + b"".join(packed))
     return b"".join(writer.finish(index, 1, 0))
 
 
@@ -131,8 +130,8 @@ def test_large(worker: Any) -> None:
     commands: list[Command] = []
     worker.agent.on_command = commands.append
     body = archive(
-        *map(records.pack_key, rows),
-        *(records.pack_tombstone(b"t%d" % number, 2) for number in range(3000)),
+        *map(consul_records.pack_key, rows),
+        *(consul_records.pack_tombstone(b"t%d" % number, 2) for number in range(3000)),
     )
     for _ in range(2):
         assert worker.call("PUT", SNAPSHOT, body, Transfer_Encoding="chunked").status == 200
@@ -159,15 +158,20 @@ SESSION = Session(
         (REAL.read_bytes()[:-100], "unexpected EOF"),
         (REAL.read_bytes() + b"more", "gzip: "),
         (archive(b"\x7f\x81"), "is cut off"),
-        (archive(records.pack_key(Row(b"", b"", 0, 0, None, 1, 1))), "has no name"),
+        (archive(consul_records.pack_key(Row(b"", b"", 0, 0, None, 1, 1))), "has no name"),
         (
-            archive(records.pack_key(Row(b"big", b"x" * (512 * 1024 + 1), 0, 0, None, 1, 1))),
+            archive(
+                consul_records.pack_key(Row(b"big", b"x" * (512 * 1024 + 1), 0, 0, None, 1, 1))
+            ),
             "524289 bytes long; kv_value_bytes_max is 524288",
         ),
-        (archive(records.pack_session(SESSION._replace(id="x"))), "the session 'x' at byte 12"),
-        (archive(records.pack_session(SESSION._replace(ttl="soon"))), "can't be used: "),
         (
-            archive(records.pack_session(SESSION._replace(behavior="keep"))),
+            archive(consul_records.pack_session(SESSION._replace(id="x"))),
+            "the session 'x' at byte 12",
+        ),
+        (archive(consul_records.pack_session(SESSION._replace(ttl="soon"))), "can't be used: "),
+        (
+            archive(consul_records.pack_session(SESSION._replace(behavior="keep"))),
             "has the behavior 'keep'; allowed: release, delete",
         ),
         (archive(b"\x02" + msgpack.mapping([(b"Key", msgpack.TRUE)])), "Key is True, not text"),
@@ -197,7 +201,10 @@ def test_refused(worker: Any, body: bytes, text: str) -> None:
 
 def test_wrong_digest(worker: Any) -> None:
     """A state that is not the one that was saved is told by its digest."""
-    files = {META: b'{"Version":1,"ID":"","Index":1,"Term":1}', "state.bin": records.pack_header(1)}
+    files = {
+        META: b'{"Version":1,"ID":"","Index":1,"Term":1}',
+        "state.bin": consul_records.pack_header(1),
+    }
     out = io.BytesIO()
     with tarfile.open(fileobj=out, mode="w") as tar:
         for name, data in {
@@ -283,7 +290,7 @@ def test_others_have_their_turn(worker: Any) -> None:
     """While a large archive is looked through, other requests of the worker are answered."""
     body = archive(
         *(
-            records.pack_key(Row(b"k%06d" % number, b"v", 0, 0, None, 1, 2))
+            consul_records.pack_key(Row(b"k%06d" % number, b"v", 0, 0, None, 1, 2))
             for number in range(20_000)
         )
     )
@@ -346,9 +353,9 @@ def test_numbers_of_64_bits(worker: Any) -> None:
     "body",
     [
         archive(index=280),
-        archive(records.pack_key(Row(b"app/a", b"", 0, 0, None, 280, 2))),
-        archive(records.pack_tombstone(b"app/gone", 280)),
-        archive(records.pack_index(b"nodes", 280)),
+        archive(consul_records.pack_key(Row(b"app/a", b"", 0, 0, None, 280, 2))),
+        archive(consul_records.pack_tombstone(b"app/gone", 280)),
+        archive(consul_records.pack_index(b"nodes", 280)),
     ],
     ids=["header", "key", "tombstone", "table"],
 )
@@ -373,7 +380,9 @@ def test_a_query_with_an_unreached_index_waits(worker: Any) -> None:
 def test_a_repeated_session_is_merged(worker: Any) -> None:
     """An archive that contains a session twice is restored, as in Consul."""
     id_ = "11111111-1111-1111-1111-111111111111"
-    packed = records.pack_session(Session(id_, "a", "n1", 0, "release", "", 0, None, None, 1, 1))
+    packed = consul_records.pack_session(
+        Session(id_, "a", "n1", 0, "release", "", 0, None, None, 1, 1)
+    )
     assert worker.call("PUT", SNAPSHOT, archive(packed, packed)).status == 200
     assert [one.id for one in worker.reader.sessions().sessions] == [id_]
 
@@ -386,7 +395,7 @@ def test_sessions_of_other_nodes_end(worker: Any) -> None:
     for id_, (node, behavior) in zip(ids, owners, strict=True):
         session = Session(id_, "", node, 10**9, behavior, "", 0, None, None, 2, 2)
         row = Row(id_[0].encode(), b"held", 0, 1, id_, 3, 3)
-        packed += [records.pack_session(session), records.pack_key(row)]
+        packed += [consul_records.pack_session(session), consul_records.pack_key(row)]
     worker.agent.tell(level=2)
     assert worker.call("PUT", SNAPSHOT, archive(*packed, index=280)).status == 200
     rows, sessions = state(worker)

@@ -8,7 +8,7 @@ from urllib.parse import urljoin
 
 import pytest
 
-from service.api.ui import files
+from service.features.ui import files
 
 PROXY = "https://proxy.example/some/path"
 

@@ -11,7 +11,7 @@ import pytest
 from service.domain import commands
 from service.domain.acl.authorizer import EVERYTHING
 from service.domain.keys import fold
-from service.store import browsing
+from service.features.ui import rows as browsing
 
 KEYS = sorted(
     bytes(key) for size in (1, 2, 3) for key in itertools.product(b"\0/aB\xff", repeat=size)

@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from service.api.ui.overview import Overview
-from service.api.ui.preview import preview
+from service.features.ui.overview import Overview
+from service.features.ui.preview import preview
 from service.ipc.survey import Survey, Surveyed, Vitals
 from service.settings import load
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from service.api.routes import overview
+from service.features.ui import overview_routes
 
 OF_CLUSTER = ("overview", "preview?action=add&member=n9")
 OF_KEYS = ("context", "access?key=a", "tree", "search?q=a", "locks")
@@ -35,7 +35,7 @@ def test_each_route_checks_the_token(acl: Any) -> None:
 
 def test_a_stream_ends_with_its_token(acl: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """A deleted token gets no further overview."""
-    monkeypatch.setattr(overview, "EVENTS_SECONDS", 0)
+    monkeypatch.setattr(overview_routes, "EVENTS_SECONDS", 0)
     token = acl.token('operator = "read"')
     with closing(acl.worker.open("GET", EVENTS, X_Consul_Token=token["SecretID"])) as lines:
         assert json.loads(next(lines))["type"] == "overview"
@@ -49,9 +49,11 @@ def test_streams_are_limited(worker: Any) -> None:
         with ExitStack() as streams:
             first = [
                 next(streams.enter_context(closing(worker.open("GET", EVENTS))))
-                for _ in range(overview.STREAMS_MAX + 1)
+                for _ in range(overview_routes.STREAMS_MAX + 1)
             ]
-        assert [b"Too many" in line for line in first] == [False] * overview.STREAMS_MAX + [True]
+        assert [b"Too many" in line for line in first] == [False] * overview_routes.STREAMS_MAX + [
+            True
+        ]
 
 
 def test_the_explanation_agrees_with_the_store(acl: Any) -> None:

@@ -6,8 +6,7 @@ from typing import Any
 
 import pytest
 
-from service.api.routes import validate
-from service.api.ui import syntax
+from service.features.ui import syntax, syntax_routes
 
 ALIASES = "a0: &a0 x\n" + "".join(f"a{n + 1}: &a{n + 1} [*a{n}, *a{n}]\n" for n in range(60))
 CASES = (
@@ -60,7 +59,7 @@ def test_a_long_text_leaves_the_worker(worker: Any, monkeypatch: pytest.MonkeyPa
     monkeypatch.delattr(syntax, "check")
     assert json.loads(worker.call("POST", "/v1/ui/validate", body).body)["line"] == 601
     monkeypatch.setattr(syntax, "__file__", "-cimport signal; signal.pause()")
-    monkeypatch.setattr(validate, "CHILD_SECONDS_MAX", 0.05)
+    monkeypatch.setattr(syntax_routes, "CHILD_SECONDS_MAX", 0.05)
     assert json.loads(worker.call("POST", "/v1/ui/validate", body).body)["valid"] is None
     monkeypatch.setattr("sys.executable", "/missing")
     assert json.loads(worker.call("POST", "/v1/ui/validate", body).body)["valid"] is None

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 from test_response_cache import FAR, get
 
-from service.ipc.page import LeasePage
+from service.ipc.shared_memory import LeasePage
 from tests.walk import followed, unnamed
 
 

@@ -15,7 +15,6 @@ from kvorum.archive.container import Reader
 from kvorum.archive.errors import ArchiveInvalid
 from kvorum.archive.msgpack import Unpacker
 from kvorum.archive.state_bin import ACL_POLICY, ACL_ROLE, ACL_TOKEN, Record
-from service.archive import acl_records, records
 from service.domain.acl.records import (
     ANONYMOUS_ID,
     MANAGEMENT_ID,
@@ -27,6 +26,8 @@ from service.domain.acl.records import (
     management_policy,
     secret_hash,
 )
+from service.features.backup import consul_acl_records as acl_records
+from service.features.backup import consul_records
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -159,13 +160,17 @@ def test_times() -> None:
     """
     for created in (0, 1, 1_700_000_000_123_456_789):
         token = made(Token("a", secret_hash("s"), "s", created_ns=created, expires_ns=created))
-        ((record, _),) = split(records.pack_header(1) + acl_records.pack_token(token, {}, {}))
+        ((record, _),) = split(
+            consul_records.pack_header(1) + acl_records.pack_token(token, {}, {})
+        )
         assert acl_records.token_of(record) == token
 
 
 def record(number: int, *fields: tuple[bytes, bytes]) -> Record:
     """A record of such fields."""
-    ((found, _),) = split(records.pack_header(1) + bytes((number,)) + msgpack.mapping(list(fields)))
+    ((found, _),) = split(
+        consul_records.pack_header(1) + bytes((number,)) + msgpack.mapping(list(fields))
+    )
     return found
 
 
@@ -224,5 +229,8 @@ def test_refused_policies() -> None:
 def test_the_header_tells_what_was_left_out() -> None:
     """In a field that a Consul passes over; without it there is nothing to tell."""
     for header in (state_bin.Header(7), state_bin.Header(7, "3 ACL tokens")):
-        assert state_bin.read(Unpacker(io.BytesIO(records.pack_header(*header)).read))[0] == header
-    assert records.pack_header(7) == msgpack.mapping([(b"LastIndex", msgpack.integer(7))])
+        assert (
+            state_bin.read(Unpacker(io.BytesIO(consul_records.pack_header(*header)).read))[0]
+            == header
+        )
+    assert consul_records.pack_header(7) == msgpack.mapping([(b"LastIndex", msgpack.integer(7))])

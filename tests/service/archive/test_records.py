@@ -15,8 +15,8 @@ from kvorum.archive import msgpack, state_bin
 from kvorum.archive.container import Reader
 from kvorum.archive.errors import ArchiveInvalid
 from kvorum.archive.msgpack import Unpacker
-from service.archive import records
 from service.domain.entries import Row, ServiceCheck, Session
+from service.features.backup import consul_records
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -67,7 +67,9 @@ def test_what_it_holds() -> None:
     }
     keys = {
         row.key: row
-        for row in (records.key_of(record) for record in found if record.number == state_bin.KEY)
+        for row in (
+            consul_records.key_of(record) for record in found if record.number == state_bin.KEY
+        )
     }
     assert keys[b"app/flags"] == Row(b"app/flags", b"hello", (1 << 64) - 1, 0, None, 8, 8)
     assert keys[b"app/bin"] == Row(b"app/bin", bytes(range(256)) * 275, 0, 0, None, 9, 25)
@@ -75,16 +77,20 @@ def test_what_it_holds() -> None:
     assert keys["app/ü".encode()].value == b"\xff\xfe\x00raw"
     assert keys[b"app/lock"] == Row(b"app/lock", b"held", 0, 1, SESSION, 15, 15)
     sessions = [
-        records.session_of(record) for record in found if record.number == state_bin.SESSION
+        consul_records.session_of(record) for record in found if record.number == state_bin.SESSION
     ]
     assert sessions[0] == Session(
         SESSION, "worker", "real", 5 * 10**9, "delete", "60s", 0, ["serfHealth"], None, 14, 14
     )
     assert (sessions[1].node_checks, sessions[1].ttl, sessions[1].create_index) == ([], "", 16)
-    (buried,) = (records.key_of(record) for record in found if record.number == state_bin.TOMBSTONE)
+    (buried,) = (
+        consul_records.key_of(record) for record in found if record.number == state_bin.TOMBSTONE
+    )
     assert (buried.key, buried.modify_index) == (b"gone/a", 12)
     (autopilot,) = (
-        records.autopilot_of(record) for record in found if record.number == state_bin.AUTOPILOT
+        consul_records.autopilot_of(record)
+        for record in found
+        if record.number == state_bin.AUTOPILOT
     )
     assert (
         autopilot[0].max_trailing_logs,
@@ -92,9 +98,9 @@ def test_what_it_holds() -> None:
         *autopilot[1:],
     ) == (250, 10 * 10**9, 4, 4)
     assert (
-        dict(records.index_of(record) for record in found if record.number == state_bin.INDEX)[
-            records.KVS_INDEX
-        ]
+        dict(
+            consul_records.index_of(record) for record in found if record.number == state_bin.INDEX
+        )[consul_records.KVS_INDEX]
         == 25
     )
 
@@ -102,21 +108,21 @@ def test_what_it_holds() -> None:
 def test_written_by_us_they_are_the_same_bytes() -> None:
     """Byte for byte what a Consul writes; so a Consul reads ours as it reads its own."""
     data = state()
-    assert data.startswith(records.pack_header(25))
+    assert data.startswith(consul_records.pack_header(25))
     compared = 0
     for record, original in split(data):
         written: Any = None
         if record.number == state_bin.KEY:
-            written = records.pack_key(records.key_of(record))
+            written = consul_records.pack_key(consul_records.key_of(record))
         elif record.number == state_bin.TOMBSTONE:
-            found = records.key_of(record)
-            written = records.pack_tombstone(found.key, found.modify_index)
+            found = consul_records.key_of(record)
+            written = consul_records.pack_tombstone(found.key, found.modify_index)
         elif record.number == state_bin.SESSION:
-            written = records.pack_session(records.session_of(record))
+            written = consul_records.pack_session(consul_records.session_of(record))
         elif record.number == state_bin.AUTOPILOT:
-            written = records.pack_autopilot(*records.autopilot_of(record))
+            written = consul_records.pack_autopilot(*consul_records.autopilot_of(record))
         elif record.number == state_bin.INDEX:
-            written = records.pack_index(*records.index_of(record))
+            written = consul_records.pack_index(*consul_records.index_of(record))
         if written is not None:
             compared += 1
             assert written == original
@@ -138,9 +144,9 @@ def test_checks_of_services() -> None:
         3,
         3,
     )
-    data = records.pack_header(1) + records.pack_session(session)
+    data = consul_records.pack_header(1) + consul_records.pack_session(session)
     ((record, _),) = split(data)
-    assert records.session_of(record) == session
+    assert consul_records.session_of(record) == session
 
 
 @pytest.mark.parametrize(
@@ -149,8 +155,8 @@ def test_checks_of_services() -> None:
         (b"", "cut off"),
         (msgpack.integer(3), "does not begin with the header of a Consul"),
         (msgpack.mapping([]), "does not begin with the header of a Consul"),
-        (records.pack_header(1) + b"\x7f", "is cut off"),
-        (records.pack_header(1) + b"\x02\x01", "the record at byte 12"),
+        (consul_records.pack_header(1) + b"\x7f", "is cut off"),
+        (consul_records.pack_header(1) + b"\x02\x01", "the record at byte 12"),
     ],
 )
 def test_refused(data: bytes, text: str) -> None:
@@ -174,6 +180,8 @@ def test_refused(data: bytes, text: str) -> None:
 )
 def test_refused_fields(name: bytes, value: bytes, text: str) -> None:
     """A field of another type is named, with its value and where it stands."""
-    ((record, _),) = split(records.pack_header(1) + b"\x02" + msgpack.mapping([(name, value)]))
+    ((record, _),) = split(
+        consul_records.pack_header(1) + b"\x02" + msgpack.mapping([(name, value)])
+    )
     with pytest.raises(ArchiveInvalid, match=text):
-        records.key_of(record)
+        consul_records.key_of(record)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from service.domain.filters import FilterRefused, compile_filter
+from service.features.events.filters import FilterRefused, compile_filter
 
 
 @pytest.mark.timeout(20, func_only=True)

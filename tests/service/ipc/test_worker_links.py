@@ -15,7 +15,7 @@ from service.ipc.worker_links import WorkerLink, listen
 HELLO = protocol.frame(protocol.Hello(protocol.VERSION, 77))
 
 
-class Desk:
+class WorkerRequests:
     """Remembers what it was told; answers a barrier at once."""
 
     def __init__(self) -> None:
@@ -61,14 +61,16 @@ class Client:
         await self.writer.drain()
 
 
-Scenario = Callable[[Desk, Callable[[], Coroutine[Any, Any, Client]]], Coroutine[Any, Any, None]]
+Scenario = Callable[
+    [WorkerRequests, Callable[[], Coroutine[Any, Any, Client]]], Coroutine[Any, Any, None]
+]
 
 
 def run(directory: Path, scenario: Scenario) -> None:
     """Run a scenario against a listening agent; clients have read the agent's hello already."""
 
     async def main() -> None:
-        desk, path, clients = Desk(), directory / "agent.sock", []
+        desk, path, clients = WorkerRequests(), directory / "agent.sock", []
         door = await listen(path, desk)
 
         async def connect() -> Client:
@@ -99,7 +101,7 @@ def test_handshake_and_answers(tmp_path: Path) -> None:
     the end.
     """
 
-    async def scenario(desk: Desk, connect: Any) -> None:
+    async def scenario(desk: WorkerRequests, connect: Any) -> None:
         client = await connect()
         await client.send(
             HELLO
@@ -120,7 +122,7 @@ def test_handshake_and_answers(tmp_path: Path) -> None:
 def test_split_frames(tmp_path: Path) -> None:
     """Frames may arrive byte by byte, and many in one piece."""
 
-    async def scenario(desk: Desk, connect: Any) -> None:
+    async def scenario(desk: WorkerRequests, connect: Any) -> None:
         client = await connect()
         proposals = [protocol.Propose([number], [b"%d" % number * number]) for number in range(30)]
         data = HELLO + b"".join(map(protocol.frame, proposals))
@@ -137,7 +139,7 @@ def test_split_frames(tmp_path: Path) -> None:
 def test_answers_gather(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Answers of one turn of the loop leave in one write, in order."""
 
-    async def scenario(desk: Desk, connect: Any) -> None:
+    async def scenario(desk: WorkerRequests, connect: Any) -> None:
         client = await connect()
         await client.send(HELLO)
         await until(lambda: desk.greeted)
@@ -192,7 +194,7 @@ def test_bad_frames_end_the_connection(
     line that says why; others are served.
     """
 
-    async def scenario(desk: Desk, connect: Any) -> None:
+    async def scenario(desk: WorkerRequests, connect: Any) -> None:
         good, bad = await connect(), await connect()
         await good.send(HELLO)
         await bad.send(data)
@@ -209,7 +211,7 @@ def test_bad_frames_end_the_connection(
 def test_nothing_after_a_bad_frame(tmp_path: Path) -> None:
     """What follows a frame that can't be read, in the same piece, is not carried out."""
 
-    async def scenario(desk: Desk, connect: Any) -> None:
+    async def scenario(desk: WorkerRequests, connect: Any) -> None:
         client = await connect()
         await client.send(
             HELLO + b"\x00\x00\x00\x01\xc1" + protocol.frame(protocol.Propose([1], [b"x"]))
@@ -227,7 +229,7 @@ def test_a_worker_that_does_not_read_is_cut_off(
     """Answers that nobody reads don't gather without limit."""
     monkeypatch.setattr(worker_links, "WRITE_BUFFER_BYTES_MAX", 1_000_000)
 
-    async def scenario(desk: Desk, connect: Any) -> None:
+    async def scenario(desk: WorkerRequests, connect: Any) -> None:
         client = await connect()
         client.writer.transport.pause_reading()
         await client.send(HELLO)
@@ -252,10 +254,10 @@ def test_the_socket_file(tmp_path: Path) -> None:
     dead.bind(str(path))
     dead.close()
 
-    async def scenario(_: Desk, connect: Any) -> None:
+    async def scenario(_: WorkerRequests, connect: Any) -> None:
         await (await connect()).send(HELLO)
         assert path.stat().st_mode & 0o777 == 0o600
 
     run(tmp_path, scenario)
     with pytest.raises(OSError, match="No such file or directory"):
-        asyncio.run(listen(tmp_path / "missing" / "agent.sock", Desk()))
+        asyncio.run(listen(tmp_path / "missing" / "agent.sock", WorkerRequests()))

@@ -10,8 +10,8 @@ from raft.core.membership import encode_configuration
 from raft.core.model import Configuration, Entry, EntryKind, HardState, Member
 from raft.ports.storage import WriteBatch
 from raft.storage.sqlite import SqliteLog
-from service.agent import identity
-from service.agent.identity import IDENTITY_RECORD, Cluster, FormedMember, Identity
+from service.agent.membership import identity
+from service.agent.membership.identity import IDENTITY_RECORD, Cluster, FormedMember, Identity
 from service.domain.commands import KvPut, encode, stamp
 from service.store.machine import KvMachine
 

@@ -14,8 +14,8 @@ from kvorum.cli.main import run
 from raft.core.model import Boundary, Configuration
 from raft.storage.directory import DirectoryLock
 from raft.storage.snapshots import FileSnapshots
+from service.store.disk.page_checksums import seal
 from service.store.machine import KvMachine
-from service.store.sums import seal
 
 
 def inspect(capsys: pytest.CaptureFixture[str], *arguments: str | Path) -> tuple[int, Any]:

@@ -20,8 +20,8 @@ from raft.core.model import Configuration, EntryKind, Promotion
 from raft.storage.directory import DirectoryLock
 from raft.storage.inspection import inspect_log
 from raft.storage.sqlite import SqliteLog
-from service.agent.formation import Hello
-from service.agent.identity import Cluster, load_cluster, load_identity
+from service.agent.membership.bootstrap import Hello
+from service.agent.membership.identity import Cluster, load_cluster, load_identity
 from service.offline.directory import inspect
 from service.offline.survivors import best, check_comparable, lacks
 

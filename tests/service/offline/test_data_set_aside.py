@@ -9,8 +9,8 @@ from data_directories import contents, data_directory
 
 from kvorum.cli.main import run
 from raft.storage.directory import DirectoryLock
-from service.agent import aside
-from service.agent.aside import Kind, set_aside
+from service.agent.integrity import quarantine
+from service.agent.integrity.quarantine import Kind, set_aside
 
 
 def test_files_move(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -38,13 +38,13 @@ def test_files_move(directory: Path, capsys: pytest.CaptureFixture[str]) -> None
 def test_interrupted(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The next start moves what a crash has left behind, before it opens anything."""
     with monkeypatch.context() as changed:
-        changed.setattr(aside, "finish", lambda _: None)
+        changed.setattr(quarantine, "finish", lambda _: None)
         place = set_aside(directory, Kind.BY_HAND)
     assert not place.exists()
-    assert aside.files_of(directory)
-    aside.finish(directory)
+    assert quarantine.files_of(directory)
+    quarantine.finish(directory)
     assert (place / "log.db").exists()
-    assert aside.files_of(directory) == []
+    assert quarantine.files_of(directory) == []
 
 
 def test_nothing_to_do(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -19,8 +19,8 @@ from raft.storage import rows, schema, witness
 from raft.storage.snapshots import FileSnapshots
 from raft.storage.sqlite import SqliteLog
 from service.domain.commands import KvPut, encode, stamp
+from service.store.disk.page_checksums import seal
 from service.store.machine import KvMachine
-from service.store.sums import seal
 
 POISON = stamp(b"\xff\xff", STAMP_MS)
 INVALID = stamp(b"\x01\xff", STAMP_MS)

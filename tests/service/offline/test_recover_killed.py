@@ -47,7 +47,7 @@ def _recover(directory: Path, steps: int) -> None:
     Path.rename = counted(Path.rename)  # type: ignore[method-assign]  # to count its calls
     event.listen(Engine, "before_cursor_execute", step)
     event.listen(Engine, "after_cursor_execute", step)
-    recovery.carry_out(plan(directory, NEW_CLUSTER))
+    recovery.execute(plan(directory, NEW_CLUSTER))
 
 
 def plan(directory: Path, cluster_id: str) -> recovery.Plan:
@@ -99,7 +99,7 @@ def test_killed_at_every_step(tmp_path: Path) -> None:
         if copy.exists():
             assert inspect(copy).log == before.log
         if not new:
-            recovery.carry_out(plan(directory, "another-one"))
+            recovery.execute(plan(directory, "another-one"))
         if child.exitcode == 0:
             break
     assert seen == sorted(seen), "once it was the new one it stays so"

@@ -22,8 +22,8 @@ from raft.storage.sqlite import SqliteLog
 from service.domain import results
 from service.domain.commands import Command, decode, encode, stamp
 from service.ipc import protocol
+from service.redaction import NAMES, SECRETS, VALUES, summary
 from service.store.machine import KvMachine
-from service.summary import NAMES, SECRETS, VALUES, summary
 
 VALUE, SECRET = "VALUE-of-a-key", "SECRET-of-a-token"
 KINDS = get_args(Command)

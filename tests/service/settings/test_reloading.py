@@ -12,8 +12,8 @@ import pytest
 
 from service.errors import SettingsInvalid
 from service.ipc.protocol import Configured
-from service.reloading import Live, Sources, changes, reloadable_values
 from service.settings import SETTINGS, Setting, load
+from service.settings.reloadable import ReloadableSettings, Sources, changes, reloadable_values
 
 ENVIRON = {"KVORUM_NAME": "n1", "KVORUM_DATA_DIR": "/nowhere"}
 
@@ -104,7 +104,7 @@ def test_each_setting_is_reloadable_or_named(row: Setting) -> None:
     assert (row.name in reloadable_values(old)) == row.reloadable
     if row.reloadable:
         assert len(changes(old, new)) == 1
-        live = Live(old)
+        live = ReloadableSettings(old)
         live.take(reloadable_values(new))
         assert live.now == new
     else:
@@ -114,7 +114,7 @@ def test_each_setting_is_reloadable_or_named(row: Setting) -> None:
 
 def test_the_object_in_force_is_swapped_as_a_whole() -> None:
     """Whoever holds the old one keeps it; the level of the log follows."""
-    live = Live(load(ENVIRON))
+    live = ReloadableSettings(load(ENVIRON))
     held = live.now
     logging.getLogger().setLevel(logging.INFO)
     live.take({"log_level": "error", "raft_heartbeat_ms": 60})

@@ -35,9 +35,10 @@ from service.domain.commands import (
     RestoreCommit,
     RestorePart,
 )
-from service.store import acl_rows, restored
+from service.features.backup import record_kinds
 from service.store.machine import KvMachine
 from service.store.reader import Reader
+from service.store.rows import acl as acl_rows
 
 MEMORY = Path("/dev/shm")
 """Hundreds of small files are made; where there is a file system in memory, their syncs cost
@@ -231,8 +232,8 @@ def played(log: list[Any]) -> tuple[list[Command], list[bool], Model]:
     for step in log:
         index = len(entries) + 1
         if isinstance(step, Archive):
-            kept = [(restored.ACL, restored.encode(record)) for record in step.records]
-            kept += [(restored.ACL_INDEXES, restored.encode(step.indexes))] if kept else []
+            kept = [(record_kinds.ACL, record_kinds.encode(record)) for record in step.records]
+            kept += [(record_kinds.ACL_INDEXES, record_kinds.encode(step.indexes))] if kept else []
             name = f"restore-{index}"
             entries += [
                 RestoreBegin(name),

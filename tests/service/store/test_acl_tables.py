@@ -19,9 +19,9 @@ from service.domain.acl.records import (
 )
 from service.domain.commands import AclChange, Command, ReapTokens, encode, stamp
 from service.domain.results import AclResult, decode_acl
-from service.store import acl_rows
 from service.store.machine import KvMachine
 from service.store.reader import Reader
+from service.store.rows import acl as acl_rows
 
 STAMP_MS = 1_000
 TOKEN = Token("a" * 36, secret_hash("s"), "s", policies=[MANAGEMENT_ID])

@@ -28,8 +28,9 @@ from service.domain.commands import (
 )
 from service.domain.entries import Row, Session
 from service.domain.results import decode
-from service.store import autopilot_rows, restored
-from service.store.apply.archive import FORGOTTEN_AFTER_MS, OVERTAKEN
+from service.features.backup import record_kinds
+from service.features.backup.apply import FORGOTTEN_AFTER_MS, OVERTAKEN
+from service.features.catalog import autopilot_rows
 from service.store.changes import REPLACED, Timer
 
 if TYPE_CHECKING:
@@ -55,9 +56,12 @@ ROWS = [
     Row(b"z", b"", 7, 0, None, 1_000_000, 2_000_000),  # of another, older cluster
 ]
 RECORDS = [
-    (restored.SESSION, restored.encode(session(NEW))),
-    (restored.TOMBSTONES, restored.encode([(b"gone", 4), (b"late", 3_000_000)])),
-    (restored.AUTOPILOT, restored.encode((AutopilotConfiguration(max_trailing_logs=9), 2, 4))),
+    (record_kinds.SESSION, record_kinds.encode(session(NEW))),
+    (record_kinds.TOMBSTONES, record_kinds.encode([(b"gone", 4), (b"late", 3_000_000)])),
+    (
+        record_kinds.AUTOPILOT,
+        record_kinds.encode((AutopilotConfiguration(max_trailing_logs=9), 2, 4)),
+    ),
 ]
 PARTS: list[Command] = [RestorePart(ONE, 0, ROWS[:2]), RestorePart(ONE, 1, ROWS[2:], RECORDS)]
 COMMIT = RestoreCommit(ONE, 2, 5, 3)

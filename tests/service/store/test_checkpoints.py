@@ -10,9 +10,10 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from service.domain.commands import KvPut
-from service.store import files, machine, statements, wal
+from service.store import machine, statements
+from service.store.disk import files, wal
+from service.store.disk.page_checksums import PageSums
 from service.store.machine import KvMachine
-from service.store.sums import PageSums
 
 if TYPE_CHECKING:
     from tests.service.store.conftest import Node

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from service.domain.commands import KvDelete, KvPut, ReapTombstones
-from service.store import digest, engine, files
-from service.store.inspection import inspect_state
+from service.store.disk import digest, engine, files
+from service.store.disk.inspection import inspect_state
 
 KEYS = 3 * digest.ROWS_A_STEP + 5
 

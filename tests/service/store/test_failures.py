@@ -29,7 +29,7 @@ from service.domain.entries import Row, Session
 from service.domain.levels import FEATURE_LEVEL
 from service.errors import StateDamaged, UpgradeNeeded
 from service.store.apply import dispatch
-from service.store.engine import DATABASE_ERRORS
+from service.store.disk.engine import DATABASE_ERRORS
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

@@ -11,11 +11,11 @@ import pytest
 from service.domain.commands import KvPut
 from service.domain.levels import FEATURE_LEVEL
 from service.errors import StateDamaged, StateUnreadable
-from service.store import engine, files
+from service.store.disk import engine, files
+from service.store.disk.page_checksums import seal
 from service.store.machine import KvMachine
 from service.store.reader import Reader
 from service.store.schema import format_of
-from service.store.sums import seal
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -20,7 +20,7 @@ from service.domain.commands import (
     stamp,
 )
 from service.errors import StateDamaged, StateUnreadable
-from service.store.digest import Digest
+from service.store.disk.digest import Digest
 from service.store.machine import KvMachine
 from service.store.reader import Reader
 

@@ -10,7 +10,9 @@ from service.domain import levels
 from service.domain.commands import FireEvent, KvPut, RaiseLevel
 from service.domain.levels import FEATURE_LEVEL, FIRST
 from service.errors import StateUnreadable
-from service.store import engine, event_rows, schema
+from service.features.events import rows as event_rows
+from service.store import schema
+from service.store.disk import engine
 from service.store.machine import KvMachine
 
 if TYPE_CHECKING:

@@ -13,16 +13,17 @@ import pytest
 
 from service.domain.commands import KvDelete, KvPut
 from service.errors import StateUnreadable
-from service.store import engine, files, statements
 from service.store import reader as reading
+from service.store import statements
 from service.store.changes import Changes
+from service.store.disk import engine, files
 from service.store.machine import KvMachine
 from service.store.reader import Reader
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from service.store.capture import FileCapture
+    from service.store.disk.snapshots import FileCapture
     from tests.service.store.conftest import Node
 
     MakeNode = Callable[[str], Node]

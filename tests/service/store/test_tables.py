@@ -14,11 +14,13 @@ from service.domain.commands import (
     ServerRecord,
     SetAutopilot,
 )
-from service.domain.events import KEPT
 from service.domain.servers import Server
-from service.store import autopilot_rows, engine, event_rows, files, server_rows
+from service.features.catalog import autopilot_rows, server_rows
+from service.features.events import rows as event_rows
+from service.features.events.model import KEPT
 from service.store.changes import Changes
-from service.store.sums import seal
+from service.store.disk import engine, files
+from service.store.disk.page_checksums import seal
 
 if TYPE_CHECKING:
     from collections.abc import Callable

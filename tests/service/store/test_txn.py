@@ -26,7 +26,7 @@ STAMP_MS = 1_700_000_000_000
 _NUMBERS = count()
 
 
-def carry_out(node: Node, *operations: TxnOperation) -> TxnResult:
+def execute(node: Node, *operations: TxnOperation) -> TxnResult:
     """Apply one transaction as a batch of its own."""
     entry = commands.stamp(commands.encode(Txn(list(operations))), STAMP_MS)
     return results.decode_txn(
@@ -46,7 +46,7 @@ def test_one_index_for_everything(node: Node) -> None:
     values.
     """
     node.apply(KvPut(b"b", b"old"))
-    found = carry_out(
+    found = execute(
         node,
         write("set", b"a", b"1", 7),
         write("set", b"b", b"2"),
@@ -68,7 +68,7 @@ def test_operations_see_those_before_them(node: Node) -> None:
     have made so far.
     """
     node.apply(KvPut(b"t/old", b"o"))
-    found = carry_out(
+    found = execute(
         node,
         write("set", b"t/a", b"1"),
         write("get", b"t/a"),
@@ -102,10 +102,10 @@ def test_a_deleted_key_is_gone_for_what_follows(node: Node) -> None:
     """A key of the state that was deleted is not listed any more."""
     node.apply(KvPut(b"a", b"1"), KvPut(b"b", b"2"))
     assert [
-        row.key for row in carry_out(node, write("delete", b"a"), write("get-tree", b"a")).rows
+        row.key for row in execute(node, write("delete", b"a"), write("get-tree", b"a")).rows
     ] == []
     assert [
-        row.key for row in carry_out(node, write("delete", b"a"), write("get-tree", b"b")).rows
+        row.key for row in execute(node, write("delete", b"a"), write("get-tree", b"b")).rows
     ] == [b"b"]
 
 
@@ -116,7 +116,7 @@ def test_a_failure_takes_everything_back(node: Node) -> None:
     node.apply(KvPut(b"k", b"v"))
     before = node.machine.digest().keys, node.reader.list(b"")
     node.machine.take_changes()
-    found = carry_out(
+    found = execute(
         node,
         write("set", b"new", b"1"),
         write("delete", b"k"),
@@ -138,10 +138,10 @@ def test_missing_keys_are_named_alone(node: Node) -> None:
     """An operation without a key is objected to before any is tried, so other failures are not
     named; only delete-tree may go without.
     """
-    found = carry_out(node, write("set", b""), write("get", b"nope"), write("get-tree", b""))
+    found = execute(node, write("set", b""), write("get", b"nope"), write("get-tree", b""))
     assert found.failures == [(0, "Must provide key"), (2, "Must provide key")]
     node.apply(KvPut(b"k", b"v"))
-    assert carry_out(node, write("delete-tree", b"")).failures == []
+    assert execute(node, write("delete-tree", b"")).failures == []
     assert node.reader.list(b"").rows == []
 
 
@@ -151,23 +151,21 @@ def test_the_same_again_moves_nothing(node: Node) -> None:
     """
     node.apply(KvPut(b"k", b"v", 3))
     node.machine.take_changes()
-    assert carry_out(node, write("set", b"k", b"v", 3)).rows[0].modify_index == 1
+    assert execute(node, write("set", b"k", b"v", 3)).rows[0].modify_index == 1
     assert node.machine.take_changes().keys == []
     assert (
-        carry_out(node, write("set", b"k", b"w", 3), write("set", b"k", b"v", 3))
-        .rows[1]
-        .modify_index
+        execute(node, write("set", b"k", b"w", 3), write("set", b"k", b"v", 3)).rows[1].modify_index
         == 3
     )
     assert node.reader.get(b"k").row == Row(b"k", b"v", 3, 0, None, 1, 3)
-    first, second = carry_out(node, write("set", b"k", b"v", 3), write("set", b"k", b"w", 3)).rows
+    first, second = execute(node, write("set", b"k", b"v", 3), write("set", b"k", b"w", 3)).rows
     assert (first.modify_index, second.modify_index) == (3, 4)
 
 
 def test_flags_are_unsigned(node: Node) -> None:
     """Flags of 64 bits come back as they were given, from the state and from the results."""
     node.apply(KvPut(b"k", b"v", (1 << 64) - 1))
-    found = carry_out(
+    found = execute(
         node, write("get", b"k"), write("get-tree", b"k"), write("set", b"l", b"", (1 << 63))
     )
     assert [row.flags for row in found.rows] == [(1 << 64) - 1, (1 << 64) - 1, 1 << 63]
@@ -205,11 +203,11 @@ def test_conditions_inside_one_batch(node: Node) -> None:
 def test_more_than_one_statement_holds(node: Node) -> None:
     """A thousand operations, more than one statement's worth, become visible together."""
     operations = [write("set", b"%04d" % number, b"v") for number in range(1000)]
-    assert len(carry_out(node, *operations).rows) == 1000
-    assert carry_out(node, *operations, write("get", b"nope")).failures == [
+    assert len(execute(node, *operations).rows) == 1000
+    assert execute(node, *operations, write("get", b"nope")).failures == [
         (1000, 'key "nope" doesn\'t exist')
     ]
-    again = carry_out(node, *operations, write("get", b"0007"))
+    again = execute(node, *operations, write("get", b"0007"))
     assert {row.modify_index for row in again.rows} == {1}
     assert again.rows[-1].value == b"v"
 
@@ -312,13 +310,13 @@ def test_answers_are_bounded(node: Node, monkeypatch: pytest.MonkeyPatch) -> Non
     """
     monkeypatch.setattr(txn, "ANSWER_BYTES_MAX", 20)
     node.apply(KvPut(b"a", b"x" * 10), KvPut(b"b", b"x" * 10))
-    assert carry_out(node, write("set", b"c"), write("get-tree", b"a")).failures == []
+    assert execute(node, write("set", b"c"), write("get-tree", b"a")).failures == []
     for operations in (
         [write("get-tree", b"b"), write("get", b"a")],
         [write("get-tree", b"")],
         [write("get", b"a"), write("get", b"b")],
     ):
-        found = carry_out(node, write("set", b"d"), *operations)
+        found = execute(node, write("set", b"d"), *operations)
         assert [text[:26] for _, text in found.failures] == [
             "the results are longer tha" if operations[0].key else "Must provide key"
         ]

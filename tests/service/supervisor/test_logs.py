@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from service import logs
+from service.process import logs
 
 
 class Terminal(io.StringIO):

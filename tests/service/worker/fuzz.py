@@ -32,7 +32,7 @@ from typing import NamedTuple, Self
 
 import gevent
 
-from service.logs import BUDGET
+from service.process.logs import BUDGET
 from service.worker import connection
 from service.worker.response import refusal
 from tests.service.worker.cases import Case, make_case

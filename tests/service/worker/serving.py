@@ -16,7 +16,7 @@ from gunicorn.config import Config
 
 from service.worker.connection import Connection
 from service.worker.parser import FIELDS_BYTES_MAX
-from service.worker.response import Complete
+from service.worker.response import EncodedResponse
 from service.worker.shared import Service
 from service.worker.stock import StockWorker, relax_parser, write_error
 
@@ -49,14 +49,14 @@ class Application:
 
     def fast(
         self, method: str, target: str, variables: Any, body: bytes, _recalled: Any = None
-    ) -> Complete | None:
+    ) -> EncodedResponse | None:
         """Everything whose path is no other function's."""
         if target.partition("?")[0] in _LATER or not target.startswith("/") or method == "CONNECT":
             return None
         self.seen.append(Seen(method, target, body))
         self.connections.append(variables.get("HTTP_CONNECTION", ""))
         told = summary(method, target, variables, body)
-        return Complete(
+        return EncodedResponse(
             "200 OK", [("Content-Type", "text/plain"), ("Content-Length", str(len(told)))], told
         )
 
@@ -98,10 +98,10 @@ class Remembering(Application):
 
     def __init__(self) -> None:
         super().__init__()
-        self.known: dict[bytes, tuple[Seen, str, Complete]] = {}
+        self.known: dict[bytes, tuple[Seen, str, EncodedResponse]] = {}
         self.recalled = 0
 
-    def recall(self, head: bytes) -> Complete | bytes:
+    def recall(self, head: bytes) -> EncodedResponse | bytes:
         """The same answer as before, or the head, to keep the next one under."""
         if (known := self.known.get(head)) is None:
             return head
@@ -113,7 +113,7 @@ class Remembering(Application):
 
     def fast(
         self, method: str, target: str, variables: Any, body: bytes, recalled: Any = None
-    ) -> Complete | None:
+    ) -> EncodedResponse | None:
         """As before, and kept where the server says that it may be."""
         answer = super().fast(method, target, variables, body)
         if answer is not None and recalled is not None:

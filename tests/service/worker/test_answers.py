@@ -14,7 +14,7 @@ import pytest
 sys.path.insert(0, str(Path(__file__).parents[3]))
 
 from service.worker.connection import Connection
-from service.worker.response import Complete, Date
+from service.worker.response import Date, EncodedResponse
 from tests.service.worker.serving import (
     GET,
     LAST,
@@ -225,7 +225,7 @@ def test_the_date_is_made_once_a_second(monkeypatch: pytest.MonkeyPatch) -> None
     now[0] += 0.2
     assert b"01:46:41" in date.lines()
     assert (
-        Complete("200 OK", [], b"")
+        EncodedResponse("200 OK", [], b"")
         .to_bytes(date, 0, keeps=False)
         .startswith(b"HTTP/1.0 200 OK\r\nServer: gunicorn\r\nDate: Sun, ")
     )

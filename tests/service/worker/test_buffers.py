@@ -13,11 +13,11 @@ import pytest
 sys.path.insert(0, str(Path(__file__).parents[3]))
 
 from service.api.access import read_body
-from service.api.errors import RequestRefused
-from service.api.responses import respond
+from service.api.http.errors import RequestRefused
+from service.api.http.responses import respond
 from service.worker import buffers, spool
 from service.worker.connection import Connection
-from service.worker.response import Complete
+from service.worker.response import EncodedResponse
 from service.worker.shared import Service
 from service.worker.spool import Spool
 from tests.service.worker.serving import ENVIRON, PATIENCE_SECONDS, receive_all
@@ -39,12 +39,12 @@ class Application:
         self.shared = Spool(directory)
         self.shared.write(LONG)
 
-    def fast(self, _method: str, target: str, *_: Any) -> Complete | None:
+    def fast(self, _method: str, target: str, *_: Any) -> EncodedResponse | None:
         """Handle the requests that have a path."""
         if target == "/wait":
             self.waiting.setdefault(gevent.getcurrent(), gevent.event.Event()).wait()
         body = {"/long": LONG, "/shared": self.shared, "/wait": b"over"}.get(target)
-        return body and Complete("200 OK", [("Content-Length", str(len(body)))], body)
+        return body and EncodedResponse("200 OK", [("Content-Length", str(len(body)))], body)
 
     def gone(self, greenlet: Any) -> None:
         """End a wait."""

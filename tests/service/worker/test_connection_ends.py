@@ -18,8 +18,8 @@ sys.path.insert(0, str(Path(__file__).parents[3]))
 from service.worker.channel import State
 from service.worker.connection import Connection
 from service.worker.gunicorn_worker import Worker
-from service.worker.response import Complete
-from service.worker.watch import SLOW_SECONDS, Watch
+from service.worker.response import EncodedResponse
+from service.worker.timeouts import SLOW_SECONDS, ConnectionTimeouts
 from tests.service.worker.serving import (
     GET,
     LAST,
@@ -49,7 +49,7 @@ class Watched(Own):
     def __init__(self, application: Any) -> None:
         super().__init__(application)
         self.told: list[Any] = []
-        self.watch = Watch(SimpleNamespace(gone=self.told.append))
+        self.watch = ConnectionTimeouts(SimpleNamespace(gone=self.told.append))
         self.service.finished = self.watch.finished
 
     def look(self, seconds: float) -> None:
@@ -143,7 +143,7 @@ def test_a_client_that_goes_while_it_waits(ends: str) -> None:
         def fast(self, *_: Any) -> Any:
             waiting.append(gevent.getcurrent())
             gate.wait(PATIENCE_SECONDS)
-            return Complete("200 OK", [("Content-Length", "2")], b"ok")
+            return EncodedResponse("200 OK", [("Content-Length", "2")], b"ok")
 
     watched = Watched(Waiting())
     watched.watch.start()

@@ -16,7 +16,7 @@ from service.certificates.checks import Files
 from service.certificates.folder import provide
 from service.worker.certificate import Certificate
 from service.worker.https import TlsSocket
-from service.worker.response import Complete
+from service.worker.response import EncodedResponse
 from tests.service.worker.serving import GET, LAST, Application, Own, Stock, connected, receive_all
 
 
@@ -72,7 +72,7 @@ def test_the_short_path_over_tls(
 ) -> None:
     """A response can be longer than one record of TLS."""
     caplog.set_level("INFO", "service.worker")
-    response = Complete("200 OK", [("Content-Length", str(size))], b"v" * size)
+    response = EncodedResponse("200 OK", [("Content-Length", str(size))], b"v" * size)
     own = Own(Application())
     own.service.take = lambda data, _: response if data == GET else None
     length = len(response.to_bytes(own.service.date, 1, keeps=True))

@@ -175,7 +175,7 @@ def test_invalid_requests_can_not_fill_the_log(
 ) -> None:
     """Only ten invalid requests are logged in a second."""
     caplog.set_level("INFO")
-    monkeypatch.setattr("service.logs.time", SimpleNamespace(monotonic=lambda: 1.0))
+    monkeypatch.setattr("service.process.logs.time", SimpleNamespace(monotonic=lambda: 1.0))
     for _ in range(25):
         exchange(Own(Application()), [b"GARBAGE\r\n\r\n"])
     assert caplog.text.count("rejected a request") == 10

@@ -19,8 +19,8 @@ from gunicorn.config import Config
 
 sys.path.insert(0, str(Path(__file__).parents[3]))
 
-from service.api.fastpath import FastPath
-from service.worker import drain, watch
+from service.api.fast.application import FastPath
+from service.worker import drain, timeouts
 from service.worker.channel import State
 from service.worker.gunicorn_worker import Worker
 from tests.service.worker.serving import PATIENCE_SECONDS, Application, Own, exchange
@@ -123,7 +123,7 @@ def is_refused(client: Any) -> bool:
 @pytest.fixture
 def serving(monkeypatch: pytest.MonkeyPatch) -> Iterator[Serving]:
     """A worker with a few places."""
-    monkeypatch.setattr(watch, "NEW_SECONDS", 0.0)
+    monkeypatch.setattr(timeouts, "NEW_SECONDS", 0.0)
     made = Serving()
     yield made
     made.close()
@@ -178,7 +178,7 @@ def test_busy_connections_give_way(
     """The client with the most connections gives way even if it uses all of them. Its health
     checks, metrics and deletes still get their responses.
     """
-    monkeypatch.setattr(watch, "NEW_SECONDS", 30.0)
+    monkeypatch.setattr(timeouts, "NEW_SECONDS", 30.0)
     quiet = serving.connect(host="127.0.0.2")
     next(iter(serving.connections)).since -= 31
     greedy = [serving.connect() for _ in range(PLACES)]
@@ -207,7 +207,7 @@ def test_a_new_connection_has_time_for_its_request(
     """Clients that have only just connected keep their places until they have had time to send
     something.
     """
-    monkeypatch.setattr(watch, "NEW_SECONDS", 3600.0)
+    monkeypatch.setattr(timeouts, "NEW_SECONDS", 3600.0)
     new = [serving.connect() for _ in range(serving.worker.places())]
     assert all(answers(client) for client in new)
 
@@ -218,14 +218,14 @@ def test_without_a_free_place_new_clients_wait(
     """When everybody waits for an answer nobody is cut; who comes then is served as soon as there
     is room.
     """
-    monkeypatch.setattr(watch, "NEW_SECONDS", 3600.0)
+    monkeypatch.setattr(timeouts, "NEW_SECONDS", 3600.0)
     waiting = [serving.connect(GET % b"/wait") for _ in range(serving.worker.places())]
     late = gevent.socket.create_connection(serving.address, timeout=PATIENCE_SECONDS)
     serving.clients.append(late)
     late.sendall(GET % b"/")
     gevent.sleep(0.05)
     assert len(serving.connections) == len(waiting)
-    monkeypatch.setattr(watch, "NEW_SECONDS", 0.0)
+    monkeypatch.setattr(timeouts, "NEW_SECONDS", 0.0)
     serving.application.go_on.set()
     for client in [*waiting, late]:
         assert client.recv(9000).startswith(b"HTTP/1.1 200 OK\r\n")

@@ -10,8 +10,8 @@ from typing import Any
 
 from kvorum.errors import KvorumError
 from service.settings import Settings
+from service.supervisor.dev_cluster import LoopbackCluster, plan_cluster
 from service.supervisor.listening import accepts
-from service.supervisor.loopback import LoopbackCluster, plan_cluster
 
 
 def ready(settings: Settings) -> tuple[bool, str]:

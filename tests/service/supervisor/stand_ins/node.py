@@ -8,8 +8,8 @@ import sys
 from pathlib import Path
 
 from kvorum.errors import KvorumError
-from service import logs
-from service.reloading import Sources
+from service.process import logs
+from service.settings.reloadable import Sources
 from service.supervisor.node import Supervisor
 
 PR_SET_CHILD_SUBREAPER = 36

@@ -7,7 +7,7 @@ import time
 from pathlib import Path
 from types import FrameType
 
-from service.lifetime import die_with_parent
+from service.process.lifetime import die_with_parent
 
 BEHAVIOUR = os.environ.get("STAND_IN_WEB", "")
 events = Path(os.environ["STAND_IN_EVENTS"])

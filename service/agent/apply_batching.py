@@ -1,0 +1,114 @@
+"""Decides how long committed entries may wait before this node applies them (decision 44).
+
+During a stream of plain puts, a node applies one large batch every :data:`GATHER_SECONDS`. A large
+batch writes each database page once instead of many times. A put of a watched key is applied at
+once, and every other command ends the long wait. Reads need no rule here, because the Raft library
+applies all entries that a read needs. Without this module all responses stay correct, but each put
+needs more CPU time.
+"""
+
+import time
+from bisect import bisect_left
+from collections.abc import Callable, Hashable, Sequence
+from dataclasses import dataclass, field
+
+from raft import Entry, EntryKind
+from raft.runtime.backlog import Backlog
+from service.domain.acl.authorizer import Range
+from service.domain.plain_puts import keys_of_puts
+from service.ipc.protocol import Interest, Subscribe
+
+GATHER_SECONDS = 0.2
+STREAM_ENTRIES = 200
+STREAM_GAP_SECONDS = 0.1
+"""A stream is more than :data:`STREAM_ENTRIES` entries without a gap of this length. Gathering
+fewer writes would save little, and would still delay them for ``?stale`` reads.
+"""
+RANGES_MAX = 256
+"""If a worker watches more ranges of keys, every key counts as watched. Comparing the keys with all
+of them would cost more than gathering saves.
+"""
+
+
+@dataclass(slots=True)
+class _Watched:
+    """What the blocking queries of one worker wait for."""
+
+    keys: set[bytes] = field(default_factory=set)
+    ranges: set[Range] = field(default_factory=set)
+
+    def note(self, message: Interest) -> None:
+        part = Range(message.first, message.end)
+        if part == Range.only(part.first):
+            (self.keys.add if message.on else self.keys.discard)(part.first)
+        else:
+            (self.ranges.add if message.on else self.ranges.discard)(part)
+
+    def includes_any(self, keys: list[bytes]) -> bool:
+        if len(self.ranges) > RANGES_MAX or not self.keys.isdisjoint(keys):
+            return True
+        ordered = sorted(keys) if self.ranges else []
+        for first, end in self.ranges:
+            at = bisect_left(ordered, first)
+            if at < len(ordered) and (end is None or ordered[at] < end):
+                return True
+        return False
+
+
+class Gathering:
+    """See the module's docstring. All methods run on the event loop's thread.
+
+    :param clock: returns the time in seconds.
+    :ivar feeds_cache: returns whether this node updates a cache in Redis. Such a node does not
+        gather, because the cache learns of a change only when the change is applied.
+    """
+
+    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+        self.feeds_cache: Callable[[], bool] = lambda: False
+        self._clock = clock
+        self._backlog: Backlog | None = None
+        self._subscribed: set[Hashable] = set()
+        self._watched: dict[Hashable, _Watched] = {}
+        self._streamed = 0
+        self._last = 0.0
+
+    def attach(self, backlog: Backlog) -> None:
+        """Control the backlog of a running Raft server."""
+        self._backlog = backlog
+        backlog.delay = self.delay
+
+    @property
+    def age_seconds(self) -> float:
+        """How long the oldest gathered entry has waited; 0 if there is none."""
+        return 0.0 if self._backlog is None else self._backlog.age_seconds
+
+    def note(self, worker: Hashable, message: Subscribe | Interest) -> None:
+        """Record that a worker's blocking queries begin or cease to wait for something."""
+        if isinstance(message, Subscribe):
+            (self._subscribed.add if message.on else self._subscribed.discard)(worker)
+        else:
+            self._watched.setdefault(worker, _Watched()).note(message)
+        if message.on and self._backlog is not None:
+            self._backlog.flush()  # the new query may wait for an entry that is already gathered
+
+    def forget(self, worker: Hashable) -> None:
+        """Forget a worker that has disconnected."""
+        self._subscribed.discard(worker)
+        self._watched.pop(worker, None)
+
+    def delay(self, entries: Sequence[Entry], usual: float) -> float:
+        """See :data:`raft.runtime.backlog.Delay`."""
+        before, self._last = self._last, self._clock()
+        if self._last - before >= STREAM_GAP_SECONDS:
+            self._streamed = 0
+        self._streamed += len(entries)
+        command = EntryKind.COMMAND
+        keys = keys_of_puts([entry.data if entry.kind is command else b"" for entry in entries])
+        if keys is None:
+            return 0.0 if self._subscribed else usual
+        for watched in self._watched.values():
+            if watched.includes_any(keys):
+                return 0.0
+        if self._streamed <= STREAM_ENTRIES or self.feeds_cache():
+            return usual
+        return GATHER_SECONDS

@@ -1,0 +1,1 @@
+"""Finds damaged or different data, and repairs them."""

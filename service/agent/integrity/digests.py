@@ -1,0 +1,152 @@
+"""Computes digests (hashes) of this node's state, so that the states of all nodes can be compared.
+Each :class:`service.domain.commands.CheckState` entry in the Raft log requests a digest of the
+state at the index of this entry.
+
+Directly after such an entry has been applied, the thread that applies log entries opens a read
+transaction on the state. This takes about a millisecond. Another thread then computes the digest
+within this transaction, while writes continue. The computation runs without the global interpreter
+lock (:mod:`service.store.disk.digest`).
+"""
+
+import logging
+import threading
+import time
+from collections.abc import Callable
+from enum import StrEnum
+
+import msgspec
+
+from service.errors import StateUnreadable
+from service.store.disk.digest import Held
+
+log = logging.getLogger(__name__)
+
+KEPT = 16
+
+
+class Stage(StrEnum):
+    """The progress of a digest."""
+
+    BEHIND = "behind"
+    COMPUTING = "computing"
+    DONE = "done"
+    MISSED = "missed"
+    SUPERSEDED = "superseded"
+    FAILED = "failed"
+    UNREACHABLE = "unreachable"
+
+
+class StateDigest(msgspec.Struct, frozen=True):
+    """The digest of a node's state at one index, or the reason why there is none.
+
+    :param stage: the progress of the computation. ``behind`` means that the node has not applied
+        the entry at this index yet. ``missed`` means that the node has applied the entry but has no
+        digest, for example because the node was restarted, or because it received the entry as part
+        of a snapshot. ``superseded`` means that a later check has cancelled the computation.
+    :param keys: the number of keys in the state. ``keys`` and ``sha256`` are set only when the
+        digest is complete.
+    :param problem: the reason why there is no digest.
+    """
+
+    stage: Stage
+    keys: int = 0
+    sha256: str = ""
+    seconds: float = 0.0
+    problem: str = ""
+
+
+class Digests:
+    """Computes and stores digests. A new check cancels the computation for the previous check. Each
+    check reads the state of a node only once, even if many clients request the result.
+    """
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._found: dict[int, StateDigest] = {}
+        self._wanted = 0
+        self._stopped = False
+        self._thread: threading.Thread | None = None
+
+    def begin(self, index: int, hold: Callable[[], Held]) -> None:
+        """Start computing the digest at ``index``. The thread that applies entries calls this
+        method after it has applied the entry at ``index`` and before it applies the next entry. The
+        method never raises an error.
+
+        :param hold: opens a read transaction on the current state.
+        """
+        try:
+            held = hold()
+        except StateUnreadable as error:
+            self._keep(index, StateDigest(Stage.FAILED, problem=str(error)))
+            return
+        with self._lock:
+            if self._stopped:
+                held.close()
+                return
+            self._wanted = index
+            self._thread = threading.Thread(
+                target=self._run, args=(index, held), name="kvorum-digest", daemon=True
+            )
+            self._thread.start()
+
+    def expect(self, index: int) -> None:
+        """Mark the digest at ``index`` as pending. Called directly before the entry at ``index`` is
+        applied.
+        """
+        self._keep(index, StateDigest(Stage.COMPUTING))
+
+    def look(self, index: int, applied: int) -> StateDigest:
+        """The digest at an index, or the reason why there is none.
+
+        :param applied: the index of the last entry that was applied to the state. The caller must
+            read this index before the call.
+        """
+        with self._lock:
+            found = self._found.get(index)
+        return found or StateDigest(Stage.BEHIND if applied < index else Stage.MISSED)
+
+    def stop(self) -> None:
+        """Cancel the computation of a digest, and wait until its thread has ended. Idempotent."""
+        with self._lock:
+            self._stopped = True
+            thread = self._thread
+        if thread is not None:
+            thread.join()
+
+    def _run(self, index: int, held: Held) -> None:
+        began = time.monotonic()
+        try:
+            digest = held.digest(lambda: self._wanted == index and not self._stopped)
+            if digest is None:
+                found = StateDigest(
+                    Stage.SUPERSEDED,
+                    problem=(
+                        "a later check took its place, or the node is stopping (index"
+                        f" {self._wanted})"
+                    ),
+                )
+            elif digest.index != index:
+                found = StateDigest(
+                    Stage.FAILED, problem=f"the digest was computed at index {digest.index} instead"
+                )
+            else:
+                found = StateDigest(
+                    Stage.DONE, digest.keys, digest.sha256, round(time.monotonic() - began, 3)
+                )
+        except StateUnreadable as error:
+            found = StateDigest(Stage.FAILED, problem=str(error))
+        finally:
+            held.close()
+        log.info(
+            "digest of the state at index %d: %s (%s)",
+            index,
+            found.stage,
+            found.sha256 or found.problem,
+        )
+        self._keep(index, found)
+
+    def _keep(self, index: int, found: StateDigest) -> None:
+        with self._lock:
+            self._found[index] = found
+            while len(self._found) > KEPT:
+                del self._found[min(self._found)]

@@ -1,0 +1,237 @@
+"""Repairs a damaged data directory, if it is certain that this loses no acknowledged writes.
+
+If only the state is damaged, the node rebuilds the state from the log, or from a stored snapshot
+and the log.
+
+In all other cases, the files are moved into quarantine, and the node joins the cluster again as a
+new incarnation (:mod:`service.agent.membership.joining`). This is safe only under two conditions.
+First, the cluster has a leader that a quorum without this node has confirmed. This leader has all
+acknowledged writes. Second, the cluster has a member with this node's name. Otherwise the damaged
+files may contain the last copy of some writes, and the node waits until both conditions hold.
+"""
+
+import asyncio
+import logging
+from collections import deque
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import msgspec
+
+from raft.errors import RaftError, StorageCorrupt
+from raft.storage.failures import RESTORE_HINT
+from raft.storage.inspection import inspect_log
+from raft.storage.snapshots import FileSnapshots
+from raft.storage.sqlite import SqliteLog
+from service.agent.integrity.quarantine import Kind, set_aside
+from service.agent.machine import StateCorrupt
+from service.agent.membership.bootstrap import Call
+from service.agent.membership.identity import (
+    CLUSTER_RECORD,
+    IDENTITY_RECORD,
+    REMOVED_RECORD,
+    Cluster,
+    Identity,
+)
+from service.agent.membership.joining import way_to
+from service.ipc import membership as asking
+from service.settings import Settings
+
+log = logging.getLogger(__name__)
+
+AUTO = "auto"
+PAUSE_SECONDS = 0.5
+REPAIRS_MAX = 5
+"""The largest number of repairs within :data:`WITHIN_SECONDS`. If a disk needs more repairs, it is
+probably defective, and the node should not vote.
+"""
+WITHIN_SECONDS = 3_600.0
+
+
+class RepairRefused(StorageCorrupt):
+    """The damage can't be repaired safely. The error message contains the reason. Nothing was
+    changed.
+    """
+
+
+class _Known(NamedTuple):
+    """The data that can still be read from the damaged log. ``identity`` and ``cluster`` are None
+    if they are missing or damaged.
+    """
+
+    identity: Identity | None
+    cluster: Cluster | None
+    removed: bool
+
+
+class Repair:
+    """See the module's docstring.
+
+    :param call: a function that sends one request to a peer. The function takes the peer's address,
+        the path, the body and the timeout in seconds. It returns the status and the body of the
+        response, and raises OSError if there is no response.
+    """
+
+    def __init__(self, settings: Settings, call: Call) -> None:
+        self._settings = settings
+        self._data_dir = settings.data_dir
+        targets: Sequence[str] = settings.join_targets
+        if not settings.join:
+            targets = [
+                str(member.address) for member in settings.members if member.name != settings.name
+            ]
+        self._times: deque[float] = deque(maxlen=REPAIRS_MAX)
+        self._ways = [(target, way_to(target, call)) for target in targets]
+
+    async def heal(
+        self, damage: StorageCorrupt, report: Callable[[str], None] = lambda _reason: None
+    ) -> None:
+        """Move damaged files into quarantine, so that the node can start. The caller must have
+        closed all files of the directory. If the other nodes have no quorum, this waits for one.
+
+        :param report: called with each new reason why the node is not ready.
+        :raises RepairRefused: when waiting can't make the repair safe.
+        :raises StorageFailed: when a disk operation fails.
+        """
+        report(f"being repaired: {damage.operation}: {damage.cause}")
+        if self._settings.repair != AUTO:
+            raise _refused(damage, f"the setting `repair` has the value {self._settings.repair!r}")
+        now = asyncio.get_running_loop().time()
+        if len(self._times) == REPAIRS_MAX and now - self._times[0] < WITHIN_SECONDS:
+            raise _refused(
+                damage,
+                f"{REPAIRS_MAX} repairs were necessary within an hour; the disk may be defective",
+            )
+        self._times.append(now)
+        if isinstance(damage, StateCorrupt) and await asyncio.to_thread(
+            _can_rebuild, self._data_dir
+        ):
+            place = await asyncio.to_thread(set_aside, self._data_dir, Kind.DAMAGED_STATE)
+            log.error("%s", damage)
+            log.warning(
+                "the damaged state was moved to %s; the node rebuilds its state from its own log"
+                " and snapshots",
+                place,
+            )
+            return
+        known = await asyncio.to_thread(_read_known, self._data_dir)
+        cluster_id = await self._ask(damage, known, report)
+        place = await asyncio.to_thread(set_aside, self._data_dir, Kind.DAMAGED)
+        log.error("%s", damage)
+        log.warning(
+            "the damaged data were moved to %s; this node joins cluster %s again and copies the"
+            " data from the other nodes",
+            place,
+            cluster_id,
+        )
+
+    async def _ask(
+        self, damage: StorageCorrupt, known: _Known, report: Callable[[str], None]
+    ) -> str:
+        """Wait until a leader confirms that the cluster works without this node's data.
+
+        :returns: the id of the cluster.
+        """
+        name = self._settings.name
+        if known.identity is not None and known.identity.name != name:
+            raise _refused(
+                damage,
+                f"the data directory belongs to node {known.identity.name!r}; this node is"
+                f" {name!r}",
+            )
+        if known.removed:
+            raise _refused(damage, "the cluster has removed this node")
+        if not self._ways:
+            raise _refused(
+                damage,
+                "the settings initial_cluster and join name no other node, so this may be the last"
+                " copy of the data",
+            )
+        log.warning(
+            "%s; this node asks the other members whether it can safely discard its data",
+            damage,
+        )
+        reported = ""
+        while True:
+            problems = []
+            for target, ask in self._ways:
+                status, answer = await ask(asking.Members())
+                problem = self._judge(damage, known, status, answer)
+                if not problem:
+                    return str(answer["cluster_id"])
+                problems.append(f"{target}: {problem}")
+            reason = (
+                f"waiting for a repair: {damage.operation}: {damage.cause}; the other nodes have no"
+                " quorum without these data, which may be the last copy; start the other nodes, or"
+                f" see docs/recovery.md ({'; '.join(problems)})"
+            )
+            if reason != reported:
+                reported = reason
+                log.warning("%s", reason)
+                report(reason)
+            await asyncio.sleep(PAUSE_SECONDS)
+
+    def _judge(
+        self, damage: StorageCorrupt, known: _Known, status: int, answer: dict[str, Any]
+    ) -> str:
+        """The reason why a response does not allow the repair; empty if the response allows it.
+
+        A response with status 200 proves that the cluster has a leader and that a quorum has
+        confirmed this leader.
+        """
+        if status != 200:
+            return str(answer.get("detail", f"status {status}"))
+        cluster_id = str(answer.get("cluster_id"))
+        if known.cluster is not None and known.cluster.cluster_id != cluster_id:
+            raise _refused(
+                damage,
+                f"this node belongs to cluster {known.cluster.cluster_id}, its peers belong to"
+                f" {cluster_id}",
+            )
+        if not answer.get("committed"):
+            return "a change of its members is in progress"
+        if not any(member["name"] == self._settings.name for member in answer.get("members", [])):
+            raise _refused(damage, f"cluster {cluster_id} has no member {self._settings.name}")
+        return ""
+
+
+def _can_rebuild(data_dir: Path) -> bool:
+    """Whether the state can be rebuilt. This requires an undamaged log. If the log does not begin
+    with the first entry, an undamaged snapshot of the earlier entries is also required.
+    """
+    try:
+        store = SqliteLog(data_dir)
+        try:
+            boundary = store.load().boundary
+        finally:
+            store.close()
+        if boundary.index == 0:
+            return True
+        source = FileSnapshots(data_dir / "snapshots").latest()
+    except StorageCorrupt:
+        return False
+    if source is None:
+        return False
+    source.close()
+    return source.boundary.index >= boundary.index
+
+
+def _read_known(data_dir: Path) -> _Known:
+    try:
+        records = inspect_log(data_dir).records
+    except RaftError:  # the file is missing, or can't be read
+        records = {}
+    identity, cluster = records.get(IDENTITY_RECORD), records.get(CLUSTER_RECORD)
+    return _Known(
+        None if identity is None else msgspec.json.decode(identity, type=Identity),
+        None if cluster is None else msgspec.json.decode(cluster, type=Cluster),
+        REMOVED_RECORD in records,
+    )
+
+
+def _refused(damage: StorageCorrupt, why: str) -> RepairRefused:
+    way_out = (
+        f"{damage.hint or RESTORE_HINT}; if the others can't start either, see docs/recovery.md"
+    )
+    return RepairRefused(damage.operation, damage.cause, f"not repaired: {why}; {way_out}")

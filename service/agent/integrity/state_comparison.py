@@ -1,0 +1,126 @@
+"""Compares the states of all nodes. A check begins with an entry in the Raft log. Every member then
+computes the digest (a hash) of its state at the index of this entry.
+
+All digests describe the state at exactly this index, so the comparison is correct even while writes
+continue. If two digests differ, the state of at least one node is wrong. Normal operation and
+crashes can't cause such a difference.
+"""
+
+import asyncio
+from collections.abc import Iterable
+from typing import Any
+
+import msgspec
+
+from raft.core.model import Member
+from raft.errors import NotLeader
+from raft.transport.http_answer import PLAIN, Origin
+from service.agent.integrity.digests import Stage, StateDigest
+from service.agent.membership.bootstrap import Call
+from service.agent.report import Reporter
+
+PATH = "/kvorum/v1/digest"
+ASK_SECONDS = 2.0
+
+
+class Question(msgspec.Struct, frozen=True):
+    """A request to another node for the digest of its state at an index."""
+
+    cluster_id: str
+    index: int
+
+
+class NodeDigest(msgspec.Struct, frozen=True):
+    """The digest of one member, with the member's name and role."""
+
+    name: str
+    id: str
+    address: str
+    voter: bool
+    digest: StateDigest
+
+
+class Checks:
+    """See the module's docstring. All methods run on the event loop's thread.
+
+    :param call: sends one request to a peer; see
+        :class:`service.agent.membership.bootstrap.Formation`.
+    """
+
+    def __init__(self, reporter: Reporter, call: Call) -> None:
+        self._reporter = reporter
+        self._call = call
+
+    async def answer_peer(self, body: bytes, _origin: Origin = PLAIN) -> tuple[int, bytes]:
+        """Handle a peer's request for this node's digest."""
+        try:
+            question = msgspec.json.decode(body, type=Question)
+        except (ValueError, RecursionError) as error:
+            return 400, str(error).encode()
+        if question.cluster_id != self._reporter.cluster_id:
+            return 409, f"this node belongs to cluster {self._reporter.cluster_id}".encode()
+        return 200, msgspec.json.encode(self._look(question.index))
+
+    async def gather(self, index: int) -> dict[str, Any]:
+        """Request the digest of the state at an index from every member.
+
+        :returns: ``index``, ``verdict`` and ``nodes``, as in the response of ``/v1/cluster/check``.
+        :raises NotLeader: when this node does not take part in a cluster.
+        """
+        server = self._reporter.server
+        if server is None:
+            raise NotLeader
+        configuration = server.status().configuration
+        answers = await asyncio.gather(
+            *(self._ask(member, index) for member in configuration.members)
+        )
+        nodes = [
+            NodeDigest(
+                member.name, member.id, member.address, configuration.is_voter(member.id), answer
+            )
+            for member, answer in zip(configuration.members, answers, strict=True)
+        ]
+        return {
+            "index": index,
+            "verdict": verdict(answers),
+            "nodes": [_flat(node) for node in nodes],
+        }
+
+    def _look(self, index: int) -> StateDigest:
+        machine = self._reporter.machine
+        return machine.digests.look(index, machine.store.applied_index)
+
+    async def _ask(self, member: Member, index: int) -> StateDigest:
+        if member.id == self._reporter.identity.incarnation:
+            return self._look(index)
+        question = msgspec.json.encode(Question(self._reporter.cluster_id, index))
+        try:
+            status, body = await self._call(member.address, PATH, question, ASK_SECONDS)
+            if status == 200:
+                return msgspec.json.decode(body, type=StateDigest)
+            return StateDigest(
+                Stage.UNREACHABLE,
+                problem=f"it answers {status}: {body[:200].decode(errors='replace')}",
+            )
+        except (OSError, ValueError, RecursionError) as error:
+            return StateDigest(Stage.UNREACHABLE, problem=str(error))
+
+
+def verdict(answers: Iterable[StateDigest]) -> str:
+    """Compare the digests of all nodes. Return ``different`` if two digests differ, and ``equal``
+    if all nodes have the same digest. If digests are missing and the others are equal, return
+    ``computing`` if a node has not finished its digest yet, and ``incomplete`` in all other cases.
+    """
+    found = list(answers)
+    stages = {answer.stage for answer in found}
+    if len({answer.sha256 for answer in found if answer.stage is Stage.DONE}) > 1:
+        return "different"
+    if stages == {Stage.DONE}:
+        return "equal"
+    return "computing" if stages & {Stage.BEHIND, Stage.COMPUTING} else "incomplete"
+
+
+def _flat(node: NodeDigest) -> dict[str, Any]:
+    fields: dict[str, Any] = msgspec.to_builtins(node)
+    digest: dict[str, Any] = fields.pop("digest")
+    return fields | digest

@@ -1,0 +1,56 @@
+"""Sends the agent's log lines to clients that follow the log through a web worker. While no client
+follows the log, this module does nothing.
+"""
+
+import asyncio
+import logging
+
+from service.ipc import protocol
+from service.ipc.worker_links import WorkerLink
+from service.process.logs import Listener
+
+
+class Monitors:
+    """Stores which workers have subscribed to log lines, and sends the lines to them. All methods
+    run on the event loop's thread, but the log lines can come from any thread.
+    """
+
+    def __init__(self) -> None:
+        self._levels: dict[WorkerLink, int] = {}
+        self._loop = asyncio.get_running_loop()
+        self._listener = Listener(self._hear)
+
+    @property
+    def debugging(self) -> bool:
+        """Whether any worker has subscribed to the level debug."""
+        return any(level <= logging.DEBUG for level in self._levels.values())
+
+    def want(self, worker: WorkerLink, level: int) -> None:
+        """Subscribe a worker to log lines.
+
+        :param level: the lowest :mod:`logging` level of the lines to send; 0 ends the subscription.
+        """
+        if level == self._levels.get(worker, 0):
+            return
+        if level:
+            self._levels[worker] = level
+        else:
+            del self._levels[worker]
+        self._listener.listen(min(self._levels.values(), default=0))
+
+    def close(self) -> None:
+        """End all subscriptions."""
+        self._levels.clear()
+        self._listener.listen(0)
+
+    def _hear(self, record: logging.LogRecord) -> None:
+        line = protocol.Logged(
+            record.levelno, int(record.created * 1000), record.name, record.getMessage()
+        )
+        self._loop.call_soon_threadsafe(self.send, line)
+
+    def send(self, line: protocol.Logged) -> None:
+        """Send a line to the workers that have subscribed to its level."""
+        for worker, level in self._levels.items():
+            if line.level >= level:
+                worker.send(line)

@@ -1,0 +1,1 @@
+"""How a cluster forms, and how nodes join it, find each other and leave it."""

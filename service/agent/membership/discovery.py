@@ -1,0 +1,398 @@
+"""Finds the other members when their addresses change, and reports members that don't respond.
+
+The Raft configuration contains the address of each member, but only a leader can change the
+configuration. If most members have new addresses, they can't elect a leader. So the members also
+exchange their addresses outside of Raft (decision 40):
+
+1. Each node regularly sends an :class:`Announcement` with its own address to all members. If a
+   member does not respond or there is no leader, the node also tries the addresses in its settings.
+2. The recipient checks that the sender responds at the announced address. From then on, the
+   recipient sends its Raft messages to this address.
+3. The leader writes the new address into the configuration.
+"""
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable, Iterable, Sequence
+from typing import Annotated
+from uuid import uuid4
+
+import msgspec
+
+from kvorum.addresses import parse_address
+from raft.core.membership import Relocate
+from raft.core.model import Member, NodeId
+from raft.errors import RaftError
+from raft.runtime.server import RaftServer
+from raft.transport.http_answer import PLAIN, Origin
+from raft.transport.resolver import Resolver
+from service.agent.membership import diagnosis
+from service.agent.membership.bootstrap import ASK_SECONDS, Call
+from service.agent.membership.shared_names import addresses_of
+
+log = logging.getLogger(__name__)
+
+PATH = "/kvorum/v1/address"
+BODY_BYTES_MAX = 64 * 1024
+LONG_PAUSE_SECONDS = 30.0
+"""The pause between two rounds of announcements in a healthy cluster. It is long, because each
+announcement needs a TLS handshake.
+"""
+PAUSE_SECONDS = 3.0
+"""The pause while a member is silent, or while an address in the configuration is outdated."""
+SILENT_TICKS = 100
+"""The leader checks a follower early if the follower has sent nothing for this many Raft ticks."""
+SHORT_PAUSE_SECONDS = 0.5
+"""The pause while there is no leader, or while a member has just moved."""
+SILENT_SECONDS = 3.0
+"""A member is reported as unreachable after it has not responded for this time."""
+
+
+class Announcement(msgspec.Struct, frozen=True):
+    """The address of a node. A request and its response both have this form.
+
+    :param id: the sender's id in the Raft configuration.
+    :param process: a random id that changes whenever the sender starts. It distinguishes two nodes
+        that run on copies of the same data directory.
+    :param address: the sender's setting ``peer_advertise``.
+    :param reached: maps the id of each other member to the address at which the sender reached it.
+    :param clock_seconds: in a response, the sender's time in seconds since 1970.
+    :param members: in a request, the names of the members of the sender's cluster.
+    """
+
+    cluster_id: str
+    id: NodeId
+    process: str
+    address: str
+    reached: dict[NodeId, str] = {}
+    clock_seconds: Annotated[float, msgspec.Meta(ge=0, le=1e12)] | None = None
+    members: list[str] = []
+
+
+Responses = dict[str, Announcement | None]
+"""Maps each address that responded to its response. The response is None if the node runs an
+earlier version, which has no announcements.
+"""
+
+
+class Locator:
+    """Sends this node's address to the other members, and learns their addresses.
+
+    :param address: this node's setting ``peer_advertise``.
+    :param seeds: further addresses at which members may run, as ``host:port``. If a host name has
+        several IP addresses, all of them are tried.
+    :param call: sends one request to a peer.
+    :param clock: returns the time in seconds since 1970.
+    :ivar warnings: one sentence for each member that has a problem.
+    :ivar address_warnings: the warnings about the addresses of members that do respond.
+    :ivar clock_warnings: the warnings about the clocks of these members.
+    :ivar unreachable: the names of the members that don't respond.
+    :ivar on_other_cluster: called with each announcement from another cluster, and its origin.
+    """
+
+    def __init__(
+        self,
+        server: RaftServer,
+        cluster_id: str,
+        address: str,
+        *,
+        seeds: Sequence[str],
+        call: Call,
+        clock: Callable[[], float] = time.time,
+    ) -> None:
+        self.warnings: list[str] = []
+        self.address_warnings: list[str] = []
+        self.clock_warnings: list[str] = []
+        self.unreachable: list[str] = []
+        self.on_other_cluster: Callable[[Announcement, Origin], None] = lambda _one, _origin: None
+        self._server = server
+        self._seeds = seeds
+        self._call = call
+        self._clock = clock
+        self._resolver = Resolver()
+        self._reached: dict[NodeId, str] = {}
+        self._own = Announcement(cluster_id, server.node_id, str(uuid4()), address, self._reached)
+        self._announced: dict[NodeId, Announcement] = {}
+        self._duplicates: set[str] = set()
+        self._silent_since: dict[NodeId, float] = {}
+        self._failures: dict[str, str] = {}
+        self._clocks = diagnosis.Clocks()
+        self._is_urgent = False
+        self._leader: NodeId | None = None  # the leader during the last round
+        self._member_moved = asyncio.Event()
+
+    async def answer_peer(self, body: bytes, origin: Origin = PLAIN) -> tuple[int, bytes]:
+        """Store the announcement of another member, and respond with this node's announcement."""
+        try:
+            received = _decode(body)
+            member = next((one for one in self._others() if one.id == received.id), None)
+        except ValueError as error:
+            return 400, f"the announcement is invalid: {error}".encode()
+        except RaftError as error:
+            return 503, str(error).encode()
+        if received.cluster_id != self._own.cluster_id:
+            self.on_other_cluster(received, origin)
+            return 409, b"this node belongs to another cluster"
+        if origin.is_stranger:
+            return 403, b"it does not know this node as a member, or refuses its key"
+        if member is not None:
+            if origin.names is not None and member.name not in origin.names:
+                return 403, f"only {member.name} may announce the address of {member.name}".encode()
+            earlier = self._announced.get(member.id)
+            if earlier is None or earlier.process != received.process:
+                self._is_urgent = True
+                if received.address != self._reached.get(member.id, member.address):
+                    self._member_moved.set()
+            self._announced[member.id] = received
+        response = msgspec.structs.replace(self._own, clock_seconds=self._clock())
+        return 200, msgspec.json.encode(response)
+
+    async def run(self) -> None:
+        """Call :meth:`look` regularly, until the task is cancelled.
+
+        A member that announces a new address starts a new round at once, because the present round
+        may still wait for a response from the old address.
+        """
+        try:
+            while True:
+                self._member_moved.clear()
+                async with asyncio.TaskGroup() as group:
+                    looking = group.create_task(self._look_regularly())
+                    await self._member_moved.wait()
+                    looking.cancel()
+        finally:
+            await self._resolver.stop()
+
+    async def _look_regularly(self) -> None:
+        while True:
+            self._is_urgent = False
+            try:
+                await self.look()
+            except RaftError as error:
+                log.debug("updating the addresses failed; this node tries again: %s", error)
+                self._is_urgent = True
+            waited = 0.0
+            while waited < self._pause_seconds():
+                await asyncio.sleep(SHORT_PAUSE_SECONDS)
+                waited += SHORT_PAUSE_SECONDS
+
+    async def look(self) -> None:
+        """Send one round of announcements, and update the addresses and the warnings.
+
+        :raises RaftError: when this node leads, but could not change the configuration.
+        """
+        others, announced = self._others(), dict(self._announced)
+        self._leader = self._server.leader
+        candidates = {one: self._candidates(one, announced.get(one.id)) for one in others}
+        addresses = {address for some in candidates.values() for address in some}
+        self._failures.clear()
+        responses, _ = await asyncio.gather(
+            self._announce(addresses), self._try_seeds(others, tried=addresses)
+        )
+        warnings = [
+            self._locate(one, announced.get(one.id), candidates[one], responses) for one in others
+        ]
+        self.address_warnings = [
+            text
+            for one, text in zip(others, warnings, strict=True)
+            if text and one.id not in self._silent_since
+        ]
+        clocks = (self._clocks.warning(one) for one in others if one.id not in self._silent_since)
+        self.clock_warnings = [text for text in clocks if text]
+        warnings += self.clock_warnings
+        for former in self._reached.keys() - {one.id for one in others}:
+            del self._reached[former]
+        self._server.know(self._reached, verified=True)
+        self._report([text for text in warnings if text], others)
+        if any(one.id in self._silent_since for one in others):
+            await self._search(responses, tried=addresses)
+        if self._server.leader is None:
+            self._is_urgent = True  # this node may be the leader soon
+        elif self._server.leads:
+            await self._update_configuration(responses)
+
+    def located(self) -> list[Member]:
+        """The other members, each with the address at which it has responded last."""
+        return [
+            one._replace(address=self._reached.get(one.id, one.address)) for one in self._others()
+        ]
+
+    def _pause_seconds(self) -> float:
+        # A change of the leader often has a cause that a round can name.
+        if self._is_urgent or self._server.leader is None or self._server.leader != self._leader:
+            return SHORT_PAUSE_SECONDS
+        status = self._server.status()
+        addresses = self._reached | {self._own.id: self._own.address}
+        is_healthy = all(
+            one.id not in self._silent_since and addresses.get(one.id) == one.address
+            for one in status.configuration.members
+        ) and all(peer.contact_ticks < SILENT_TICKS for peer in status.peers)
+        return LONG_PAUSE_SECONDS if is_healthy and not self.warnings else PAUSE_SECONDS
+
+    def _others(self) -> list[Member]:
+        members = self._server.status().configuration.members
+        return [one for one in members if one.id != self._own.id]
+
+    def _candidates(self, member: Member, announced: Announcement | None) -> list[str]:
+        """The addresses that a member may have. The most recent address comes first."""
+        addresses = (announced and announced.address, self._reached.get(member.id), member.address)
+        return [address for address in addresses if address]
+
+    def _locate(
+        self,
+        member: Member,
+        announced: Announcement | None,
+        candidates: list[str],
+        responses: Responses,
+    ) -> str:
+        """Choose the address of a member from the addresses at which it has responded.
+
+        :returns: a warning about the member; empty if there is no problem.
+        """
+        present = self._reached.get(member.id, member.address)
+        processes = {
+            address: response.process
+            for address in candidates
+            if (response := responses.get(address)) and response.id == member.id
+        }
+        if present in processes:
+            # Two processes with one id could vote twice in a term. The second one stays excluded
+            # until it starts again, because only a starting node checks for outdated data.
+            self._duplicates |= set(processes.values()) - {processes[present]}
+        usable = [address for address, one in processes.items() if one not in self._duplicates]
+        if not usable and responses.get(present, self._own) is not None:
+            return self._note_silence(member, present)
+        self._silent_since.pop(member.id, None)
+        if usable:
+            self._reached[member.id] = usable[0]
+            if usable[0] != present:
+                log.info("the node %s has moved from %s to %s", member.name, present, usable[0])
+        if announced is None or announced.address in usable or not usable:
+            return ""
+        if announced.process in self._duplicates:
+            return (
+                f"a second node runs with a copy of the data of {member.name}; stop the node at"
+                f" {announced.address}"
+            )
+        return (
+            f"{member.name} advertises {announced.address}, but responds only at {usable[0]};"
+            " correct its setting peer_advertise"
+        )
+
+    def _note_silence(self, member: Member, address: str) -> str:
+        """Record that a member did not respond. Return a warning after :data:`SILENT_SECONDS`."""
+        since = self._silent_since.setdefault(member.id, self._clock())
+        if not self._is_unreachable(member):
+            return ""
+        moment = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(since))
+        cause = self._failures.get(address, diagnosis.OTHER_NODE)
+        return f"{member.name} at {address} has been unreachable since {moment} ({cause})"
+
+    def _is_unreachable(self, member: Member) -> bool:
+        now = self._clock()
+        return now - self._silent_since.get(member.id, now) >= SILENT_SECONDS
+
+    def _report(self, warnings: list[str], others: list[Member]) -> None:
+        """Publish the results of a round, and log what has changed."""
+        for text in warnings:
+            if text not in self.warnings:
+                log.warning("%s", text)
+        unreachable = [one.name for one in others if self._is_unreachable(one)]
+        for one in others:
+            if one.name in self.unreachable and one.name not in unreachable:
+                log.info("the node %s is reachable again", one.name)
+        self.warnings, self.unreachable = warnings, unreachable
+
+    async def _try_seeds(self, others: list[Member], tried: set[str]) -> None:
+        """Announce this node at the seeds, if a member may have moved. A member that receives the
+        announcement then announces its own address to this node.
+        """
+
+        async def send(seed: str) -> None:
+            await self._announce(set(await self._resolve(seed)) - tried - {self._own.address})
+
+        if self._server.leader is None or any(one.id in self._silent_since for one in others):
+            await asyncio.gather(*map(send, self._seeds))
+
+    async def _search(self, responses: Responses, tried: set[str]) -> None:
+        """Announce this node at the addresses at which other members reach the silent members."""
+        addresses = {
+            address
+            for response in filter(None, responses.values())
+            for node, address in response.reached.items()
+            if node in self._silent_since
+        }
+        await self._announce(addresses - tried)
+
+    async def _resolve(self, address: str) -> list[str]:
+        """One address for each IP address of a host; empty if the host name is unknown."""
+        try:
+            return await addresses_of(self._resolver, address, ASK_SECONDS)
+        except OSError:
+            return []
+
+    async def _announce(self, addresses: Iterable[str]) -> Responses:
+        names = [one.name for one in self._server.status().configuration.members]
+        request = msgspec.json.encode(msgspec.structs.replace(self._own, members=names))
+        responses: Responses = {}
+
+        async def send(address: str) -> None:
+            # Without this step, each round would start another request to a name server that hangs.
+            if not await self._resolve(address):
+                self._failures[address] = diagnosis.UNKNOWN_HOST
+                return
+            sent = self._clock()
+            try:
+                status, body = await self._call(address, PATH, request, ASK_SECONDS)
+                if status in {200, 404}:
+                    responses[address] = _decode(body) if status == 200 else None
+                else:
+                    self._failures[address] = diagnosis.of_refusal(body)
+            except (OSError, ValueError) as error:
+                self._failures[address] = diagnosis.of_error(error)
+            if (one := responses.get(address)) and one.clock_seconds is not None:
+                self._clocks.note(one.id, one.clock_seconds, sent=sent, received=self._clock())
+
+        await asyncio.gather(*map(send, addresses))
+        return responses
+
+    async def _update_configuration(self, responses: Responses) -> None:
+        """Write the advertised addresses into the configuration. An address is written only after
+        another node has reached the member there, so that a wrong setting can't cut a member off.
+        """
+        own = self._own
+        confirmed = {
+            node: address
+            for node, address in self._reached.items()
+            if (response := responses.get(address))
+            and (response.id, response.address) == (node, address)
+        }
+        seen_at = [one.reached.get(own.id) for one in filter(None, responses.values())]
+        if own.address in seen_at or not self._others():
+            confirmed[own.id] = own.address
+        for member in self._server.status().configuration.members:
+            if confirmed.get(member.id, member.address) != member.address:
+                await self._server.change(Relocate(member.id, confirmed[member.id]))
+
+
+async def answer_without_data(_body: bytes, _origin: Origin = PLAIN) -> tuple[int, bytes]:
+    """Refuse an announcement before this node has joined a cluster. After status 404, the sender
+    would mistake this node for a healthy member with an earlier version.
+    """
+    return 503, b"its disk is empty, and it waits to join"
+
+
+def _decode(body: bytes) -> Announcement:
+    """Decode an announcement.
+
+    :raises ValueError: when it is too long or invalid.
+    """
+    if len(body) > BODY_BYTES_MAX:
+        raise ValueError(f"it has {len(body):,} bytes; the limit is {BODY_BYTES_MAX:,}")
+    try:
+        announcement = msgspec.json.decode(body, type=Announcement)
+    except RecursionError as error:
+        raise ValueError("its JSON is nested too deeply") from error
+    parse_address(announcement.address)
+    return announcement

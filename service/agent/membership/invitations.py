@@ -1,0 +1,228 @@
+"""Decides whether a server that is not a member may join the cluster, and records the keys of
+servers that join or leave (:mod:`service.agent.membership.node_keys`).
+
+If access control is on, a new member needs an invitation, because it can read all data. The nodes
+remember which server has used an invitation, so that each can be used only once.
+"""
+
+from contextlib import suppress
+from functools import partial
+from ssl import PEM_cert_to_DER_cert
+from typing import Any
+
+import msgspec
+
+from raft.core.model import Member
+from raft.errors import RaftError
+from raft.runtime.server import RaftServer
+from raft.transport.security import Credential
+from service.agent.membership.bootstrap import Call, Hello, ask_hello
+from service.agent.membership.changes import Admission
+from service.agent.membership.members import Refused
+from service.agent.membership.node_keys import LEVEL, History, Record, facts_of
+from service.agent.membership.trust import Trust
+from service.agent.tasks.acl_switch import AclSwitch
+from service.certificates.invitation import InvitationInvalid, ticket_id, verify
+from service.certificates.invited import SECRET_FILE
+from service.domain.commands import KeepNote, encode
+from service.errors import StateUnreadable
+from service.ipc import membership as ask
+from service.ipc.membership import Add
+from service.settings import Settings
+from service.store.reader import Reader
+from service.store.rows import internal_values
+
+_USED = "the invitation was already used by another server"
+
+
+class Invitations(Admission):
+    """See the module's docstring.
+
+    :param acl: knows whether access control is on.
+    """
+
+    def __init__(
+        self, server: RaftServer, settings: Settings, acl: AclSwitch, trust: Trust
+    ) -> None:
+        self._server = server
+        self._settings = settings
+        self._acl = acl
+        self._trust = trust
+
+    def describe(self) -> dict[str, Any]:
+        """See the base class."""
+        return self._trust.describe()
+
+    async def meet(self, _call: Call, address: str) -> tuple[Hello, Credential | None]:
+        """See the base class."""
+        found: list[Credential] = []
+
+        def note(peer: Credential) -> str:
+            found.append(peer)
+            return ""
+
+        return await ask_hello(self._trust.calling(note), address), next(iter(found), None)
+
+    async def check(self, wanted: Add, peer: Credential) -> None:
+        """See the base class."""
+        if wanted.ticket and not wanted.id:  # an empty id would match every server
+            detail = "a request with an invitation must contain the id of the server"
+            raise Refused(ask.INVITATION_REFUSED, detail)
+        try:
+            await self._server.barrier()
+            history = self._trust.history()
+            self._trust.look()
+            if wanted.name in self._trust.accepted(peer):
+                return
+            if wanted.ticket:
+                await self._use_ticket(wanted, peer, history)
+            else:
+                self._check_uninvited(wanted.name, peer, history.newest().get(wanted.name))
+        except InvitationInvalid as error:
+            raise Refused(ask.INVITATION_REFUSED, str(error)) from error
+        except (RaftError, StateUnreadable, OSError) as error:
+            detail = f"the request to join can't be checked at the moment: {error}"
+            raise Refused(ask.NO_LEADER, detail) from error
+
+    async def admit(self, member: Member, peer: Credential, ticket: str, *, is_new: bool) -> str:
+        """See the base class."""
+        facts = facts_of(peer.certificate)
+        made = Record(
+            member.name, member.id, peer.proven, facts.key, facts.issued, ticket_id(ticket)
+        )
+
+        before = self._trust.history()
+        previous = before.newest().get(member.name)
+        has_known_secret = any(
+            peer.proven and (one.name, one.secret) == (member.name, peer.proven)
+            for one in before.records
+        )
+        if has_known_secret and self._trust.revocation(peer):
+            raise Refused(
+                ask.INVITATION_REFUSED,
+                f"{member.name} has the secret of a removed or replaced member; delete its file"
+                f" {SECRET_FILE}, and restart it",
+            )
+
+        def make(history: History) -> Record | None:
+            old = history.newest().get(member.name)
+            if old is None:
+                return made if is_new or peer.proven or facts.invited else None
+            if is_new or old.removed or not old.fits(peer):
+                return None if made == old else made
+            return None if old.id == member.id else msgspec.structs.replace(old, id=member.id)
+
+        await self._trust.record(self._server, make)
+        if not is_new and not (previous and previous.removed):
+            return ""
+        start = f"the key of the old {member.name} is not revoked"
+        if not before.is_kept:
+            return f"{start}, because the cluster is below feature level {LEVEL}"
+        if peer.proven:
+            return f"{start}, because the new one has the same secret" if has_known_secret else ""
+        # The cluster can't know which renewals the old machine has received.
+        return (
+            f"{start}, unless the new one has a later certificate, as from 'kvorum tls node"
+            f" {member.name} --force'"
+        )
+
+    async def revoke(self, member: Member) -> str:
+        """See the base class."""
+        name, history = member.name, self._trust.history()
+        if self._settings.peer_tls == "off":
+            return ""
+        if user := self._other_user(member, history.newest().get(name)):
+            return f"the key of {name} is not revoked, because the member {user} uses it, too"
+        if not history.is_kept:
+            return (
+                f"the key of {name} is not revoked, because the cluster is below feature level"
+                f" {LEVEL}; to revoke the key, replace the authority"
+            )
+
+        def make(history: History) -> Record:
+            old = history.newest().get(name, Record(name, member.id))
+            return msgspec.structs.replace(old, id=member.id, removed=True)
+
+        await self._trust.record(self._server, make)
+        return f"the key of {name} is revoked, until you add or invite {name} again"
+
+    def _check_uninvited(self, name: str, peer: Credential, record: Record | None) -> None:
+        is_revoked = record is not None and (record.removed or not record.fits(peer))
+        if self._acl.enabled or is_revoked or (not record and facts_of(peer.certificate).invited):
+            cause = f"{self._trust.revocation(peer)}; " if is_revoked else ""
+            raise Refused(
+                ask.WRONG_CERTIFICATE,
+                f"{cause}{name} needs an invitation; to create one, run 'kvorum member invite"
+                f" {name}' where the authority's key is; or admit this node with 'kvorum member"
+                " add' or 'kvorum member replace'",
+            )
+
+    async def _use_ticket(self, wanted: Add, peer: Credential, history: History) -> None:
+        """Check an invitation and mark it as used. A server can repeat its request until it is a
+        member, but not after it was removed or replaced.
+        """
+        ticket = verify(wanted.ticket, wanted.name, self._settings.peer_tls_ca.read_bytes())
+        record = history.newest().get(wanted.name)
+        # An operator can admit a server without its ticket. The record then has only the key.
+        marks = {ticket.id, facts_of(peer.certificate).key}
+        used = [one for one in history.records if marks & {one.ticket, one.key}]
+        if used and (
+            record is None or record not in used or record.removed or not record.fits(peer)
+        ):
+            raise InvitationInvalid(_USED)
+        # The id of a server is public, so only its secret identifies it.
+        server = wanted.id + (peer.proven if history.is_kept else "")
+        if await self._claim(internal_values.INVITATION + ticket.id, server) != server:
+            raise InvitationInvalid(_USED)
+
+    async def _claim(self, name: str, server: str) -> str:
+        """Store that a server has used an invitation, unless another server has used it before.
+
+        :returns: the server that has used the invitation first.
+        """
+        if (user := self._user(name)) is not None:
+            return user
+        await self._server.propose([encode(KeepNote(name, server.encode()))])
+        await self._server.barrier()
+        return self._user(name) or ""
+
+    def _user(self, name: str) -> str | None:
+        state = Reader(self._settings.data_dir)
+        try:
+            found, _ = state.tables(partial(internal_values.find, name))
+        finally:
+            state.close()
+        return None if found is None else found.decode()
+
+    def _other_user(self, member: Member, record: Record | None) -> str:
+        """The name of another member that has the certificate or the key of a member; empty if this
+        node knows none.
+        """
+        seen = dict(self._trust.seen)
+        with suppress(OSError, ValueError):
+            own = self._settings.peer_tls_cert.read_text().partition(_END)[0] + _END
+            name = self._settings.name
+            seen[name] = Credential((name,), PEM_cert_to_DER_cert(own))
+        leaving = seen.get(member.name)
+        for other in self._server.status().configuration.members:
+            staying = seen.get(other.name)
+            if other.id == member.id:
+                continue
+            if other.name == member.name:  # one of the two replaces the other
+                is_shared = record is None or record.id != member.id
+            else:
+                is_shared = bool(
+                    (staying and member.name in staying.names)
+                    or (leaving and other.name in leaving.names)
+                    or (leaving and staying and _key(leaving) == _key(staying))
+                )
+            if is_shared:
+                return other.name
+        return ""
+
+
+_END = "-----END CERTIFICATE-----"
+
+
+def _key(peer: Credential) -> str:
+    return facts_of(peer.certificate).key

@@ -1,0 +1,200 @@
+"""Lets a server join an existing cluster. The server repeats its request until it is a member.
+
+The server sends its request to the configured nodes in turn, at their peer addresses or at the URLs
+of their HTTP API. It stores nothing until it is a member. If the cluster already has a member with
+the same name, the server asks to replace this member. The leader rejects the replacement while the
+old member is alive.
+"""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any, NamedTuple
+
+import msgspec
+
+from kvorum.addresses import parse_address
+from service.agent.membership.bootstrap import Call
+from service.agent.membership.changes import PATH, Envelope
+from service.agent.membership.identity import Identity
+from service.errors import FormationFailed
+from service.ipc import membership as asking
+from service.ipc.membership import Reply
+from service.settings.addresses import PEER_PORT
+
+log = logging.getLogger(__name__)
+
+ASK_SECONDS = 20.0
+ASK_API_SECONDS = 5.0
+"""The timeout for a request to the HTTP API. It is shorter than the timeout for peers, because the
+request runs in a thread, which can't be cancelled when the node stops. If the cluster adds the
+server after the timeout, the server notices this at the next attempt.
+"""
+PAUSE_SECONDS = 0.25
+AS_VOTER, AS_LEARNER, BY_HAND = "voter", "learner", "by-hand"
+
+Ask = Callable[[asking.Operation], Awaitable[Reply]]
+Begin = Callable[[str, str, str], Awaitable[bool]]
+
+
+class Joined(NamedTuple):
+    """The data that a new member needs to start.
+
+    :param addresses: maps each member's id to its address.
+    """
+
+    cluster_id: str
+    addresses: dict[str, str]
+
+
+class Joining:
+    """See the module's docstring.
+
+    :param address: the address at which peers reach this node.
+    :param targets: the nodes to which this server sends its request in turn. Each target is a peer
+        address ``host:port`` or a URL of the HTTP API.
+    :param role: ``voter``, ``learner``, or ``by-hand``. With ``by-hand``, the server sends no
+        request to join, but waits until an operator adds it.
+    :param returning: whether this server is an initial member that has lost its data. Such a server
+        may join only by replacing the member with the same name.
+    :param ticket: see :class:`service.ipc.membership.Add`.
+    :param call: see :class:`service.agent.membership.changes.Membership`.
+    """
+
+    def __init__(
+        self,
+        identity: Identity,
+        address: str,
+        targets: Sequence[str],
+        role: str,
+        call: Call,
+        *,
+        returning: bool = False,
+        ticket: str = "",
+    ) -> None:
+        self.waiting_for = f"waiting to be added to the cluster of {', '.join(targets)}"
+        self._identity = identity
+        self._targets = [(target, way_to(target, call)) for target in targets]
+        self._by_hand = role == BY_HAND
+        self._returning = returning
+        replaces = identity.name if returning else ""
+        self._wanted = asking.Add(
+            identity.name,
+            address,
+            voter=role == AS_VOTER,
+            replaces=replaces,
+            id=identity.incarnation,
+            ticket=ticket,
+        )
+
+    async def run(self, tell: Callable[[str], None], begin: Begin | None = None) -> Joined:
+        """Wait until this node is a member.
+
+        :param tell: called with the reason why this node is not a member yet. Each new reason is
+            also logged.
+        :param begin: see :meth:`service.agent.membership.trust.Trust.begin`. If it fails, the
+            server repeats its request, and so learns the present leader.
+        :raises FormationFailed: when another running node already has this name.
+        """
+        said = ""
+        while True:
+            for target, ask in self._targets:
+                status, answer = await ask(asking.Members() if self._by_hand else self._wanted)
+                joined = self._judge(target, status, answer)
+                if joined and (begin is None or await self._meet_leader(answer, begin)):
+                    return joined
+                tell(self.waiting_for)
+                if self.waiting_for != said:
+                    said = self.waiting_for
+                    log.info("%s", said)
+            await asyncio.sleep(PAUSE_SECONDS)
+
+    async def _meet_leader(self, answer: dict[str, Any], begin: Begin) -> bool:
+        """Call ``begin`` for the leader that a response names, and return its result."""
+        self.waiting_for = "this node was added, and waits for the leader's list of members"
+        for one in answer["members"]:
+            if one.get("leader"):
+                self.waiting_for += f" from {one['name']} at {one['address']}"
+                return await begin(str(answer["cluster_id"]), str(one["name"]), str(one["address"]))
+        return False
+
+    def _judge(self, target: str, status: int, answer: dict[str, Any]) -> Joined | None:
+        """Evaluate a response to the request to join, and prepare the next request.
+
+        :returns: the data of the cluster if this node is a member now; otherwise None.
+        """
+        me = self._identity
+        if status == 200:
+            addresses = {
+                str(member["id"]): str(member["address"]) for member in answer.get("members", [])
+            }
+            if me.incarnation in addresses and answer.get("committed"):
+                return Joined(str(answer["cluster_id"]), addresses)
+            known = any(member["name"] == me.name for member in answer.get("members", []))
+            command = f"replace {me.name}" if known else "add"
+            self.waiting_for = (
+                f"waiting to be added to cluster {answer.get('cluster_id')}: kvorum member"
+                f" {command} {me.name} {self._wanted.address}"
+            )
+            return None
+        kind, detail = asking.kind_of(answer), answer.get("detail", f"status {status}")
+        if kind == asking.INVITATION_REFUSED:
+            raise FormationFailed(
+                f"{target} refuses this node: {detail}; to join, this node needs a new invitation"
+            )
+        if kind == asking.SECOND_NODE:
+            raise FormationFailed(f"{target} refuses this node: {detail}")
+        if kind == asking.NAME_IN_USE:
+            self._wanted = msgspec.structs.replace(self._wanted, replaces=me.name)
+        elif kind == asking.NO_SUCH_MEMBER and not self._returning:
+            self._wanted = msgspec.structs.replace(self._wanted, replaces="")
+        elif kind == asking.NO_SUCH_MEMBER:
+            detail = f"the cluster has no member {me.name}; start this node with --join to add it"
+        what = (
+            "this node has an empty disk and is a new incarnation without a vote"
+            if self._returning
+            else "this node is not a member yet"
+        )
+        self.waiting_for = f"{what}; {target} says: {detail}"
+        return None
+
+
+def way_to(target: str, call: Call) -> Ask:
+    """Return the function that sends a request to a target. A target is a peer address
+    ``host:port`` or a URL of the HTTP API.
+    """
+    if "://" in target:
+        return lambda operation: asyncio.to_thread(_ask_api, target, operation)
+    address = str(parse_address(target, PEER_PORT))
+
+    async def ask(operation: asking.Operation) -> Reply:
+        envelope = msgspec.json.encode(Envelope(msgspec.Raw(asking.encode(operation))))
+        try:
+            status, body = await call(address, PATH, envelope, ASK_SECONDS)
+            return status, msgspec.json.decode(body, type=dict[str, Any])
+        except OSError as error:
+            return asking.problem(asking.UNREACHABLE, f"it can't be reached: {error}")
+        except (ValueError, RecursionError) as error:
+            return asking.problem(
+                asking.MALFORMED,
+                "its response is invalid; the address may belong to another program or version:"
+                f" {error}",
+            )
+
+    return ask
+
+
+def _ask_api(url: str, operation: asking.Operation) -> Reply:
+    """Send the request to the HTTP API. This function blocks, so it runs in a thread."""
+    from kvorum import Client, ClientError  # noqa: PLC0415 - only a node that joins by a URL needs it
+
+    try:
+        with Client(url, answer_seconds=ASK_API_SECONDS) as client:
+            if isinstance(operation, asking.Add):
+                one = operation
+                return 200, client.add_member(
+                    one.name, one.address, voter=one.voter, replaces=one.replaces, id=one.id
+                )
+            return 200, client.members()
+    except ClientError as error:
+        return error.status, error.problem or {"detail": str(error)}

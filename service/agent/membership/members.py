@@ -1,0 +1,174 @@
+"""Finds members in a Raft configuration, builds the configuration change that adds a member, and
+describes all members as JSON.
+"""
+
+from typing import Any
+
+from raft.core.membership import AddLearner, Change, JointChange, Remove
+from raft.core.model import Configuration, Member
+from raft.core.status import Status
+from service.agent.membership.bootstrap import Hello
+from service.ipc import membership as ask
+from service.ipc.membership import problem
+
+
+class Refused(Exception):
+    """A request to change the members was rejected. Nothing has changed.
+
+    :param kind: see :mod:`service.ipc.membership`.
+    """
+
+    def __init__(self, kind: str, detail: str) -> None:
+        super().__init__(detail)
+        self.reply = problem(kind, detail)
+
+
+def find(configuration: Configuration, name: str) -> Member:
+    """Find a member by its id or by its name.
+
+    :raises Refused: when no member or more than one member matches.
+    """
+    found = [member for member in configuration.members if member.id == name] or [
+        one for one in configuration.members if one.name == name
+    ]
+    if not found:
+        known = ", ".join(member.name for member in configuration.members)
+        raise Refused(
+            ask.NO_SUCH_MEMBER, f"no member has the name or id {name!r}; the members are {known}"
+        )
+    if len(found) > 1:
+        ids = ", ".join(f"{member.id} ({suffrage(configuration, member)})" for member in found)
+        raise Refused(ask.REFUSED, f"several members have the name {name!r}; use an id: {ids}")
+    return found[0]
+
+
+def addition(configuration: Configuration, member: Member, wanted: ask.Add) -> Change:
+    """The configuration change that adds a member. If the new member replaces a voter, it first
+    joins as a learner, and takes the voter's place when it has caught up. If it replaces a learner,
+    the same change removes this learner.
+
+    :raises Refused: when another member has the same name, or when the member to replace does not
+        exist or is ambiguous.
+    """
+    old = predecessors(configuration, wanted)
+    if taken := next(
+        (one for one in configuration.members if one.name == member.name and one not in old), None
+    ):
+        raise Refused(
+            ask.NAME_IN_USE,
+            f"the member {taken.id} at {taken.address} is named {taken.name}; to replace"
+            " this member, give its id or name in `replaces`",
+        )
+    voters = [one for one in old if configuration.is_voter(one.id)]
+    learners = [one for one in old if one not in voters]
+    # A member that returns under its own name gets its vote back.
+    wants_vote = wanted.voter or any(one.name == member.name for one in old)
+    if not learners:
+        return AddLearner(member, promote=wants_vote, replaces=voters[0].id if voters else None)
+    promotion = next(
+        (one for one in configuration.promotions if one.learner == learners[-1].id), None
+    )
+    replaces = voters[0].id if voters else promotion and promotion.replaces
+    added = AddLearner(member, promote=wants_vote and bool(voters or promotion), replaces=replaces)
+    return JointChange((*(Remove(one.id) for one in learners), added))
+
+
+def check_empty(hello: Hello, wanted: ask.Add, cluster_id: str, present: Configuration) -> None:
+    """Reject a server that already belongs to a cluster, or that waits to form another cluster.
+
+    :raises Refused: in these cases.
+    """
+    if hello.cluster is not None and hello.cluster.cluster_id != cluster_id:
+        theirs = hello.cluster.cluster_id
+        raise Refused(
+            ask.WRONG_CLUSTER,
+            f"{wanted.name} at {wanted.address} belongs to cluster {theirs}, not to {cluster_id}",
+        )
+    if hello.cluster is not None:
+        raise Refused(
+            ask.NOT_EMPTY,
+            f"{wanted.name} ({hello.incarnation}) was removed from this cluster; it can only"
+            " return with an empty data directory",
+        )
+    # A server that asks to replace itself has found this cluster, even if all members have moved.
+    returns = wanted.id == hello.incarnation and wanted.replaces == wanted.name
+    ours = {f"{member.name}={member.address}" for member in present.members}
+    if hello.initial and not returns and ours.isdisjoint(hello.initial):
+        raise Refused(
+            ask.WRONG_CLUSTER,
+            f"{wanted.name} at {wanted.address} is waiting to form a new cluster of"
+            f" {', '.join(hello.initial)}",
+        )
+
+
+def predecessors(configuration: Configuration, wanted: ask.Add) -> list[Member]:
+    """The members that a new member replaces: at most one voter, and the learners that were added
+    earlier to replace this voter.
+    """
+    if not wanted.replaces:
+        return []
+    old = [
+        member for member in configuration.members if wanted.replaces in {member.id, member.name}
+    ]
+    if not old or sum(configuration.is_voter(member.id) for member in old) > 1:
+        return [find(configuration, wanted.replaces)]
+    return old
+
+
+def suffrage(configuration: Configuration, member: Member) -> str:
+    """The role of a member in a configuration: ``voter``, ``learner``, or ``outgoing`` for a voter
+    that is losing its vote.
+    """
+    if member.id in configuration.voter_ids:
+        return "voter"
+    return "outgoing" if member.id in configuration.outgoing_ids else "learner"
+
+
+def document(status: Status, cluster_id: str, tick_ms: int) -> dict[str, Any]:
+    """The members as JSON. Only the leader knows how much of the log each member has received. On
+    all other nodes, the fields for this progress are null.
+
+    ``committed`` is true if the configuration is committed. ``promotion`` is set for a learner that
+    will become a voter. If this learner will replace a member, ``promotion`` contains the id of
+    that member.
+    """
+    configuration = status.configuration
+    peers = {peer.peer: peer for peer in status.peers}
+    promotions = {
+        promotion.learner: {"replaces": promotion.replaces}
+        for promotion in configuration.promotions
+    }
+    members = []
+    for member in configuration.members:
+        peer = peers.get(member.id)
+        members.append(
+            {
+                "id": member.id,
+                "name": member.name,
+                "address": member.address,
+                "suffrage": suffrage(configuration, member),
+                "leader": member.id == status.leader,
+                "promotion": promotions.get(member.id),
+                "caught_up": peer.caught_up if peer else None,
+                "match_index": peer.match_index if peer else None,
+                "next_index": peer.next_index if peer else None,
+                "state": peer.state if peer else None,
+                "last_contact_ms": peer.contact_ticks * tick_ms if peer else None,
+            }
+        )
+    return {
+        "cluster_id": cluster_id,
+        "index": status.configuration_index,
+        "committed": status.configuration_index <= status.commit_index,
+        "joint": configuration.is_joint,
+        "members": members,
+    }
+
+
+def for_stranger(answer: dict[str, Any]) -> dict[str, Any]:
+    """Remove all facts about the log from a :func:`document`. The rest lets a server join, or find
+    out that it was removed.
+    """
+    fields = ("id", "name", "address", "suffrage", "leader")
+    members = [{field: one.get(field) for field in fields} for one in answer.get("members", [])]
+    return {name: answer.get(name) for name in ("cluster_id", "committed")} | {"members": members}

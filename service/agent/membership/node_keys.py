@@ -1,0 +1,143 @@
+"""Records which certificates count for the name of a node (decision 36).
+
+A name without a record accepts every certificate of the authority. The cluster adds a record when
+an operator removes, replaces or admits a node, and when a node has a secret. Only the newest record
+of a name counts. The records are notes in the replicated state, so all nodes agree on them.
+
+An invited node creates a *secret*, which is a signing key that never leaves its machine. The node
+proves on each connection that it has the secret. So its invitation alone is not enough to act as
+this node.
+"""
+
+import hashlib
+from contextlib import suppress
+from functools import lru_cache
+from sqlite3 import Connection
+from typing import NamedTuple
+
+import msgspec
+from cryptography import x509
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+
+from raft.core.model import NodeId
+from raft.transport.security import Credential
+from service.certificates.authority import is_from_invitation
+from service.domain.commands import KeepNote
+from service.store.disk import engine
+from service.store.rows import internal_values as note_rows
+
+LEVEL = 3
+"""The first feature level with records. Earlier versions would not keep them up to date."""
+_PUBLIC_BYTES = 32
+
+
+class Facts(NamedTuple):
+    """The properties of a certificate that records refer to.
+
+    :param key: the SHA-256 digest of the public key.
+    :param issued: the beginning of the validity, in seconds since 1970.
+    :param invited: whether the certificate comes from an invitation.
+    """
+
+    key: str
+    issued: int
+    invited: bool
+
+
+class Record(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What a node must show to use a name.
+
+    :param id: the id of the member for which the record was made.
+    :param secret: the public half of the member's secret. If it is set, every certificate with the
+        name counts together with this secret, and none counts without it.
+    :param key: the key with which the member was admitted. Without a secret, only this key and
+        later certificates count, so that renewals need no new record.
+    :param issued: :attr:`Facts.issued` of the certificate with this key.
+    :param ticket: the id of the invitation with which the member was admitted.
+    :param removed: whether an operator has removed the member. No certificate with the name counts
+        from the moment when ``id`` leaves the configuration.
+    """
+
+    name: str
+    id: NodeId
+    secret: str = ""
+    key: str = ""
+    issued: int = 0
+    ticket: str = ""
+    removed: bool = False
+
+    def fits(self, peer: Credential) -> bool:
+        """Whether a node has the secret or the certificate that this record requires."""
+        if self.secret:
+            return peer.proven == self.secret
+        facts = facts_of(peer.certificate)
+        return facts.key == self.key or (facts.issued > self.issued and not facts.invited)
+
+
+class History(NamedTuple):
+    """All records of a state, from the oldest to the newest.
+
+    :param number: the number of the newest note; 0 if there is none.
+    :param is_kept: whether the cluster has reached :data:`LEVEL`.
+    """
+
+    records: list[Record]
+    number: int
+    is_kept: bool
+
+    def newest(self) -> dict[str, Record]:
+        """Maps each name to the record that counts."""
+        return {record.name: record for record in self.records}
+
+    def extended(self, record: Record) -> KeepNote:
+        """The command that adds a record. It has no effect if another record was added first."""
+        return KeepNote(f"{note_rows.NODE_KEY}{self.number + 1:012}", msgspec.json.encode(record))
+
+
+def read(connection: Connection) -> History:
+    """Read the records of a state. Invalid notes are skipped."""
+    notes, records = note_rows.numbered(note_rows.NODE_KEY, connection), []
+    for value in notes.values():
+        with suppress(ValueError, RecursionError):
+            records.append(msgspec.json.decode(value, type=Record))
+    return History(records, max(notes, default=0), engine.level(connection) >= LEVEL)
+
+
+@lru_cache(maxsize=256)
+def facts_of(certificate: bytes) -> Facts:
+    """Describe a certificate in DER."""
+    try:
+        found = x509.load_der_x509_certificate(certificate)
+        key = found.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
+        issued, invited = int(found.not_valid_before_utc.timestamp()), is_from_invitation(found)
+    except (ValueError, UnsupportedAlgorithm):  # OpenSSL accepts more than this parser
+        key, issued, invited = certificate, 1, False
+    return Facts(hashlib.sha256(key).hexdigest(), issued, invited)
+
+
+class Secret:
+    """The secret of this node.
+
+    :param content: the content of its file.
+    :ivar public: the value for :attr:`Record.secret`.
+    """
+
+    def __init__(self, content: bytes) -> None:
+        self._key = Ed25519PrivateKey.from_private_bytes(hashlib.sha256(content).digest())
+        self.public = self._key.public_key().public_bytes_raw().hex()
+
+    def prove(self, binding: bytes) -> bytes:
+        """See :meth:`raft.transport.security.Guard.prove`."""
+        return bytes.fromhex(self.public) + self._key.sign(binding)
+
+
+def verify(proof: bytes, binding: bytes) -> str:
+    """The public half of the secret that has made a proof; empty if the proof is invalid."""
+    public, signature = proof[:_PUBLIC_BYTES], proof[_PUBLIC_BYTES:]
+    try:
+        Ed25519PublicKey.from_public_bytes(public).verify(signature, binding)
+    except (ValueError, InvalidSignature):
+        return ""
+    return public.hex()

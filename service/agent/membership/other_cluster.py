@@ -1,0 +1,117 @@
+"""Notices that this node is in another cluster than its operator believes.
+
+A cluster can begin with one node and grow later. If the first node then loses its disk and starts
+with its old settings, it forms a second cluster. The members of the first cluster still announce
+their addresses to it (:mod:`service.agent.membership.discovery`), and list it as one of their
+members.
+"""
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable, Sequence
+
+from service.agent.membership.bootstrap import Call
+from service.agent.membership.joining import way_to
+from service.ipc import membership as asking
+
+log = logging.getLogger(__name__)
+
+REMEMBER_SECONDS = 60.0
+"""How long an announcement of another cluster counts. Its members announce themselves every few
+seconds while they miss this node.
+"""
+PAUSE_SECONDS = 10.0
+_QUOTED_MAX = 100
+
+
+class OtherCluster:
+    """See the module's docstring.
+
+    :param is_alone: says whether this node has formed its cluster from nothing, and is still the
+        only member. Other nodes only warn, because otherwise any certificate of the authority could
+        take a whole cluster out of service.
+    :param clock: returns a monotonic time in seconds.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        cluster_id: str,
+        is_alone: Callable[[], bool],
+        clock: Callable[[], float] = time.monotonic,
+    ) -> None:
+        self._name = name
+        self._cluster_id = cluster_id
+        self._is_alone = is_alone
+        self._clock = clock
+        self._claim, self._claim_ends = "", 0.0
+        self._stops = False
+        self._wrong_join = ""
+
+    @property
+    def waits_for(self) -> str:
+        """The reason why this node is not ready; empty if there is none."""
+        return self._claim if self._stops and self._is_claimed else ""
+
+    @property
+    def warnings(self) -> list[str]:
+        """One sentence for each problem."""
+        claim = self._claim if self._is_claimed and not self._stops else ""
+        return [text for text in (claim, self._wrong_join) if text]
+
+    def hear(self, cluster_id: str, address: str, members: Sequence[str]) -> None:
+        """Handle the announcement of a member of another cluster.
+
+        :param address: the sender's address for peers.
+        :param members: the names of the members of the sender's cluster.
+        """
+        if self._name not in members:
+            return
+        if not self._is_claimed:
+            address, self._stops = _quoted(address), self._is_alone()
+            self._claim = (
+                f"the node at {address} lists {self._name} as a member of cluster"
+                f" {_quoted(cluster_id)}, but this node is in cluster {self._cluster_id}; if this"
+                " node has lost its disk and formed a second cluster, export the keys that it has"
+                f" accepted, stop it, empty its data directory, and start it with --join {address};"
+                " if the other cluster is obsolete, stop its nodes"
+            )
+            log.error("%s", self._claim)
+        self._claim_ends = self._clock() + REMEMBER_SECONDS
+
+    async def check_join(self, targets: Sequence[str], call: Call) -> None:
+        """Warn while the setting ``join`` leads to another cluster. Return when it has led to this
+        node's own cluster, and to no other.
+
+        :param call: sends one request to any node with a valid certificate.
+        """
+        while targets:
+            clusters = {}
+            for target in targets:
+                status, answer = await way_to(target, call)(asking.Members(stale=True))
+                if status == 200:
+                    clusters[target] = str(answer.get("cluster_id"))
+            wrong = next((one for one in clusters if clusters[one] != self._cluster_id), None)
+            if wrong is not None:
+                text = (
+                    f"the setting join leads to cluster {_quoted(clusters[wrong])} at {wrong}, but"
+                    f" the data of this node belong to cluster {self._cluster_id}; a node can join"
+                    " only with an empty data directory"
+                )
+                if text != self._wrong_join:
+                    log.warning("%s", text)
+                self._wrong_join = text
+            elif clusters:
+                self._wrong_join = ""
+                return
+            await asyncio.sleep(PAUSE_SECONDS)
+
+    @property
+    def _is_claimed(self) -> bool:
+        return bool(self._claim) and self._clock() < self._claim_ends
+
+
+def _quoted(text: str) -> str:
+    """A text of another node, in a form that is safe for logs and HTTP headers."""
+    return "".join(one if " " <= one <= "~" else "?" for one in text[:_QUOTED_MAX])

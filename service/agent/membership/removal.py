@@ -1,0 +1,111 @@
+"""Detects that the cluster has removed this node. The leader often stops sending messages to a
+removed node before the node has received the new configuration.
+
+The node's own log can't prove the removal: a configuration without the node may be older than the
+configuration that added the node. So the node asks the other members, and relies only on a response
+that the leader has confirmed.
+
+There is a special case. A node may have lost its disk and joined the cluster again with a new id.
+If someone then restores an old copy of the node's data, the node starts with its old id, which is
+no longer in the list of members. But the cluster has not removed the node. So the node is repaired
+as if it had lost its disk again.
+"""
+
+import asyncio
+from collections.abc import Mapping, Sequence
+
+import msgspec
+
+from raft.errors import StorageCorrupt
+from raft.runtime.server import RaftServer
+from service.agent.membership.bootstrap import Call
+from service.agent.membership.changes import PATH, Envelope
+from service.agent.membership.identity import Identity
+from service.ipc import membership as asking
+
+ASK_SECONDS = 10.0
+PAUSE_SECONDS = 1.0
+
+
+class MemberView(msgspec.Struct, frozen=True):
+    """The id, the name and the address of a member."""
+
+    id: str
+    name: str
+    address: str
+
+
+class View(msgspec.Struct, frozen=True):
+    """The list of members, with only the fields that this module needs. See
+    :func:`service.agent.membership.members.document`.
+    """
+
+    cluster_id: str
+    committed: bool
+    members: list[MemberView]
+
+
+async def until_removed(
+    server: RaftServer, cluster_id: str, addresses: Mapping[str, str], call: Call
+) -> list[MemberView]:
+    """Wait until the cluster has removed this node. While this node knows no leader, or only a
+    leader that its configuration lacks, this function asks the other members whether the node is
+    still a member. It also passes the members' current addresses to the Raft server.
+
+    :param addresses: further nodes to ask. Maps each node's id to its address.
+    :returns: the current members of the cluster.
+    """
+    while True:
+        await asyncio.sleep(PAUSE_SECONDS)
+        if server.leader is not None and server.leader in server.status().configuration:
+            continue
+        known = {
+            **addresses,
+            **{member.id: member.address for member in server.status().configuration.members},
+        }
+        known.pop(server.node_id, None)
+        for address in known.values():
+            view = await _view(address, call)
+            if view is None or view.cluster_id != cluster_id or not view.committed:
+                continue
+            members = {member.id: member.address for member in view.members}
+            if server.node_id not in members:
+                return view.members
+            server.know(members)
+            addresses = {**addresses, **members}
+            break
+
+
+def check_disk(me: Identity, address: str, members: Sequence[MemberView]) -> None:
+    """Distinguish a removed node from a node whose disk contains an older copy of its data. In both
+    cases, the id on the node's disk is not the id of a member.
+
+    If a member has this node's name but another address, that member is another machine, which may
+    have replaced this node on purpose. So this node counts as removed.
+
+    :param address: the address of this node for peers.
+    :raises StorageCorrupt: when this node has already joined the cluster again with a new id, so
+        its disk contains an older copy of its data.
+    """
+    later = next(
+        (member.id for member in members if (member.name, member.address) == (me.name, address)),
+        None,
+    )
+    if later is not None:
+        raise StorageCorrupt(
+            "comparing this node with the members of its cluster",
+            f"the data belong to {me.name} with the id {me.incarnation}, but this node has"
+            f" rejoined as {later}: the disk holds an older copy",
+        )
+
+
+async def _view(address: str, call: Call) -> View | None:
+    """Request the list of members from a node, which forwards the request to the leader. Return
+    None if the node does not respond or if there is no leader.
+    """
+    envelope = msgspec.json.encode(Envelope(msgspec.Raw(asking.encode(asking.Members()))))
+    try:
+        status, body = await call(address, PATH, envelope, ASK_SECONDS)
+        return msgspec.json.decode(body, type=View) if status == 200 else None
+    except (OSError, ValueError, RecursionError):
+        return None

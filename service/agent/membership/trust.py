@@ -1,0 +1,436 @@
+"""Decides which nodes with a valid certificate are members (decision 36).
+
+A node counts as a member if the configuration has its name, and if it fits the record of this name
+(:mod:`service.agent.membership.node_keys`). All other nodes are strangers.
+
+The configuration of this node may be outdated, so a stranger may be the new leader. A node that has
+refused a stranger and hears from no leader therefore asks the members that it knows. It uses the
+newest of their views until its own log has caught up.
+
+A node keeps its view in a file of its own. So it also knows the members and their keys while its
+log or its state is damaged, and before its Raft server runs. A node that joins gets its first view
+from the leader.
+"""
+
+import asyncio
+import logging
+import os
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from functools import partial
+from typing import Annotated, Any
+
+import msgspec
+
+from raft.core.model import Configuration, Member, NodeId
+from raft.core.node import RaftNode
+from raft.errors import NodeStopped, RaftError
+from raft.runtime.server import RaftServer
+from raft.storage.directory import sync_directory
+from raft.storage.failures import from_os
+from raft.transport import http_client
+from raft.transport.security import Credential, Guard, Security
+from service.agent.integrity import quarantine
+from service.agent.membership import changes, node_keys
+from service.agent.membership.bootstrap import Call
+from service.agent.membership.node_keys import History, Record, Secret, facts_of
+from service.certificates import invited
+from service.certificates.invitation import ticket_id
+from service.domain.commands import encode
+from service.errors import SettingsInvalid, StateUnreadable
+from service.ipc import membership as asking
+from service.settings import Settings
+from service.store.reader import Reader
+
+log = logging.getLogger(__name__)
+
+PASS_SECONDS = 0.25
+ASK_SECONDS = 2.0
+_VERDICTS_MAX = 1_024
+_QUESTION = msgspec.json.encode(changes.Envelope(msgspec.Raw(asking.encode(asking.Members(True)))))
+
+
+class View(msgspec.Struct, frozen=True):
+    """What one node knows about the members.
+
+    :param members: maps the id of each member to its name.
+    :param position: the term of the node's last entry, and the index of its configuration. A view
+        with a higher position contains every committed change that a lower one contains.
+    :param records: the newest record of each name.
+    :param number: see :class:`service.agent.membership.node_keys.History`, also for ``is_kept``.
+    """
+
+    members: dict[NodeId, str] = {}
+    position: tuple[int, int] = (0, 0)
+    records: dict[str, Record] = {}
+    number: int = 0
+    is_kept: bool = False
+
+    def revokes(self, name: str, peer: Credential) -> bool:
+        """Whether a record forbids a node to use a name."""
+        record = self.records.get(name)
+        return record is not None and (
+            (record.removed and record.id not in self.members) or not record.fits(peer)
+        )
+
+    def merged(self, other: "View") -> "View":
+        """The newer members and the newer records of two views."""
+        members = other if other.position > self.position else self
+        records = other if other.number > self.number else self
+        is_kept = self.is_kept or other.is_kept
+        return View(members.members, members.position, records.records, records.number, is_kept)
+
+
+_Text = Annotated[str, msgspec.Meta(min_length=1)]
+
+
+class _Listed(msgspec.Struct):
+    id: _Text
+    name: str
+    address: _Text
+
+
+class _Response(msgspec.Struct):
+    """A list of members. Earlier versions send no ``view``, and strangers get no ``index``."""
+
+    members: list[_Listed]
+    index: int = 0
+    view: View | None = None
+
+
+class _Stored(msgspec.Struct, frozen=True):
+    """The content of the file with the view."""
+
+    cluster_id: str
+    view: View
+
+
+class Trust(Guard):
+    """See the module's docstring. All methods run on the event loop's thread.
+
+    A node that has never run in a cluster accepts every certificate, because it has no data. While
+    a node pauses, it uses its last view.
+
+    :param security: the TLS settings, which get this object as their guard; None without TLS.
+    :ivar seen: maps each name to the latest credential that was accepted for it.
+    :raises SettingsInvalid: when the node's secret can't be read.
+    """
+
+    def __init__(self, settings: Settings, security: Security | None) -> None:
+        self.seen: dict[str, Credential] = {}
+        self._settings = settings
+        self._security = security
+        self._secret = _load_secret(settings) if security else None
+        self._state = Reader(settings.data_dir)
+        self._server: RaftServer | None = None
+        self._node: RaftNode | None = None
+        self._configuration: Configuration | None = None
+        self._history, self._history_index = History([], 0, is_kept=False), -1
+        self._path = settings.data_dir / invited.VIEW_FILE
+        self._cluster_id = ""
+        self._stored: _Stored | None = None
+        self._is_new = True  # until the configuration of this node contains the node
+        self._first_addresses: list[str] = []
+        self._own: View | None = None
+        self._heard: tuple[Credential, View] | None = None
+        self._view: View | None = None
+        self._verdicts: dict[Credential, tuple[str, ...]] = {}
+        self._early: set[Credential] = set()
+        self._has_doubt = False
+        if security is not None:
+            security.guard = self
+
+    # --- called by the transport
+
+    def accepted(self, peer: Credential) -> tuple[str, ...]:
+        """See the base class."""
+        node = self._node
+        if node is None or node.configuration is not self._configuration:
+            self.look()
+        names = self._verdicts.get(peer)
+        if names is None:
+            if len(self._verdicts) >= _VERDICTS_MAX:
+                self._verdicts.clear()
+            names = peer.names if self._view is None else self._judge(self._view, peer)
+            self._verdicts[peer] = names
+            self.seen |= dict.fromkeys(names, peer)
+        return names
+
+    def refuse(self, peer: Credential) -> str:
+        """See the base class."""
+        self._has_doubt = True
+        return self.revocation(peer) or f"{', '.join(peer.names)} is not known as a member"
+
+    def prove(self, binding: bytes) -> bytes:
+        """See the base class."""
+        return self._secret.prove(binding) if self._secret else b""
+
+    def verify(self, proof: bytes, binding: bytes) -> str:
+        """See the base class."""
+        return node_keys.verify(proof, binding)
+
+    # --- called by the agent
+
+    def revocation(self, peer: Credential) -> str:
+        """The reason why the cluster refuses the key of a node; empty if it does not."""
+        view = self._view
+        if view is None or self.accepted(peer):
+            return ""
+        for name in peer.names:
+            if view.revokes(name, peer):
+                return (
+                    f"an operator has removed {name}, so its key is revoked"
+                    if view.records[name].removed
+                    else f"{name} was admitted with another key or secret"
+                )
+        return ""
+
+    def calling(self, check: Callable[[Credential], str]) -> Call:
+        """A function that sends one request to a peer, unless ``check`` returns an objection."""
+        return partial(http_client.call, security=self._security, check=check)
+
+    def objection(self, peer: Credential) -> str:
+        """The reason why a node is not a member; empty if it is one."""
+        return "" if self.accepted(peer) else self.refuse(peer)
+
+    def describe(self) -> dict[str, Any]:
+        """The additional fields of a list of members for another member."""
+        self.look()
+        return {"view": self._own}
+
+    def recall(self) -> None:
+        """Use the stored view. Call this method before the log and the state are opened."""
+        with suppress(OSError, ValueError, RecursionError):
+            if not quarantine.files_of(self._settings.data_dir):  # an operator has removed the data
+                self._path.unlink()
+            self._stored = msgspec.json.decode(self._path.read_bytes(), type=_Stored)
+            self._use(self._stored.view)
+
+    async def begin(self, cluster_id: str, name: str, address: str) -> bool:
+        """Get the first view of a node that has joined, and store it. Only the leader is asked,
+        because the list of members may still contain the machine that this node replaces.
+
+        :param name: the leader's name, from the response to the request to join; also ``address``.
+        :returns: whether the leader has responded.
+        :raises StorageError: when the view can't be stored.
+        """
+        if self._security is None:
+            return True
+        answer = await self._ask(address, View(), lambda peer: name in peer.names)
+        if answer is None or answer[1].position == (0, 0):  # strangers get no records
+            return False
+        try:
+            await asyncio.to_thread(self._store, _Stored(cluster_id, answer[1]), sync=True)
+        except OSError as error:
+            raise from_os("storing the list of members", error, self._path) from error
+        self._use(answer[1])
+        return True
+
+    def attach(self, server: RaftServer, cluster_id: str, addresses: Mapping[NodeId, str]) -> None:
+        """Follow a Raft server. Call this method before the server starts.
+
+        :param addresses: the addresses that the members had when this node joined.
+        """
+        self._server, self._node, self._history_index = server, None, -1
+        self._first_addresses = [one for node, one in addresses.items() if node != server.node_id]
+        self._cluster_id, self._is_new, self._heard = cluster_id, True, None
+        if self._stored and self._stored.cluster_id != cluster_id:  # as after a recovery
+            self._stored = None
+
+    def look(self) -> None:
+        """Update the view from the configuration and the state of this node."""
+        try:
+            if self._server is None:
+                return
+            node = self._node = self._server.driver.node
+        except NodeStopped:
+            return
+        status = node.status()
+        if status.applied_index != self._history_index:
+            try:
+                self.history()
+                self._history_index = status.applied_index
+            except (StateUnreadable, TimeoutError) as error:
+                log.debug("this node can't read the keys of the members now: %s", error)
+        self._configuration = node.configuration
+        members = {one.id: one.name for one in node.configuration.members}
+        # A leader that removes itself must finish this change.
+        for one in node.configuration_at(node.commit_index).members:
+            if one.id == node.leader:
+                members[one.id] = one.name
+        history, position = self._history, (status.last_term, status.configuration_index)
+        self._is_new = self._is_new and node.node_id not in members
+        own = self._own = self._with_stored(
+            View(members, position, history.newest(), history.number, history.is_kept)
+        )
+        self._keep(own)
+        # What another node has said counts only as long as that node is a member.
+        heard = self._heard
+        self._use(own.merged(heard[1]) if heard and self._judge(own, heard[0]) else own)
+
+    def history(self) -> History:
+        """Read the records in the state of this node.
+
+        :raises StateUnreadable: when the state can't be read.
+        """
+        self._state.reopen()  # after a snapshot or a repair, the state is in another file
+        self._history, _ = self._state.tables(node_keys.read)
+        return self._history
+
+    async def record(self, server: RaftServer, make: Callable[[History], Record | None]) -> None:
+        """Add a record, and wait until this node uses it. Below the required feature level, nothing
+        happens.
+
+        :param make: creates the record from the present ones, or returns None if none is needed.
+        :raises RaftError: when the record could not be replicated.
+        :raises StateUnreadable: when the state can't be read.
+        """
+        added = None
+        while True:
+            await server.barrier()
+            history = self.history()
+            self.look()
+            if added is not None and history.newest().get(added.name) == added:
+                return
+            if not history.is_kept or (added := make(history)) is None:
+                return
+            await server.propose([encode(history.extended(added))])
+
+    async def run(self, server: RaftServer, others: Callable[[], list[Member]]) -> None:
+        """Keep the view up to date until the task is cancelled.
+
+        :param others: returns the other members with their present addresses.
+        """
+        while self._security is not None:
+            self.look()
+            with suppress(RaftError, StateUnreadable, TimeoutError):
+                await self._tend(server, others)
+            await asyncio.sleep(PASS_SECONDS)
+
+    def close(self) -> None:
+        """Close the state file."""
+        self._state.close()
+
+    # --- details
+
+    def _use(self, view: View) -> None:
+        if view != self._view:
+            self._view = view
+            self._verdicts.clear()
+
+    def _with_stored(self, own: View) -> View:
+        """Add the stored records, because a state that is being rebuilt lacks them. A node that
+        joins receives old configurations first, so it also uses the stored members.
+        """
+        if self._stored is None:
+            return own
+        stored = self._stored.view
+        members = stored if self._is_new else own
+        return msgspec.structs.replace(
+            own.merged(stored), members=members.members, position=members.position
+        )
+
+    def _keep(self, own: View) -> None:
+        """Store a view if more than its position has changed. The file is not synced, because the
+        event loop must not wait for the disk. The next start replaces an outdated file.
+        """
+        old = self._stored and msgspec.structs.replace(self._stored.view, position=own.position)
+        if self._security is not None and own.members and own != old:
+            with suppress(OSError):  # the next call tries again
+                self._store(_Stored(self._cluster_id, own), sync=False)
+
+    def _store(self, stored: _Stored, *, sync: bool) -> None:
+        unfinished = self._path.with_suffix(".new")
+        with unfinished.open("wb") as file:
+            file.write(msgspec.json.encode(stored))
+            if sync:
+                file.flush()
+                os.fsync(file.fileno())
+        unfinished.replace(self._path)
+        if sync:
+            sync_directory(self._path.parent)
+        self._stored = stored
+
+    def _judge(self, view: View, peer: Credential) -> tuple[str, ...]:
+        """The names under which a view accepts a node."""
+        names = [name for name in peer.names if name in view.members.values()]
+        if names and not view.is_kept and facts_of(peer.certificate).invited:
+            self._early.add(peer)  # it can record its secret only after the level has risen
+        needs_record = facts_of(peer.certificate).invited and peer not in self._early
+        return tuple(
+            name
+            for name in names
+            if (not view.revokes(name, peer) if name in view.records else not needs_record)
+        )
+
+    async def _tend(self, server: RaftServer, others: Callable[[], list[Member]]) -> None:
+        election_seconds = server.driver.node.config.election_timeout_ms / 1000
+        if server.leader is None or server.silence_seconds >= election_seconds:
+            if self._has_doubt:
+                self._has_doubt = False
+                await self._ask_all(server, others())
+        elif self._history.is_kept and not self._is_new and self._own_record(self._history):
+            await self.record(server, self._own_record)
+
+    def _own_record(self, history: History) -> Record | None:
+        """The record for this node's secret, if the cluster has none. This concerns the first node,
+        and nodes that joined at an earlier feature level.
+        """
+        if self._secret is None or self._server is None:
+            return None
+        name = self._settings.name
+        record = history.newest().get(name, Record(name, self._server.node_id))
+        if record.secret:
+            return None
+        ticket = ticket_id(self._settings.join_ticket)  # the first node has not used its ticket
+        return msgspec.structs.replace(record, secret=self._secret.public, ticket=ticket)
+
+    async def _ask_all(self, server: RaftServer, others: Iterable[Member]) -> None:
+        own = self._own or View()
+        addresses = {one.address for one in others}
+        addresses.update(self._first_addresses if self._is_new else ())
+        found = await asyncio.gather(
+            *(self._ask(one, own, lambda peer: bool(self._judge(own, peer))) for one in addresses)
+        )
+        answers = [(one[0], one[1], one[2]) for one in found if one and one[0]]
+        if not answers:
+            return
+        peer, view, listed = max(answers, key=lambda one: (one[1].position, one[1].number))
+        self._heard = peer, view
+        self.look()
+        # Without these addresses, this node could not respond to the new members.
+        known = server.driver.node.configuration
+        server.know({one.id: one.address for one in listed if one.id not in known})
+
+    async def _ask(
+        self, address: str, own: View, is_trusted: Callable[[Credential], bool]
+    ) -> tuple[Credential | None, View, list[_Listed]] | None:
+        """Ask the node at an address for its view; None if no trusted node responds there. The
+        credential is None without TLS.
+        """
+        found: list[Credential] = []
+
+        def check(peer: Credential) -> str:
+            found.append(peer)
+            return "" if is_trusted(peer) else "it is not a member"
+
+        try:
+            status, body = await self.calling(check)(address, changes.PATH, _QUESTION, ASK_SECONDS)
+            response = msgspec.json.decode(body, type=_Response)
+        except (OSError, ValueError, RecursionError):
+            return None
+        if status != 200:
+            return None
+        members = {one.id: one.name for one in response.members}
+        position = (own.position[0], response.index) if response.index else (0, 0)
+        return next(iter(found), None), response.view or View(members, position), response.members
+
+
+def _load_secret(settings: Settings) -> Secret | None:
+    path = settings.peer_tls_key.parent / invited.SECRET_FILE
+    try:
+        return Secret(path.read_bytes()) if settings.peer_tls_key.name else None
+    except FileNotFoundError:
+        return None
+    except OSError as error:
+        raise SettingsInvalid((f"{path} can't be read: {error.strerror}",)) from error

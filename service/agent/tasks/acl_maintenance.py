@@ -1,0 +1,127 @@
+"""Maintains the ACL. The leader creates the builtin policy, the anonymous token, and the initial
+management token whose secret is in the settings. The leader also removes expired tokens.
+"""
+
+import asyncio
+import logging
+import time
+import uuid
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from sqlite3 import Connection
+
+from raft.errors import RaftError
+from raft.runtime.server import RaftServer
+from service.agent.tasks.acl_switch import AclSwitch
+from service.domain.acl.records import (
+    ANONYMOUS_ID,
+    MANAGEMENT_ID,
+    Record,
+    anonymous_token,
+    management_policy,
+    management_token,
+    secret_hash,
+)
+from service.domain.commands import AclChange, Command, ReapTokens, encode
+from service.errors import StateUnreadable
+from service.settings import Settings
+from service.store.reader import Reader
+from service.store.rows import acl as acl_rows
+
+log = logging.getLogger(__name__)
+
+PASS_SECONDS = 1.0
+FIRST_PASS_SECONDS = 0.05
+"""Seconds between two passes until the ACL's initial policy and tokens exist. This time is short,
+because until then a new cluster rejects every request with a token ("token not found").
+"""
+FIRST_PASSES_MAX = 100
+"""After this number of passes, a follower stops waiting for the ACL and becomes ready. During a
+rolling restart, the leader may still have other settings. Such a leader never creates the missing
+tokens.
+"""
+WAITING = "the ACL's builtin policy and tokens do not exist yet"
+
+
+class AclKeeper:
+    """Maintains the ACL while this node leads. See the module's docstring.
+
+    :param settings: the node's settings. Settings whose names begin with ``acl_`` can't change
+        while the node runs.
+    :param switch: knows whether access control is on.
+    :param tell: called with the reason why the node is not ready, and later with an empty text when
+        the ACL's initial policy and tokens exist.
+    """
+
+    def __init__(
+        self,
+        server: RaftServer,
+        data_dir: Path,
+        settings: Settings,
+        switch: AclSwitch,
+        tell: Callable[[str], None],
+    ) -> None:
+        self._server = server
+        self._settings = settings
+        self._tell = tell
+        self._state = Reader(data_dir)
+        self._switch = switch
+        self._is_whole = not switch.enabled
+        self._passes = 0
+        if not self._is_whole:
+            tell(WAITING)
+
+    async def run(self) -> None:
+        """Maintain the ACL until the task is cancelled, while access control is on."""
+        try:
+            while True:
+                if not self._switch.enabled:
+                    self._stop_waiting()
+                    await self._switch.wait_until_on()
+                try:
+                    await self._pass()
+                except (RaftError, StateUnreadable, TimeoutError) as error:
+                    log.debug("updating the ACL failed; this node tries again soon: %s", error)
+                await asyncio.sleep(PASS_SECONDS if self._is_whole else FIRST_PASS_SECONDS)
+        finally:
+            self._state.close()
+
+    async def _pass(self) -> None:
+        if self._is_whole and not self._server.leads:
+            return
+        due = self.due()
+        self._passes += not self._server.leads and self._server.leader is not None
+        if not self._is_whole and (
+            not isinstance(due, AclChange) or self._passes > FIRST_PASSES_MAX
+        ):
+            self._stop_waiting()
+        if due is not None and self._server.leads:
+            await self._server.propose([encode(due)])
+
+    def _stop_waiting(self) -> None:
+        if not self._is_whole:
+            self._is_whole = True
+            self._tell("")
+
+    def due(self) -> Command | None:
+        """Read this node's state, and return the next command that is necessary to maintain the
+        ACL. Return None if no command is necessary.
+        """
+        command, _ = self._state.tables(partial(_due, self._settings, time.time_ns() // 1_000_000))
+        return command
+
+
+def _due(settings: Settings, now_ms: int, connection: Connection) -> Command | None:
+    initial, found = settings.acl_initial_management, acl_rows.everything(connection)
+    missing: list[Record] = [] if MANAGEMENT_ID in found.policies else [management_policy()]
+    missing += [] if ANONYMOUS_ID in found.tokens else [anonymous_token()]
+    lacks_initial = bool(initial) and acl_rows.find_token(connection, secret_hash(initial)) is None
+    if lacks_initial:
+        keep = settings.acl_secrets == "shown"
+        missing.append(
+            management_token(str(uuid.uuid4()), initial, "Initial Management Token", keep=keep)
+        )
+    if missing:
+        return AclChange(found.last_index, missing, bootstraps=lacks_initial)
+    return ReapTokens() if acl_rows.expired(connection, now_ms) else None

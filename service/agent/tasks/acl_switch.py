@@ -1,0 +1,148 @@
+"""Knows whether access control is on, and whether it refuses requests without a matching rule. The
+replicated state contains this switch, so that it changes on all nodes at the same log index.
+
+A new cluster has no switch yet, and neither has a cluster of an earlier version. Until the switch
+exists, a node uses its own settings ``acl_enabled`` and ``acl_default_policy``, but also the
+stricter ones of other members. The leader asks all members and creates the switch with the
+strictest values.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable
+
+from raft.core.model import Member
+from raft.errors import RaftError
+from raft.runtime.server import RaftServer
+from service.agent.membership.bootstrap import Call, ask_hello
+from service.domain.commands import SwitchAcl, encode
+from service.errors import FormationFailed, StateUnreadable
+from service.settings import Settings
+from service.store.reader import Reader
+from service.store.rows import acl as acl_rows
+from service.store.rows.acl import Switch
+
+log = logging.getLogger(__name__)
+
+PASS_SECONDS = 0.25
+PASS_SECONDS_MAX = 4.0
+
+
+class AclSwitch:
+    """See the module's docstring. All methods run on the event loop's thread.
+
+    :param tell: called with the new value whenever :attr:`now` changes, and once at the start.
+    :ivar now: the value for this node.
+    """
+
+    def __init__(self, settings: Settings, tell: Callable[[Switch], None]) -> None:
+        self._setting = Switch(settings.acl_enabled, settings.acl_default_policy == "deny")
+        self.now = self._setting
+        self._tell = tell
+        self._state = Reader(settings.data_dir)
+        self._found: Switch | None = None  # the switch in the state of this node
+        self._heard: Switch | None = None  # from a member where access control is on
+        self._may_decide = False
+        self._turned_on = asyncio.Event()
+        self._update()
+        self.look()
+
+    @property
+    def enabled(self) -> bool:
+        """Whether access control is on for this node."""
+        return self.now.enabled
+
+    @property
+    def own(self) -> Switch:
+        """What this node itself knows: the switch in its state, or else its settings. Other members
+        may only ask for this value. If nodes repeated what they have heard, an outdated value could
+        circulate forever.
+        """
+        return self._setting if self._found is None else self._found
+
+    def look(self) -> None:
+        """Read the switch in this node's state. Called when the switch may have changed."""
+        try:
+            self._state.reopen()  # after a repair, the state is in another file
+            found, _ = self._state.tables(acl_rows.switch)
+        except (StateUnreadable, TimeoutError) as error:
+            log.debug("this node can't read yet whether access control is on: %s", error)
+            return
+        if found is None or found == self._found:
+            return
+        if self._found is None and found != self._setting:
+            log.info(
+                "this node follows the cluster: access control is %s, and requests without a"
+                " matching rule are %s; the node's own settings for this have no effect",
+                "on" if found.enabled else "off",
+                "refused" if found.denies else "allowed",
+            )
+        self._found, self._heard = found, None
+        self._update()
+
+    async def wait_until_on(self) -> None:
+        """Wait until access control is on."""
+        await self._turned_on.wait()
+
+    async def run(self, server: RaftServer, call: Call) -> None:
+        """Ask the other members until the switch exists, and create it if this node leads.
+
+        A node that was stopped for some time can have an outdated state. So it asks at least once,
+        and access control stays on as long as another member has it on.
+
+        :param call: sends one request to a peer.
+        """
+        pause_seconds = PASS_SECONDS
+        while await self._ask_others(server, call) or self._found is None:
+            try:
+                if self._found is None and server.leads and self._may_decide:
+                    await server.propose([encode(SwitchAcl(*self.now, initial=True))])
+            except RaftError as error:
+                log.debug("the cluster could not store its access control setting yet: %s", error)
+            await asyncio.sleep(pause_seconds)
+            # During an upgrade, it can take long until all members support the switch.
+            pause_seconds = min(2 * pause_seconds, PASS_SECONDS_MAX)
+
+    def close(self) -> None:
+        """Close the state file."""
+        self._state.close()
+
+    async def _ask_others(self, server: RaftServer, call: Call) -> bool:
+        """Ask all other members.
+
+        :returns: whether this node must ask again, because its state may be outdated.
+        """
+        others = [one for one in server.status().configuration.members if one.id != server.node_id]
+        answers = await asyncio.gather(*(_ask(call, member) for member in others))
+        known = [answer for answer in answers if answer is not None]
+        if self._found is None:
+            # The first value of the cluster: what any member wants for its protection.
+            self._heard = Switch(
+                any(answer.enabled for answer in known), any(answer.denies for answer in known)
+            )
+        else:
+            self._heard = next((answer for answer in known if answer.enabled), None)
+        self._may_decide = self.now.enabled or len(known) == len(answers)
+        self._update()
+        return self.now != self.own
+
+    def _update(self) -> None:
+        own, heard = self.own, self._heard or Switch(enabled=False, denies=False)
+        if own.enabled and self._found is not None:
+            heard = own
+        now = Switch(own.enabled or heard.enabled, own.denies or heard.denies)
+        if now.enabled:
+            self._turned_on.set()
+        else:
+            self._turned_on.clear()
+        self.now = now
+        self._tell(now)
+
+
+async def _ask(call: Call, member: Member) -> Switch | None:
+    """The value of another member; None if the member does not respond."""
+    try:
+        hello = await ask_hello(call, member.address)
+        return Switch(hello.acl_enabled, hello.acl_denies)
+    except (OSError, FormationFailed):
+        return None

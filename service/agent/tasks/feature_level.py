@@ -1,0 +1,168 @@
+"""Manages the feature level of the cluster. This number limits which commands the Raft log may
+contain, so that even members with an earlier version can apply every command.
+
+The leader asks every member for the highest level that the member supports. It then raises the
+level of the cluster to the lowest level in these responses. If a member does not respond, the level
+of the cluster stays the same. The leader repeats these steps until the cluster uses the highest
+level that the leader's own version supports. See decision 21.
+"""
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable, Sequence
+
+from raft.core.model import Member
+from raft.core.status import Status
+from raft.errors import ProposalInvalid, RaftError
+from raft.runtime.server import RaftServer
+from service.agent.machine import ObservedMachine
+from service.agent.membership.bootstrap import Call, ask_hello
+from service.domain.commands import RaiseLevel, admit, encode
+from service.domain.levels import FEATURE_LEVEL, FIRST
+from service.errors import FormationFailed, LevelTooLow
+
+log = logging.getLogger(__name__)
+
+PASS_SECONDS = 0.25
+
+
+class Levels:
+    """Manages the feature level on one node. All methods run on the event loop's thread.
+
+    :param machine: the state machine. Its state contains the current level of the cluster.
+    :param call: makes one request to a peer; see
+        :class:`service.agent.membership.bootstrap.Formation`.
+    :ivar held_by: a description of each member that prevents a higher level. The list is empty on
+        all nodes except the leader.
+    """
+
+    def __init__(self, machine: ObservedMachine, call: Call) -> None:
+        self.held_by: list[str] = []
+        self._machine = machine
+        self._call = call
+        self._raising = FIRST
+        self._raising_in_term = 0
+        self._status: Callable[[], Status] | None = None
+
+    def required(self) -> int:
+        """The feature level that a server must support to become a member. Usually, this is the
+        current level of the cluster. But if this leader has already proposed a higher level, new
+        members must support the proposed level.
+        """
+        level = self._machine.store.level
+        if self._status is None or self._status().term != self._raising_in_term:
+            return level
+        return max(level, self._raising)
+
+    def check(self, command: bytes) -> None:
+        """Reject a command unless all members support it.
+
+        :raises LevelTooLow: when the command needs a higher level than the cluster has.
+        """
+        needs = command[0] if command else FIRST
+        if needs > self._machine.store.level and needs > self.required():
+            raise LevelTooLow(needs, self.required())
+
+    def stamp(self, command: bytes) -> bytes:
+        """Add the leader's timestamp in front of a command. The leader appends the result to the
+        log.
+
+        :raises LevelTooLow: see :meth:`check`.
+        """
+        self.check(command)
+        return admit(command, time.time_ns() // 1_000_000)
+
+    async def run(self, server: RaftServer) -> None:
+        """Raise the level of the cluster as soon as all members support a higher level. Only the
+        leader does this.
+
+        This method returns when the cluster uses the highest level that this version supports.
+        """
+        while self._machine.store.level < FEATURE_LEVEL:
+            if server.leads:
+                try:
+                    await self.look(server)
+                except RaftError as error:
+                    log.info(
+                        "the feature level could not be raised yet; the leader tries again: %s",
+                        error,
+                    )
+            else:
+                self.held_by = []
+            await asyncio.sleep(PASS_SECONDS)
+        self.held_by = []
+
+    async def look(self, server: RaftServer) -> None:
+        """Ask each member once for its highest level, and raise the level of the cluster if
+        possible.
+
+        :raises RaftError: when the change could not be replicated.
+        """
+        asked = server.status().configuration
+        asking = (self._ask(member, server.node_id) for member in asked.members)
+        answers = await asyncio.gather(*asking)
+        self._note([text for level, text in answers if level < FEATURE_LEVEL])
+        lowest = min(level for level, _ in answers)
+        now = server.status()
+        # There is no await between this check and the append of the command. So no server with a
+        # lower level can join in between.
+        if lowest <= self._machine.store.level or now.configuration != asked:
+            return
+        if not server.leads or now.transfer_target is not None:
+            return
+        self._status, self._raising, self._raising_in_term = server.status, lowest, now.term
+        await server.propose([encode(RaiseLevel(lowest))])
+        log.info("the cluster now uses feature level %d, which all members support", lowest)
+
+    async def _ask(self, member: Member, own: str) -> tuple[int, str]:
+        """Ask a member for its level. Return the highest level that the member supports, and a text
+        about the member for log messages. The level is 0 if the member does not respond.
+        """
+        if member.id == own:
+            return FEATURE_LEVEL, f"{member.name} knows level {FEATURE_LEVEL}"
+        try:
+            hello = await ask_hello(self._call, member.address)
+        except (OSError, FormationFailed):
+            return 0, f"{member.name} does not answer"
+        if hello.incarnation != member.id:
+            return (0, f"{member.name} does not answer: {member.address} is {hello.incarnation}")
+        return hello.level, f"{member.name} knows level {hello.level}"
+
+    def _note(self, held_by: list[str]) -> None:
+        if held_by and held_by != self.held_by:
+            level = self._machine.store.level
+            log.info(
+                "the cluster remains at feature level %d, although this version supports %d: %s",
+                level,
+                FEATURE_LEVEL,
+                "; ".join(held_by),
+            )
+        self.held_by = held_by
+
+
+class LevelledServer(RaftServer):
+    """A Raft server that proposes only commands that all members support.
+
+    The leader checks each command before it appends the command to the log. But some earlier
+    versions lack this check. So each node also checks the commands that it proposes.
+
+    :ivar check: see :meth:`Levels.check`.
+    """
+
+    check: Callable[[bytes], None]
+
+    async def propose(
+        self, commands: Sequence[bytes], within: float | None = None
+    ) -> tuple[bytes, ...]:
+        """See :class:`raft.runtime.server.RaftServer`.
+
+        :raises ProposalInvalid: when the Raft library rejects a command, or when it is not certain
+            that all members support the command.
+        """
+        try:
+            for command in commands:
+                self.check(command)
+        except LevelTooLow as error:
+            raise ProposalInvalid(str(error)) from error
+        return await super().propose(commands, within)

@@ -1,0 +1,393 @@
+"""Handles the requests that web workers send to the agent. The :class:`WorkerRequests` passes
+writes to the Raft server. Before a read, it waits until the Raft server confirms that this node's
+state is new enough for this read. The :class:`WorkerRequests` also sends the results, the changed
+keys and the status of the node to the workers.
+"""
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from typing import Any
+
+import msgspec
+
+from raft.errors import DeadlinePassed, NotLeader, Outcome, RaftError
+from raft.runtime.server import RaftServer
+from service.agent.apply_batching import Gathering
+from service.agent.log_stream import Monitors
+from service.agent.machine import ObservedMachine
+from service.agent.pacing import SHORT_BYTES_MAX, Pacing, is_long_log
+from service.domain.results import failure
+from service.features.ui.survey import Surveyor
+from service.ipc import membership, protocol
+from service.ipc.shared_memory import LeasePage
+from service.ipc.worker_links import WorkerLink
+from service.settings import Settings
+from service.settings.reloadable import Plain, reloadable_values
+from service.store.rows import acl as acl_rows
+
+STATE_SECONDS = 0.1
+NO_LEADER, FAILED = "no-leader", "failed"
+NOT_HERE = 503
+AskMembers = Callable[[bytes], Awaitable[membership.Reply]]
+Reload = Callable[[], Awaitable[tuple[str, ...]]]
+
+
+async def _not_formed(_operation: bytes) -> membership.Reply:
+    """The response of a node that does not take part in a cluster."""
+    return membership.problem(membership.NO_LEADER, "this node does not take part in a cluster")
+
+
+class WorkerRequests:
+    """See the module's docstring. All methods run on the event loop's thread.
+
+    :param describe: returns the fields of :class:`service.ipc.report.NodeReport`.
+    :param reason: returns the reason why the node is not ready, or an empty text if it is ready.
+    :param patience: the longest time, in seconds, that a request waits for this node to take part
+        in a cluster.
+    :ivar suspect: called when a worker reports that it could not read the state.
+    :ivar check: asks every member for the digest of its state at an index; see
+        :class:`service.agent.integrity.state_comparison.Checks`.
+    :ivar lease: the shared memory through which workers see the leader's lease. While the lease is
+        valid, workers serve reads without asking the agent.
+    :ivar gathering: decides how long committed entries may wait before they are applied.
+    :ivar reload: reads the settings again; see :class:`service.agent.reloading.Reloading`.
+    :ivar acl_may_differ: called when access control may have been turned on or off.
+    :ivar surveyor: collects the state of all members for the web UI.
+    :ivar has_diverged: whether this node has writes that the cluster has lost.
+    :ivar warnings: returns one sentence for each member that has a problem.
+    """
+
+    def __init__(
+        self,
+        machine: ObservedMachine,
+        describe: Callable[[], dict[str, Any]],
+        reason: Callable[[], str],
+        patience: float,
+    ) -> None:
+        self._machine = machine
+        self._describe = describe
+        self._reason = reason
+        self._patience = patience
+        self._workers: set[WorkerLink] = set()
+        self._server: RaftServer | None = None
+        self._ask_members: AskMembers = _not_formed
+        self.check: Callable[[int], Awaitable[dict[str, Any]]] = _no_check
+        self.suspect: Callable[[], None] = lambda: None
+        self.reload: Reload = _no_reload
+        self.acl_may_differ: Callable[[], None] = lambda: None
+        self.warnings: Callable[[], list[str]] = list
+        self.surveyor: Surveyor | None = None
+        self.has_diverged = False
+        self._values: dict[str, Plain] = {}
+        self._started = asyncio.Event()
+        self._waiting: set[asyncio.Task[None]] = set()
+        self._quitting = False
+        self._contact = 0.0
+        self._timer: asyncio.TimerHandle | None = None
+        self._monitors = Monitors()
+        self._pacing = Pacing(self._log_is_long)
+        self.lease = LeasePage()
+        self.gathering = Gathering()
+
+    def configure(self, settings: Settings) -> None:
+        """Use new settings. Send them to all connected workers, and also to each worker that
+        connects later.
+        """
+        self._patience = settings.raft_proposal_timeout_ms / 1000
+        self._tell_settings(reloadable_values(settings))
+
+    def switch_acl(self, switch: acl_rows.Switch) -> None:
+        """Tell all workers whether access control is on."""
+        policy = "deny" if switch.denies else "allow"
+        self._tell_settings({"acl_enabled": switch.enabled, "acl_default_policy": policy})
+
+    def _tell_settings(self, values: Mapping[str, Plain]) -> None:
+        self._values = {**self._values, **values}
+        for worker in self._workers:
+            worker.send(protocol.Configured(self._values))
+
+    def open(self) -> None:
+        """Start sending the status of the node to the workers at regular intervals."""
+        self._timer = asyncio.get_running_loop().call_later(STATE_SECONDS, self.open)
+        self.tell_state()
+
+    def serve(self, server: RaftServer, ask_members: AskMembers = _not_formed) -> None:
+        """Start passing requests to Raft, because the node now takes part in the cluster.
+
+        :param ask_members: handles requests about the members of the cluster.
+        """
+        self._server = server
+        self._ask_members = ask_members
+        self._started.set()
+        server.observe(lambda _: self.tell_state())
+
+    def retire(self) -> None:
+        """Stop passing requests to Raft, because the node no longer takes part in the cluster. The
+        agent continues to run. New requests wait until the node takes part again.
+        """
+        self._server = None
+        self._ask_members = _not_formed
+        self._started.clear()
+        self.lease.forget()
+        self.tell_state()
+
+    def quit(self) -> None:
+        """Tell the workers that the node is stopping. The workers then respond immediately to all
+        open blocking queries.
+        """
+        self._quitting = True
+        self.tell_state()
+
+    def close(self) -> None:
+        """Stop sending to the workers, and cancel all pending work."""
+        self._monitors.close()
+        self.lease.close()
+        if self._timer is not None:
+            self._timer.cancel()
+        for task in self._waiting:
+            task.cancel()
+
+    def greet(self, worker: WorkerLink) -> None:
+        """See :class:`service.ipc.worker_links.Handler`."""
+        self._workers.add(worker)
+        if self._values:
+            worker.send(protocol.Configured(self._values))
+        worker.send(protocol.Lease(str(self.lease.path)))
+        worker.send(self._state())
+
+    def leave(self, worker: WorkerLink) -> None:
+        """See :class:`service.ipc.worker_links.Handler`."""
+        self._workers.discard(worker)
+        self.gathering.forget(worker)
+        self._monitors.want(worker, 0)
+
+    def handle(self, worker: WorkerLink, message: protocol.FromWorker) -> None:
+        """See :class:`service.ipc.worker_links.Handler`."""
+        match message:
+            case protocol.Propose() | protocol.Barrier() if self._server is None:
+                self._wait_for_cluster(worker, message)
+            case protocol.Propose(ids, commands):
+                self._propose(worker, ids, commands)
+            case protocol.Barrier(id_, lease):
+                self._barrier(worker, id_, lease=lease)
+            case protocol.AskStatus(id_):
+                worker.send(protocol.Status(id_, self._describe()))
+            case protocol.AskMembers(id_, operation):
+                self._keep(self._answer_members(worker, id_, operation))
+            case protocol.AskCheck(id_, index):
+                self._check(worker, id_, index)
+            case protocol.Monitor() | protocol.Logged():
+                self._monitor(worker, message)
+            case protocol.Suspect():
+                self.suspect()
+            case protocol.AskReload(id_):
+                self._keep(self._reload(worker, id_))
+            case protocol.Subscribe() | protocol.Interest():
+                self._watch(worker, message)
+            case _:
+                self._handle_survey(worker, message)
+
+    def _watch(self, worker: WorkerLink, message: protocol.Subscribe | protocol.Interest) -> None:
+        self.gathering.note(worker, message)
+        if isinstance(message, protocol.Subscribe):
+            worker.watching = message.on
+            store = self._machine.store
+            worker.send(protocol.BarrierPassed(message.id, store.applied_index, store.generation))
+
+    def _handle_survey(self, worker: WorkerLink, message: protocol.FromWorker) -> None:
+        async def answer(surveyor: Surveyor, asked: protocol.AskNews) -> None:
+            news = await surveyor.news(asked)
+            worker.send(protocol.Status(asked.id, msgspec.structs.asdict(news)))
+
+        if self.surveyor and isinstance(message, protocol.AskNews):
+            self._keep(answer(self.surveyor, message))
+        elif self.surveyor and isinstance(message, protocol.Served):
+            self.surveyor.count(message)
+
+    def publish(self, _index: int) -> None:
+        """Tell the workers what the applied entries have changed. Called when readers can already
+        see these changes.
+        """
+        changes = self._machine.changes
+        while changes:
+            changed = changes.popleft()
+            if changed.nothing:
+                continue
+            for worker in self._workers:
+                if worker.watching:
+                    worker.send(protocol.Changed(*changed[:6]))
+            if changed.everything:
+                self.tell_state()
+            if changed.everything or acl_rows.SWITCH in changed.tables:
+                self.acl_may_differ()
+
+    def tell_state(self) -> None:
+        """Send the status of the node to every worker."""
+        state = self._state()
+        for worker in self._workers:
+            worker.send(state)
+
+    def _monitor(self, worker: WorkerLink, message: protocol.Monitor | protocol.Logged) -> None:
+        if isinstance(message, protocol.Logged):
+            self._monitors.send(message)
+        else:
+            self._monitors.want(worker, message.level)
+            self.tell_state()
+
+    def _propose(self, worker: WorkerLink, ids: list[int], commands: list[bytes]) -> None:
+        if max(map(len, commands), default=0) <= SHORT_BYTES_MAX:
+            self._submit(worker, ids, commands)
+            return
+        short: dict[int, bytes] = {}
+        long: dict[int, bytes] = {}
+        for id_, command in zip(ids, commands, strict=True):
+            (short if len(command) <= SHORT_BYTES_MAX else long)[id_] = command
+        if short:
+            self._submit(worker, [*short], [*short.values()])
+        deadline = time.monotonic() + self._patience
+
+        def send(done: Callable[[], None]) -> None:
+            if time.monotonic() <= deadline:
+                self._submit(worker, [*long], [*long.values()], done)
+                return
+            done()
+            late = DeadlinePassed("the write was not sent, because other long writes took too long")
+            worker.send(protocol.Failed([*long], _kind(late), self._explain(str(late))))
+
+        self._pacing.submit(sum(map(len, long.values())), send)
+
+    def _log_is_long(self) -> bool:
+        try:
+            node = self._running.driver.node
+        except RaftError:
+            return False
+        return is_long_log(node.log_bytes, node.config.snapshot_threshold_bytes)
+
+    def _submit(
+        self,
+        worker: WorkerLink,
+        ids: list[int],
+        commands: list[bytes],
+        done: Callable[[], None] | None = None,
+    ) -> None:
+        def settle(outcome: Sequence[bytes] | RaftError) -> None:
+            if done is not None:
+                done()
+            if isinstance(outcome, RaftError):
+                worker.send(protocol.Failed(ids, _kind(outcome), self._explain(str(outcome))))
+                return
+            for id_, result in zip(ids, outcome, strict=True):
+                if (failed := failure(result)) is not None:
+                    text = (
+                        f"the command at index {failed.index} failed, nothing was changed:"
+                        f" {failed.reason}"
+                    )
+                    worker.send(protocol.Failed([id_], FAILED, text))
+            # The list includes results of failed commands. The worker ignores these results,
+            # because it has already completed the requests with the error.
+            worker.send(protocol.Results(ids, list(outcome)))
+
+        try:
+            self._running.driver.requests.propose(commands, settle)
+        except RaftError as error:
+            settle(error)
+
+    def _barrier(self, worker: WorkerLink, id_: int, *, lease: bool) -> None:
+        def settle(outcome: int | RaftError) -> None:
+            if isinstance(outcome, RaftError):
+                worker.send(protocol.Failed([id_], NO_LEADER, self._explain(str(outcome))))
+            else:
+                worker.send(protocol.BarrierPassed(id_, outcome, self._machine.store.generation))
+
+        try:
+            self._running.driver.requests.read(settle, lease=lease)
+        except RaftError as error:
+            settle(error)
+
+    def _check(self, worker: WorkerLink, id_: int, index: int) -> None:
+        async def ask() -> None:
+            try:
+                worker.send(protocol.Status(id_, await self.check(index)))
+            except RaftError as error:
+                worker.send(protocol.Failed([id_], _kind(error), self._explain(str(error))))
+
+        self._keep(ask())
+
+    def _wait_for_cluster(
+        self, worker: WorkerLink, message: protocol.Propose | protocol.Barrier
+    ) -> None:
+        async def wait() -> None:
+            try:
+                await asyncio.wait_for(self._started.wait(), self._patience)
+            except TimeoutError:
+                ids = message.ids if isinstance(message, protocol.Propose) else [message.id]
+                worker.send(protocol.Failed(ids, NO_LEADER, self._reason()))
+            else:
+                self.handle(worker, message)
+
+        self._keep(wait())
+
+    async def _answer_members(self, worker: WorkerLink, id_: int, operation: bytes) -> None:
+        status, answer = await self._ask_members(operation)
+        if status == NOT_HERE:
+            answer = answer | {"detail": self._explain(self._reason() or answer["detail"])}
+        worker.send(protocol.Members(id_, status, membership.encode(answer)))
+
+    async def _reload(self, worker: WorkerLink, id_: int) -> None:
+        worker.send(protocol.Reloaded(id_, list(await self.reload())))
+
+    def _explain(self, error: str) -> str:
+        """If no leader is known, add the likely cause to an error: the unreachable members."""
+        if self._server is not None and self._server.leader is not None:
+            return error
+        return "; ".join([error, *self.warnings()])
+
+    def _keep(self, work: Coroutine[Any, Any, None]) -> None:
+        task = asyncio.get_running_loop().create_task(work)
+        self._waiting.add(task)
+        task.add_done_callback(self._waiting.discard)
+
+    @property
+    def _running(self) -> RaftServer:
+        if self._server is None:
+            raise NotLeader
+        return self._server
+
+    def _state(self) -> protocol.NodeState:
+        leading = self._server is not None and self._server.leads
+        known = self._server is not None and self._server.leader is not None
+        if known and self._server is not None:
+            # ?max_stale relies on this time, so it must include the age of gathered entries.
+            age = max(self._server.silence_seconds, 0.0 if leading else self.gathering.age_seconds)
+            self._contact = time.clock_gettime(time.CLOCK_BOOTTIME) - age
+        store = self._machine.store
+        return protocol.NodeState(
+            known,
+            leading,
+            self._contact,
+            store.applied_index,
+            store.generation,
+            self._quitting,
+            self._reason(),
+            store.level,
+            self.warnings(),
+            self._monitors.debugging,
+            self.has_diverged,
+        )
+
+
+async def _no_check(_index: int) -> dict[str, Any]:
+    """The response of a node that does not take part in a cluster."""
+    raise NotLeader
+
+
+async def _no_reload() -> tuple[str, ...]:
+    """The response of a node that can't reload its settings."""
+    return ("this node can't read its settings again",)
+
+
+def _kind(error: RaftError) -> str:
+    if isinstance(error, NotLeader):
+        return NO_LEADER
+    return "unknown" if error.outcome is Outcome.UNKNOWN else "rejected"

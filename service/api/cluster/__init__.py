@@ -1,0 +1,1 @@
+"""The members, the leader and the settings of the cluster."""

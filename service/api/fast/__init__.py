@@ -1,0 +1,1 @@
+"""Serves the most frequent requests without Flask."""

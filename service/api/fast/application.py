@@ -1,0 +1,246 @@
+"""Handles the most frequent requests without Flask: GET of a key or a listing, PUT of a key, and
+transactions.
+
+The fast path calls the same functions of :mod:`service.api.keys.endpoints` and
+:mod:`service.api.txn.endpoints` as the Flask views, with the same arguments. Flask handles all
+other requests, all paths that contain escapes, and browsers. A test verifies that the fast path and
+Flask give the same responses.
+"""
+
+import io
+import re
+from collections.abc import Iterable, Mapping
+from time import perf_counter
+from typing import Any
+from wsgiref.types import StartResponse
+
+from flask import Flask
+
+from service.api.app import EXTENSION, Services, failure
+from service.api.fast.plain_writes import PlainWrites
+from service.api.http.compression import BYTES_MIN
+from service.api.http.errors import RequestRefused
+from service.api.http.origins import is_browser
+from service.api.http.params import NO_PARAMS, Params, parse
+from service.api.http.responses import complete, respond
+from service.api.http.types import LongAnswer
+from service.api.monitoring.security_log import REFUSALS
+from service.api.reads.response_cache import CacheDependencies, ResponseCache
+from service.worker.response import EncodedResponse
+from service.worker.short_path import Caller
+
+_PREFIX = "/v1/kv/"
+_TXN = "/v1/txn"
+_ESSENTIAL = re.compile(
+    rb"DELETE |PUT /v1/session/(renew|destroy)/"
+    rb"|(GET|HEAD) /(livez|readyz|metrics|v1/agent/metrics|v1/status/leader)[ ?]"
+)
+
+
+class FastPath:
+    """The application for the web server.
+
+    :param app: the complete application from :func:`service.api.app.create_app`.
+    :ivar directory: where the web server keeps responses that don't fit into its memory.
+    """
+
+    def __init__(self, app: Flask) -> None:
+        self._app = app.wsgi_app
+        services: Services = app.extensions[EXTENSION]
+        self.directory = services.live.now.data_dir
+        self._kv = services.kv
+        self._blocking = services.access.blocking
+        self._permissions = services.access.permissions
+        self._txn = services.txn
+        self._audit = services.audit
+        self._compress = services.compression.apply
+        self._log = services.request_log
+        self._backend = services.backend
+        self._count = services.requests.count
+        self._cache = ResponseCache(services.access.reads.required, self._backend, self._count)
+        self._plain_writes = PlainWrites(services)
+
+    def __call__(self, environ: dict[str, Any], start_response: StartResponse) -> Iterable[bytes]:
+        """Handle a request through WSGI."""
+        answer = self._answer(environ["REQUEST_METHOD"], environ.get("RAW_URI", ""), environ, None)
+        return (
+            self._app(environ, start_response)
+            if answer is None
+            else respond(environ, start_response, answer)
+        )
+
+    def take(self, data: bytes, caller: Caller) -> object:
+        """Serve a plain write or a cached read without a greenlet, or decline; see
+        :mod:`service.worker.short_path`.
+        """
+        if self._log.on:
+            return None
+        if data.startswith(b"GET "):
+            return self._cache.take(data, self._epoch(), caller)
+        return self._plain_writes.take(data, caller)
+
+    def recall(self, head: bytes) -> EncodedResponse | CacheDependencies | None:
+        """Find the cached response to an identical earlier request. This does not require parsing
+        the request.
+
+        :param head: the request line and all header lines, as they arrived.
+        :returns: the cached response, if it is still valid. Otherwise, a
+            :class:`CacheDependencies`. If the caller passes this object to :meth:`fast`, the new
+            response is cached. The caller must not pass the object if the request has a body, or if
+            the connection is to be closed. For a request other than GET, the result is None.
+        """
+        if not head.startswith(b"GET "):
+            return None
+        epoch = self._epoch()
+        if not self._log.on:
+            return self._cache.find(head, epoch)
+        began = perf_counter()
+        found = self._cache.find(head, epoch)
+        if isinstance(found, EncodedResponse):
+            target = head.split(b" ", 2)[1].decode("latin-1")
+            self._log.note("GET", target, int(found.status[:3]), perf_counter() - began)
+        return found
+
+    def _epoch(self) -> int:
+        # Both numbers only rise, so their sum changes whenever one of them changes.
+        return self._backend.connection + self._permissions.epoch
+
+    def fast(
+        self,
+        method: str,
+        target: str,
+        variables: Mapping[str, str],
+        body: bytes,
+        basis: CacheDependencies | None = None,
+    ) -> EncodedResponse | None:
+        """Create the response to a request directly instead of through WSGI. Return None if the
+        fast path does not support the request. The web server must then call :meth:`__call__`.
+
+        :param target: the request target as it arrived, decoded as Latin-1.
+        :param variables: the headers, with the names of WSGI's environment variables.
+        :param body: the whole body.
+        :param basis: the result of :meth:`recall`.
+        """
+        if method == "GET":
+            return self._get(target, variables, basis)
+        if method != "PUT":
+            return None
+        environ = {
+            **variables,
+            "QUERY_STRING": target.partition("?")[2],
+            "wsgi.input": io.BytesIO(body),
+        }
+        answer = self._answer(method, target, environ, None)
+        return None if answer is None else EncodedResponse(*complete(environ, answer))
+
+    def _get(
+        self, target: str, variables: Mapping[str, str], basis: CacheDependencies | None
+    ) -> EncodedResponse | None:
+        environ = (
+            {**variables, "QUERY_STRING": target.partition("?")[2]} if "?" in target else variables
+        )
+        answer = self._answer("GET", target, environ, basis)
+        if answer is None:
+            return None
+        made = EncodedResponse(*complete(environ, answer))
+        if basis is not None:
+            self._cache.store(basis, made, answer[0], variables)
+        return made
+
+    def _answer(
+        self, method: str, target: str, environ: Mapping[str, Any], basis: CacheDependencies | None
+    ) -> LongAnswer | None:
+        """Respond to a request if the fast path supports it. Otherwise, return None."""
+        path, _, query = target.partition("?")
+        if (
+            method not in ("GET", "PUT")
+            or not (_is_plain(path) or (path == _TXN and method == "PUT"))
+            or is_browser(environ)
+        ):
+            return None
+        params = NO_PARAMS
+        if query:
+            try:
+                params = parse(query)
+            except RequestRefused:
+                return None
+            if (params.index or params.keys or params.recurse) and method == "PUT":
+                return None
+        began = perf_counter()
+        was_open = not self._permissions.enabled
+        try:
+            answer = self._act(method, path, params, environ, basis)
+            if was_open and self._permissions.enabled and method == "GET":
+                # Access control was turned on while the request waited.
+                answer = self._act(method, path, params, environ, None)
+        except Exception as error:  # noqa: BLE001 - Flask also handles every exception of a view
+            answer = failure(error, method)
+        if answer[0] in REFUSALS:
+            answer = self._audit.complete(environ, method, path, answer)  # type: ignore[arg-type]  # a refusal is never in a file
+        if len(answer[2]) >= BYTES_MIN:  # saves the call for most responses
+            answer = self._compress(environ, answer)
+        if self._log.on:
+            self._log.note(method, target, answer[0], perf_counter() - began)
+        self._count(method, answer[0], perf_counter() - began, waited="index=" in query)
+        return answer
+
+    def _act(
+        self,
+        method: str,
+        path: str,
+        params: Params,
+        environ: Mapping[str, Any],
+        basis: CacheDependencies | None,
+    ) -> LongAnswer:
+        if path == _TXN:
+            return self._txn.put(environ)
+        key = path[len(_PREFIX) :].encode("ascii")
+        if method == "PUT":
+            return self._kv.put_one(key, params, environ)
+        get = self._kv.get_many if params.keys or params.recurse else self._kv.get_one
+        return get(key, params, environ, basis)
+
+    @staticmethod
+    def is_essential(head: bytes) -> bool:
+        """Whether the web server should serve a request even at a limit. Health checks, metrics and
+        deletes are essential. So are renewals of sessions, because a client would lose its locks.
+        """
+        return _ESSENTIAL.match(head) is not None
+
+    def release(self) -> None:
+        """Respond to all blocking queries with the current results. From now on, new requests don't
+        wait. Called when the worker stops.
+        """
+        self._blocking.release()
+
+    def gone(self, greenlet: Any) -> None:
+        """Handle the disconnection of a client. If the client's request is a blocking query, the
+        request stops waiting. Never blocks.
+
+        :param greenlet: the greenlet that handles the request.
+        """
+        self._blocking.gone(greenlet)
+
+    def abandon(self) -> None:
+        """Respond with an error to all requests that still wait for the agent. If such a request is
+        a write, its outcome is unknown.
+        """
+        self._backend.close()
+
+    @property
+    def stopping(self) -> bool:
+        """Whether the whole node is stopping, and not only this worker."""
+        return self._backend.node_state.quitting
+
+
+def _is_plain(path: str) -> bool:
+    """Whether this is the path of a key and needs no decoding."""
+    return (
+        path.startswith(_PREFIX)
+        and len(path) > len(_PREFIX)
+        and "%" not in path
+        and "//" not in path
+        and "/." not in path
+        and path.isascii()
+        and path.isprintable()
+    )

@@ -1,0 +1,140 @@
+"""Takes a plain write from the bytes of the request to the agent, without a greenlet.
+
+A plain write is a PUT of one key that has no parameters, has only harmless headers, and has arrived
+in one piece. :meth:`PlainWrites._command` is the only place that decides this. It never refuses a
+request. It only declines, and :meth:`service.api.keys.endpoints.KeyValue.put_one` then decides. A
+test fails when ``put_one`` gets a new step, so that this module can't skip the step unnoticed.
+
+Without this module, the commands and responses would be the same, but a worker would need more
+processor time for each write; see decision 43.
+"""
+
+import re
+from functools import lru_cache, partial
+from time import monotonic
+from typing import NamedTuple
+
+from service.api.acl.permissions import secret_of
+from service.api.app import Services
+from service.api.http.errors import RequestRefused, backend_failure
+from service.api.http.origins import is_browser
+from service.api.http.params import NO_PARAMS
+from service.api.http.responses import OK, complete
+from service.api.http.types import Answer
+from service.api.keys.conditions import INDEX, written
+from service.domain.acl.rules import WRITE
+from service.domain.commands import KvPut, Origin, Permitted, encode
+from service.domain.results import WriteResult, acl_moved, decode
+from service.errors import BackendError
+from service.worker import parser
+from service.worker.response import EncodedResponse
+from service.worker.short_path import PENDING, Caller
+
+HARMLESS = frozenset(
+    {
+        "CONTENT_LENGTH",
+        "CONTENT_TYPE",
+        "HTTP_ACCEPT",
+        "HTTP_ACCEPT_ENCODING",
+        "HTTP_AUTHORIZATION",
+        "HTTP_CONNECTION",
+        "HTTP_HOST",
+        "HTTP_USER_AGENT",
+        "HTTP_X_CONSUL_TOKEN",
+        "HTTP_X_FORWARDED_FOR",
+        "HTTP_X_FORWARDED_PROTO",
+    }
+)
+"""The headers that a plain write may have. Any other header may change the meaning of a request."""
+HEADER_SETS_MAX = 1_024
+
+_SEGMENT = rb"(?!\.)[\w.:,;=+~!$'()*@&-]+"  # needs no decoding and no redirect
+_LINE = re.compile(rb"PUT /v1/kv/(%b(?:/%b)*/?) HTTP/1\.1\r\n" % (_SEGMENT, _SEGMENT))
+_INDEX_LINE = INDEX.encode() + b": %d"
+_NO_INDEX = _INDEX_LINE % 0
+_TRUE = EncodedResponse(*complete({}, written(WriteResult(ok=True, index=0), NO_PARAMS, [])))
+
+
+class _Headers(NamedTuple):
+    """The length of the body and the secret of the token."""
+
+    length: int
+    secret: str
+
+
+class PlainWrites:
+    """The plain writes of a worker; see the module's docstring."""
+
+    def __init__(self, services: Services) -> None:
+        self._backend = services.backend
+        self._live = services.live
+        self._permissions = services.access.permissions
+        self._resolver = services.access.resolver
+        self._count = services.requests.count
+
+    def take(self, data: bytes, caller: Caller) -> object:
+        """Submit the write if ``data`` is a plain write; see :mod:`service.worker.short_path`."""
+        command = self._command(data)
+        if command is None:
+            return None
+        try:
+            self._backend.submit(encode(command), caller.later(partial(self._conclude, caller)))
+        except BackendError as error:
+            return self._conclude(caller, error)
+        return PENDING
+
+    def _command(self, data: bytes) -> KvPut | Permitted | None:
+        """Return the command of a plain write; None if the request must take the normal path."""
+        line = _LINE.match(data)
+        if line is None:
+            return None
+        lines, end, value = data[line.end() :].partition(b"\r\n\r\n")
+        headers = _headers(lines) if end and len(lines) <= parser.REMEMBERED_BYTES_MAX else None
+        if (
+            headers is None
+            or headers.length != len(value)
+            or len(value) > self._live.now.kv_value_bytes_max
+        ):
+            return None
+        key = line[1]
+        if not self._permissions.enabled:
+            return KvPut(key, value)
+        remembered = self._resolver.remembered(headers.secret)
+        if remembered is None:
+            return None
+        who, seen_index = remembered
+        if not who.may(WRITE, "key", key):
+            return None
+        return Permitted(seen_index, KvPut(key, value, origin=Origin(who.accessor)))
+
+    def _conclude(self, caller: Caller, outcome: bytes | BackendError) -> EncodedResponse | None:
+        if isinstance(outcome, BackendError):
+            return self._response(caller, backend_failure(outcome, "PUT"))
+        if acl_moved(outcome):
+            return None  # nothing was written; the normal path checks the permission again
+        result = decode(outcome)
+        if result.error:
+            return self._response(caller, RequestRefused(500, result.error).answer("PUT"))
+        if result.modify_index or not result.ok:
+            return self._response(caller, written(result, NO_PARAMS, []))
+        self._count("PUT", OK, monotonic() - caller.since)
+        return _TRUE.replacing(_NO_INDEX, _INDEX_LINE % result.index)
+
+    def _response(self, caller: Caller, answer: Answer) -> EncodedResponse:
+        self._count("PUT", answer[0], monotonic() - caller.since)
+        return EncodedResponse(*complete({}, answer))
+
+
+@lru_cache(HEADER_SETS_MAX)
+def _headers(lines: bytes) -> _Headers | None:
+    """Parse the header lines of a PUT. Return None unless they are valid and harmless."""
+    try:
+        head = parser.parse(b"PUT / HTTP/1.1\r\n" + lines)
+    except parser.Refused:
+        return None
+    fields = head.fields
+    if not head.keeps or fields.length is None or not HARMLESS.issuperset(fields.variables):
+        return None
+    if is_browser(fields.variables):
+        return None
+    return _Headers(fields.length, secret_of(fields.variables))

@@ -1,0 +1,1 @@
+"""What all routes share: parameters, paths, responses and errors."""

@@ -1,0 +1,183 @@
+"""Creates bodies and headers in Consul's format."""
+
+import re
+from binascii import b2a_base64
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Any
+from wsgiref.types import StartResponse
+
+import msgspec
+
+from service.api.http.errors import reason_phrase
+from service.api.http.params import request_id
+from service.api.http.types import Answer, Headers, LongAnswer
+from service.domain.entries import Row, Session
+from service.worker.buffers import hold_file
+from service.worker.spool import Spool
+
+JSON = ("Content-Type", "application/json")
+OK, NOT_MODIFIED, NOT_FOUND = 200, 304, 404
+JSON_HEADERS: Headers = [JSON]
+RAW_HEADERS: Headers = [
+    ("Content-Type", "text/plain"),
+    ("X-Content-Type-Options", "nosniff"),
+    ("Content-Security-Policy", "sandbox"),
+]
+FILTERED = ("X-Consul-Results-Filtered-By-ACLs", "true")
+"""Says that the token's rules don't cover all that the request asks for. The header depends only on
+the rules, so it does not reveal whether hidden keys exist.
+"""
+REQUEST_ID = "X-Request-Id"
+INDENT = 4
+
+# The ASCII characters that Go's JSON does not escape.
+_PLAIN = re.compile(rb"[ !#-%'-;=?-\[\]-\x7f]*")
+_SPECIAL = re.compile('[\x00-\x1f"\\\\<>&\u2028\u2029\udc80-\udcff]')
+_SHORT = {'"': '\\"', "\\": "\\\\", "\n": "\\n", "\r": "\\r", "\t": "\\t"}
+_INVALID = range(0xDC80, 0xDD00)
+_EXACT_ESCAPES = {
+    code: _SHORT.get(chr(code), f"\\u{code:04x}")
+    for code in (*range(0x20), *b'"\\<>&', 0x2028, 0x2029, *_INVALID)
+}
+_ESCAPES = _EXACT_ESCAPES | dict.fromkeys(_INVALID, "\\ufffd")
+_ENCODER = msgspec.json.Encoder()
+
+
+def entry(row: Row) -> bytes:
+    """A key as a JSON object, with Consul's fields in Consul's order."""
+    return _entry(row, text(row.key))
+
+
+def entries(rows: Sequence[Row], *, exact: bool = False) -> bytes:
+    """Keys as a JSON array of objects. For ``exact`` see :func:`text`."""
+    return b"[%b]" % b",".join(each_entry(rows, exact=exact))
+
+
+def each_entry(rows: Sequence[Row], *, exact: bool = False) -> Iterable[bytes]:
+    """Convert keys to JSON objects. To save time, first search all keys at once for characters that
+    must be escaped. If there are none, the keys are not escaped one by one.
+    """
+    if _PLAIN.fullmatch(b"".join([row[0] for row in rows])):
+        return [_entry(row, b'"%b"' % row[0]) for row in rows]
+    return (_entry(row, text(row.key, exact=exact)) for row in rows)
+
+
+def _entry(row: Row, quoted_key: bytes) -> bytes:
+    _, value, flags, lock_index, session, create_index, modify_index = (
+        row  # access by field name would take three times as long
+    )
+    return (
+        b'{"LockIndex":%d,"Key":%b,"Flags":%d,"Value":%b,%b"CreateIndex":%d,"ModifyIndex":%d}'
+        % (
+            lock_index,
+            quoted_key,
+            flags,
+            b'"%b"' % b2a_base64(value, newline=False) if value else b"null",
+            b'"Session":%b,' % text(session.encode()) if session else b"",
+            create_index,
+            modify_index,
+        )
+    )
+
+
+def sessions(found: Iterable[Session]) -> bytes:
+    """Sessions as a JSON array of objects, with Consul's fields in Consul's order."""
+    return b"[%b]" % b",".join(map(_session, found))
+
+
+def _session(session: Session) -> bytes:
+    return (
+        b'{"ID":%b,"Name":%b,"Node":%b,"LockDelay":%d,"Behavior":%b,"TTL":%b,"NodeChecks":%b,"ServiceChecks":%b,"CreateIndex":%d,"ModifyIndex":%d}'
+        % (
+            text(session.id.encode()),
+            text(session.name.encode()),
+            text(session.node.encode()),
+            session.lock_delay_ns,
+            text(session.behavior.encode()),
+            text(session.ttl.encode()),
+            json(session.node_checks),
+            json(
+                session.service_checks
+                and [
+                    {"ID": check.id, "Namespace": check.namespace}
+                    for check in session.service_checks
+                ]
+            ),
+            session.create_index,
+            session.modify_index,
+        )
+    )
+
+
+def texts(items: Iterable[bytes], *, exact: bool = False) -> bytes:
+    """Strings as a JSON array. For ``exact`` see :func:`text`."""
+    return b"[%b]" % b",".join([text(item, exact=exact) for item in items])
+
+
+def text(data: bytes, *, exact: bool = False) -> bytes:
+    """A JSON string as Go writes it: HTML characters are escaped, and invalid bytes become an
+    escaped U+FFFD.
+
+    :param exact: write an invalid byte 0xNN as an escaped U+DCNN instead, as in PEP 383.
+    """
+    if _PLAIN.fullmatch(data):
+        return b'"%b"' % data
+    decoded = data.decode("utf-8", "surrogateescape")
+    if _SPECIAL.search(decoded):
+        data = decoded.translate(_EXACT_ESCAPES if exact else _ESCAPES).encode()
+    return b'"%b"' % data
+
+
+def json(value: Any) -> bytes:
+    """Any value as compact JSON, with Go's escapes."""
+    data = _ENCODER.encode(value)
+    # These bytes can only occur in strings.
+    for character, escape in (
+        (b"<", b"\\u003c"),
+        (b">", b"\\u003e"),
+        (b"&", b"\\u0026"),
+        (b"\xe2\x80\xa8", b"\\u2028"),
+        (b"\xe2\x80\xa9", b"\\u2029"),
+    ):
+        if character in data:
+            data = data.replace(character, escape)
+    return data
+
+
+def pretty(data: bytes) -> bytes:
+    """Format compact JSON for ``?pretty``."""
+    try:
+        return msgspec.json.format(data, indent=INDENT) + b"\n"
+    except msgspec.DecodeError:  # the formatter refuses the surrogates of ``?exact-keys``
+        return data + b"\n"
+
+
+def json_answer(data: bytes, *, indent: bool) -> Answer:
+    """Create a response with status 200 and a JSON body."""
+    return OK, JSON_HEADERS, pretty(data) if indent else data
+
+
+def respond(
+    environ: Mapping[str, Any], start_response: StartResponse, answer: LongAnswer
+) -> Iterable[bytes]:
+    """Return a response through WSGI."""
+    status, headers, body = complete(environ, answer)
+    start_response(status, headers)
+    return [body] if isinstance(body, bytes) else from_file(environ, body)
+
+
+def from_file(environ: Mapping[str, Any], body: Spool) -> Iterator[bytes]:
+    """Return a body piece by piece, and report its file to the web server."""
+    hold_file(environ, body, len(body))
+    return iter(body)
+
+
+def complete(environ: Mapping[str, Any], answer: LongAnswer) -> tuple[str, Headers, bytes | Spool]:
+    """Complete a response for the web server: add the reason phrase to the status, and add the
+    missing headers.
+    """
+    status, headers, body = answer
+    sent = headers if status == NOT_MODIFIED else [*headers, ("Content-Length", str(len(body)))]
+    if "HTTP_X_REQUEST_ID" in environ and (named := request_id(environ)):
+        sent = [*sent, (REQUEST_ID, named)]
+    return reason_phrase(status), sent, body

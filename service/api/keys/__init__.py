@@ -1,0 +1,1 @@
+"""Keys and values: ``/v1/kv`` and ``/v1/scan``."""

@@ -1,0 +1,155 @@
+"""Defines the name, the type and the help text of every metric in ``/metrics``.
+
+The names follow the page "Metric and label naming" of the Prometheus documentation. ``make docs``
+runs this module to create ``docs/metrics.md``.
+"""
+
+import sys
+
+PREFIX = "kvorum_"
+GAUGE, COUNTER, HISTOGRAM = "gauge", "counter", "histogram"
+
+METRICS = {
+    "build_info": (GAUGE, "Always 1. The labels contain the versions of kvorum and Python."),
+    "feature_level": (
+        GAUGE,
+        "The cluster's feature level, which rises after all nodes were upgraded.",
+    ),
+    "agent_up": (
+        GAUGE,
+        "1 if the node's agent responds. If it is 0, most other metrics are missing.",
+    ),
+    "raft_has_leader": (GAUGE, "1 if this node knows a leader."),
+    "raft_is_leader": (GAUGE, "1 if this node is the leader."),
+    "raft_lease_held": (
+        GAUGE,
+        "1 if this node is the leader and may serve reads without asking other nodes.",
+    ),
+    "raft_members": (GAUGE, "The number of members, including learners."),
+    "raft_spare_voters": (
+        GAUGE,
+        "How many more voters may fail. Negative if this node can't reach a quorum.",
+    ),
+    "peer_reachable": (GAUGE, "1 if the member in the label responds to this node."),
+    "raft_peer_lag_entries": (
+        GAUGE,
+        "The number of log entries that a follower lacks. Only on the leader.",
+    ),
+    "raft_peer_last_contact_seconds": (
+        GAUGE,
+        "The time since the last message from a follower. Only on the leader.",
+    ),
+    "raft_term": (GAUGE, "The current term. It rises with each election."),
+    "raft_last_log_index": (GAUGE, "The index of the last entry in this node's log."),
+    "raft_durable_index": (
+        GAUGE,
+        "The index of the last entry that this node has synced to its disk.",
+    ),
+    "raft_commit_index": (
+        GAUGE,
+        "The index of the last entry that this node knows to be committed.",
+    ),
+    "raft_applied_index": (
+        GAUGE,
+        "The index of the last entry that this node has applied to its state.",
+    ),
+    "raft_log_bytes": (GAUGE, "The size of all entries in the log."),
+    "raft_uncommitted_bytes": (
+        GAUGE,
+        "The size of the entries that the leader has not committed yet.",
+    ),
+    "raft_proposal_duration_seconds": (
+        HISTOGRAM,
+        "The time to commit a batch of writes and to get the results.",
+    ),
+    "raft_log_write_duration_seconds": (
+        HISTOGRAM,
+        "The time to write a batch of entries to the disk, including the sync.",
+    ),
+    "raft_apply_duration_seconds": (
+        HISTOGRAM,
+        "The time to apply a batch of entries to the state.",
+    ),
+    "raft_disk_slowest_seconds": (
+        GAUGE,
+        "The duration of the slowest write to the log since the node started.",
+    ),
+    "raft_disk_entries_total": (COUNTER, "Entries that were written to the log."),
+    "raft_lease_reads_total": (
+        COUNTER,
+        "Reads that the agent confirmed without asking other nodes.",
+    ),
+    "raft_put_off_total": (
+        COUNTER,
+        "Checkpoints and snapshots that were postponed because the disk was full.",
+    ),
+    "waiting_proposals": (GAUGE, "The number of batches of writes that wait for their results."),
+    "waiting_reads": (
+        GAUGE,
+        "The number of batches of reads that wait for the leader's confirmation.",
+    ),
+    "data_free_bytes": (
+        GAUGE,
+        "The free space in the file system that contains the data directory.",
+    ),
+    "certificate_expiry_timestamp_seconds": (
+        GAUGE,
+        "The earliest expiry of this node's certificates, including HTTPS and authorities.",
+    ),
+    "commands_failed_total": (COUNTER, "Commands that could not be applied and were rolled back."),
+    "commands_failed_last_index": (
+        GAUGE,
+        "The index of the last command that could not be applied.",
+    ),
+    "state_differences_total": (COUNTER, "Comparisons in which two nodes held different data."),
+    "config_reloads_total": (COUNTER, "Successful reloads of the settings."),
+    "config_reload_failures_total": (COUNTER, "Reloads that the node has refused."),
+    "config_last_reload_successful": (
+        GAUGE,
+        "0 if the node has refused the last reload, otherwise 1.",
+    ),
+    "config_last_reload_success_timestamp_seconds": (
+        GAUGE,
+        "The time of the last successful reload, or of the node's start.",
+    ),
+    "http_requests_total": (
+        COUNTER,
+        "Requests that one web worker has answered, by method and status code.",
+    ),
+    "http_request_duration_seconds": (
+        HISTOGRAM,
+        "The time to answer a request. Blocking queries are not included.",
+    ),
+    "agent_log_lines_dropped_total": (
+        COUNTER,
+        "Log lines that the agent has dropped, because standard error did not accept them.",
+    ),
+    "worker_log_lines_dropped_total": (
+        COUNTER,
+        "Log lines that one web worker has dropped for the same reason.",
+    ),
+    "ui_watched": (GAUGE, "1 while this node collects live data for the web UI of any node."),
+    "blocking_queries": (GAUGE, "The number of blocking queries that wait in one web worker."),
+}
+
+_INTRODUCTION = """# Metrics
+
+Each node serves these metrics at `/metrics`. [Operations](operations.md#health-and-metrics) lists
+the recommended alerts. `make docs` creates this page from `service/api/monitoring/metric_names.py`.
+
+Some metrics describe one web worker. Their label `worker` contains the worker's number. If a node
+has several workers, each response contains only the values of the worker that sends it.
+
+| metric | type | meaning |
+| --- | --- | --- |
+"""
+
+
+def page() -> str:
+    """The reference page of the metrics, in Markdown."""
+    rows = (f"| `{PREFIX}{name}` | {kind} | {text} |\n" for name, (kind, text) in METRICS.items())
+    return _INTRODUCTION + "".join(rows)
+
+
+if __name__ == "__main__":
+    sys.stdout.write(page())

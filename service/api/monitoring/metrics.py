@@ -1,0 +1,143 @@
+"""Creates the response of ``/metrics``, in the text format of Prometheus.
+
+:mod:`service.api.monitoring.metric_names` defines the metrics, and this module supplies their
+values. Counting a request takes only a few additions. The library prometheus-client only formats
+the result.
+"""
+
+import os
+import platform
+from collections.abc import Iterator
+from itertools import accumulate
+
+from prometheus_client import generate_latest
+from prometheus_client.core import Metric
+
+from service.api.cluster.diagnosis import margin_of
+from service.api.http.errors import READ_METHODS
+from service.api.monitoring.metric_names import METRICS, PREFIX
+from service.ipc.report import BUCKETS_SECONDS, Durations, NodeReport
+from service.ipc.survey import Traffic
+from service.process.logs import dropped_lines
+from service.settings.reloadable import WORKER_VARIABLE
+
+CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
+_KNOWN_METHODS = frozenset({"GET", "PUT", "DELETE", "HEAD", "OPTIONS", "POST"})
+_BOUNDS = (*(str(float(bound)) for bound in BUCKETS_SECONDS), "+Inf")
+
+Sample = tuple[str, dict[str, str], float | Durations]
+"""The name of a metric without its prefix, the labels, and the value."""
+
+
+class Requests:
+    """Counts the responses, and measures the durations of all requests except blocking queries."""
+
+    def __init__(self) -> None:
+        self.counts: dict[tuple[str, int], int] = {}
+        self.durations = Durations()
+        self._reads = self._writes = 0
+        self._read_seconds = self._write_seconds = 0.0
+
+    def count(
+        self,
+        method: str,
+        status: int,
+        seconds: float,
+        *,
+        waited: bool = False,
+        traffic: bool = True,
+    ) -> None:
+        """Count a response.
+
+        :param waited: True for a blocking query. Its duration is not measured, because it mostly
+            consists of waiting for a change.
+        :param traffic: whether the request counts for :meth:`take_traffic`.
+        """
+        key = (method if method in _KNOWN_METHODS else "other", status)
+        self.counts[key] = self.counts.get(key, 0) + 1
+        if waited:
+            return
+        self.durations.add(seconds)
+        if traffic and method in READ_METHODS:
+            self._reads += 1
+            self._read_seconds += seconds
+        elif traffic:
+            self._writes += 1
+            self._write_seconds += seconds
+
+    def take_traffic(self) -> Traffic:
+        """The requests since the previous call, without blocking queries."""
+        taken = Traffic(self._reads, self._read_seconds, self._writes, self._write_seconds)
+        self._reads, self._read_seconds, self._writes, self._write_seconds = Traffic()
+        return taken
+
+
+def exposition(requests: Requests, blocking_queries: int, report: NodeReport | None) -> bytes:
+    """The text of ``/metrics``.
+
+    :param blocking_queries: the number of blocking queries that wait in this worker.
+    :param report: the agent's report; None if the agent does not respond.
+    """
+    samples = [*_of_worker(requests, blocking_queries), ("agent_up", {}, float(report is not None))]
+    if report is not None:
+        samples += [*_of_node(report), *_of_peers(report)]
+    return generate_latest(_Collector(samples))
+
+
+def _of_worker(requests: Requests, blocking_queries: int) -> Iterator[Sample]:
+    worker = {"worker": os.environ.get(WORKER_VARIABLE, "1")}
+    for (method, status), number in sorted(requests.counts.items()):
+        yield "http_requests_total", worker | {"method": method, "code": str(status)}, number
+    yield "http_request_duration_seconds", worker, requests.durations
+    yield "blocking_queries", worker, blocking_queries
+    yield "worker_log_lines_dropped_total", worker, dropped_lines()
+
+
+def _of_node(report: NodeReport) -> Iterator[Sample]:
+    yield "build_info", {"version": report.version, "python": platform.python_version()}, 1
+    numbers = {
+        "raft_has_leader": report.leader is not None,
+        "raft_is_leader": report.role == "leader",
+        "raft_spare_voters": margin_of(report).spare_voters,
+        "raft_members": len(report.members),
+        "raft_term": report.term,
+        "raft_last_log_index": report.last_index,
+        "raft_commit_index": report.commit,
+        "raft_applied_index": report.applied,
+    }
+    for name, value in (numbers | report.numbers).items():
+        yield name, {}, value
+    for kind, durations in report.durations.items():
+        yield f"raft_{kind}_duration_seconds", {}, durations
+
+
+def _of_peers(report: NodeReport) -> Iterator[Sample]:
+    # While a member is being replaced, two members have one name. Each name may appear only once.
+    for name in sorted({member.name for member in report.members if member.id != report.id}):
+        yield "peer_reachable", {"peer": name}, name not in report.unreachable
+    for name, peer in {peer.name: peer for peer in report.peers}.items():
+        yield "raft_peer_lag_entries", {"peer": name}, report.last_index - peer.match_index
+        yield "raft_peer_last_contact_seconds", {"peer": name}, peer.last_contact_ms / 1000
+
+
+class _Collector:
+    def __init__(self, samples: list[Sample]) -> None:
+        self._samples = samples
+
+    def collect(self) -> Iterator[Metric]:
+        for name, (kind, text) in METRICS.items():
+            metric = Metric(PREFIX + name.removesuffix("_total"), text, kind)
+            for _, labels, value in (sample for sample in self._samples if sample[0] == name):
+                if isinstance(value, Durations):
+                    _add_histogram(metric, labels, value)
+                else:
+                    metric.add_sample(PREFIX + name, labels, float(value))
+            if metric.samples:
+                yield metric
+
+
+def _add_histogram(metric: Metric, labels: dict[str, str], durations: Durations) -> None:
+    for bound, total in zip(_BOUNDS, accumulate(durations.counts), strict=True):
+        metric.add_sample(f"{metric.name}_bucket", labels | {"le": bound}, total)
+    metric.add_sample(f"{metric.name}_count", labels, sum(durations.counts))
+    metric.add_sample(f"{metric.name}_sum", labels, durations.seconds)

@@ -1,0 +1,88 @@
+"""Logs refused requests and important changes, and tells clients why a request was refused.
+
+Consul gives the same response to a request without a token and to one whose token lacks a
+permission. kvorum adds a header with the reason. The bodies of Consul's routes stay the same.
+"""
+
+import logging
+from collections.abc import Mapping
+from typing import Any
+
+import gevent
+
+from service.api.acl.permissions import Permissions, secret_of
+from service.api.acl.resolver import DENIED, FORBIDDEN, NOT_FOUND
+from service.api.cluster.members import PROBLEM
+from service.api.http.errors import READ_METHODS
+from service.api.http.responses import json
+from service.api.http.types import Answer
+from service.ipc import membership
+from service.process.logs import ALWAYS, BUDGET
+
+log = logging.getLogger(__name__)
+log.addFilter(BUDGET)
+
+REASON = "X-Kvorum-Denied"
+MISSING, UNKNOWN, INSUFFICIENT = "missing-token", "unknown-token", "insufficient-permission"
+REFUSALS = frozenset({FORBIDDEN, 409})
+"""The statuses that can mean a missing permission. A refused transaction has status 409."""
+
+_DETAILS = {
+    MISSING: "The request has no token. On the command line, set KVORUM_HTTP_TOKEN.",
+    UNKNOWN: "The token of the request does not exist or has expired.",
+    INSUFFICIENT: "The token of the request does not permit this.",
+}
+_OWN = ("/v1/cluster/", "/v1/scan", "/v1/ui/")
+_CHANGES = ("/v1/acl/", "/v1/cluster/", "/v1/operator/")
+_DENIED_OPERATION = f'"{DENIED}"'.encode()
+_SNAPSHOT = "/v1/snapshot"
+
+
+class Audit:
+    """See the module's docstring. A client that is refused very often can't fill the log: the log
+    then only contains the number of refused requests.
+    """
+
+    def __init__(self, permissions: Permissions) -> None:
+        self.permissions = permissions
+
+    def complete(
+        self, environ: Mapping[str, Any], method: str, path: str, answer: Answer
+    ) -> Answer:
+        """Log refused requests, snapshots, and changes of the ACL or the members. If the request
+        lacked a permission, add the reason to the response.
+        """
+        if answer[0] == FORBIDDEN or (answer[0] in REFUSALS and _DENIED_OPERATION in answer[2]):
+            return self._refused(environ, method, path, answer)
+        if answer[0] < 300 and (
+            path == _SNAPSHOT or (method not in READ_METHODS and path.startswith(_CHANGES))
+        ):
+            log.info(
+                "carried out %s %.500s for %s", method, path, self._client(environ), extra=ALWAYS
+            )
+        return answer
+
+    def _refused(
+        self, environ: Mapping[str, Any], method: str, path: str, answer: Answer
+    ) -> Answer:
+        status, headers, body = answer
+        if body == NOT_FOUND.encode():
+            reason = UNKNOWN
+        elif DENIED.encode() in body and b"bootstrap" not in body:
+            reason = INSUFFICIENT if secret_of(environ) else MISSING
+        else:
+            return answer
+        log.info("refused %s %s for %s: %s", method, path, self._client(environ), reason)
+        headers = [*headers, (REASON, reason)]
+        if path.startswith(_OWN):
+            _, problem = membership.problem(membership.DENIED, _DETAILS[reason])
+            headers = [PROBLEM, *(one for one in headers if one[0] != "Content-Type")]
+            body = json(problem)
+        return status, headers, body
+
+    def _client(self, environ: Mapping[str, Any]) -> str:
+        """Describe a client by its address and the accessor id of its token."""
+        known = self.permissions.remembered(environ)
+        # The fast path has no address in its environment, but the web server tells the greenlet.
+        address = environ.get("REMOTE_ADDR") or getattr(gevent.getcurrent(), "client", "a client")
+        return f"{address} with token {known}" if known else str(address)

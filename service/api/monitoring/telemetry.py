@@ -1,0 +1,84 @@
+"""``/v1/agent/metrics``: the metrics of this node, in Consul's JSON or as text for Prometheus.
+
+Metrics that also exist in Consul have the same names as in Consul. The names of all other metrics
+begin with ``kvorum``. In JSON, all metrics are gauges, even the counters, whose names end with
+``_total``. The text for Prometheus follows its rules for names, types and units. The path
+``/metrics`` returns more metrics.
+"""
+
+import time
+
+from service.api.cluster.node import Node
+from service.api.http.params import parse_for_write
+from service.api.http.responses import json, json_answer
+from service.api.http.routing import READ_ONLY, Route
+from service.api.http.types import Answer, Environ
+from service.api.monitoring.metric_names import COUNTER, GAUGE, METRICS
+from service.ipc.report import NodeReport
+
+PROMETHEUS = ("Content-Type", "text/plain; version=0.0.4; charset=utf-8")
+_LAST_CONTACT = "consul.raft.leader.lastContact"
+_HELP = {
+    "consul.raft.applied_index": METRICS["raft_applied_index"][1],
+    "consul.raft.commit_index": METRICS["raft_commit_index"][1],
+    "consul.raft.last_index": METRICS["raft_last_log_index"][1],
+    "consul.raft.peers": "The number of voters.",
+    "consul.raft.state.leader": METRICS["raft_is_leader"][1],
+    "consul.raft.state.candidate": "1 if this node is a candidate.",
+    "consul.raft.term": METRICS["raft_term"][1],
+    _LAST_CONTACT: "The longest time since a follower has responded to this leader.",
+    "kvorum.uptime_seconds": "The time since this node has started.",
+} | {f"kvorum.{name}": text for name, (_, text) in METRICS.items()}
+
+
+def routes(node: Node) -> list[Route]:
+    """The routes of this module."""
+
+    def metrics(environ: Environ) -> Answer:
+        params = parse_for_write(environ["QUERY_STRING"])
+        gauges = _gauges(node.report())
+        if params.query.get("format", ("",))[0] == "prometheus":
+            lines = (_for_prometheus(name, value) for name, value in gauges.items())
+            return 200, [PROMETHEUS], "".join(lines).encode()
+        told = {
+            "Timestamp": time.strftime("%Y-%m-%d %H:%M:%S +0000 UTC", time.gmtime()),
+            "Gauges": [
+                {"Name": name, "Value": value, "Labels": {}} for name, value in gauges.items()
+            ],
+            "Points": [],
+            "Counters": [],
+            "Samples": [],
+        }
+        return json_answer(json(told), indent=params.pretty)
+
+    return [Route("/v1/agent/metrics", READ_ONLY, metrics)]
+
+
+def _for_prometheus(name: str, value: float) -> str:
+    """The lines of one metric. Prometheus expects names in lower case, and times in seconds."""
+    text, kind = _HELP.get(name, name), COUNTER if name.endswith("_total") else GAUGE
+    if name == _LAST_CONTACT:
+        name, value = "consul.raft.leader.last_contact_seconds", value / 1000
+    name = name.replace(".", "_")
+    return f"# HELP {name} {text}\n# TYPE {name} {kind}\n{name} {value}\n"
+
+
+def _gauges(report: NodeReport) -> dict[str, float]:
+    """The metrics, sorted by their names."""
+    numbers: dict[str, float] = {
+        "consul.raft.applied_index": report.applied,
+        "consul.raft.commit_index": report.commit,
+        "consul.raft.last_index": report.last_index,
+        "consul.raft.peers": sum(member.voter for member in report.members),
+        "consul.raft.state.leader": report.role == "leader",
+        "consul.raft.state.candidate": report.role == "candidate",
+        "consul.raft.term": report.term,
+        "kvorum.uptime_seconds": report.uptime_seconds,
+    }
+    if report.peers:
+        numbers[_LAST_CONTACT] = max(peer.last_contact_ms for peer in report.peers)
+    numbers |= {f"kvorum.{name}": value for name, value in report.numbers.items()}
+    return {
+        name: int(value) if float(value).is_integer() else value
+        for name, value in sorted(numbers.items())
+    }

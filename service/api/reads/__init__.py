@@ -1,0 +1,1 @@
+"""Reads of the local state: their consistency, blocking queries and cached responses."""

@@ -1,0 +1,388 @@
+"""Blocking queries: a client sends the index of the result that it knows, and gets a response as
+soon as there is a newer result.
+
+A request is registered before the first evaluation of its query, so that no change during this
+evaluation is missed. The agent reports the changes of each applied batch of log entries. The worker
+then evaluates every query whose result may have changed. All requests that wait for the same query
+share one evaluation. A request gets its response when the index of the result is higher than the
+index that the client sent.
+
+A query for keys or sessions is evaluated again only when its own result may have changed. For
+example, a query for a missing key ignores writes of all other keys, and a listing ignores keys that
+its token may not read. Any other kind of query, such as a query for events, is evaluated again
+after every change of the table that it reads.
+
+After a reconnection to the agent, the worker evaluates all queries again. When the node opens
+another state file, restores an archive or stops, all waiting requests get a response at once.
+When the node is cut off, the requests that need a leader fail (:mod:`service.api.reads.cut_off`).
+"""
+
+import logging
+import random
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from typing import Any
+
+import gevent
+from gevent.lock import BoundedSemaphore
+
+from service.api.acl.resolver import DENIED, FORBIDDEN
+from service.api.http.errors import RequestRefused
+from service.api.reads.consistency import Freshness
+from service.api.reads.cut_off import CutOffAlarm
+from service.api.reads.latch import Latch
+from service.api.reads.queries import TABLES, Kind, Query, Result, StateReads
+from service.api.reads.subscriptions import Interests
+from service.errors import BackendError, StateUnreadable
+from service.ipc.client import AgentClient
+from service.ipc.protocol import Changed, NodeState
+from service.process.logs import BUDGET
+from service.process.open_files import connections_that_fit
+from service.settings.reloadable import ReloadableSettings
+from service.store.changes import REPLACED
+from service.store.reader import Reader
+from service.store.rows import acl as acl_rows
+
+log = logging.getLogger(__name__)
+log.addFilter(BUDGET)
+
+JITTER_FRACTION = 1 / 16
+UNWATCH_SECONDS = 10.0
+RETRY_AFTER_SECONDS = 1
+WOKEN_AT_ONCE = 50
+"""The number of waiting requests that get their response in one step. A step takes the worker some
+milliseconds. Between two steps, the worker handles other requests.
+"""
+KEPT_BYTES_MAX = 2 * 1024
+"""A waiting request keeps a result only up to this size. A longer result is read again."""
+_NOT_KEPT = object()
+
+
+@dataclass(slots=True, eq=False)
+class _Waiter:
+    """A waiting request. The request stops waiting when ``answer`` is set. The value of ``answer``
+    is a new result, or None if the response must contain the latest known result. ``client`` is the
+    address of the client.
+    """
+
+    index: int
+    client: str = ""
+    answer: Latch[Result] = field(default_factory=Latch)
+
+
+@dataclass(slots=True, eq=False)
+class _Group:
+    """All requests that wait for the same query, in the order of their arrival.
+
+    Invariants: :class:`Blocking` holds only groups with at least one request. ``evaluating`` is
+    true while a greenlet evaluates the query. If the data change during the evaluation, ``dirty``
+    becomes true, and the greenlet evaluates the query again.
+    """
+
+    query: Query
+    waiters: dict[_Waiter, None] = field(default_factory=dict)
+    latest: Result | None = None
+    dirty: bool = False
+    forced: bool = False
+    evaluating: bool = False
+
+
+class Blocking:
+    """Holds the blocking queries of a worker, and responds to them when their results change.
+
+    :param live: the setting ``blocking_queries_max`` limits the number of waiting requests. If the
+        system allows fewer connections than ``connections_max``, waiting requests may use at most
+        three quarters of the allowed connections. At the limit, the client with the most waiting
+        requests must give way: its further requests are refused with status 429. For a request of
+        another client, one of its waiting requests gets its response early.
+    :ivar alarm: reports that the node is cut off. Streams of changes can subscribe to it too.
+    """
+
+    def __init__(
+        self, backend: AgentClient, state: Reader, reads: StateReads, live: ReloadableSettings
+    ) -> None:
+        self._backend = backend
+        self._state = state
+        self._reads = reads
+        self._live = live
+        self.alarm = CutOffAlarm(backend)
+        connections = connections_that_fit(live.now.connections_max)
+        self._room = (
+            live.now.connections_max
+            if connections == live.now.connections_max
+            else connections * 3 // 4
+        )
+        self._waiting = 0
+        # With access control, requests for the same query are in one group only if they have the
+        # same token.
+        self._groups: dict[Query, _Group] = {}
+        self._waiters: dict[Any, _Waiter] = {}
+        self._clients: dict[str, dict[_Waiter, None]] = {}  # the oldest request comes first
+        self._watching = False
+        self._interests = Interests(backend, reads)
+        self._watch_lock = BoundedSemaphore()
+        self._generation = 0
+        self._quitting = False
+        backend.on_changed = self.changed
+
+    @property
+    def waiting(self) -> int:
+        """The number of waiting requests."""
+        return self._waiting
+
+    def wait(
+        self,
+        query: Query,
+        index: int,
+        wait_seconds: float,
+        freshness: Freshness,
+        *,
+        needs_leader: bool = True,
+    ) -> Result:
+        """Evaluate a query now and after each change, until the index of the result is higher than
+        ``index``, or until ``wait_seconds`` have passed.
+
+        :param freshness: how recent the result of the first evaluation must be.
+        :param needs_leader: if False, the request keeps waiting while the node is cut off.
+        :returns: the latest result, even if nothing has changed.
+        :raises RequestRefused: when too many queries are waiting, or the token lacks a permission.
+        :raises BackendError: when the first evaluation failed, or the node is cut off.
+        """
+        if self._quitting:
+            return self._reads.read(query, **freshness._asdict())
+        greenlet = gevent.getcurrent()
+        waiter = _Waiter(index, getattr(greenlet, "client", ""))
+        if self._waiting >= (capacity := min(self._live.now.blocking_queries_max, self._room)):
+            self._make_room(waiter.client, capacity)
+        self._waiters[greenlet] = waiter
+        self._clients.setdefault(waiter.client, {})[waiter] = None
+        group = self._register(query, waiter)
+        try:
+            self._watch()
+            self._interests.update(query)  # from now on, the agent reports changes of the ACL
+            first = self._reads.read(query, **freshness._asdict())
+            if query.is_news(first.index, index):
+                return first
+            first = _to_keep(first)
+            if needs_leader:
+                self.alarm.subscribe(waiter.answer.fail)
+            waiter.answer.wait(wait_seconds * (1 + random.random() * JITTER_FRACTION))  # noqa: S311 - spreads load, guards nothing
+            latest = _newer(waiter.answer.value or group.latest or first, first)
+            if latest is waiter.answer.value:
+                return latest
+            if query.kind in {Kind.KEY, Kind.SESSION} or latest.found is _NOT_KEPT:
+                return self._reads.read(query, fresh=False)
+            # Don't evaluate the query again. For a listing, this would be expensive, and the latest
+            # known result is current, because every change updates it.
+            self._reads.check_token(query)  # a token can expire without any change of the state
+            return latest
+        finally:
+            self.alarm.unsubscribe(waiter.answer.fail)
+            del self._waiters[greenlet]
+            self._forget_client(waiter)
+            self._unregister(group, waiter)
+
+    def _make_room(self, client: str, capacity: int) -> None:
+        """Let the client with the most waiting requests give way to a new request.
+
+        :param client: the client that has sent the new request.
+        :raises RequestRefused: when this client itself has the most waiting requests.
+        """
+        greediest = max(self._clients, key=lambda one: len(self._clients[one]), default=client)
+        waiting = self._clients.get(greediest, {})
+        if len(waiting) <= len(self._clients.get(client, ())) + 1:
+            text = f"Too many blocking queries: the limit is {capacity}."
+            raise RequestRefused(429, text, (("Retry-After", str(RETRY_AFTER_SECONDS)),))
+        oldest = next(iter(waiting))
+        self._forget_client(oldest)
+        oldest.answer.set(None)
+
+    def _forget_client(self, waiter: _Waiter) -> None:
+        waiting = self._clients.get(waiter.client)
+        if waiting is None:
+            return
+        waiting.pop(waiter, None)
+        if not waiting:
+            del self._clients[waiter.client]
+
+    def gone(self, greenlet: Any) -> None:
+        """End the wait of a request whose client has disconnected. Never blocks.
+
+        The request still gets a response with the latest known result, because the client may have
+        closed only its sending side.
+
+        :param greenlet: the greenlet that handles the request.
+        """
+        if waiter := self._waiters.get(greenlet):
+            waiter.answer.set(None)
+
+    def refuse_unchecked(self) -> None:
+        """Refuse all waiting requests whose permission was not checked, because access control was
+        off when they began.
+        """
+        refused = RequestRefused(FORBIDDEN, DENIED)
+        for group in list(self._groups.values()):
+            if group.query.token is None:
+                for waiter in group.waiters:
+                    waiter.answer.fail(refused)
+
+    def permissions_changed(self) -> None:
+        """Evaluate all queries again that depend on permissions. A client that has lost its
+        permission stops waiting, and a client with more permissions waits for more keys.
+        """
+        self._mark(group for group in self._groups.values() if group.query.token is not None)
+
+    def release(self) -> None:
+        """Respond to all waiting requests with the current results. From now on, new requests don't
+        wait. Called when the worker stops.
+        """
+        self._quitting = True
+        self._mark(self._groups.values(), forced=True)
+
+    # -- called with the agent's messages --
+
+    def changed(self, message: Changed) -> None:
+        """Handle the agent's message about a batch of applied log entries: if the result of a query
+        may have changed, evaluate this query again. Never blocks.
+        """
+        if message.everything:
+            self._mark(self._groups.values(), forced=REPLACED in message.tables)
+            return
+        touched = self._interests.touched(message.keys, message.prefixes)
+        self._mark(self._groups[query] for query in touched)
+        for table in message.tables:
+            self._mark(
+                group for group in self._groups.values() if TABLES.get(group.query.kind) == table
+            )
+            if table == acl_rows.TABLE:
+                self.permissions_changed()
+        if message.sessions:
+            names = {id_.encode() for id_ in message.sessions}
+            self._mark(group for group in self._groups.values() if _is_about(group.query, names))
+
+    def state_changed(self, state: NodeState) -> None:
+        """Handle the agent's message that the node uses another state file, or that the node stops.
+        Never blocks.
+        """
+        self._interests.renew()
+        if state.generation != self._generation:
+            first, self._generation = self._generation == 0, state.generation
+            try:
+                self._state.reopen()
+            except StateUnreadable as error:
+                # The next read tries again, and reports the error.
+                log.warning("state file %d can't be opened: %s", state.generation, error)
+            if not first:
+                self._mark(self._groups.values(), forced=True)
+        if state.quitting and not self._quitting:
+            self.release()
+
+    def _mark(self, groups: Iterable[_Group], *, forced: bool = False) -> None:
+        for group in list(groups):
+            group.dirty = True
+            group.forced = group.forced or forced
+            if not group.evaluating:
+                group.evaluating = True
+                gevent.spawn(self._evaluate, group)
+
+    def _evaluate(self, group: _Group) -> None:
+        try:
+            while group.dirty and group.waiters:
+                forced, group.dirty, group.forced = group.forced, False, False
+                # The work counts as that of the first waiting client, like its first evaluation.
+                gevent.getcurrent().client = next(iter(group.waiters)).client  # type: ignore[attr-defined]  # gevent allows further attributes
+                self._interests.update(group.query)
+                result = self._reads.local(group.query)
+                group.latest = _to_keep(result)
+                self._answer(group, result, forced=forced)
+        except RequestRefused as refused:
+            for waiter in group.waiters:
+                waiter.answer.fail(refused)
+        except Exception as error:  # noqa: BLE001 - after any error, the waiting requests must get a response
+            log.warning(
+                "the blocking query for %s could not be evaluated: %s", group.query.key, error
+            )
+            for waiter in group.waiters:
+                waiter.answer.fail(error)
+        finally:
+            group.evaluating = False
+
+    def _answer(self, group: _Group, result: Result, *, forced: bool) -> None:
+        """Send a new result to the waiting requests. After each group of :data:`WOKEN_AT_ONCE`
+        requests, pause so that the worker can handle other requests.
+        """
+        waiting = [
+            waiter
+            for waiter in group.waiters
+            if forced or group.query.is_news(result.index, waiter.index)
+        ]
+        for start in range(0, len(waiting), WOKEN_AT_ONCE):
+            if start:
+                gevent.sleep(0)
+            for waiter in waiting[start : start + WOKEN_AT_ONCE]:
+                waiter.answer.set(result)
+
+    # -- the tables --
+
+    def _register(self, query: Query, waiter: _Waiter) -> _Group:
+        group = self._groups.get(query)
+        if group is None:
+            group = self._groups[query] = _Group(query)
+        group.waiters[waiter] = None
+        self._waiting += 1
+        return group
+
+    def _unregister(self, group: _Group, waiter: _Waiter) -> None:
+        del group.waiters[waiter]
+        self._waiting -= 1
+        if not group.waiters:
+            del self._groups[group.query]
+            self._interests.remove(group.query)
+        if not self._waiting and self._watching:
+            gevent.spawn_later(UNWATCH_SECONDS, self._unwatch)
+
+    def _watch(self) -> None:
+        with self._watch_lock:
+            if self._watching:
+                return
+            try:
+                self._backend.watch(on=True)
+            except BackendError:
+                if self._backend.connected:
+                    raise
+                # All queries are evaluated again after the reconnection to the agent.
+            self._watching = True
+
+    def _unwatch(self) -> None:
+        with self._watch_lock:
+            if self._waiting or not self._watching:
+                return
+            self._watching = False
+            try:
+                self._backend.watch(on=False)
+            except BackendError as error:
+                log.debug("the worker could not unsubscribe from key changes: %s", error)
+
+
+def _to_keep(result: Result) -> Result:
+    """Return a short result unchanged, and only the indexes of any other result."""
+    data = result.row.value if result.row else result.body
+    if result.found is None and len(data or b"") <= KEPT_BYTES_MAX:
+        return result
+    return Result(result.index, result.applied, found=_NOT_KEPT)
+
+
+def _newer(shared: Result, own: Result) -> Result:
+    """Choose between a group's result and the first result of a request. The evaluation for the
+    group may have begun before the request arrived.
+    """
+    return shared if shared.applied >= own.applied else own
+
+
+def _is_about(query: Query, sessions: set[bytes]) -> bool:
+    """Whether creating or destroying sessions can change the result of a query."""
+    return (
+        query.key in sessions
+        if query.kind is Kind.SESSION
+        else query.kind in {Kind.SESSIONS, Kind.NODE_SESSIONS}
+    )

@@ -1,0 +1,150 @@
+"""Creates the JSON array of a listing page by page, so that a listing of any length needs little
+memory.
+
+A long array is written to a file, and the response is sent from this file. If it came directly from
+the read transaction, a slow client would keep the transaction open, and the node could not compact
+its log.
+"""
+
+import time
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import ExitStack, contextmanager
+from itertools import chain
+from pathlib import Path
+from typing import Any, TypeVar
+from weakref import WeakValueDictionary
+
+import gevent
+from gevent.event import Event
+from gevent.lock import BoundedSemaphore
+from gevent.threadpool import ThreadPool
+
+from service.api.http.errors import no_room
+from service.api.http.responses import pretty
+from service.api.http.threads import call_in_thread
+from service.errors import RequestRejected
+from service.worker.shared import client_of
+from service.worker.spool import Spool
+
+IN_MEMORY_BYTES_MAX = 1024 * 1024
+THREADS = 3
+LONG_SECONDS = 0.5
+PAUSE_SECONDS = 0.5
+PAUSE_WAIT_SECONDS_MAX = 30.0
+
+Page = TypeVar("Page")
+Read = TypeVar("Read")
+
+
+class Turns:
+    """Limits how many requests of a kind are in progress, and so the memory for their results. One
+    client never gets all turns, so its requests can't delay those of another client for long.
+
+    :param total: the number of turns.
+    :param each: the number of turns that one client can have.
+    """
+
+    def __init__(self, total: int, each: int) -> None:
+        self._all, self._each = BoundedSemaphore(total), each
+        self._clients: WeakValueDictionary[str, BoundedSemaphore] = WeakValueDictionary()
+
+    @contextmanager
+    def take(self, seconds: float | None = None) -> Iterator[None]:
+        """Wait for a turn.
+
+        :raises RequestRefused: when there was no turn within ``seconds``.
+        """
+        own = self._clients.setdefault(client_of(gevent.getcurrent()), BoundedSemaphore(self._each))
+        with ExitStack() as taken:
+            for turns in (own, self._all):
+                if not turns.acquire(timeout=seconds):
+                    raise no_room()
+                taken.callback(turns.release)
+            yield
+
+
+class Threads:
+    """The threads for long reads.
+
+    The agent can compact its log only at a moment without an older read. So after a long read, its
+    turn stays taken until no read is running, and then for a pause.
+    """
+
+    def __init__(self) -> None:
+        self._pool = ThreadPool(THREADS)
+        self._turns = Turns(THREADS, THREADS - 1)
+        self._running = 0
+        self._idle = Event()
+
+    def apply(self, read: Callable[..., Read], arguments: tuple[Any, ...]) -> Read:
+        """Call a function in a thread, and wait for its result."""
+        with ExitStack() as turn:
+            turn.enter_context(self._turns.take())
+            began = time.monotonic()
+            self._running += 1
+            self._idle.clear()
+            try:
+                result = call_in_thread(self._pool, lambda: read(*arguments))
+            finally:
+                self._running -= 1
+                if not self._running:
+                    self._idle.set()
+                if time.monotonic() - began > LONG_SECONDS:
+                    gevent.spawn(self._pause, turn.pop_all())
+        return result
+
+    def _pause(self, turn: ExitStack) -> None:
+        with turn:
+            self._idle.wait(PAUSE_WAIT_SECONDS_MAX)
+            gevent.sleep(PAUSE_SECONDS)
+
+
+def array(
+    encode: Callable[[Page], bytes], directory: Path, indent: bool, pages: Iterable[Page]
+) -> bytes | Spool | None:
+    """Join the items of all pages into one JSON array. Return None if there are no pages.
+
+    :param encode: converts a page that is not empty to a compact JSON array.
+    :param directory: the directory for the file.
+    :param indent: whether the request has ``?pretty``.
+    :raises RequestRejected: when the file can't be written.
+    """
+    return gather(_joined(map(encode, pages), indent), directory) or None
+
+
+def gather(pieces: Iterator[bytes], directory: Path) -> bytes | Spool:
+    """Join pieces: in memory if the result is short, and otherwise in a file in ``directory``.
+
+    :raises RequestRejected: when the file can't be written.
+    """
+    first: list[bytes] = []
+    size = 0
+    for piece in pieces:
+        first.append(piece)
+        size += len(piece)
+        if size > IN_MEMORY_BYTES_MAX:
+            return _spooled(chain(first, pieces), directory)
+    return b"".join(first)
+
+
+def _joined(arrays: Iterable[bytes], indent: bool) -> Iterator[bytes]:
+    opening = b"["
+    for one in arrays:
+        yield opening
+        yield (pretty(one) if indent else one).rstrip()[1:-1].rstrip()
+        opening = b","
+    if opening == b",":
+        yield b"\n]\n" if indent else b"]"
+
+
+def _spooled(pieces: Iterable[bytes], directory: Path) -> Spool:
+    try:
+        spool = Spool(directory)
+        for piece in pieces:
+            spool.write(piece)
+    except OSError as error:
+        raise RequestRejected(
+            f"a response of more than {IN_MEMORY_BYTES_MAX} bytes needs a file in {directory},"
+            f" which can't be written: {error.strerror}; /v1/scan lists keys without a file"
+        ) from error
+    return spool

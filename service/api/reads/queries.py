@@ -1,0 +1,470 @@
+"""Reads the local state, either immediately or after a barrier. A barrier is a confirmation from
+the leader that the local state includes all writes that were acknowledged before the read.
+
+For a default read, a leader that holds a lease can give this confirmation without asking other
+nodes. For a ``?consistent`` read, the leader always asks a quorum.
+
+On the leader's node, a read of a single key needs no barrier while the lease is valid. The worker
+reads the key, and then checks in the shared memory whether the local state was recent enough for
+this key (:mod:`service.ipc.shared_memory`).
+"""
+
+import sys
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from enum import Enum
+from functools import partial
+from sqlite3 import Connection
+from typing import Any, Generic, NamedTuple, Protocol, TypeVar
+
+import gevent
+import msgspec
+from msgspec import structs
+
+from service.api.acl.resolver import Resolver, denied, own_records
+from service.api.http.errors import RequestRefused
+from service.api.http.responses import entries, sessions, texts
+from service.api.reads import listings
+from service.api.reads.consistency import Freshness
+from service.api.reads.required_index import RequiredIndex, unreadable
+from service.domain.acl.authorizer import EVERYTHING, Authorizer
+from service.domain.acl.records import TOKENS
+from service.domain.acl.rules import READ
+from service.domain.entries import Row
+from service.errors import BackendError, NoLeader, RequestRejected, StateUnreadable
+from service.features.catalog import autopilot_rows, server_rows
+from service.features.events import rows as event_rows
+from service.features.events.model import NO_EVENTS_INDEX, index_of, is_for
+from service.ipc.client import REQUEST_SECONDS_MAX, AgentClient
+from service.ipc.shared_memory import place_of
+from service.redaction import Redacted, summary
+from service.store.reader import Found, Reader, Sessions
+from service.store.rows import acl as acl_rows
+from service.worker.spool import Spool
+
+OWN_WRITES_SECONDS = 1.0
+"""How long a ``?stale`` read on the leader waits until the acknowledged entries are applied.
+Normally, entries are applied within a millisecond.
+"""
+CATCH_UP_SECONDS = 2.0
+CATCH_UP_PAUSE_SECONDS = 0.002
+
+
+class Kind(Enum):
+    """The kind of a query."""
+
+    KEY = "key"
+    TREE = "recurse"
+    NAMES = "keys"
+    EVENTS = "events"
+    NODES = "nodes"
+    CHECKS = "checks"
+    HEALTH = "health"
+    AUTOPILOT = "autopilot"
+    SESSION = "session"
+    SESSIONS = "sessions"
+    NODE_SESSIONS = "sessions of a node"
+    ACL = "acl"
+    OWN_TOKEN = "own token"  # noqa: S105 - not a secret
+
+
+TABLES = {
+    Kind.EVENTS: event_rows.TABLE,
+    Kind.NODES: server_rows.TABLE,
+    Kind.CHECKS: server_rows.TABLE,
+    Kind.HEALTH: server_rows.TABLE,
+    Kind.AUTOPILOT: autopilot_rows.TABLE,
+    Kind.ACL: acl_rows.TABLE,
+    Kind.OWN_TOKEN: acl_rows.TABLE,
+}
+"""Maps each kind of query to the table that it reads, except for queries of keys and sessions."""
+
+
+class Query(NamedTuple):
+    """A query. Equal queries have equal results.
+
+    :ivar key: depends on the kind: the key or prefix, the name of the events, the id of the
+        session, the name of the node, the kind of ACL records, or the hash of a token's secret.
+    :ivar separator: the separator of ``?keys``.
+    :ivar node: for a query of events: the name of the node that receives the request.
+    :ivar token: the client's secret, if the result depends on the client's permissions; otherwise
+        None. Each evaluation of the query checks the token again.
+    :ivar exact: whether a listing keeps the bytes of keys that are not UTF-8.
+    :ivar pretty: whether a listing of keys is indented.
+    """
+
+    kind: Kind
+    key: bytes = b""
+    separator: bytes = b""
+    node: str = ""
+    token: str | None = None
+    exact: bool = False
+    pretty: bool = False
+
+    def __repr__(self) -> str:
+        return summary(self)
+
+    def is_news(self, found: int, known: int) -> bool:
+        """Whether a blocking query ends. ``known`` is the index in the request, and ``found`` is
+        the index of the current result. For events, every index other than ``known`` ends the
+        query, because a newer event can have a lower index.
+        """
+        return found != known if self.kind is Kind.EVENTS else found > known
+
+
+class Result(Redacted, msgspec.Struct, frozen=True):
+    """The result of a query.
+
+    :ivar index: the index of the response (X-Consul-Index).
+    :ivar applied: the applied index of the state that was read.
+    :ivar as_of: the result and the client's permissions are as they were at this log index. If the
+        result also depends on something other than the state, such as the time, the value is 0.
+    :ivar row: a single key; None if the key does not exist.
+    :ivar body: the JSON of a listing or of sessions; None for an empty result.
+    :ivar found: events, servers, the autopilot's configuration or the whole ACL.
+    :ivar local: whether this node read the result without asking the leader; None if the parameters
+        of the request already determine this.
+    :ivar filtered: whether the client's permissions cover only a part of the query.
+    """
+
+    index: int
+    applied: int
+    row: Row | None = None
+    body: bytes | Spool | None = None
+    found: Any = None
+    local: bool | None = None
+    as_of: int = 0
+    filtered: bool = False
+
+
+Read = TypeVar("Read")
+
+
+class Looked(NamedTuple, Generic[Read]):
+    """The result of a function that has read the state. ``applied`` is as in :class:`Result`."""
+
+    found: Read
+    applied: int
+
+
+class _Applied(Protocol):
+    """Any result that contains the applied index of the state that was read."""
+
+    @property
+    def applied(self) -> int: ...
+
+
+Answered = TypeVar("Answered", bound=_Applied)
+
+
+class _Granted(NamedTuple):
+    """The permissions of a client. ``as_of`` is as in :class:`Result`."""
+
+    may: Authorizer
+    as_of: int
+
+
+_EVERYTHING = _Granted(EVERYTHING, sys.maxsize)
+
+
+class StateReads:
+    """Evaluates queries on the local state.
+
+    A single key is read on the event loop, in microseconds. Listings are read and converted to JSON
+    in a thread, in one transaction, because nothing may block the event loop for long.
+
+    :ivar required: finds the log entry that a read must include.
+    """
+
+    def __init__(
+        self, backend: AgentClient, state: Reader, resolver: Resolver | None = None
+    ) -> None:
+        self._backend = backend
+        self._state = state
+        self._resolver = resolver
+        self.required = RequiredIndex(backend, state)
+        self._threads = listings.Threads()
+
+    def read(
+        self,
+        query: Query,
+        *,
+        fresh: bool,
+        consistent: bool = False,
+        seconds: float = REQUEST_SECONDS_MAX,
+        required: int | None = None,
+    ) -> Result:
+        """Evaluate a query.
+
+        :param fresh: if True, the result includes all writes that were acknowledged before this
+            call. This needs a barrier. If False, the result comes from this node's own state.
+        :param consistent: if True, a quorum must confirm the barrier, even if the leader holds a
+            lease.
+        :param seconds: the maximum duration of the barrier.
+        :param required: the result of :attr:`required`, if the caller has already asked it for the
+            same read.
+        :raises BackendError: when the barrier failed, or the state can't be read.
+        """
+        freshness = Freshness(fresh, consistent, seconds)
+        place = place_of(query.key) if query.kind is Kind.KEY else None
+        result = self._evaluate(
+            partial(self._local, query), freshness, place=place, required=required
+        )
+        if (
+            place is not None
+            and result.row is None
+            and result.applied < self._backend.answered_index()
+        ):
+            # For a missing key, the response contains the index of the last change of any key. So
+            # the read must include every log entry, not only those that change this key.
+            return self._evaluate(partial(self._local, query), freshness)
+        return result
+
+    def local(self, query: Query) -> Result:
+        """Evaluate a query on this node's own state, without a barrier.
+
+        :raises RequestRejected: when the state can't be read.
+        """
+        try:
+            return self._local(query)
+        except (StateUnreadable, TimeoutError) as error:
+            raise unreadable(self._backend, error) from error
+
+    def check_token(self, query: Query) -> None:
+        """Refuse a query if its token no longer exists, or has expired."""
+        try:
+            self._granted(query.token)
+        except (StateUnreadable, TimeoutError) as error:
+            raise unreadable(self._backend, error) from error
+
+    @property
+    def leader_known(self) -> bool:
+        """Whether this node knows a leader, so that a barrier will probably succeed."""
+        return self._backend.node_state.leader_known
+
+    def barrier(self) -> None:
+        """Wait until the local state includes everything that was acknowledged before this call.
+
+        :raises BackendError: when the barrier failed.
+        """
+        self._evaluate(lambda: Looked(None, self._state.applied()), Freshness(fresh=True))
+
+    def session(self, id_: str) -> Sessions:
+        """Read a session from this node's own state, whatever the client may read.
+
+        :raises BackendError: when the state can't be read.
+        """
+        try:
+            return self._state.sessions(id_)
+        except (StateUnreadable, TimeoutError) as error:
+            raise RequestRejected(str(error)) from error
+
+    def look(self, read: Callable[[Connection], Read], freshness: Freshness) -> Read:
+        """In a separate thread, call a function that reads the state in one transaction. For
+        ``freshness`` see :meth:`read`.
+
+        :param read: the function. Its argument is a database connection in a read transaction. The
+            function is called again if the state file is replaced in the meantime.
+        """
+        looked: Looked[Read] = self._evaluate(
+            partial(self._threads.apply, self._look, (read,)), freshness
+        )
+        return looked.found
+
+    def look_as(
+        self,
+        token: str | None,
+        read: Callable[[Authorizer, Connection], Read],
+        freshness: Freshness,
+    ) -> Read:
+        """Run a function on the state and on a token's permissions; see :meth:`look`.
+
+        :param token: the secret; None if access control is off, so that everything is permitted.
+
+        :raises RequestRefused: when the token does not exist.
+        """
+
+        def local(granted: _Granted) -> Looked[Read]:
+            looked: Looked[Read] = self._threads.apply(self._look, (partial(read, granted.may),))
+            return looked
+
+        return self._evaluate(partial(self._permitted, token, local), freshness).found
+
+    def _permitted(self, token: str | None, read: Callable[[_Granted], Answered]) -> Answered:
+        """Read with the permissions of a token. Repeat the read if these permissions have changed
+        in the meantime. Otherwise a client could see data that were written after it lost access.
+        """
+        granted = self._granted(token)
+        while True:
+            result = read(granted)
+            if result.applied <= granted.as_of:
+                return result
+            used, granted = granted.may, self._granted(token)
+            if granted.may is used or granted.may.rules == used.rules:
+                return result
+
+    def current_permissions(self, token: str | None) -> Authorizer | None:
+        """Return a token's permissions in the local state; None if the token is not valid. If the
+        state can't be read, return all permissions, so that a blocking query misses no change.
+        """
+        try:
+            return self._granted(token).may
+        except RequestRefused:
+            return None
+        except (StateUnreadable, TimeoutError):
+            return EVERYTHING
+
+    def _granted(self, token: str | None) -> _Granted:
+        if token is None or self._resolver is None:
+            return _EVERYTHING
+        may = self._resolver.resolve(token)
+        return _Granted(may, self._resolver.as_of)
+
+    def _look(self, read: Callable[[Connection], Read]) -> Looked[Read]:
+        return Looked(*self._state.tables(read))
+
+    def _evaluate(
+        self,
+        local: Callable[[], Answered],
+        freshness: Freshness,
+        *,
+        place: int | None = None,
+        required: int | None = None,
+    ) -> Answered:
+        """Read the state, and make sure that it includes the required log entry.
+
+        :param place: for a single key: the key's place in the shared memory; otherwise None. Only
+            reads of a single key use the leader's lease. For a listing, the lease would not help:
+            the required entry is usually not applied yet, so the listing would have to be read
+            twice.
+        :param required: the index of the log entry that the read must include, if this index is
+            known.
+        """
+        try:
+            if not freshness.fresh:
+                return self._own(local, place)
+            if required is None and place is not None:
+                required = self.required.known(freshness, place)
+            if required is not None:
+                result = local()
+                if result.applied >= required:
+                    return result
+            # There is no lease, or this node has not applied the required entry yet.
+            index = self.required.confirmed(freshness)
+            result = local()
+            return result if result.applied >= index else self._catch_up(local, index)
+        except (StateUnreadable, TimeoutError) as error:
+            raise unreadable(self._backend, error) from error
+
+    def _own(self, local: Callable[[], Answered], place: int | None) -> Answered:
+        """Read this node's own state, which may be stale. A leader can acknowledge a write before
+        applying it. If the state lacks such a write, wait up to :data:`OWN_WRITES_SECONDS` and read
+        again, so that a client can read what it has just written.
+        """
+        if not self._backend.met:
+            raise RequestRejected("the agent of this node has not opened the state yet")
+        if self._backend.node_state.has_diverged:
+            raise NoLeader(self._backend.node_state.reason)
+        result = local()
+        if result.applied >= self._backend.answered_index(place):
+            return result
+        with suppress(BackendError):
+            self._backend.barrier(timeout=OWN_WRITES_SECONDS, lease=True)
+        return local()
+
+    def read_one(self, key: bytes) -> Found:
+        """Read a key after a barrier. The result contains the applied index of the state.
+
+        :raises BackendError: when the barrier failed, or the state can't be read.
+        """
+        result = self.read(Query(Kind.KEY, key), fresh=True)
+        return Found(result.row, result.index, result.applied)
+
+    def _catch_up(self, local: Callable[[], Answered], index: int) -> Answered:
+        # The agent confirms a barrier after the COMMIT, so this only happens when the state file is
+        # replaced.
+        deadline = time.monotonic() + CATCH_UP_SECONDS
+        while time.monotonic() < deadline:
+            gevent.sleep(CATCH_UP_PAUSE_SECONDS)
+            self._state.reopen()
+            result = local()
+            if result.applied >= index:
+                return result
+        raise RequestRejected(
+            f"the local state did not reach index {index} within {CATCH_UP_SECONDS} s"
+        )
+
+    def _local(self, query: Query) -> Result:
+        return self._permitted(query.token, partial(self._read_as, query))
+
+    def _read_as(self, query: Query, granted: _Granted) -> Result:
+        may, as_of = granted
+        if query.kind is Kind.KEY:
+            if may is not EVERYTHING and not may.may(READ, "key", query.key):
+                raise denied(READ, "key", query.key)
+            row, index, applied = self._state.get(query.key)
+            return Result(index, applied, row, as_of=min(as_of, applied))
+        if query.kind is Kind.SESSION:
+            return self._sessions(query, may)
+        if query.kind is Kind.ACL and not may.may(READ, "acl"):
+            raise denied(READ, "acl")
+        listed: Result = self._threads.apply(self._list, (query, may))
+        return structs.replace(listed, as_of=min(as_of, listed.applied))
+
+    def _list(self, query: Query, may: Authorizer) -> Result:
+        if query.kind in TABLES:
+            return self._read_table(query, may)
+        if query.kind not in {Kind.TREE, Kind.NAMES}:
+            return self._sessions(query, may)
+        ranges, filtered = may.ranges(query.key), not may.may_on_all(READ, query.key)
+        encode = partial(entries if query.kind is Kind.TREE else texts, exact=query.exact)
+        collect = partial(listings.array, encode, self._state.data_dir, query.pretty)
+        if query.kind is Kind.TREE:
+            body, index, applied = self._state.list(query.key, ranges=ranges, collect=collect)
+        else:
+            body, index, applied = self._state.keys(
+                query.key, query.separator, ranges=ranges, collect=collect
+            )
+            if body is None and not query.key:  # a listing of all keys is never "not found"
+                body = b"[]\n" if query.pretty else b"[]"
+        return Result(index, applied, None, body, filtered=filtered)
+
+    def _read_table(self, query: Query, may: Authorizer) -> Result:
+        match query.kind:
+            case Kind.EVENTS:
+                events, applied = self._state.tables(event_rows.every)
+                shown = [
+                    event
+                    for event in events
+                    if (not query.key or event.name == query.key) and is_for(event, query.node)
+                ]
+                shown = [event for event in shown if may.may(READ, "event", event.name)]
+                return Result(
+                    index_of(shown[-1].id) if shown else NO_EVENTS_INDEX, applied, found=shown
+                )
+            case Kind.AUTOPILOT:
+                stored, applied = self._state.tables(autopilot_rows.find)
+                return Result(stored.modify_index if stored else 1, applied, found=stored)
+            case Kind.OWN_TOKEN:
+                own, applied = self._state.tables(partial(own_records, query.key))
+                return Result(own.indexes.get(TOKENS, 1), applied, found=own)
+            case Kind.ACL:
+                everything, applied = self._state.tables(acl_rows.everything)
+                return Result(
+                    everything.indexes.get(query.key.decode(), 1), applied, found=everything
+                )
+            case _:
+                (servers, nodes, checks), applied = self._state.tables(server_rows.every)
+                index = {Kind.NODES: nodes, Kind.CHECKS: checks}.get(query.kind, max(nodes, checks))
+                return Result(index, applied, found=servers)
+
+    def _sessions(self, query: Query, may: Authorizer) -> Result:
+        name = query.key.decode("utf-8", "replace")  # SQLite accepts only valid text
+        id_ = name if query.kind is Kind.SESSION else None
+        if not may.may_on_any(READ, "session"):
+            id_ = ""  # reads only the index
+        found = self._state.sessions(id_, name if query.kind is Kind.NODE_SESSIONS else None)
+        seen = [session for session in found.sessions if may.may(READ, "session", session.node)]
+        filtered = query.kind is Kind.SESSIONS and not may.may_on_all(READ, b"", "session")
+        return Result(found.index, found.applied, None, sessions(seen), filtered=filtered)

@@ -1,0 +1,236 @@
+"""A cache of complete HTTP responses. When an identical request arrives, the cached response is
+sent again, unless the request needs newer data.
+
+Each cached response has the index of the newest log entry that it includes. For each request,
+:mod:`service.api.reads.required_index` finds the index of the log entry that the response
+must include. The cached response is sent only if it includes this entry. Writes don't remove cached
+responses. An outdated response is replaced at the next request.
+
+The response to a ``?stale`` read also tells when this node last heard from the leader. The cache
+fills in the present values each time it sends such a response.
+
+The cache only saves time, and does not change the responses. Without the cache, the worker would
+parse every request, read the state and create the response again.
+"""
+
+import re
+from collections.abc import Callable, Mapping
+from functools import partial
+from time import monotonic
+from typing import NamedTuple
+
+from service.api.http.errors import backend_failure
+from service.api.http.params import request_id
+from service.api.http.responses import complete
+from service.api.reads.consistency import Freshness, contact
+from service.api.reads.required_index import RequiredIndex
+from service.errors import BackendError
+from service.ipc.client import AgentClient
+from service.ipc.protocol import BarrierPassed
+from service.worker.response import EncodedResponse
+from service.worker.short_path import PENDING, Caller
+
+BYTES_MAX = 16 * 1024 * 1024
+"""The maximum total size of all cached responses."""
+RESPONSE_BYTES_MAX = 1024 * 1024
+ENTRY_BYTES = 512
+"""The memory for the objects of a cached response, in addition to its bytes."""
+CLIENTS_MAX = 64
+"""The number of different sets of header lines that the cache remembers. A response is cached only
+if an earlier request had the same header lines.
+"""
+
+_CONTACT = b"X-Consul-Knownleader: %b\r\nX-Consul-Lastcontact: %d\r\n"
+_ANY_CONTACT = re.compile(rb"X-Consul-Knownleader: \w+\r\nX-Consul-Lastcontact: \d+\r\n")
+
+
+class CacheDependencies:
+    """Describes a new response, so that the cache can decide later whether to send this response
+    again. The endpoint sets the variables while it creates the response.
+
+    :param head: the head of the request.
+    :param epoch: the epoch in which the request arrived; see :class:`ResponseCache`.
+    :param required: the index of the log entry that the response must include; None if this index
+        is not known yet.
+    :ivar as_of: the index of the newest log entry that the response includes; 0 if the response
+        can't be cached, because it does not depend only on the state.
+    :ivar freshness: the consistency that the request asks for.
+    :ivar place: the place of the key, if the response shows a single existing key
+        (:func:`service.ipc.shared_memory.place_of`).
+    """
+
+    __slots__ = ("as_of", "epoch", "freshness", "head", "place", "required")
+
+    def __init__(self, head: bytes, epoch: int, required: int | None = None) -> None:
+        self.head = head
+        self.epoch = epoch
+        self.required = required
+        self.as_of = 0
+        self.freshness = Freshness(fresh=True)
+        self.place: int | None = None
+
+
+class Entry(NamedTuple):
+    """A cached response.
+
+    :ivar request_id: the client's X-Request-Id, for an error response; empty if there is none.
+    :ivar contact: for a ``?stale`` read: the header lines to replace; otherwise empty.
+    """
+
+    response: EncodedResponse
+    status: int
+    request_id: str
+    as_of: int
+    freshness: Freshness
+    place: int | None
+    contact: bytes
+
+
+class ResponseCache:
+    """The cached responses of a worker. Only the thread of the worker's event loop uses this class.
+
+    All cached responses are removed when a new epoch begins. This happens when the connection to
+    the agent ends, because a restarted agent may have replaced a damaged state. It also happens
+    when access control is turned on or off.
+
+    :param required: finds the index of the log entry that the response to a request must include.
+    :param count: counts a request. Its arguments are the method, the status and the duration in
+        seconds.
+    """
+
+    def __init__(
+        self,
+        required: RequiredIndex,
+        backend: AgentClient,
+        count: Callable[[str, int, float], None],
+    ) -> None:
+        self._required = required
+        self._backend = backend
+        self._count = count
+        self._epoch = 0
+        self._by_head: dict[bytes, Entry] = {}
+        self._clients: dict[int, Mapping[str, str]] = {}
+        self._bytes = 0
+
+    def find(self, head: bytes, epoch: int) -> EncodedResponse | CacheDependencies:
+        """Find the cached response to an identical request. If the leader can't be asked whether
+        the cached response is recent enough, the result is an error response.
+
+        :param head: the whole head: request line and header lines.
+        :param epoch: the number of the present epoch.
+        :returns: the response. If there is none, a :class:`CacheDependencies` to pass to
+            :meth:`store` with the new response.
+        """
+        if epoch != self._epoch:
+            self._by_head.clear()
+            self._bytes = 0
+            self._epoch = epoch
+        entry = self._by_head.get(head)
+        if entry is None:
+            return CacheDependencies(head, epoch)
+        began = monotonic()
+        try:
+            required = self._required.known(entry.freshness, entry.place)
+            if required is None:
+                required = self._required.confirmed(entry.freshness)
+        except BackendError as error:
+            return self._failure(entry, error, began)
+        return self._reuse(entry, required, began) or CacheDependencies(head, epoch, required)
+
+    def take(self, data: bytes, epoch: int, caller: Caller) -> object:
+        """Like :meth:`find`, but never block; see :mod:`service.worker.short_path`.
+
+        :param data: all bytes that have arrived.
+        """
+        head = data[:-4]
+        entry = self._by_head.get(head)
+        if entry is None or epoch != self._epoch or not data.endswith(b"\r\n\r\n"):
+            return None
+        freshness = entry.freshness
+        try:
+            required = self._required.known(freshness, entry.place)
+            if required is None:
+                done = caller.later(partial(self._conclude, head, epoch, entry, caller.since))
+                self._backend.begin_barrier(done, freshness.seconds, lease=not freshness.consistent)
+                return PENDING
+        except BackendError as error:
+            return self._failure(entry, error, caller.since)
+        return self._reuse(entry, required, caller.since) or CacheDependencies(
+            head, epoch, required
+        )
+
+    def _conclude(
+        self,
+        head: bytes,
+        epoch: int,
+        entry: Entry,
+        began: float,
+        outcome: BarrierPassed | BackendError,
+    ) -> EncodedResponse | CacheDependencies:
+        if isinstance(outcome, BackendError):
+            return self._failure(entry, outcome, began)
+        try:
+            required = self._required.after_barrier(outcome.index, outcome.generation)
+        except BackendError as error:
+            return self._failure(entry, error, began)
+        return self._reuse(entry, required, began) or CacheDependencies(head, epoch, required)
+
+    def _reuse(self, entry: Entry, required: int, began: float) -> EncodedResponse | None:
+        """Return the cached response; None if it is outdated."""
+        if required > entry.as_of:
+            return None
+        self._count("GET", entry.status, monotonic() - began)
+        if not entry.contact:
+            return entry.response
+        known, milliseconds = contact(self._backend)
+        return entry.response.replacing(entry.contact, _CONTACT % (known.encode(), milliseconds))
+
+    def _failure(self, entry: Entry, error: BackendError, began: float) -> EncodedResponse:
+        failed = backend_failure(error, "GET")
+        self._count("GET", failed[0], monotonic() - began)
+        return EncodedResponse(*complete({"HTTP_X_REQUEST_ID": entry.request_id}, failed))
+
+    def store(
+        self,
+        basis: CacheDependencies,
+        response: EncodedResponse,
+        status: int,
+        variables: Mapping[str, str],
+    ) -> None:
+        """Store a response, unless the response is too long or depends on something other than the
+        state. A response is also not stored if a new epoch has begun since the request arrived, or
+        if no earlier request had the same header lines.
+
+        :param variables: the headers of the request. For identical header lines, the web server
+            always provides the same object.
+        """
+        if not basis.as_of or basis.epoch != self._epoch or response.spool is not None:
+            return
+        if self._clients.get(id(variables)) is not variables:
+            if len(self._clients) >= CLIENTS_MAX:
+                self._clients.clear()
+            self._clients[id(variables)] = variables
+            return
+        head = basis.head
+        size = _size(head, response)
+        if size > RESPONSE_BYTES_MAX:
+            return
+        before = self._by_head.get(head)
+        self._bytes += size - (_size(head, before.response) if before is not None else 0)
+        if self._bytes > BYTES_MAX:
+            self._by_head.clear()
+            self._bytes = size
+        found = None if basis.freshness.fresh else _ANY_CONTACT.search(response.lines)
+        self._by_head[head] = Entry(
+            response,
+            status,
+            request_id(variables),
+            basis.as_of,
+            basis.freshness,
+            basis.place,
+            found[0] if found else b"",
+        )
+
+
+def _size(head: bytes, response: EncodedResponse) -> int:
+    return ENTRY_BYTES + len(head) + response.bytes_kept

@@ -1,0 +1,184 @@
+"""Decodes the body of ``PUT /v1/txn``: a list of operations in Consul's JSON.
+
+A body in the documented form is decoded in one step. Any other body is decoded field by field, in
+the original order. Such a body may still be valid, because Consul also accepts field names in lower
+case, and bytes as lists of numbers. If the body is invalid, kvorum reports the same error as Go.
+"""
+
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+import msgspec
+
+from service.api.go import base64 as gobase64
+from service.api.go import json as gojson
+from service.api.go.json import JsonRefused, Number, Pairs
+from service.api.go.numbers import UINT64_MAX
+from service.api.http.errors import RequestRefused
+from service.api.http.long_input import in_thread_when_long
+from service.domain.commands import TxnOperation
+from service.domain.quoting import quote_start
+from service.redaction import Redacted
+
+VALUES_PER_OPERATION = 16
+"""The maximum number of (name, value) pairs in an operation. Consul's own client writes eleven
+pairs.
+"""
+NAME_CHARACTERS_MAX = 128
+"""The maximum length of a verb and of a session's id. Failures quote them in full."""
+
+_CATALOG = ("Node", "Service", "Check")
+_IGNORED = "Namespace"
+
+
+class _Operation(Redacted, msgspec.Struct, forbid_unknown_fields=True):
+    """The documented fields of an operation."""
+
+    Verb: str
+    Key: str
+    Value: str | None = None
+    Flags: int = 0
+    Index: int = 0
+    Session: str = ""
+
+
+class _Item(Redacted, msgspec.Struct, forbid_unknown_fields=True):
+    """An element of the list."""
+
+    KV: _Operation
+
+
+_decoder = msgspec.json.Decoder(list[_Item])
+
+
+def parse(body: bytes, operations_max: int) -> list[TxnOperation]:
+    """Decode the operations of a transaction. Empty elements of the list are ignored.
+
+    :param operations_max: the maximum number of elements in the list.
+    :raises RequestRefused: with Consul's status and error text.
+    """
+    try:
+        items = _decoder.decode(body)
+        _check_count(len(items), operations_max)
+        found: list[TxnOperation | None] = [_operation(item.KV) for item in items]
+    except (msgspec.MsgspecError, UnicodeDecodeError, ValueError):
+        try:
+            found = _read_slowly(body, gojson.VALUES_MAX + VALUES_PER_OPERATION * operations_max)
+        except (JsonRefused, gobase64.Base64Refused) as refused:
+            raise RequestRefused(400, f"Failed to parse body: {refused}") from None
+        _check_count(len(found), operations_max)
+    operations = [operation for operation in found if operation is not None]
+    for operation in operations:
+        _check_name("Verb", operation.verb)
+        _check_name("Session", operation.session)
+    return operations
+
+
+def _check_name(field: str, name: str) -> None:
+    if len(name) > NAME_CHARACTERS_MAX:
+        raise RequestRefused(
+            400, f"{field} has {len(name)} characters; at most {NAME_CHARACTERS_MAX} are allowed."
+        )
+
+
+def _check_count(count: int, most: int) -> None:
+    if count > most:
+        raise RequestRefused(413, f"Transaction contains too many operations ({count} > {most})")
+
+
+def _operation(given: _Operation) -> TxnOperation:
+    if not (0 <= given.Flags <= UINT64_MAX and 0 <= given.Index <= UINT64_MAX):
+        raise ValueError("the slow decoder reports this problem with Go's text")
+    value = gobase64.decode(given.Value) if given.Value else b""
+    return TxnOperation(
+        given.Verb, given.Key.encode(), value, given.Flags, given.Index, given.Session
+    )
+
+
+# -- pair by pair --
+
+
+@in_thread_when_long
+def _read_slowly(body: bytes, values_max: int) -> list[TxnOperation | None]:
+    return _list(gojson.decode(body, values_max))
+
+
+def _list(value: Any) -> list[TxnOperation | None]:
+    if value is None:
+        return []
+    if not isinstance(value, list) or isinstance(value, Pairs):
+        raise gojson.misfit(value, "Go value", "api.TxnOps")
+    return [_item(item) for item in value]
+
+
+def _item(value: Any) -> TxnOperation | None:
+    if value is None:
+        return None
+    if not isinstance(value, Pairs):
+        raise gojson.misfit(value, "Go value", "api.TxnOp")
+    operation: TxnOperation | None = None
+    catalog = ""
+    for field, name, given in gojson.fields(value, ("KV", *_CATALOG)):
+        if not field:
+            raise JsonRefused(f"json: unknown field {quote_start(name)}")
+        if given is not None and not isinstance(given, Pairs):
+            raise gojson.misfit(given, f"Go struct field TxnOp.{field}", f"api.{field}TxnOp")
+        if field == "KV":
+            operation = None if given is None else _from_pairs(given)
+        elif given is not None:
+            catalog = field
+    if catalog and operation is None:
+        raise JsonRefused(
+            f"{catalog} operations are not supported: this server has no catalog of nodes, services"
+            " and checks"
+        )
+    return operation
+
+
+class _Field(NamedTuple):
+    """The name of a field, and the function that decodes it."""
+
+    attribute: str
+    read: Callable[[Any, str], Any]
+
+
+def _verb(value: Any, place: str) -> str:
+    return gojson.text(value, place, "api.KVOp")
+
+
+def _key(value: Any, place: str) -> bytes:
+    return gojson.text(value, place).encode()
+
+
+def _value(value: Any, place: str) -> bytes:
+    if isinstance(value, list) and not isinstance(value, Pairs):
+        return bytes(gojson.unsigned(item, place, 8) for item in value)
+    if not isinstance(value, str) or isinstance(value, Number):
+        raise gojson.misfit(value, place, "[]uint8")
+    return gobase64.decode(value)
+
+
+_FIELDS = {
+    "Verb": _Field("verb", _verb),
+    "Key": _Field("key", _key),
+    "Value": _Field("value", _value),
+    "Flags": _Field("flags", gojson.unsigned),
+    "Index": _Field("index", gojson.unsigned),
+    "Session": _Field("session", gojson.text),
+}
+
+
+def _from_pairs(pairs: Pairs) -> TxnOperation:
+    values: dict[str, Any] = {"verb": "", "key": b""}
+    for name, written, given in gojson.fields(pairs, (*_FIELDS, _IGNORED)):
+        if not name:
+            raise JsonRefused(f"json: unknown field {quote_start(written)}")
+        place = f"Go struct field KVTxnOp.KV.{name}"
+        if name == _IGNORED:
+            if given is not None:
+                gojson.text(given, place)
+        elif given is not None:
+            values[_FIELDS[name].attribute] = _FIELDS[name].read(given, place)
+        elif name == "Value":
+            values["value"] = b""
+    return TxnOperation(**values)

@@ -1,0 +1,310 @@
+"""Implements ``/v1/txn``.
+
+A transaction with writes becomes one log entry. A transaction that only reads needs no log entry:
+the worker evaluates it on a consistent view of the local state, after the same barrier as for any
+other read.
+
+A read that the token does not permit is dropped before the transaction is evaluated or proposed.
+"""
+
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager, nullcontext
+from functools import partial
+from itertools import chain
+from sqlite3 import Connection
+from typing import NamedTuple
+
+import msgspec
+
+from service.api.access import Access, read_body
+from service.api.acl.resolver import DENIED
+from service.api.http import params as parameters
+from service.api.http.errors import RequestRefused, backend_failure
+from service.api.http.params import Params
+from service.api.http.responses import FILTERED, JSON, each_entry, pretty, text
+from service.api.http.types import Environ, Headers, LongAnswer
+from service.api.keys.conditions import INDEX
+from service.api.reads.consistency import ASKED, contact, effective, evaluate
+from service.api.reads.listings import Turns, gather
+from service.api.txn import body as txn_body
+from service.domain import levels, txn
+from service.domain.acl.authorizer import EVERYTHING, Authorizer
+from service.domain.acl.rules import READ, WRITE
+from service.domain.commands import BoundedTxn, Txn, TxnOperation
+from service.domain.entries import Row
+from service.domain.quoting import SHOWN_MAX, quote_start
+from service.domain.results import decode_txn
+from service.domain.txn import GETTING, only_reads
+from service.errors import BackendError
+from service.ipc.client import REQUEST_SECONDS_MAX, AgentClient
+from service.settings.reloadable import ReloadableSettings
+from service.store.rows import scans
+from service.store.rows.txn_reads import Moment
+from service.worker.spool import Spool
+
+METHODS = ("OPTIONS", "PUT")
+FEW_VALUES = 2
+_DONE, _CONFLICT = 200, 409
+_NANOSECONDS_A_MILLISECOND = 1_000_000
+_READING = frozenset({"check-index", "check-session"})
+
+
+class _Narrowed(NamedTuple):
+    """A transaction without the reads that the token does not permit.
+
+    :ivar positions: the position in the request of each remaining operation.
+    :ivar readable: see :class:`service.domain.commands.BoundedTxn`.
+    :ivar headers: the header that marks a partial result, if anything was left out.
+    """
+
+    operations: list[TxnOperation]
+    positions: Sequence[int]
+    readable: dict[bytes, list[tuple[bytes, bytes | None]]]
+    headers: Headers
+
+
+class Transactions:
+    """Handles a worker's requests to ``/v1/txn``.
+
+    :param access: provides the reads.
+    """
+
+    def __init__(self, backend: AgentClient, access: Access, live: ReloadableSettings) -> None:
+        self._backend = backend
+        self._access = access
+        self._live = live
+        self._few_values, self._many_values = Turns(16, 8), Turns(2, 1)
+
+    def put(self, environ: Environ) -> LongAnswer:
+        """PUT: carry out a transaction, and return the results of all operations. If any operation
+        fails, return only the failures.
+        """
+        try:
+            settings = self._live.now
+            # Refuse an unknown token before any work is done.
+            self._access.permissions.local(environ)
+            body = read_body(
+                environ,
+                max(settings.txn_bytes_max, settings.kv_value_bytes_max),
+                "txn_bytes_max",
+                "txn_max_req_len",
+            )
+            operations = txn_body.parse(body, settings.txn_operations_max)
+            _check_values(operations, settings.kv_value_bytes_max)
+            if only_reads(operations):
+                return self._read(operations, environ)
+            with self._turn(operations):
+                return self._write(operations, environ)
+        except RequestRefused as refused:
+            return refused.answer("PUT")
+        except BackendError as error:
+            return backend_failure(error, "PUT")
+
+    def _turn(self, operations: list[TxnOperation]) -> AbstractContextManager[None]:
+        """Limit the writes that return values. An agent keeps all results of a batch in memory."""
+        verbs = [operation.verb for operation in operations if operation.verb in GETTING]
+        if not verbs:
+            return nullcontext()
+        many = len(verbs) > FEW_VALUES or "get-tree" in verbs
+        return (self._many_values if many else self._few_values).take(REQUEST_SECONDS_MAX)
+
+    def _write(self, operations: list[TxnOperation], environ: Environ) -> LongAnswer:
+        params = parameters.parse_for_write(environ["QUERY_STRING"])
+        self._access.check_datacenter(params)
+
+        def write(who: Authorizer, seen_index: int | None) -> LongAnswer:
+            # With seen_index, execute has already checked these permissions.
+            if seen_index is None and (objections := _objections(who, operations)):
+                return _answer(_CONFLICT, _object(_failures(objections)), params, [])
+            requested = Txn(operations, parameters.origin(environ, who.accessor))
+            narrowed = _narrow(who, operations)
+            # The positions are stored with the result, because a repeated request gets the failures
+            # of the first attempt, even if the token's rules have changed.
+            memo = msgspec.msgpack.encode(narrowed.positions) if narrowed.headers else b""
+            done = self._access.writes.propose(
+                self._command(requested, narrowed), environ, memo, seen_index, requested=requested
+            )
+            result = decode_txn(done.result)
+            headers = [(INDEX, str(result.index)), *done.headers, *narrowed.headers]
+            if result.failures:
+                positions = msgspec.msgpack.decode(done.memo) if done.memo else None
+                failed = _object(_failures(result.failures, positions))
+                return _answer(_CONFLICT, failed, params, headers)
+            results = _object(_results(_seen(who, operations, result.rows)))
+            return _answer(_DONE, results, params, headers)
+
+        return self._access.permissions.execute(
+            environ, lambda who: not _objections(who, operations), write
+        )
+
+    def _command(self, requested: Txn, narrowed: _Narrowed) -> Txn:
+        """Choose the command. Older nodes know only :class:`Txn`, which reads whole prefixes
+        and quotes whole keys in its failures.
+        """
+        verbs = {operation.verb for operation in narrowed.operations}
+        supported = self._backend.node_state.level >= levels.COMMANDS[BoundedTxn.__name__]
+        long_key = any(len(operation.key) > SHOWN_MAX for operation in narrowed.operations)
+        if verbs & levels.VERBS.keys() or (supported and (long_key or verbs & GETTING)):
+            return BoundedTxn(narrowed.operations, requested.origin, narrowed.readable)
+        return Txn(narrowed.operations, requested.origin)
+
+    def _read(self, operations: list[TxnOperation], environ: Environ) -> LongAnswer:
+        params = parameters.parse(environ["QUERY_STRING"])
+        parameters.check_cache_control(environ)
+        self._access.check_datacenter(params)
+        token = self._access.permissions.token(environ)
+
+        def read(who: Authorizer, connection: Connection) -> tuple[int, bytes | Spool, Headers]:
+            status, parts, headers = _evaluate(operations, who, connection)
+            return status, gather(chain([b"{"], parts), self._live.now.data_dir), headers
+
+        look = partial(self._access.reads.look_as, token, read)
+        (status, body, more), local = evaluate(self._backend, params, look)
+        known, milliseconds = contact(self._backend) if local else ASKED
+        headers = [("X-Consul-Knownleader", known), ("X-Consul-Lastcontact", str(milliseconds))]
+        if params.available or params.max_stale_ms:
+            headers += effective(local)
+        about = b',"Index":0,"LastContact":%d,"KnownLeader":%b,"ConsistencyLevel":""}' % (
+            milliseconds * _NANOSECONDS_A_MILLISECOND,
+            known.encode(),
+        )
+        if isinstance(body, bytes):
+            body += about
+        else:
+            body.write(about)
+        return _answer(status, body, params, [*headers, *more])
+
+
+def _evaluate(
+    operations: list[TxnOperation], who: Authorizer, connection: Connection
+) -> tuple[int, Iterable[bytes], Headers]:
+    """Evaluate a transaction that only reads. Return the status, the body's parts and headers."""
+    if objections := _objections(who, operations):
+        return _CONFLICT, _failures(objections), []
+    narrowed = _narrow(who, operations)
+    state = Moment(connection, narrowed.readable)
+    outcome = txn.evaluate(state, 0, narrowed.operations)
+    failures = [(narrowed.positions[number], what) for number, what in outcome.failures]
+    # As in Consul, a forbidden ``get`` still fails if its key is missing.
+    failures += [
+        (number, txn.missing(operations[number].key))
+        for number in set(range(len(operations))).difference(narrowed.positions)
+        if operations[number].verb == "get" and not state.exists(operations[number].key)
+    ]
+    if failures:
+        return _CONFLICT, _failures(sorted(failures)), narrowed.headers
+    return _DONE, _results(outcome.rows), narrowed.headers
+
+
+def _narrow(who: Authorizer, operations: list[TxnOperation]) -> _Narrowed:
+    """Drop the forbidden reads, and restrict each ``get-tree`` to the permitted keys."""
+    if who is EVERYTHING:
+        return _Narrowed(operations, range(len(operations)), {}, [])
+    prefixes = {one.key for one in operations if one.verb == "get-tree" and one.key}
+    ranges = {one: who.ranges(one) for one in prefixes if not who.may_on_all(READ, one)}
+
+    def stays(operation: TxnOperation) -> bool:
+        if operation.verb == "get-tree":
+            return ranges.get(operation.key) != []
+        # An operation without a key stays, so that it fails as usual.
+        return (
+            operation.verb not in GETTING
+            or not operation.key
+            or who.may(READ, "key", operation.key)
+        )
+
+    positions = [number for number, operation in enumerate(operations) if stays(operation)]
+    return _Narrowed(
+        [operations[number] for number in positions],
+        positions,
+        {prefix: list(parts) for prefix, parts in ranges.items() if parts},
+        [FILTERED] if ranges or len(positions) < len(operations) else [],
+    )
+
+
+def _objections(who: Authorizer, operations: Sequence[TxnOperation]) -> list[tuple[int, str]]:
+    """Check the permissions for all operations. The result contains the position and the error text
+    of each refused operation. As in Consul, operations that return values are never refused: their
+    results contain only the keys that the client may read. If any operation is refused, the result
+    also contains all operations that need a key but have none.
+    """
+    if who is EVERYTHING:
+        return []
+    denied = [_is_denied(who, operation) for operation in operations]
+    if not any(denied):
+        return []
+    empty = [not operation.key and operation.verb != "delete-tree" for operation in operations]
+    told = (
+        ("Must provide key" if empty_one else DENIED if denied_one else "")
+        for empty_one, denied_one in zip(empty, denied, strict=True)
+    )
+    return [(number, text) for number, text in enumerate(told) if text]
+
+
+def _is_denied(who: Authorizer, operation: TxnOperation) -> bool:
+    if operation.verb in GETTING:
+        return False
+    if operation.verb == "delete-tree":
+        return not who.may_on_all(WRITE, operation.key)
+    return not who.may(READ if operation.verb in _READING else WRITE, "key", operation.key)
+
+
+def _seen(
+    who: Authorizer, operations: Sequence[TxnOperation], rows: Sequence[Row]
+) -> Sequence[Row]:
+    """Remove the rows that the client may not read. Such rows can come from a :class:`Txn`, or from
+    the stored result of a request whose token has since lost a permission.
+    """
+    if who is EVERYTHING or GETTING.isdisjoint([operation.verb for operation in operations]):
+        return rows
+    return [row for row in rows if who.may(READ, "key", row.key)]
+
+
+def _check_values(operations: Iterable[TxnOperation], bytes_max: int) -> None:
+    for operation in operations:
+        size = len(operation.value)
+        if size > bytes_max:
+            raise RequestRefused(
+                413,
+                f"Value for key {quote_start(operation.key)} is too large ({size} > {bytes_max}"
+                " bytes)",
+            )
+
+
+def _failures(
+    failures: Sequence[tuple[int, str]], positions: Sequence[int] | None = None
+) -> list[bytes]:
+    """Encode the members of a failed transaction's response.
+
+    :param positions: see :class:`_Narrowed`; None if no operation was dropped.
+    """
+    errors = b",".join(
+        b'{"OpIndex":%d,"What":%b}'
+        % (
+            positions[number] if positions else number,
+            text(what.encode("utf-8", "surrogateescape")),
+        )
+        for number, what in failures
+    )
+    return [b'"Results":null,"Errors":[', errors, b"]"]
+
+
+def _results(rows: Sequence[Row]) -> Iterator[bytes]:
+    """Encode the members of a successful transaction's response, piece by piece."""
+    opening = b'"Results":[{"KV":'
+    for piece in scans.pieces(rows):
+        yield opening
+        yield (opening := b'},{"KV":').join(each_entry(piece))
+    yield b'}],"Errors":null' if rows else b'"Results":[],"Errors":null'
+
+
+def _object(parts: Iterable[bytes]) -> bytes:
+    """Join the encoded members of a JSON object."""
+    return b"".join([b"{", *parts, b"}"])
+
+
+def _answer(status: int, body: bytes | Spool, params: Params, headers: Headers) -> LongAnswer:
+    """Create the response to a transaction. A body in a file is not indented."""
+    if params.pretty and isinstance(body, bytes):
+        body = pretty(body)
+    return status, [JSON, *headers], body

@@ -1,1 +1,0 @@
-"""The server side of the web UI. The pages themselves are in ``service/ui/static``."""

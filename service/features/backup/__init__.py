@@ -1,0 +1,1 @@
+"""Saves and restores the whole state, as an archive in Consul's format."""

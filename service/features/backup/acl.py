@@ -1,0 +1,163 @@
+"""Writes the ACL into an archive, and validates every ACL record of an archive before a restore.
+The restore itself does not validate the records again.
+"""
+
+from collections.abc import Iterator
+
+import msgspec
+
+from kvorum.archive.errors import unreadable
+from kvorum.archive.state_bin import Record
+from service.api.acl.policies import read_rules
+from service.api.acl.tokens import is_uuid
+from service.domain.acl.records import (
+    ANONYMOUS_ID,
+    ANONYMOUS_SECRET,
+    ARCHIVED_NAME,
+    IDENTITY_NAME,
+    POLICIES,
+    ROLE_NAME,
+    ROLES,
+    TOKENS,
+    Policy,
+    Role,
+    Token,
+)
+from service.domain.acl.rules import RulesRefused
+from service.features.backup import consul_acl_records, consul_records
+from service.features.backup.record_kinds import AclIndexes
+from service.store.rows import acl as acl_rows
+from service.store.rows.acl import Everything
+
+INDEXES = {
+    consul_acl_records.TOKENS_INDEX: TOKENS,
+    consul_acl_records.POLICIES_INDEX: POLICIES,
+    consul_acl_records.ROLES_INDEX: ROLES,
+    consul_acl_records.BOOTSTRAP_INDEX: acl_rows.BOOTSTRAP,
+}
+"""Maps the names of the ACL's indexes in an archive to kvorum's names."""
+
+
+def left_out(acl: Everything, *, may_tell_secrets: bool) -> str:
+    """An archive contains either the whole ACL or no part of it. If the archive will contain the
+    ACL, return an empty text. Otherwise, return a text with the numbers of tokens, policies and
+    roles that will be missing.
+
+    The archive contains the ACL only if the secrets of all tokens are available. A token can't be
+    restored without its secret, and clients whose tokens are missing would lose their permissions.
+    """
+    if may_tell_secrets and all(token.secret for token in acl.tokens.values()):
+        return ""
+    counts = {
+        "ACL tokens": len(acl.tokens),
+        "ACL policies": len(acl.policies),
+        "ACL roles": len(acl.roles),
+    }
+    return ", ".join(f"{count} {name}" for name, count in counts.items() if count)
+
+
+def pack(acl: Everything) -> Iterator[bytes]:
+    """Encode all records and indexes of an ACL."""
+    policies = {policy.id: policy.name for policy in acl.policies.values()}
+    roles = {role.id: role.name for role in acl.roles.values()}
+    yield from (
+        consul_acl_records.pack_token(token, policies, roles) for token in acl.tokens.values()
+    )
+    yield from map(consul_acl_records.pack_policy, acl.policies.values())
+    yield from (consul_acl_records.pack_role(role, policies) for role in acl.roles.values())
+    known = ((name, acl.indexes.get(kept_as, 0)) for name, kept_as in INDEXES.items())
+    yield from (consul_records.pack_index(name, index) for name, index in known if index)
+
+
+class AclOfArchive:
+    """The ACL in an archive.
+
+    Records may refer to missing policies and roles, because Consul also keeps references to deleted
+    policies and roles.
+
+    :param keep_secrets: keep the secrets in addition to their hashes.
+    :ivar count: the number of records.
+    :ivar indexes: the indexes of the ACL in the archive.
+    """
+
+    def __init__(self, *, keep_secrets: bool) -> None:
+        self.count = 0
+        self.indexes: AclIndexes = {}
+        self._keep_secrets = keep_secrets
+        self._taken: set[tuple[str, str | bytes]] = set()
+
+    def token(self, record: Record) -> Token:
+        """Add a token. Its secret is kept only if ``keep_secrets`` is True.
+
+        :raises ArchiveInvalid: when the record is invalid, or appears twice. :meth:`policy` and
+            :meth:`role` raise the same exception.
+        """
+        found = consul_acl_records.token_of(record)
+        what = _named("token", found.accessor, record)
+        found = msgspec.structs.replace(found, accessor=self._id("accessor", found.accessor, what))
+        if (found.accessor == ANONYMOUS_ID) != (found.secret == ANONYMOUS_SECRET):
+            raise unreadable(
+                f"{what} has the accessor or the secret of the anonymous token, but not both"
+            )
+        self._take("secret", found.secret_hash, f"{what} has the same secret as another token")
+        _check_identities(found, what)
+        return (
+            found
+            if self._keep_secrets or found.accessor == ANONYMOUS_ID
+            else msgspec.structs.replace(found, secret="")
+        )
+
+    def policy(self, record: Record) -> Policy:
+        """Add a policy."""
+        found = consul_acl_records.policy_of(record)
+        what = _named("policy", found.name, record)
+        if not ARCHIVED_NAME.fullmatch(found.name):
+            raise unreadable(f"{what} has an invalid name")
+        try:
+            read_rules(found.rules)
+        except RulesRefused as refused:
+            raise unreadable(f"{what} has rules that can't be used: {refused}") from None
+        self._take("policy named", found.name, f"{what} has the same name as another policy")
+        return msgspec.structs.replace(found, id=self._id("policy", found.id, what))
+
+    def role(self, record: Record) -> Role:
+        """Add a role."""
+        found = consul_acl_records.role_of(record)
+        what = _named("role", found.name, record)
+        if not ROLE_NAME.fullmatch(found.name):
+            raise unreadable(f"{what} has an invalid name")
+        self._take("role named", found.name, f"{what} has the same name as another role")
+        _check_identities(found, what)
+        return msgspec.structs.replace(found, id=self._id("role", found.id, what))
+
+    def note_index(self, name: bytes, index: int) -> None:
+        """Add the index of any table."""
+        if name in INDEXES:
+            self.indexes[INDEXES[name]] = index
+
+    def _id(self, kind: str, id_: str, what: str) -> str:
+        """Normalise an id."""
+        if not is_uuid(id_):
+            raise unreadable(f"{what} has the id {id_!r}, which is not a UUID")
+        self._take(kind, id_.lower(), f"{what} has the same id as another record")
+        self.count += 1
+        return id_.lower()
+
+    def _take(self, kind: str, name: str | bytes, problem: str) -> None:
+        if (kind, name) in self._taken:
+            raise unreadable(problem)
+        self._taken.add((kind, name))
+
+
+def _named(kind: str, name: str, record: Record) -> str:
+    return f'the ACL {kind} {name!r} at byte {record.position} of "state.bin"'
+
+
+def _check_identities(holder: Token | Role, what: str) -> None:
+    for name in [one.service_name for one in holder.service_identities] + [
+        one.node_name for one in holder.node_identities
+    ]:
+        if not IDENTITY_NAME.fullmatch(name):
+            raise unreadable(
+                f"{what} has an identity with the name {name!r}, which is not a valid name"
+            )

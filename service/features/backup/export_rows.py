@@ -1,0 +1,50 @@
+"""Reads the state for an archive, page by page, in one transaction."""
+
+from collections.abc import Iterator
+from sqlite3 import Connection
+from typing import NamedTuple
+
+from service.domain.entries import Row
+from service.store import index_offset, statements
+from service.store.rows import scans
+from service.store.rows import sessions as session_rows
+from service.store.schema import to_unsigned
+
+_KEYS = (
+    "SELECT key, value, flags, lock_index, session, create_index, modify_index FROM kv ORDER BY key"
+)
+_TOMBSTONES = "SELECT key, x'', modify_index FROM tombstones ORDER BY key"
+
+
+class Heads(NamedTuple):
+    """The data index and the term of the last applied entry. The other fields are the indexes at
+    which the keys, the tombstones and the sessions last changed.
+    """
+
+    index: int  # type: ignore[assignment]  # hides tuple.index, which is not needed
+    term: int
+    kv_index: int
+    tombstones_index: int
+    sessions_index: int
+
+
+def heads(connection: Connection) -> Heads:
+    """Read the fields of :class:`Heads`."""
+    index, term, kv_index, _ = connection.execute(statements.META).fetchone()
+    buried = connection.execute("SELECT coalesce(max(modify_index), 0) FROM tombstones").fetchone()[
+        0
+    ]
+    index += index_offset.read(connection)
+    return Heads(index, term, kv_index, buried, session_rows.table_index(connection))
+
+
+def keys(connection: Connection) -> Iterator[list[Row]]:
+    """All keys in byte order."""
+    for page in scans.pieces(connection.execute(_KEYS)):
+        yield [Row(key, value, to_unsigned(flags), *rest) for key, value, flags, *rest in page]
+
+
+def tombstones(connection: Connection) -> Iterator[list[tuple[bytes, int]]]:
+    """Return the tombstones page by page: each deleted key with the index of its deletion."""
+    for page in scans.pieces(connection.execute(_TOMBSTONES)):
+        yield [(key, index) for key, _, index in page]

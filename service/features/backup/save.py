@@ -1,0 +1,134 @@
+"""Saves the state as an archive: ``GET /v1/snapshot``.
+
+A thread reads the state in one transaction and writes it into an unnamed file on the node's disk.
+The response is then sent from this file. If the response came directly from the transaction, a slow
+client would keep the transaction open, and SQLite could not restart the write-ahead log. Only one
+page of keys at a time is in memory.
+"""
+
+import time
+from collections.abc import Iterator
+from functools import partial
+from pathlib import Path
+from sqlite3 import Connection
+from tempfile import TemporaryFile
+from typing import IO, NamedTuple
+
+from kvorum.archive.container import CONTENT_TYPE, Writer
+from service.api.access import Access
+from service.api.acl.recheck import check_again
+from service.api.http import params as parameters
+from service.api.http.routing import Stream
+from service.api.http.types import Environ
+from service.api.reads.consistency import evaluate
+from service.errors import RequestRejected
+from service.features.backup import acl as archived_acl
+from service.features.backup import consul_records, export_rows
+from service.features.backup.export_rows import Heads
+from service.features.catalog import autopilot_rows
+from service.ipc.client import AgentClient
+from service.settings import Settings
+from service.store.rows import acl as acl_rows
+from service.store.rows import sessions as session_rows
+from service.worker.buffers import hold_file
+
+LEFT_OUT = "X-Kvorum-Left-Out"
+_OK = 200
+
+
+class _Written(NamedTuple):
+    """The content of ``state.bin``.
+
+    :ivar left_out: describes the ACL records that the archive does not contain; empty if it
+        contains the whole state.
+    """
+
+    heads: Heads
+    writer: Writer
+    left_out: str
+
+
+class Saving:
+    """Handles a worker's requests for an archive.
+
+    :param access: provides the reads.
+    """
+
+    def __init__(self, backend: AgentClient, access: Access, settings: Settings) -> None:
+        self._backend = backend
+        self._access = access
+        self._directory = settings.data_dir
+        self._may_tell_secrets = settings.acl_secrets == "shown"
+
+    def save(self, environ: Environ) -> Stream:
+        """GET: send the state as an archive."""
+        params = parameters.parse(environ["QUERY_STRING"])
+        self._access.check_datacenter(params)
+        spool = open_spool(self._directory)
+        try:
+            read = partial(self._access.reads.look, partial(_write, spool, self._may_tell_secrets))
+            (heads, writer, left_out), local = evaluate(self._backend, params, read)
+            check_again(environ)  # here, so that a refusal closes the file
+        except BaseException:
+            spool.close()
+            raise
+        hold_file(environ, spool, spool.tell())
+        headers = [("Content-Type", CONTENT_TYPE), *self._access.index_headers(heads.index, local)]
+        headers += [(LEFT_OUT, left_out)] if left_out else []
+        return (
+            _OK,
+            headers,
+            _pieces(spool, writer.finish(heads.index, heads.term, int(time.time() * 1000))),
+        )
+
+
+def open_spool(directory: Path) -> IO[bytes]:
+    """Create an unnamed file. The system removes the file when it is closed or when the process
+    ends.
+
+    :raises RequestRejected: when the file can't be created.
+    """
+    try:
+        return TemporaryFile(prefix="archive-", suffix=".tmp", dir=directory)
+    except OSError as error:
+        raise RequestRejected(
+            f"the archive needs a file in {directory}, which can't be created: {error.strerror}"
+        ) from error
+
+
+def _pieces(spool: IO[bytes], archive: Iterator[bytes]) -> Iterator[bytes]:
+    with spool:
+        yield from archive
+
+
+def _write(spool: IO[bytes], may_tell_secrets: bool, connection: Connection) -> _Written:
+    """Write ``state.bin`` into the file, after removing the data of an earlier attempt."""
+    try:
+        spool.seek(0)
+        spool.truncate()
+        writer = Writer(spool)
+        heads, acl = export_rows.heads(connection), acl_rows.everything(connection)
+        left_out = archived_acl.left_out(acl, may_tell_secrets=may_tell_secrets)
+        writer.write(consul_records.pack_header(heads.index, left_out))
+        for session in session_rows.find_all(connection, None):
+            writer.write(consul_records.pack_session(session))
+        if not left_out:
+            writer.write(b"".join(archived_acl.pack(acl)))
+        _write_records(connection, heads, writer)
+    except OSError as error:
+        raise RequestRejected(
+            f"the archive can't be written to the disk: {error.strerror}"
+        ) from error
+    return _Written(heads, writer, left_out)
+
+
+def _write_records(connection: Connection, heads: Heads, writer: Writer) -> None:
+    for page in export_rows.keys(connection):
+        writer.write(b"".join(map(consul_records.pack_key, page)))
+    for buried in export_rows.tombstones(connection):
+        writer.write(b"".join(consul_records.pack_tombstone(key, index) for key, index in buried))
+    if stored := autopilot_rows.find(connection):
+        writer.write(consul_records.pack_autopilot(*stored))
+    writer.write(consul_records.pack_index(consul_records.KVS_INDEX, heads.kv_index))
+    writer.write(consul_records.pack_index(consul_records.SESSIONS_INDEX, heads.sessions_index))
+    writer.write(consul_records.pack_index(consul_records.TOMBSTONES_INDEX, heads.tombstones_index))

@@ -1,0 +1,134 @@
+"""Stores the parts of an archive in separate tables during a restore, and then replaces the state
+with these parts.
+
+The keys are copied into the table of keys in pieces, because SQLite keeps all rows of such a
+statement in memory. So the amount of memory for a restore does not depend on the size of the state.
+"""
+
+from collections.abc import Sequence
+from functools import cache
+from sqlite3 import Connection
+from typing import NamedTuple
+
+from service.domain.entries import Row
+from service.features.backup import record_kinds
+from service.store import statements
+from service.store.rows import sessions as session_rows
+from service.store.schema import to_signed
+
+ROWS_MAX = 128
+MOVED_BYTES = 1024 * 1024
+_COLUMNS = "key, flags, lock_index, session, create_index, modify_index, value"
+_MOVE = f"""
+    INSERT INTO kv ({_COLUMNS})
+    SELECT key, flags, lock_index, session, min(create_index, ?1), min(modify_index, ?1), value
+    FROM restoring_kv WHERE key BETWEEN ?2 AND ?3 ORDER BY key
+"""  # noqa: S608  # no user input
+_SIZES = "SELECT key, length(key) + length(value) + 100 FROM restoring_kv ORDER BY key"
+_RELEASE_LOST = """
+    UPDATE kv SET session = NULL
+    WHERE session IS NOT NULL AND lower(session) NOT IN (SELECT id FROM sessions)
+"""
+_NOTE = (
+    "INSERT OR REPLACE INTO restoring (id, restore, parts, touched_at_ms, committed) VALUES (1, ?,"
+    " ?, ?, ?)"
+)
+
+
+class Position(NamedTuple):
+    """The progress of a restore.
+
+    :param restore: the id of the restore in progress; empty if there is none.
+    :param committed: the id of the last completed restore.
+    """
+
+    restore: str = ""
+    parts: int = 0
+    touched_at_ms: int = 0
+    committed: str = ""
+
+
+def position(connection: Connection) -> Position:
+    """Read the progress of the restore."""
+    found = connection.execute(
+        "SELECT restore, parts, touched_at_ms, committed FROM restoring"
+    ).fetchone()
+    return Position(*found) if found else Position()
+
+
+def note(connection: Connection, position: Position) -> None:
+    """Store the progress of the restore."""
+    connection.execute(_NOTE, position)
+
+
+def forget(connection: Connection) -> None:
+    """Remove all stored parts."""
+    connection.execute("DELETE FROM restoring_kv")
+    connection.execute("DELETE FROM restoring_records")
+
+
+def stage(
+    connection: Connection, rows: Sequence[Row], records: Sequence[tuple[str, bytes]]
+) -> None:
+    """Store a part of the archive."""
+    for start in range(0, len(rows), ROWS_MAX):
+        chunk = rows[start : start + ROWS_MAX]
+        columns = [
+            value
+            for row in chunk
+            for value in (
+                row.key,
+                to_signed(row.flags),
+                row.lock_index,
+                row.session,
+                row.create_index,
+                row.modify_index,
+                row.value,
+            )
+        ]
+        connection.execute(_insert(len(chunk)), columns)
+        statements.unbind(
+            connection, _insert(len(chunk)), len(columns), [row.value for row in chunk]
+        )
+    for record in records:
+        connection.execute("INSERT INTO restoring_records (name, body) VALUES (?, ?)", record)
+
+
+def swap_in(
+    connection: Connection, now: record_kinds.Now, kv_index: int, sessions_index: int
+) -> None:
+    """Replace the keys, the sessions and the other records of the state with the stored records.
+    Replace the ACL only if the archive contains an ACL. Unlock keys whose session does not exist.
+    """
+    connection.execute("DELETE FROM kv")
+    connection.execute("DELETE FROM lock_delays")
+    record_kinds.clear(
+        connection,
+        {name for (name,) in connection.execute("SELECT DISTINCT name FROM restoring_records")},
+    )
+    _move(connection, now.index)
+    for name, body in connection.execute(
+        "SELECT name, body FROM restoring_records ORDER BY position"
+    ):
+        record_kinds.put(connection, now, name, body)
+    connection.execute(_RELEASE_LOST)
+    session_rows.set_table_index(connection, min(sessions_index, now.index))
+    connection.execute("UPDATE meta SET kv_index = ? WHERE id = 1", (min(kv_index, now.index),))
+
+
+def _move(connection: Connection, index: int) -> None:
+    """Copy the stored keys into the table of keys, about :data:`MOVED_BYTES` at a time."""
+    first, total = None, 0
+    for key, size in connection.execute(_SIZES):
+        first, total = key if first is None else first, total + size
+        if total >= MOVED_BYTES:
+            connection.execute(_MOVE, (index, first, key))
+            first, total = None, 0
+    if first is not None:
+        connection.execute(_MOVE, (index, first, key))
+
+
+@cache
+def _insert(rows: int) -> str:
+    values = ", ".join(["(?, ?, ?, ?, ?, ?, ?)"] * rows)
+    return f"INSERT OR REPLACE INTO restoring_kv ({_COLUMNS}) VALUES {values}"  # noqa: S608  # placeholders

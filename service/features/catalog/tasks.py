@@ -1,0 +1,208 @@
+"""Maintains the list of members. The leader records in the replicated state which members exist and
+whether they are alive. If the autopilot setting ``CleanupDeadServers`` is on, the leader also
+removes dead members.
+
+The record is replicated, so every node gives the same response to a request for the list of nodes
+or for the health checks. When the record changes, blocking queries for the nodes or the health
+checks return. The leader writes a new record only if a member or its status has changed.
+"""
+
+import asyncio
+import logging
+import time
+from pathlib import Path
+from typing import Any
+
+from raft.core.membership import Remove
+from raft.core.model import Member
+from raft.core.status import PeerStatus, Status
+from raft.errors import RaftError
+from raft.runtime.server import RaftServer
+from service.domain.autopilot import DEFAULT, AutopilotConfiguration, removable
+from service.domain.commands import (
+    Command,
+    RecordServers,
+    SetAutopilot,
+    encode,
+)
+from service.domain.servers import Server, ServerRecord
+from service.errors import StateUnreadable
+from service.features.catalog import autopilot_rows, server_rows
+from service.store.reader import Reader
+
+log = logging.getLogger(__name__)
+
+PASS_SECONDS = 1.0
+FAILED_MS = 5_000
+"""After this time without a message, a member counts as failed."""
+DEAD_MS = 30_000
+"""After this time without a message, a member may be removed from the cluster."""
+
+
+class Autopilot:
+    """Maintains the list of members while this node leads. See the module's docstring.
+
+    :param tick_ms: the length of a Raft tick, in milliseconds.
+    :param election_ms: the election timeout. A member counts as healthy for at least this time
+        after its last message, even if the autopilot setting ``LastContactThreshold`` is shorter.
+    """
+
+    def __init__(self, server: RaftServer, data_dir: Path, tick_ms: int, election_ms: int) -> None:
+        self._server = server
+        self._state = Reader(data_dir)
+        self._tick_ms = tick_ms
+        self._election_ms = election_ms
+        self._stable_since: dict[str, tuple[bool, int]] = {}
+
+    async def run(self) -> None:
+        """Check the members once per second while this node leads. Runs until the task is
+        cancelled.
+        """
+        try:
+            while True:
+                try:
+                    if self._server.leads:
+                        await self.look()
+                except (RaftError, StateUnreadable, TimeoutError) as error:
+                    log.debug(
+                        "checking the members failed; this node tries again soon: %s",
+                        error,
+                    )
+                except Exception:
+                    log.exception("checking the members failed; this node tries again soon")
+                await asyncio.sleep(PASS_SECONDS)
+        finally:
+            self._state.close()
+
+    async def look(self) -> None:
+        """Update the record of the members. If the autopilot settings allow it, also remove a dead
+        member.
+
+        :raises RaftError: when a change could not be replicated.
+        """
+        configuration, recorded = self._stored()
+        if configuration is None:
+            await self._propose(SetAutopilot(DEFAULT, cas=0))
+        status = self._server.status()
+        records = self.records(status, recorded)
+        if records != [ServerRecord(*one[:5]) for one in recorded]:
+            await self._propose(RecordServers(records))
+        self.health()
+        if configuration is not None and configuration.cleanup_dead_servers:
+            await self._clean_up(status, configuration)
+
+    def records(self, status: Status, recorded: list[Server]) -> list[ServerRecord]:
+        """The record of the current members. A member that has sent no message for
+        :data:`FAILED_MS` counts as failed. A new leader does not change the status of a failed
+        member until this member has responded.
+        """
+        known = {one.id: one.alive for one in recorded}
+        found = []
+        for member in status.configuration.members:
+            peer = next((one for one in status.peers if one.peer == member.id), None)
+            alive = True
+            if peer is not None:
+                alive = self._silent_ms(peer) < FAILED_MS and (
+                    peer.match_index > 0 or known.get(member.id, True)
+                )
+            found.append(
+                ServerRecord(
+                    member.id,
+                    member.name,
+                    member.address,
+                    status.configuration.is_voter(member.id),
+                    alive,
+                )
+            )
+        return sorted(found, key=lambda one: (one.name, one.id))
+
+    def health(self) -> dict[str, Any]:
+        """The health of the servers, as the leader sees it. ``last_contact_ms`` is None for a
+        failed server. ``stable_since_ms`` is the time of the last change of ``healthy``, in
+        milliseconds since 1970.
+        """
+        configuration, _ = self._stored()
+        status = self._server.status()
+        servers = [
+            self._server_health(member, status, configuration or DEFAULT)
+            for member in status.configuration.members
+        ]
+        voters = [one for one in servers if one["voter"]]
+        tolerance = max(0, sum(one["healthy"] for one in voters) - (len(voters) // 2 + 1))
+        return {
+            "healthy": all(one["healthy"] for one in servers),
+            "failure_tolerance": tolerance,
+            "servers": servers,
+        }
+
+    def _server_health(
+        self, member: Member, status: Status, configuration: AutopilotConfiguration
+    ) -> dict[str, Any]:
+        peer = next((one for one in status.peers if one.peer == member.id), None)
+        silent_ms = self._silent_ms(peer) if peer else 0
+        last_index = peer.match_index if peer else status.last_index
+        threshold_ms = max(configuration.last_contact_threshold_ns / 1_000_000, self._election_ms)
+        alive = silent_ms < FAILED_MS
+        healthy = (
+            silent_ms <= threshold_ms
+            and last_index + configuration.max_trailing_logs >= status.commit_index
+        )
+        before, since_ms = self._stable_since.get(member.id, (None, 0))
+        if before is not healthy:
+            since_ms = time.time_ns() // 1_000_000
+            self._stable_since[member.id] = (healthy, since_ms)
+        return {
+            "id": member.id,
+            "name": member.name,
+            "address": member.address,
+            "alive": alive,
+            "leader": member.id == status.leader,
+            "last_contact_ms": silent_ms if alive else None,
+            "last_term": status.term if alive else 0,
+            "last_index": last_index,
+            "healthy": healthy,
+            "voter": status.configuration.is_voter(member.id),
+            "stable_since_ms": since_ms,
+        }
+
+    async def _clean_up(self, status: Status, configuration: AutopilotConfiguration) -> None:
+        """Remove one dead member, unless its removal would endanger the quorum."""
+        voters = status.configuration.voter_ids
+        dead = [peer for peer in status.peers if self._silent_ms(peer) >= DEAD_MS]
+        dead_voters = [peer for peer in dead if peer.peer in voters]
+        learners = [peer for peer in dead if not status.configuration.is_voter(peer.peer)]
+        allowed = (
+            0
+            if status.configuration.is_joint
+            else removable(len(voters), len(dead_voters), configuration.min_quorum)
+        )
+        chosen = learners + dead_voters[:allowed]
+        if dead and not chosen:
+            log.warning(
+                "%d of %d servers are dead; this node removes none of them, because the quorum"
+                " could be lost",
+                len(dead),
+                len(voters),
+            )
+        if chosen:
+            log.warning(
+                "the leader removes the member %s, which has been silent for %d ms",
+                next(one.name for one in status.configuration.members if one.id == chosen[0].peer),
+                self._silent_ms(chosen[0]),
+            )
+            await self._server.change(Remove(chosen[0].peer))
+
+    def _stored(self) -> tuple[AutopilotConfiguration | None, list[Server]]:
+        (stored, recorded), _ = self._state.tables(
+            lambda connection: (
+                autopilot_rows.find(connection),
+                server_rows.every(connection).servers,
+            )
+        )
+        return stored and stored.configuration, recorded
+
+    def _silent_ms(self, peer: PeerStatus) -> int:
+        return peer.contact_ticks * self._tick_ms
+
+    async def _propose(self, command: Command) -> None:
+        await self._server.propose([encode(command)])

@@ -1,0 +1,1 @@
+"""Consul's user events: ``/v1/event``."""

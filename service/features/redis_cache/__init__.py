@@ -1,0 +1,1 @@
+"""Serves ``?cached`` reads from Redis."""

@@ -1,0 +1,141 @@
+"""``/v1/ui/context`` and ``/v1/ui/access``: what a token may do, and which rule says so.
+
+Every token may ask about itself. A question about another token needs the permission ``acl:read``.
+Both routes work without a quorum.
+"""
+
+from importlib.metadata import version
+from typing import Any
+
+from service.api.access import Access
+from service.api.acl.resolver import Grants, denied, find_by_accessor
+from service.api.cluster.node import Node
+from service.api.http.errors import RequestRefused
+from service.api.http.params import Params
+from service.api.http.problem_json import bytes_of, query_route, text_of
+from service.api.http.routing import Route
+from service.api.http.types import Environ
+from service.api.reads.consistency import Freshness, as_available
+from service.domain.acl.authorizer import Authorizer
+from service.domain.acl.records import ANONYMOUS_ID
+from service.domain.acl.rules import LEVELS, READ, WRITE, Rule
+
+_VERDICTS = {
+    (True, True): "The token may read and change this key.",
+    (True, False): "The token may read this key, but not change it.",
+    (False, False): "The token may neither read nor change this key.",
+}
+_OFF = {
+    "read": True,
+    "write": True,
+    "decided_by": "acl-off",
+    "explanation": "Access control is off, so every client may read and change this key.",
+    "rules": [],
+}
+
+
+def routes(node: Node, access: Access) -> list[Route]:
+    """The routes of this module."""
+    permissions, resolver = access.permissions, access.resolver
+
+    def context(environ: Environ, _params: Params) -> dict[str, Any]:
+        who, settings = permissions.local(environ), node.settings
+        return {
+            "node": settings.name,
+            "version": version("kvorum-server"),
+            "datacenter": settings.datacenter,
+            "value_bytes_max": settings.kv_value_bytes_max,
+            "acl": {"enabled": permissions.enabled, "default_policy": permissions.default_policy},
+            "token": _token(grants(who.accessor, Freshness(False)))
+            if permissions.enabled
+            else None,
+            "may": {
+                f"{resource}_{level}": who.may(level, resource)
+                for resource in ("operator", "acl")
+                for level in (READ, WRITE)
+            },
+        }
+
+    def grants(accessor: str, freshness: Freshness) -> Grants:
+        found = access.reads.look(lambda state: find_by_accessor(accessor, state), freshness)
+        return resolver.grants(found)
+
+    def explain(environ: Environ, params: Params) -> dict[str, Any]:
+        shown = {"key": text_of(params, "key")}
+        if not permissions.enabled:
+            return shown | _OFF
+        other = text_of(params, "accessor")
+        accessor = other or permissions.local(environ).accessor
+        found, _ = as_available(node.backend, params, lambda fresh: grants(accessor, fresh))
+        who = permissions.local(environ)  # after the barrier, so that a revoked token is refused
+        if accessor != who.accessor and not who.may(READ, "acl"):
+            raise denied(READ, "acl")
+        if other and found.token is None:
+            raise RequestRefused(400, f"no valid token has the accessor id {other!r}")
+        return shown | _decision(found, bytes_of(params, "key"), permissions.default_policy)
+
+    return [query_route("/v1/ui/context", context), query_route("/v1/ui/access", explain)]
+
+
+def _token(grants: Grants) -> dict[str, Any]:
+    token = grants.token
+    accessor = token.accessor if token else ANONYMOUS_ID
+    return {
+        "accessor": accessor,
+        "description": token.description if token else "",
+        "anonymous": accessor == ANONYMOUS_ID,
+        "policies": list(grants.rules),
+    }
+
+
+def _decision(grants: Grants, key: bytes, default_policy: str) -> dict[str, Any]:
+    matching = sorted(
+        (
+            (rule, policy)
+            for policy, rules in grants.rules.items()
+            for rule in rules
+            if _matches(rule, key)
+        ),
+        key=lambda one: (one[0].is_prefix, -len(_name(one[0])), -LEVELS[one[0].policy]),
+    )
+    who = Authorizer((rule for rule, _ in matching), default_allows=default_policy == "allow")
+    may = who.may(READ, "key", key), who.may(WRITE, "key", key)
+    reason = f"No rule matches, so the default policy applies: {default_policy}."
+    if matching:
+        rule, policy = matching[0]
+        reason = f"The rule {_spelled(rule)} of the policy {policy} says {rule.policy}."
+        if len(matching) > 1:
+            reason += f" {_precedence(rule, matching[1][0])}"
+    return {
+        "read": may[0],
+        "write": may[1],
+        "decided_by": "rule" if matching else "default-policy",
+        "explanation": f"{_VERDICTS[may]} {reason}",
+        "rules": [
+            {"policy": policy, "rule": _spelled(rule), "level": rule.policy, "decides": not place}
+            for place, (rule, policy) in enumerate(matching)
+        ],
+    }
+
+
+def _precedence(winner: Rule, runner_up: Rule) -> str:
+    """Explain why one matching rule overrules the next one."""
+    if winner.is_prefix != runner_up.is_prefix:
+        return "A rule for the exact key wins over a prefix."
+    if winner.name != runner_up.name:
+        return "A longer prefix wins over a shorter one."
+    return "Among rules for the same keys, deny wins over write, and write wins over read."
+
+
+def _name(rule: Rule) -> bytes:
+    return rule.name.encode("utf-8", "surrogateescape")
+
+
+def _matches(rule: Rule, key: bytes) -> bool:
+    name = _name(rule)
+    return rule.resource == "key" and (key.startswith(name) if rule.is_prefix else key == name)
+
+
+def _spelled(rule: Rule) -> str:
+    kind = "key_prefix" if rule.is_prefix else "key"
+    return f'{kind} "{_name(rule).decode(errors="replace")}"'

@@ -1,0 +1,124 @@
+"""``/v1/ui/tree``, ``/v1/ui/search`` and ``/v1/ui/locks``: pages of keys for people to look at.
+
+A page contains only the keys that the token may read, and the folders that lead to them. If the
+leader can't be reached, the page comes from this node's own state, and ``stale`` is true.
+"""
+
+import codecs
+import re
+from collections.abc import Callable
+from functools import partial
+from sqlite3 import Connection
+from typing import Any
+from urllib.parse import quote
+
+from service.api.access import Access
+from service.api.http.errors import RequestRefused
+from service.api.http.params import Params
+from service.api.http.problem_json import bytes_of, limit_of, query_route
+from service.api.http.routing import Route
+from service.api.http.types import Environ
+from service.api.reads.consistency import as_available
+from service.domain.acl.authorizer import Authorizer
+from service.domain.acl.rules import READ, WRITE
+from service.features.ui import rows as browsing
+from service.ipc.client import AgentClient
+
+LIMIT_DEFAULT = 100
+LIMIT_MAX = 500
+COUNT_MAX = 10_000
+SEARCH_BYTES_MAX = 256
+
+_BINARY = re.compile(r"[\x00-\x08\x0e-\x1f]")
+
+Document = dict[str, Any]
+Read = Callable[[Authorizer, Connection], Document]
+Place = tuple[bytes, bytes, int]
+"""The parameters ``prefix``, ``start`` and ``limit``."""
+
+
+def routes(backend: AgentClient, access: Access) -> list[Route]:
+    """The routes of this module."""
+
+    def look(environ: Environ, params: Params, read: Read) -> Document:
+        access.check_datacenter(params)
+        token = access.permissions.token(environ)
+        found, stale = as_available(backend, params, partial(access.reads.look_as, token, read))
+        return found | {"stale": stale}
+
+    def tree(environ: Environ, params: Params) -> Document:
+        return look(environ, params, partial(_tree, _place(params)))
+
+    def search(environ: Environ, params: Params) -> Document:
+        part = bytes_of(params, "q")
+        if not 0 < len(part) <= SEARCH_BYTES_MAX:
+            raise RequestRefused(400, f"q has {len(part)} bytes; expected 1 to {SEARCH_BYTES_MAX}")
+        return look(environ, params, partial(_search, _place(params), part))
+
+    def locks(environ: Environ, params: Params) -> Document:
+        return look(environ, params, partial(_locks, _place(params)))
+
+    return [
+        query_route("/v1/ui/tree", tree),
+        query_route("/v1/ui/search", search),
+        query_route("/v1/ui/locks", locks),
+    ]
+
+
+def _place(params: Params) -> Place:
+    limit = limit_of(params, LIMIT_DEFAULT, 1, LIMIT_MAX)
+    return bytes_of(params, "prefix"), bytes_of(params, "start"), limit
+
+
+def _tree(place: Place, who: Authorizer, connection: Connection) -> Document:
+    prefix = place[0]
+    return {
+        **_page(browsing.folder(connection, who, *place)),
+        **_count(browsing.count(connection, who, prefix, COUNT_MAX + 1), COUNT_MAX),
+        "filtered": not who.may_on_all(READ, prefix),
+        "writable": who.may(WRITE, "key", prefix),
+    }
+
+
+def _search(place: Place, part: bytes, who: Authorizer, connection: Connection) -> Document:
+    return _page(browsing.search(connection, who, *place, part=part))
+
+
+def _locks(place: Place, who: Authorizer, connection: Connection) -> Document:
+    return _page(browsing.locks(connection, who, *place))
+
+
+def _page(page: browsing.Page) -> Document:
+    return {
+        "entries": [_entry(entry) for entry in page.entries],
+        "next": None if page.next is None else quote(page.next, safe=""),
+    }
+
+
+def _entry(entry: browsing.Key | browsing.Folder) -> Document:
+    names = {"key": entry.name.decode(errors="replace"), "path": quote(entry.name)}
+    if isinstance(entry, browsing.Folder):
+        return {**names, "folder": True, **_count(entry.keys, browsing.FOLDER_COUNT_MAX)}
+    return {
+        **names,
+        "folder": False,
+        "size": entry.size,
+        "preview": _preview(entry),
+        "flags": str(entry.flags),  # JavaScript would round a number with 64 bits
+        "modify_index": entry.modify_index,
+        "session": entry.session,
+    }
+
+
+def _count(found: int, maximum: int) -> Document:
+    return {"count": min(found, maximum), "more": found > maximum}
+
+
+def _preview(key: browsing.Key) -> str | None:
+    """The beginning of a value, without a character that was cut in two; None for binary data."""
+    decoder = codecs.getincrementaldecoder("utf-8")()
+    try:
+        text = decoder.decode(key.preview, final=len(key.preview) == key.size)
+    except UnicodeDecodeError:
+        return None
+    return None if _BINARY.search(text) else text

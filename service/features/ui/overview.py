@@ -1,0 +1,213 @@
+"""Turns a survey of the members into the overview: the health of each node, the state of the
+cluster in a sentence, its problems, and its traffic.
+"""
+
+from collections.abc import Iterator
+from typing import Any
+
+import msgspec
+
+from service.api.cluster import diagnosis
+from service.api.cluster.diagnosis import BEHIND, DOWN, Problem, listed, spell
+from service.ipc.survey import STEP_MS, Survey, Surveyed, Traffic
+from service.settings import Settings
+
+HEALTHY = "healthy"
+LAG_ENTRIES_MAX = 1_000
+"""A node that lacks more entries is behind. Under load, some entries are always on their way."""
+DISK_FREE_BYTES_MIN = 256_000_000
+
+_REPORTED = ("url", "commit_index", "applied_index", "disk_free_bytes", "version")
+
+
+class Overview:
+    """The conclusions from one survey.
+
+    :ivar members: all members, in the order of their names.
+    :ivar leader: the working leader of the highest term; None if there is none.
+    :ivar margin: how many failures the cluster can survive.
+    """
+
+    def __init__(self, survey: Survey, settings: Settings) -> None:
+        self._survey = survey
+        self._settings = settings
+        self._timing = settings.raft_values
+        self._timeout_ms = self._timing["election_timeout_ms"]
+        self.members = sorted(survey.members, key=lambda one: (one.name, one.id))
+        self._fresh = [
+            survey.own,
+            *(one.vitals for one in self.members if one.responds and one.vitals),
+        ]
+        self._term = max(vitals.term for vitals in self._fresh)
+        named = {vitals.leader for vitals in self._fresh if vitals.term == self._term}
+        self.leader = next(
+            (one for one in self.members if one.id in named and self.is_up(one)), None
+        )
+        self.margin = diagnosis.margin(self.is_up(one) for one in self.members if one.voter)
+        # The members were asked at different moments. Only the leader's numbers fit each other.
+        self._leading = next(
+            (one for one in self._fresh if one.role == "leader" and one.term == self._term), None
+        )
+        self._newest = self._leading or max(self._fresh, key=lambda vitals: vitals.last_index)
+
+    def is_up(self, member: Surveyed) -> bool:
+        """Whether a member responds to this node, or has just sent a message to another node."""
+        silence_ms = self._silence_ms(member)
+        return member.responds or (silence_ms is not None and silence_ms < self._timeout_ms / 2)
+
+    def health(self, member: Surveyed) -> str:
+        """``healthy``, ``behind`` or ``down``."""
+        if not self.is_up(member):
+            return DOWN
+        return BEHIND if self._delay(member) else HEALTHY
+
+    def document(self) -> dict[str, Any]:
+        """The response of ``/v1/cluster/overview``."""
+        found = list(self._problems())
+        state, summary, detail = self._verdict(found)
+        return {
+            "at_ms": self._survey.own.at_ms,
+            "node": self._settings.name,
+            "state": state,
+            "summary": summary,
+            "detail": detail,
+            "leader": self.leader and self.leader.name,
+            "leader_since_ms": self._leading and self._leading.leader_since_ms,
+            "term": self._term,
+            "last_index": self._newest.last_index,
+            "commit_index": self._newest.commit_index,
+            **msgspec.structs.asdict(self.margin),
+            "election_timeout_ms": self._timeout_ms,
+            "heartbeat_ms": self._timing["heartbeat_ms"],
+            "nodes": [self._node(one) for one in self.members],
+            "problems": found,
+            "traffic": {
+                "step_ms": STEP_MS,
+                "points": [_point(*step) for step in self._survey.traffic.items()],
+            },
+        }
+
+    def _node(self, member: Surveyed) -> dict[str, Any]:
+        return {
+            "id": member.id,
+            "name": member.name,
+            "address": member.address,
+            "voter": member.voter,
+            "health": self.health(member),
+            "role": self._role(member),
+            "term": self._term_of(member),
+            "last_index": self._last_index(member),
+            "lag": self._lag(member),
+            "last_contact_ms": self._last_contact_ms(member),
+            **{name: getattr(member.vitals, name, None) for name in _REPORTED},
+        }
+
+    def _role(self, member: Surveyed) -> str | None:
+        if member is self.leader:
+            return "leader"
+        role = member.vitals.role if member.vitals else None
+        return "learner" if role and not member.voter else role
+
+    def _term_of(self, member: Surveyed) -> int | None:
+        if self._newest.matched.get(member.id) and self._leading:
+            return self._term  # its own report can be older than its answer to the leader
+        return member.vitals.term if member.vitals else None
+
+    def _last_index(self, member: Surveyed) -> int | None:
+        reported = member.vitals.last_index if member.vitals else None
+        return self._newest.matched.get(member.id) or reported
+
+    def _lag(self, member: Surveyed) -> int | None:
+        index = self._last_index(member)
+        return None if index is None else max(0, self._newest.last_index - index)
+
+    def _silence_ms(self, member: Surveyed) -> int | None:
+        """The time since any node has received a Raft message from a member."""
+        # A new leader counts from its election until the follower has confirmed an entry.
+        return min(
+            (
+                vitals.silence_ms[member.id]
+                for vitals in self._fresh
+                if member.id in vitals.silence_ms and vitals.matched.get(member.id) != 0
+            ),
+            default=None,
+        )
+
+    def _last_contact_ms(self, member: Surveyed) -> int | None:
+        ages = [self._silence_ms(member)]
+        if member.responded_at_ms is not None:
+            ages.append(max(0, self._survey.own.at_ms - member.responded_at_ms))
+        return min((age for age in ages if age is not None), default=None)
+
+    def _delay(self, member: Surveyed) -> Problem | None:
+        """The reason why a running member does not keep up; None if it does."""
+        if member.responds and member.vitals and member.vitals.waits_for:
+            return diagnosis.waiting(member.name, member.vitals.waits_for)
+        if self.leader is None or self._leading is None:
+            return None
+        if self._leading.silence_ms.get(member.id, 0) > 2 * self._timeout_ms:
+            return diagnosis.cut_off(member.name, self.leader.name)
+        lag = self._lag(member) or 0
+        return diagnosis.behind(member.name, lag) if lag > LAG_ENTRIES_MAX else None
+
+    def _down(self) -> list[str]:
+        return [one.name for one in self.members if not self.is_up(one)]
+
+    def _problems(self) -> Iterator[Problem]:
+        yield from diagnosis.outages(self._down(), self.margin, self._settings.start_command)
+        if self.leader is None and self.margin.spare_voters >= 0:
+            yield diagnosis.election()
+        yield from filter(None, map(self._delay, filter(self.is_up, self.members)))
+        responding = [one for one in self.members if one.responds]
+        for one in responding:
+            if one.vitals and one.vitals.disk_free_bytes < DISK_FREE_BYTES_MIN:
+                yield diagnosis.low_disk(one.name, one.vitals.disk_free_bytes)
+            for warning in one.vitals.certificate_warnings if one.vitals else ():
+                yield diagnosis.certificate(one.name, warning)
+            for warning in one.vitals.raft_warnings if one.vitals else ():
+                yield diagnosis.replication(one.name, warning)
+        yield from map(diagnosis.wrong_address, self._survey.warnings)
+        yield from map(diagnosis.wrong_clock, self._survey.clock_warnings)
+        versions = {one.vitals.version if one.vitals else "an older version" for one in responding}
+        if len(versions) > 1:
+            yield diagnosis.mixed_versions(sorted(versions))
+
+    def _verdict(self, found: list[Problem]) -> tuple[str, str, str]:
+        """The state of the cluster as a word, as a sentence, and with more detail."""
+        down, spare, count = self._down(), self.margin.spare_voters, len(self.members)
+        if not self.margin.voters:
+            summary = f"{self._settings.name} does not take part in a cluster."
+            return "starting", summary, "It can't save changes."
+        if spare < 0:
+            missing = f"{spell(len(down))} of {spell(count)} nodes"
+            summary = f"No change can be saved here: {missing} can't be reached."
+            voters = [one.name for one in self.members if one.voter and not self.is_up(one)]
+            some = f"{spell(-spare)} of " if -spare < len(voters) else ""
+            wanted = " or ".join(voters) if spare == -1 else some + listed(voters)
+            return "no-quorum", summary, f"Start or reconnect {wanted}."
+        if self.leader is None:
+            return "electing", "The nodes are choosing a leader.", "This takes about a second."
+        leads = f"{self.leader.name} leads."
+        if down:
+            summary = f"The cluster works with {spell(count - len(down))} of {spell(count)} nodes."
+            voter = "node" if self.margin.voters == count else "voting node"
+            fail = f"{spell(spare + 1)} more {voter}{'s fail' if spare else ' fails'}"
+            return "degraded", summary, f"{leads} If {fail}, the cluster can't save changes."
+        if found:
+            return "degraded", "The cluster works, but needs attention.", leads
+        few = {1: "The only node works.", 2: "Both nodes agree."}
+        return HEALTHY, few.get(count, f"All {spell(count)} nodes agree."), leads
+
+
+def _point(step: int, traffic: Traffic) -> dict[str, float | None]:
+    return {
+        "at_ms": (step + 1) * STEP_MS,
+        "reads": traffic.reads * 1000 / STEP_MS,
+        "writes": traffic.writes * 1000 / STEP_MS,
+        "read_ms": _mean_ms(traffic.read_seconds, traffic.reads),
+        "write_ms": _mean_ms(traffic.write_seconds, traffic.writes),
+    }
+
+
+def _mean_ms(seconds: float, count: int) -> float | None:
+    return round(seconds * 1000 / count, 3) if count else None

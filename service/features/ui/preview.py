@@ -1,0 +1,103 @@
+"""Predicts the effect of a change of the members. The preview changes nothing, and is only advice:
+the leader checks the change again when it is requested.
+"""
+
+import shlex
+from collections.abc import Iterator
+from typing import Any
+
+from service.api.cluster.diagnosis import Margin, margin, spell
+from service.features.ui.overview import HEALTHY, Overview
+from service.ipc.survey import Surveyed
+from service.settings.addresses import NAME, NAME_RULE
+
+EFFECTS = {
+    "add": "{name} joins and receives a copy of all data.",
+    "replace": "The new node receives a copy of all data, and then takes the place of {name}.",
+    "remove": "{name} leaves the cluster. It can return only with an empty data directory.",
+    "promote": "{name} gets a vote.",
+    "demote": "{name} loses its vote, but still receives all changes.",
+    "transfer": "{name} becomes the leader. Changes wait for a moment.",
+}
+"""The actions, with their effects."""
+_ARGUMENTS = {"add": " ADDRESS", "replace": " NEW_NAME ADDRESS"}
+_LOSE_VOTE = ("replace", "remove", "demote")
+
+
+def preview(cluster: Overview, action: str, wanted: str, *, voter: bool) -> dict[str, Any]:
+    """The response of ``/v1/cluster/preview``.
+
+    :param action: a key of :data:`EFFECTS`.
+    :param wanted: the name or id of a member; for ``add``, the name of the new node. For
+        ``transfer`` it can be empty, and the leader then chooses.
+    :param voter: for ``add``, whether the new node gets a vote.
+    """
+    matches = [one for one in cluster.members if wanted in (one.id, one.name)]
+    member = matches[0] if len(matches) == 1 else None
+    votes = {one.id: cluster.is_up(one) for one in cluster.members if one.voter}
+    had_vote = member is not None and member.voter
+    if member and action in _LOSE_VOTE:
+        votes.pop(member.id, None)
+    gains_vote = {"add": voter, "promote": True, "replace": had_vote}.get(action, False)
+    after = margin([*votes.values(), *[True] * gains_vote])
+    obstacle = next(_obstacles(cluster, action, wanted, matches, after), "")
+    effect = EFFECTS[action].format(name=member.name if member else wanted or "Another voter")
+    arguments = _ARGUMENTS.get(action, "") + (" --learner" if action == "add" and not voter else "")
+    return {
+        "possible": not obstacle,
+        "summary": obstacle or effect,
+        "warnings": [] if obstacle else list(_warnings(cluster, action, member, after)),
+        "before": cluster.margin,
+        "after": cluster.margin if obstacle else after,
+        "command": f"kvorum member {action} {wanted and shlex.quote(wanted)}{arguments}".rstrip(),
+    }
+
+
+def _obstacles(
+    cluster: Overview, action: str, wanted: str, matches: list[Surveyed], after: Margin
+) -> Iterator[str]:
+    if cluster.leader is None or cluster.margin.spare_voters < 0:
+        yield "The members can't change while the cluster has no working leader."
+    if action == "add":
+        if matches:
+            yield f"{wanted} is already a member. Choose another name, or replace it."
+        if not NAME.fullmatch(wanted):
+            yield f"{wanted!r} is not a valid name. A name is {NAME_RULE}."
+    elif action == "transfer" and not wanted:
+        if all(any(_obstacles_of_member(cluster, action, one)) for one in cluster.members):
+            yield "No other voter is up to date."
+    elif not matches:
+        yield f"No member has the name or id {wanted!r}."
+    elif len(matches) > 1:
+        yield f"Several members have the name {wanted}. Use an id."
+    else:
+        yield from _obstacles_of_member(cluster, action, matches[0])
+    if after.spare_voters < 0:
+        yield "Too few working voters would remain, so nothing could be saved any more."
+
+
+def _obstacles_of_member(cluster: Overview, action: str, member: Surveyed) -> Iterator[str]:
+    if action == "promote" and member.voter:
+        yield f"{member.name} already has a vote."
+    if action in ("demote", "transfer") and not member.voter:
+        yield f"{member.name} has no vote."
+    if action == "transfer" and member is cluster.leader:
+        yield f"{member.name} already leads."
+    if action in ("promote", "transfer") and (health := cluster.health(member)) != HEALTHY:
+        yield f"{member.name} is {health}. It must be up to date first."
+
+
+def _warnings(
+    cluster: Overview, action: str, member: Surveyed | None, after: Margin
+) -> Iterator[str]:
+    if action == "transfer":
+        return
+    if after.spare_voters == 0:
+        yield "Afterwards, the cluster can't survive the loss of a voter."
+    elif after.voters % 2 == 0 and after.voters != cluster.margin.voters:
+        yield (
+            f"{spell(after.voters).capitalize()} voters survive no more failures than"
+            f" {spell(after.voters - 1)}. Most clusters have three or five."
+        )
+    if member and member is cluster.leader:
+        yield f"{member.name} is the leader, so another node will take over automatically."

@@ -1,0 +1,129 @@
+"""Records the Raft messages and the role changes of this node, for the live view of the web UI.
+
+Every message of an election is recorded. Heartbeats and appends are sampled, so the number of
+events does not grow with the load. Events never contain the data of log entries.
+"""
+
+import time
+from collections import deque
+from collections.abc import Callable
+from itertools import islice
+
+from raft.core import messages
+from raft.core.model import NodeId
+from raft.core.ready import ConfigurationChanged, LeaderChanged, Observation, RoleChanged
+from raft.runtime.driver import Driver
+from raft.runtime.server import RaftServer
+from service.agent.raft_logging import name_of
+from service.ipc.survey import Event, now_ms
+
+EVENTS_KEPT = 1_000
+SAMPLE_SECONDS = 0.5
+"""The shortest time between two sampled messages with the same kind, sender and recipient."""
+
+_SAMPLED: dict[type, str] = {
+    messages.Heartbeat: "heartbeat",
+    messages.AppendRequest: "append",
+    messages.AppendAccepted: "append-accepted",
+    messages.AppendRejected: "append-rejected",
+}
+_KINDS: dict[type, str] = _SAMPLED | {
+    messages.PreVoteRequest: "pre-vote-request",
+    messages.PreVoteResponse: "pre-vote",
+    messages.VoteRequest: "vote-request",
+    messages.VoteResponse: "vote",
+    messages.TimeoutNow: "timeout-now",
+    messages.InstallSnapshot: "snapshot",
+}
+
+
+class EventLog:
+    """The most recent events.
+
+    :ivar cursor: the number of the last event. The numbers begin with the time in microseconds, so
+        they continue to rise after a restart.
+    """
+
+    def __init__(self) -> None:
+        self.cursor = now_ms() * 1000
+        self._events: deque[Event] = deque(maxlen=EVENTS_KEPT)
+
+    def add(self, event: Event) -> None:
+        """Append an event. If the log is full, the oldest event is dropped."""
+        self._events.append(event)
+        self.cursor += 1
+
+    def after(self, cursor: int) -> list[Event]:
+        """The events after a cursor, oldest first. The cursor 0 stands for the present."""
+        count = min(max(self.cursor - cursor, 0), EVENTS_KEPT) if cursor else 0
+        return list(islice(reversed(self._events), count))[::-1]
+
+
+class Recorder:
+    """Records the events of a running server, from its creation until :meth:`stop`.
+
+    :param add: called with each event.
+    """
+
+    def __init__(self, server: RaftServer, add: Callable[[Event], None]) -> None:
+        self.server = server
+        self._add = add
+        self._due: dict[tuple[type, NodeId, NodeId], float] = {}
+        self._driver: Driver = server.driver
+        self._driver.tap = self._on_messages
+        self._stop_observing = server.observe(self._on_observation)
+
+    def stop(self) -> None:
+        """Stop recording."""
+        self._driver.tap = None
+        self._stop_observing()
+
+    def _on_messages(self, batch: tuple[messages.Message, ...]) -> None:
+        for message in batch:
+            kind = type(message)
+            if kind in _SAMPLED:
+                path, now = (kind, message.sender, message.to), time.monotonic()
+                if now < self._due.get(path, 0.0):
+                    continue
+                if len(self._due) >= EVENTS_KEPT:  # a message can name any sender
+                    self._due.clear()
+                self._due[path] = now + SAMPLE_SECONDS
+            if kind in _KINDS:
+                details = _details(message) | {"to": self._name(message.to)}
+                self._record(_KINDS[kind], message.sender, message.term, **details)
+
+    def _on_observation(self, observation: Observation) -> None:
+        own = self.server.node_id
+        match observation:
+            case RoleChanged(role, term, reason):
+                self._record("role", own, term, role=role.value, reason=reason)
+            case LeaderChanged(leader, term):
+                self._record("leader", own, term, leader=leader and self._name(leader))
+            case ConfigurationChanged(index=index):
+                self._record("members", own, self._driver.node.term, index=index)
+            case _:
+                pass
+
+    def _record(self, kind: str, node: NodeId, term: int, **details: str | int | None) -> None:
+        self._add(Event(now_ms(), kind, self._name(node), term, details))
+
+    def _name(self, node: NodeId) -> str:
+        return name_of(node, self._driver.node.configuration)
+
+
+def _details(message: messages.Message) -> dict[str, int]:
+    match message:
+        case messages.PreVoteResponse() | messages.VoteResponse():
+            return {"granted": message.granted}
+        case messages.AppendRequest(previous_index=previous, entries=entries):
+            return {"index": previous + len(entries), "entries": len(entries)}
+        case (
+            messages.Heartbeat(commit=index)
+            | messages.AppendAccepted(match_index=index)
+            | messages.AppendRejected(rejected_index=index)
+        ):
+            return {"index": index}
+        case messages.InstallSnapshot():
+            return {"index": message.boundary.index}
+        case _:
+            return {}

@@ -1,0 +1,165 @@
+"""Reads folders, searches names, and lists locks, one page at a time.
+
+The work for a page does not depend on the number of keys in the store: a folder is skipped with one
+lookup in the index, counts have a limit, and a search examines a limited number of names. Keys that
+the client may not read have no effect on any result. All functions need a connection with an open
+read transaction.
+"""
+
+from collections.abc import Iterator
+from contextlib import closing
+from sqlite3 import Connection
+from typing import NamedTuple
+
+from service.domain.acl.authorizer import Authorizer
+from service.domain.acl.rules import READ
+from service.domain.keys import fold, upper_bound
+from service.store.rows.scans import PAGE_BYTES
+from service.store.schema import to_unsigned
+
+PREVIEW_BYTES = 120
+FOLDER_COUNT_MAX = 1_000
+SEARCHED_KEYS_MAX = 100_000
+
+_SUMMARY = (
+    "SELECT flags, substr(value, 1, ?), length(value), modify_index, session FROM kv WHERE key = ?"
+)
+_LOCKED = (
+    "SELECT key FROM kv INDEXED BY kv_sessions WHERE session IS NOT NULL AND key >= ? ORDER BY key"
+)
+
+
+class Key(NamedTuple):
+    """A key with the first :data:`PREVIEW_BYTES` bytes of its value. ``size`` is in bytes."""
+
+    name: bytes
+    flags: int
+    preview: bytes
+    size: int
+    modify_index: int
+    session: str | None
+
+
+class Folder(NamedTuple):
+    """A prefix that ends with a slash. ``keys`` is at most :data:`FOLDER_COUNT_MAX` + 1."""
+
+    name: bytes
+    keys: int
+
+
+class Page:
+    """Entries in byte order.
+
+    :param limit: the maximum number of entries. Very long names make a page shorter.
+    :ivar next: the key at which the next page starts; None if this is the last page.
+    """
+
+    def __init__(self, limit: int) -> None:
+        self.entries: list[Key | Folder] = []
+        self.next: bytes | None = None
+        self._limit = limit
+        self._bytes = 0
+
+    def add(self, entry: Key | Folder) -> bool:
+        """Add an entry. If the page is full, set ``next`` instead, and return False."""
+        if len(self.entries) >= self._limit or self._bytes >= PAGE_BYTES:
+            self.next = entry.name
+            return False
+        self.entries.append(entry)
+        self._bytes += len(entry.name)
+        return True
+
+
+def folder(
+    connection: Connection, who: Authorizer, prefix: bytes, start: bytes, limit: int
+) -> Page:
+    """List the keys and folders directly below ``prefix``, beginning at the key ``start``."""
+    page = Page(limit)
+    for entry in _children(connection, who, prefix, start):
+        if not page.add(entry):
+            break
+    return page
+
+
+def count(connection: Connection, who: Authorizer, prefix: bytes, limit: int) -> int:
+    """Count the keys that begin with ``prefix``, but stop at ``limit``."""
+    found = 0
+    for first, end in who.ranges(prefix):
+        found += _count(connection, first, end, limit - found)
+    return found
+
+
+def search(
+    connection: Connection, who: Authorizer, prefix: bytes, start: bytes, limit: int, *, part: bytes
+) -> Page:
+    """Find the keys that begin with ``prefix`` and contain ``part``, ignoring the case of ASCII
+    letters. The page ends after :data:`SEARCHED_KEYS_MAX` names, even if it is still empty.
+    """
+    page, budget = Page(limit), SEARCHED_KEYS_MAX
+    for readable, end in who.ranges(prefix):
+        first = max(readable, start)
+        page.next = _key_at(connection, first, end, budget)
+        keys, bounds = _keys(first, page.next or end)
+        statement = f"{keys} AND instr(CAST(lower(key) AS BLOB), ?) ORDER BY key"
+        with closing(connection.execute(statement, (*bounds, part.lower()))) as matches:
+            for (key,) in matches:
+                if not page.add(_summary(connection, key)):
+                    break
+        if page.next is not None:
+            break
+        budget -= _count(connection, first, end, budget)
+    return page
+
+
+def locks(connection: Connection, who: Authorizer, prefix: bytes, start: bytes, limit: int) -> Page:
+    """List the locked keys that begin with ``prefix``. The work grows with the number of locks."""
+    page, ranges = Page(limit), who.ranges(prefix)
+    if not ranges:
+        return page
+    end = ranges[-1].end
+    with closing(connection.execute(_LOCKED, (max(ranges[0].first, start),))) as locked:
+        for (key,) in locked:
+            if end is not None and key >= end:
+                break
+            if who.may(READ, "key", key) and not page.add(_summary(connection, key)):
+                break
+    return page
+
+
+def _children(
+    connection: Connection, who: Authorizer, prefix: bytes, start: bytes
+) -> Iterator[Key | Folder]:
+    at: bytes | None = start
+    for first, end in who.ranges(prefix):
+        while at is not None and (key := _key_at(connection, max(first, at), end, 0)) is not None:
+            if b"/" in key[len(prefix) :]:
+                name = fold(key, prefix, b"/")
+                yield Folder(name, count(connection, who, name, FOLDER_COUNT_MAX + 1))
+                at = upper_bound(name)
+            else:
+                yield _summary(connection, key)
+                at = key + b"\0"
+
+
+def _keys(first: bytes, end: bytes | None) -> tuple[str, tuple[bytes, ...]]:
+    """The statement that selects the names in a range, and its parameters."""
+    if end is None:
+        return "SELECT key FROM kv WHERE key >= ?", (first,)
+    return "SELECT key FROM kv WHERE key >= ? AND key < ?", (first, end)
+
+
+def _key_at(connection: Connection, first: bytes, end: bytes | None, offset: int) -> bytes | None:
+    keys, bounds = _keys(first, end)
+    row = connection.execute(f"{keys} ORDER BY key LIMIT 1 OFFSET ?", (*bounds, offset)).fetchone()
+    return row[0] if row else None
+
+
+def _count(connection: Connection, first: bytes, end: bytes | None, limit: int) -> int:
+    keys, bounds = _keys(first, end)
+    statement = f"SELECT count(*) FROM ({keys} LIMIT ?)"  # noqa: S608  # no user input
+    return int(connection.execute(statement, (*bounds, limit)).fetchone()[0])
+
+
+def _summary(connection: Connection, key: bytes) -> Key:
+    flags, preview, *rest = connection.execute(_SUMMARY, (PREVIEW_BYTES, key)).fetchone()
+    return Key(key, to_unsigned(flags), preview or b"", *rest)

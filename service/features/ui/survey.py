@@ -1,0 +1,282 @@
+"""Collects the state, the traffic and the Raft events of all members while a client watches.
+
+The node asks each other member directly, outside of Raft, so a survey needs neither a leader nor a
+quorum. There are no subscriptions to end: a node stops asking and recording when it has not been
+asked itself for :data:`LINGER_SECONDS`.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+import msgspec
+
+from kvorum.addresses import Address, parse_address
+from raft.core.model import Member, NodeId
+from raft.transport.dialer import Dialer
+from raft.transport.http_answer import PLAIN, Origin
+from raft.transport.http_client import Caller
+from raft.transport.security import Security
+from service.agent.report import Reporter
+from service.features.ui.raft_events import EventLog, Recorder
+from service.ipc import protocol
+from service.ipc.survey import (
+    STEP_MS,
+    STEPS_KEPT,
+    Event,
+    News,
+    Survey,
+    Surveyed,
+    Traffic,
+    Vitals,
+    now_ms,
+)
+from service.settings import Settings
+
+log = logging.getLogger(__name__)
+
+PATH = "/kvorum/v1/survey"
+BODY_BYTES_MAX = 4 * 1024
+PAUSE_SECONDS = 0.5
+"""The pause between two requests to a member."""
+RESPONSE_SECONDS = 2.0
+FIRST_RESPONSE_SECONDS = 1.0
+"""How long the first survey waits for the members."""
+LINGER_SECONDS = 5.0
+
+
+class Request(msgspec.Struct, frozen=True):
+    """A node's request to another member.
+
+    :param name: the name of the sender. The response leaves out the messages to the sender, because
+        the sender records them itself.
+    :param cursor: see :meth:`service.features.ui.raft_events.EventLog.after`.
+    :param first_step: the number of the first step of traffic that the sender needs.
+    """
+
+    cluster_id: str
+    name: str
+    cursor: int
+    first_step: int
+
+
+class Response(msgspec.Struct, frozen=True):
+    """The response to a :class:`Request`. ``id`` is the id of the responding node."""
+
+    id: NodeId
+    vitals: Vitals
+    cursor: int
+    events: list[Event]
+    traffic: dict[int, Traffic]
+
+
+@dataclass
+class _Peer:
+    """What is known about another member; see :class:`service.ipc.survey.Surveyed`."""
+
+    responds: bool = False
+    responded_at_ms: int | None = None
+    vitals: Vitals | None = None
+    cursor: int = 0
+    traffic: dict[int, Traffic] = field(default_factory=dict)
+
+
+class _Linger:
+    """Calls a function when :meth:`extend` has not been called for :data:`LINGER_SECONDS`."""
+
+    def __init__(self, end: Callable[[], None]) -> None:
+        self._end = end
+        self._timer: asyncio.TimerHandle | None = None
+
+    def extend(self) -> None:
+        """Start the time again."""
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer = asyncio.get_running_loop().call_later(LINGER_SECONDS, self._end)
+
+
+class Surveyor:
+    """See the module's docstring. All methods run on the event loop's thread.
+
+    :param url: the address at which a browser reaches this node.
+    :param security: the TLS settings; None for a cluster without TLS.
+    """
+
+    def __init__(self, reporter: Reporter, url: str, security: Security | None) -> None:
+        self._reporter = reporter
+        self._url = url
+        self._security = security
+        self._events = EventLog()
+        self._traffic: dict[int, Traffic] = {}
+        self._peers: dict[NodeId, _Peer] = {}
+        self._polls: dict[Member, asyncio.Task[None]] = {}
+        self._first_responses: set[asyncio.Future[None]] = set()
+        self._recorder: Recorder | None = None
+        self._recording = _Linger(self._stop_recording)
+        self._polling = _Linger(lambda: self._poll_only([]))
+
+    @property
+    def numbers(self) -> dict[str, float]:
+        """Values for ``/metrics``."""
+        return {"ui_watched": float(self._recorder is not None or bool(self._polls))}
+
+    def count(self, served: protocol.Served) -> None:
+        """Add the requests that a web worker has served."""
+        self._traffic[served.step] = served.traffic.plus(self._traffic.get(served.step, Traffic()))
+        _drop_old(self._traffic)
+
+    async def news(self, asked: protocol.AskNews) -> News:
+        """Respond to a web worker, and continue to watch the cluster."""
+        self._record()
+        self._polling.extend()
+        survey = None
+        if asked.steps:
+            self._poll_only(self._others())
+            if self._first_responses:
+                await asyncio.wait(self._first_responses, timeout=FIRST_RESPONSE_SECONDS)
+            survey = self._survey(asked.steps)
+        return News(self._events.cursor, self._events.after(asked.cursor), survey)
+
+    def answer_peer(self, body: bytes, _origin: Origin = PLAIN) -> tuple[int, bytes]:
+        """Respond to another member, and continue to record events."""
+        if len(body) > BODY_BYTES_MAX:
+            return 400, f"the request has {len(body)} bytes; the limit is {BODY_BYTES_MAX}".encode()
+        try:
+            request = msgspec.json.decode(body, type=Request)
+        except msgspec.DecodeError as error:
+            return 400, f"the request is invalid: {error}".encode()
+        if request.cluster_id != self._reporter.cluster_id:
+            return 409, b"this node belongs to another cluster"
+        self._record()
+        own = self._reporter.identity
+        events = [
+            event
+            for event in self._events.after(request.cursor)
+            if event.node == own.name and event.details.get("to") != request.name
+        ]
+        traffic = {step: one for step, one in self._traffic.items() if step >= request.first_step}
+        vitals = self._reporter.vitals(self._url)
+        response = Response(own.incarnation, vitals, self._events.cursor, events, traffic)
+        return 200, msgspec.json.encode(response)
+
+    def _record(self) -> None:
+        self._recording.extend()
+        server = self._reporter.running
+        if self._recorder is None or self._recorder.server is not server:
+            self._stop_recording()
+            self._recorder = Recorder(server, self._events.add) if server else None
+
+    def _stop_recording(self) -> None:
+        if self._recorder is not None:
+            self._recorder.stop()
+            self._recorder = None
+
+    def _others(self) -> list[Member]:
+        locator = self._reporter.locator
+        return locator.located() if locator and self._reporter.running else []
+
+    def _survey(self, steps: int) -> Survey:
+        reporter = self._reporter
+        own, server = reporter.vitals(self._url), reporter.running
+        if server is None:
+            me = reporter.identity
+            return Survey(own, [Surveyed(me.incarnation, me.name, "", False, True, own.at_ms, own)])
+        configuration = server.driver.node.configuration
+        self._peers = {node: peer for node, peer in self._peers.items() if node in configuration}
+        known = self._peers | {server.node_id: _Peer(True, own.at_ms, own, traffic=self._traffic)}
+        members = []
+        for one in configuration.members:
+            peer, voter = known.get(one.id, _Peer()), configuration.is_voter(one.id)
+            seen = peer.responds, peer.responded_at_ms, peer.vitals
+            members.append(Surveyed(one.id, one.name, one.address, voter, *seen))
+        locator = reporter.locator
+        warnings = (locator.address_warnings, locator.clock_warnings) if locator else ([], [])
+        return Survey(own, members, _total_traffic(list(known.values()), steps), *warnings)
+
+    def _poll_only(self, members: list[Member]) -> None:
+        """Make sure that exactly these members are asked regularly."""
+        for member in self._polls.keys() - members:
+            self._polls.pop(member).cancel()
+        for member in members - self._polls.keys():
+            first = asyncio.get_running_loop().create_future()
+            self._first_responses.add(first)
+            first.add_done_callback(self._first_responses.discard)
+            self._polls[member] = asyncio.create_task(self._poll(member, first))
+            self._polls[member].add_done_callback(first.cancel)
+
+    async def _poll(self, member: Member, first: "asyncio.Future[None]") -> None:
+        """Ask a member again and again. One connection is used, because TLS handshakes are costly.
+
+        :param first: completed after the first attempt.
+        """
+        peer = self._peers.setdefault(member.id, _Peer())
+        peer.responds, peer.cursor = False, 0
+        dialer, own = Dialer(self._security), self._reporter.identity.incarnation
+        caller = Caller(member.address, RESPONSE_SECONDS, dialer, own, member.id)
+        try:
+            while True:
+                try:
+                    await self._ask(caller, member, peer)
+                    peer.responds, peer.responded_at_ms = True, now_ms()
+                except (OSError, ValueError, RecursionError) as error:
+                    log.debug("the node %s did not respond to a survey: %s", member.name, error)
+                    peer.responds = False
+                if not first.done():
+                    first.set_result(None)
+                await asyncio.sleep(PAUSE_SECONDS)
+        finally:
+            await caller.close()
+            await dialer.stop()
+
+    async def _ask(self, caller: Caller, member: Member, peer: _Peer) -> None:
+        reporter, sent_at_ms = self._reporter, now_ms()
+        request = Request(
+            reporter.cluster_id, reporter.identity.name, peer.cursor, max(peer.traffic, default=0)
+        )
+        status, body = await caller.call(PATH, msgspec.json.encode(request), RESPONSE_SECONDS)
+        if status == 404:  # an earlier version
+            peer.vitals = None
+            return
+        if status != 200:
+            raise ValueError(f"the response has status {status}")
+        response = msgspec.json.decode(body, type=Response)
+        if response.id != member.id:
+            raise ValueError("another node runs at its address")
+        peer.vitals, peer.cursor = response.vitals, response.cursor
+        peer.traffic |= response.traffic
+        _drop_old(peer.traffic)
+        # The member has read its clock during the call. Any other time shows that clocks differ.
+        skew_ms = peer.vitals.at_ms - min(max(peer.vitals.at_ms, sent_at_ms), now_ms())
+        for event in response.events:
+            self._events.add(msgspec.structs.replace(event, at_ms=event.at_ms - skew_ms))
+
+
+def browser_url(settings: Settings) -> str:
+    """The address at which a browser reaches this node, without a slash at the end."""
+    if settings.browser_url:
+        return settings.browser_url.rstrip("/")
+    if not settings.api_tls_bind:
+        return f"http://{settings.api_advertise}"
+    host, port = (
+        parse_address(settings.api_advertise).host,
+        parse_address(settings.api_tls_bind).port,
+    )
+    return f"https://{Address(host, port)}"
+
+
+def _drop_old(traffic: dict[int, Traffic]) -> None:
+    while len(traffic) > STEPS_KEPT + 1:
+        del traffic[next(iter(traffic))]
+
+
+def _total_traffic(nodes: list[_Peer], steps: int) -> dict[int, Traffic]:
+    """The sums of the last complete steps. Steps before the start of the first node are omitted."""
+    # The numbers of the latest step need a moment to arrive from the other nodes.
+    end = (now_ms() - int(3 * PAUSE_SECONDS * 1000)) // STEP_MS
+    started = min(node.vitals.started_at_ms for node in nodes if node.vitals) // STEP_MS
+    totals = dict.fromkeys(range(max(end - steps, started), end), Traffic())
+    for node in nodes:
+        for step in totals.keys() & node.traffic.keys():
+            totals[step] = totals[step].plus(node.traffic[step])
+    return totals

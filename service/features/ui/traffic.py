@@ -1,0 +1,26 @@
+"""Sends the number and the duration of a worker's requests to the agent, for the charts of the
+overview. The agent keeps them, so the charts also show the minutes before the page was opened.
+"""
+
+import gevent
+
+from service.api.monitoring.metrics import Requests
+from service.ipc.client import AgentClient
+from service.ipc.protocol import Served
+from service.ipc.survey import STEP_MS, now_ms
+
+_MONITORING = ("/v1/ui/", "/v1/cluster/", "/v1/status/", "/v1/agent/metrics")
+
+
+def is_traffic(path: str) -> bool:
+    """Whether a request counts for the charts. Health checks and the UI's own routes don't."""
+    return path.startswith("/v1/") and not path.startswith(_MONITORING)
+
+
+def report_traffic(requests: Requests, backend: AgentClient) -> None:
+    """Send a message at the end of each step in which there were requests. Never returns."""
+    while True:
+        step, passed_ms = divmod(now_ms(), STEP_MS)
+        gevent.sleep((STEP_MS - passed_ms) / 1000)
+        if any(traffic := requests.take_traffic()):
+            backend.send(Served(step, traffic))

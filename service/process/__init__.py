@@ -1,0 +1,1 @@
+"""What every process of a node needs: logging, limits and file permissions."""

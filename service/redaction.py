@@ -1,0 +1,98 @@
+"""Describes objects as text, without showing secrets or the values of keys.
+
+Log lines, errors, tracebacks and `kvorum data inspect` show whole objects. So the text for an
+object must not contain the values of keys or the secrets of tokens. Instead of a value, the text
+contains only the length of the value.
+"""
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Any
+
+import msgspec
+
+from kvorum.text import escaped
+
+NAMES = frozenset({"key", "keys", "prefix", "prefixes", "name"})
+"""Fields whose bytes are shown, because they contain no secrets."""
+VALUES = frozenset({"value", "payload"})
+"""Fields whose bytes are shown only on request. For all other fields with bytes, only the length is
+shown.
+"""
+SECRETS = frozenset({"secret", "token"})
+"""Fields whose text is never shown."""
+CHARACTERS_MAX = 80
+ITEMS_MAX = 8
+
+
+class Redacted:
+    """Base class for structs that can contain secrets or the values of keys. Its ``repr`` hides
+    both. A struct must list :class:`Redacted` as its first base class.
+    """
+
+    __slots__ = ()
+
+    def __repr__(self) -> str:
+        return summary(self)
+
+
+def summary(value: object, *, values: bool = False) -> str:
+    """Describe an object as ``Class(field=text, …)``, without fields that have their default value.
+
+    :param values: whether to show the values of keys in full. Secrets are always hidden.
+    """
+    return _told("", value, values=values)
+
+
+def fields(value: object, *, values: bool = False) -> Iterator[str]:
+    """Describe the fields of a struct or named tuple as ``field=text``, without fields that have
+    their default value.
+    """
+    for name, found, default in _fields(value):
+        if found != default:
+            yield f"{name}={_told(name, found, values=values)}"
+
+
+def _fields(value: Any) -> Iterator[tuple[str, object, object]]:
+    """The name, value and default of each field."""
+    if isinstance(value, msgspec.Struct):
+        for field in msgspec.structs.fields(value):
+            has_factory = field.default_factory is not msgspec.NODEFAULT
+            default = field.default_factory() if has_factory else field.default
+            yield field.name, getattr(value, field.name), default
+    else:
+        for name in value._fields:
+            yield name, getattr(value, name), value._field_defaults.get(name, msgspec.NODEFAULT)
+
+
+def _told(name: str, value: object, *, values: bool) -> str:
+    match value:
+        case bytes() if name in NAMES or (values and name in VALUES):
+            told = _cut(value.decode("utf-8", "surrogateescape"), whole=values)
+        case bytes():
+            told = f"{len(value)} bytes"
+        case str():
+            told = "hidden" if name in SECRETS and value else _cut(value, whole=values)
+        case msgspec.Struct():
+            told = f"{type(value).__name__}({', '.join(fields(value, values=values))})"
+        case tuple() if hasattr(value, "_fields"):
+            told = f"{type(value).__name__}({', '.join(fields(value, values=values))})"
+        case Mapping():
+            items = (f"{key}: {_told(str(key), one, values=values)}" for key, one in value.items())
+            told = f"{{{_joined(items, whole=values)}}}"
+        case Sequence():
+            told = f"[{_joined((_told(name, one, values=values) for one in value), whole=values)}]"
+        case _:
+            told = str(value)
+    return told
+
+
+def _cut(text: str, *, whole: bool) -> str:
+    shown = escaped(text)
+    return shown if whole or len(shown) <= CHARACTERS_MAX else shown[:CHARACTERS_MAX] + "…"
+
+
+def _joined(items: Iterable[str], *, whole: bool) -> str:
+    texts = list(items)
+    if whole or len(texts) <= ITEMS_MAX:
+        return ", ".join(texts)
+    return ", ".join(texts[:ITEMS_MAX]) + f" and {len(texts) - ITEMS_MAX} more"

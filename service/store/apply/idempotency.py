@@ -1,0 +1,89 @@
+"""Applies a command with an idempotency key only once, even if the client sends the command several
+times.
+
+From feature level 3 on, an idempotency key belongs to the token of its command.
+"""
+
+from collections.abc import Callable
+from typing import Protocol
+
+import msgspec
+
+from service.domain.commands import (
+    Command,
+    KvConditional,
+    KvDelete,
+    KvDeleteTree,
+    KvLock,
+    KvPut,
+    Once,
+    SessionCreate,
+    SessionDestroy,
+    Txn,
+)
+from service.domain.results import OnceResult, Result, Verdict, WriteResult, encode
+from service.store.apply import kv
+from service.store.apply.tables import Tables
+from service.store.rows import idempotency
+
+OWNERS_LEVEL = 3
+
+
+class View(kv.View, Tables, Protocol):
+    """The methods of the state that this module uses."""
+
+    level: int
+
+    def keep_results(self) -> None:
+        """From now on, create complete results even if no caller waits for them. Every node stores
+        the results of commands with idempotency keys, so these results must be complete.
+        """
+        ...
+
+
+def execute(
+    view: View, index: int, command: Once, apply: Callable[[Command], Result]
+) -> OnceResult:
+    """Return the stored result for the command's idempotency key. If there is no stored result,
+    apply the command and store its result.
+
+    :param apply: applies the command in the :class:`service.domain.commands.Once` to the state.
+    """
+    owner = _inner(command).origin.actor if view.level >= OWNERS_LEVEL else ""
+    idempotency.forget(view.open(), index - command.entries_max, command.bytes_max)
+    known = idempotency.find(view.open(), command.key, owner)
+    if known is not None:
+        if known.digest != command.digest:
+            return OnceResult(index, Verdict.OTHER, first_index=known.first_index)
+        return OnceResult(index, Verdict.AGAIN, known.result, known.memo, known.first_index)
+    if command.since is not None and command.since < idempotency.forgotten_up_to(view.open()):
+        return OnceResult(index, Verdict.FORGOTTEN)
+    view.keep_results()
+    result = encode(_settled(view, command, apply(command.command)))
+    idempotency.remember(
+        view.open(),
+        command.key,
+        idempotency.Remembered(index, command.digest, result, command.memo),
+        owner,
+    )
+    idempotency.forget(view.open(), index - command.entries_max, command.bytes_max)
+    return OnceResult(index, Verdict.FIRST, result, command.memo, index)
+
+
+def _inner(
+    command: Once,
+) -> KvPut | KvDelete | KvDeleteTree | KvLock | Txn | SessionCreate | SessionDestroy:
+    """Return the write of a command, without its condition."""
+    write = command.command
+    return write.command if isinstance(write, KvConditional) else write
+
+
+def _settled(view: View, command: Once, result: Result) -> Result:
+    """Correct the ModifyIndex in the result of a put. The result is stored in the replicated state,
+    so it must be the same on every node. Without this correction, the result would depend on how a
+    node has divided the log into batches.
+    """
+    inner = _inner(command)
+    if isinstance(inner, KvPut) and isinstance(result, WriteResult) and result.ok:
+        return msgspec.structs.replace(result, modify_index=view.modify_index(inner.key))
+    return result

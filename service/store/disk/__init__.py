@@ -1,0 +1,1 @@
+"""The files of the state: creation, checkpoints, checksums and snapshots."""

@@ -1,0 +1,49 @@
+"""Finds the state file in a data directory. If there is no state file, this module creates one."""
+
+from pathlib import Path
+
+from service.errors import StateDamaged
+from service.store import statements
+from service.store.disk import engine, files, page_checksums
+
+
+def find_or_create(data_dir: Path, first: int) -> int:
+    """Return the generation of the state file in use. If there is no state file, create an empty
+    one.
+
+    :param first: the generation number of a new state file.
+    :raises StateDamaged: when there are state files with entries, but the file CURRENT is missing.
+    """
+    generation = files.read_current(data_dir)
+    if generation is not None:
+        return generation
+    for candidate in files.generations(data_dir):
+        _refuse_to_forget(files.state_path(data_dir, candidate))
+    path = files.state_path(data_dir, first)
+    new = path.with_name(path.name + ".new")
+    files.remove(new)
+    engine.create(new)
+    files.publish(new, path)
+    page_checksums.seal(path, 0)
+    files.write_current(data_dir, first)
+    return first
+
+
+def _refuse_to_forget(path: Path) -> None:
+    """Refuse to start if the file CURRENT is missing but a state file contains data. A state file
+    without entries is harmless: it comes from an interrupted first start.
+    """
+    # Open the file read-only, because closing a writing connection would move the write-ahead log
+    # into the file.
+    connection = engine.open_reader(path)
+    try:
+        found = connection.execute(statements.META).fetchone()
+    except engine.DATABASE_ERRORS as error:
+        raise engine.failure(f"{path} can't be read", error) from error
+    finally:
+        connection.close()
+    if found is None or found[0]:
+        raise StateDamaged(
+            f"{path} contains applied entries, but {path.parent / files.CURRENT} is missing; to"
+            f" repair the state, create this file with the content {path.name}"
+        )

@@ -1,0 +1,124 @@
+"""Computes a digest of the whole replicated state at one moment, while writes continue.
+
+Each SQL statement converts dozens of rows to one text, and the whole text is hashed at once. Both
+steps run without Python's interpreter lock. So computing the digest of a million keys uses one CPU
+for a few seconds, but does not delay other threads. If Python read each row, the thread would need
+the interpreter lock a million times, and would delay the event loop, which must send heartbeats.
+
+The digest includes exactly the tables of the state's feature level. So all versions of kvorum that
+support this level compute the same digest.
+"""
+
+import hashlib
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from sqlite3 import Connection
+from typing import NamedTuple
+
+from service.domain.levels import FIRST
+from service.store import statements
+from service.store.disk import engine
+
+ROWS_A_STEP = 64
+"""The number of rows in one step. This number is a part of the digest, so it must be the same on
+all nodes.
+"""
+BYTES_AT_ONCE_MAX = 1024 * 1024
+"""The rows of a larger step are read one by one, because their text needs several times as much
+memory. The digest does not depend on this number.
+"""
+
+
+class Digest(NamedTuple):
+    """A digest of the state.
+
+    :param index: the index of the last entry in the state.
+    :param term: the term of that entry.
+    :param keys: the number of keys.
+    :param sha256: the hash, in hexadecimal. Two nodes with the same ``index`` must have the same
+        hash.
+    """
+
+    index: int  # type: ignore[assignment]  # hides tuple.index, which is not needed
+    term: int
+    keys: int
+    sha256: str
+
+
+class Held:
+    """A read transaction. Until :meth:`close`, it shows the state as it was when this object was
+    created. Any thread may use this object, but only one thread at a time.
+
+    The write-ahead log keeps growing while the transaction is open, so close this object soon.
+
+    :param path: the state file in use.
+    :raises StateUnreadable: when the file can't be opened.
+    """
+
+    def __init__(self, path: Path) -> None:
+        self._connection = engine.open_reader(path)
+        try:
+            self._connection.execute("BEGIN")
+            self.index, self.term = self._connection.execute(statements.META).fetchone()[:2]
+        except engine.DATABASE_ERRORS as error:
+            self.close()
+            raise engine.failure(f"{path} can't be read", error) from error
+
+    def digest(self, go_on: Callable[[], bool] = lambda: True) -> Digest | None:
+        """Compute the digest of the whole state.
+
+        :param go_on: called after each step of some dozens of rows. If it returns False, the
+            computation stops.
+        :returns: the digest; None if ``go_on`` has stopped the computation.
+        :raises StateUnreadable: when a page can't be read.
+        """
+        try:
+            return digest(self._connection, go_on)
+        except engine.DATABASE_ERRORS as error:
+            raise engine.failure("the state can't be read", error) from error
+
+    def close(self) -> None:
+        """End the transaction. Idempotent."""
+        self._connection.close()
+
+
+def digest(connection: Connection, go_on: Callable[[], bool] = lambda: True) -> Digest | None:
+    """Compute the digest through a connection with an open read transaction; see
+    :meth:`Held.digest`.
+    """
+    index, term, kv_index, _ = connection.execute(statements.META).fetchone()
+    level = engine.level(connection)
+    stands = (index, term, kv_index) if level == FIRST else (index, term, kv_index, level)
+    total = hashlib.sha256(repr(stands).encode())
+    keys = 0
+    for number, (first, following) in enumerate(statements.digested(level)):
+        for count, text in _steps(connection, first, following):
+            if not go_on():
+                return None
+            total.update(text)
+            keys += count if number == 0 else 0
+        total.update(b"\0")
+    return Digest(index, term, keys, total.hexdigest())
+
+
+def _steps(
+    connection: Connection, first: tuple[str, str], following: tuple[str, str]
+) -> Iterator[tuple[int, bytes]]:
+    """Read a table in steps, in the order of its keys. Return the text of all rows in pieces, each
+    with its number of rows. A line break separates the rows of one step.
+    """
+    measure, read = first
+    after: tuple[object, ...] = ()
+    while True:
+        (size,) = connection.execute(measure, (*after, ROWS_A_STEP)).fetchone()
+        rows = ROWS_A_STEP if size <= BYTES_AT_ONCE_MAX else 1
+        for done in range(0, ROWS_A_STEP, rows):
+            count, last, text = connection.execute(read, (*after, rows)).fetchone()
+            if not count:
+                return
+            if done:
+                yield 0, b"\n"
+            yield count, text
+            if count < rows:
+                return
+            (measure, read), after = following, (last,)

@@ -1,0 +1,78 @@
+"""Inspects a state file that no process uses: reads the index of the last entry, computes the
+digest of the state, and finds damage. The file stays unchanged.
+"""
+
+from contextlib import closing
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from service.errors import StateUnreadable
+from service.store.disk import engine
+from service.store.disk.digest import Digest, digest
+from service.store.disk.page_checksums import PageSums
+from service.store.schema import UNSUMMED_VERSION
+
+_FINDINGS_MAX = 100
+
+
+@dataclass(slots=True)
+class StateReport:
+    """The content of a state file.
+
+    :ivar digest: the digest of the state; None if the file can't be read. ``problems`` then
+        contains the reason.
+    :ivar superseded_by: the generation of the state file that has replaced this file; 0 if this
+        file is in use.
+    :ivar problems: descriptions of all problems that were found.
+    """
+
+    format_version: int = 0
+    digest: Digest | None = None
+    tombstones: int = 0
+    superseded_by: int = 0
+    problems: list[str] = field(default_factory=list)
+
+
+def inspect_state(path: Path, original: Path) -> StateReport:
+    """Read and verify a whole file.
+
+    :param path: a complete state file without a write-ahead log. No process may write to this file.
+    :param original: the path of the state file in the data directory, if ``path`` is a copy of this
+        file. The checksums are beside the original file.
+    """
+    report = StateReport()
+    try:
+        with closing(engine.open_still(path)) as connection:
+            report.format_version = connection.execute("PRAGMA user_version").fetchone()[0]
+            findings = [
+                row[0] for row in connection.execute(f"PRAGMA quick_check({_FINDINGS_MAX})")
+            ]
+            report.problems += [
+                f"SQLite finds: {finding}" for finding in findings if finding != "ok"
+            ]
+            found = connection.execute(
+                "SELECT superseded_by, (SELECT count(*) FROM tombstones) FROM meta WHERE id = 1"
+            ).fetchone()
+            if found is None:
+                report.problems.append("the file is incomplete: it has no applied index")
+                return report
+            report.superseded_by, report.tombstones = found
+            report.digest = digest(connection)
+    except StateUnreadable as error:
+        report.problems.append(str(error))
+    except engine.DATABASE_ERRORS as error:
+        report.problems.append(f"the file can't be read: {error}")
+    if report.format_version != UNSUMMED_VERSION:
+        report.problems += _page_problems(original, report.digest)
+    return report
+
+
+def _page_problems(path: Path, held: Digest | None) -> list[str]:
+    try:
+        with closing(PageSums(path)) as pages:
+            pages.check(mend=False)
+            if held is not None:
+                pages.check_index(held.index)
+    except StateUnreadable as error:
+        return [str(error)]
+    return []

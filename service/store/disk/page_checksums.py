@@ -1,0 +1,271 @@
+"""Checksums of the pages of a state file, stored beside it in ``state-<generation>.db-sums``.
+
+SQLite does not store checksums, so it would not notice a flipped bit in a value. A flipped bit in
+the B-tree of the keys can even make a key disappear. Checksums of rows would not reveal a missing
+key, so kvorum stores a checksum of every page. Only checkpoints change the pages of the file, and
+only kvorum's agent runs checkpoints. The agent uses the checksums as follows:
+
+* During a checkpoint, an open read transaction prevents SQLite from overwriting the write-ahead
+  log. The checksums of the moved pages are computed from the log, and are durable before this
+  transaction ends.
+* Before SQLite opens the state, all pages are compared with their checksums. A page that differs is
+  accepted only if the write-ahead log contains a valid copy of the page. In this case the node has
+  crashed during a checkpoint, and SQLite reads the copy in the log.
+* The file with the checksums also contains the applied index of the state after the last
+  checkpoint. If the opened state has a lower applied index, the write-ahead log has lost changes
+  from before the checkpoint. The state is then a mixture of old and new pages, and counts as
+  damaged. If the write-ahead log has lost only changes from after the checkpoint, the state is old
+  but consistent. The node then applies the missing entries again from the Raft log.
+
+CRC-32 finds every flipped bit and every damaged run of up to 32 bits. It misses other damage only
+in about one of four billion cases. The checksums protect against faulty disks, not against
+attackers.
+"""
+
+import os
+import sys
+from array import array
+from collections.abc import Iterable
+from pathlib import Path
+from struct import Struct
+from zlib import crc32
+
+from service.errors import StateDamaged, StateUnreadable
+from service.store.disk import files, wal
+from service.store.disk.wal import PAGE_BYTES
+
+PAGES_A_STEP = 256
+"""The number of pages that are read at once: one mebibyte."""
+
+_MAGIC = b"kvsums01"
+_HEADER = Struct("<8sIQ")  # magic, number of pages, applied index of the state
+_TOTAL = Struct("<I")
+_EMPTY_PAGE = crc32(bytes(PAGE_BYTES))
+
+
+class PageSums:
+    """The checksums of a state file.
+
+    The state file stays open until :meth:`close`. Before you call :meth:`close`, close all SQLite
+    connections of this process to the file. Otherwise these connections would lose their locks,
+    because the operating system releases all locks of a process on a file when the process closes
+    any descriptor of this file.
+
+    :param path: the state file.
+    :raises StateUnreadable: when the state file or its checksums can't be read.
+    :raises StateDamaged: when the checksums are missing or damaged.
+    """
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._log = wal.path_of(path)
+        self._position = 0
+        self._noted: tuple[bytes, int] = (b"", 0)
+        if not path.exists():
+            raise StateUnreadable(f"{path} is missing")
+        self._sums, self.index = _load(path)
+        with files.explained(f"{path} can't be read"):
+            self._descriptor = os.open(path, os.O_RDONLY)
+
+    def close(self) -> None:
+        """Close the file. Idempotent."""
+        if self._descriptor >= 0:
+            os.close(self._descriptor)
+            self._descriptor = -1
+
+    def check(self, *, mend: bool = True) -> None:
+        """Compare every page with its checksum, before SQLite opens the file.
+
+        :param mend: True to store new checksums for the pages that a checkpoint was moving when the
+            node crashed.
+        :raises StateDamaged: when a page is damaged. The message contains the number of the first
+            damaged page.
+        """
+        now = self._pages_now()
+        differing = self._differing(0, now) | set(range(now + 1, len(self._sums) + 1))
+        if not differing:
+            return
+        logged = wal.pages_committed(self._log)
+        self._excuse(differing, logged)
+        if mend:
+            # Store the new checksums now, and not at the next checkpoint. If a process that reads
+            # the state has survived the crash, SQLite may still know that these pages were moved.
+            # It could then overwrite the log without another checkpoint.
+            self._resize()
+            for page in differing.intersection(range(1, len(self._sums) + 1)):
+                self._sums[page - 1] = logged[page]
+            self._write()
+
+    def check_index(self, applied: int) -> None:
+        """Check that the applied index of the state is not lower than the index that is stored with
+        the checksums. Call this method after SQLite has opened the file and read the write-ahead
+        log.
+
+        :raises StateDamaged: when the applied index is lower. In this case, the write-ahead log has
+            lost changes, and the state is a mixture of old and new pages.
+        """
+        if applied < self.index:
+            raise StateDamaged(
+                f"{self._path} ended at entry {self.index}, but now at {applied}: {self._log.name}"
+                " is damaged, missing, or belongs to another file"
+            )
+
+    def check_some(self, pages: int = PAGES_A_STEP) -> bool:
+        """Compare the next pages of a file in use with their checksums. After the end of the file,
+        the next call begins at the first page again. No checkpoint may run during this call.
+
+        :returns: whether this call has reached the end of the file.
+        :raises StateDamaged: as :meth:`check`.
+        """
+        total = min(self._pages_now(), len(self._sums))
+        count = min(pages, total - self._position)
+        differing = self._differing(self._position, count) if count > 0 else set()
+        if differing:
+            self._excuse(differing, wal.pages_named(self._log, self._known(self.salts())))
+        self._position = self._position + count if 0 < count < total - self._position else 0
+        return self._position == 0
+
+    def start_over(self) -> None:
+        """Let the next :meth:`check_some` begin at the first page."""
+        self._position = 0
+
+    def salts(self) -> bytes:
+        """Return the salts of the write-ahead log. These numbers change when SQLite overwrites the
+        log from its beginning.
+        """
+        return wal.salts(self._log)
+
+    def note(self, salts: bytes, frames: int, index: int) -> None:
+        """After a checkpoint, store the checksums of all pages that were moved from the write-ahead
+        log into the file. Call this method while an open read transaction still prevents SQLite
+        from overwriting the log.
+
+        :param salts: the salts of the log. The caller must check that the checkpoint has not
+            changed these salts.
+        :param frames: the number of frames in the log.
+        :param index: the index of the last entry in these frames.
+        :raises StateUnreadable: when the file can't be written.
+        """
+        known = self._known(salts)
+        if frames <= known:
+            return
+        moved: dict[int, int] = {}
+        with files.explained(f"{self._log} can't be read"):
+            for page, content in wal.newest_frames(self._log, known, frames):
+                if page not in moved:
+                    moved[page] = crc32(content)
+        self._resize()
+        for page, found in moved.items():
+            self._sums[page - 1] = found
+        self.index = index
+        self._write()
+        self._noted = (salts, frames)
+
+    def _known(self, salts: bytes) -> int:
+        """Return how many frames at the beginning of the log were already processed: their pages
+        are in the file, and the checksums of these pages are stored. If the salts have changed
+        since the last checkpoint, the log was overwritten, and the result is 0.
+        """
+        return self._noted[1] if self._noted[0] == salts else 0
+
+    def _differing(self, first: int, count: int) -> set[int]:
+        """Compare ``count`` pages with their checksums, and return the numbers of the pages that
+        differ.
+
+        :param first: the number of pages to skip at the beginning of the file.
+        """
+        found: set[int] = set()
+        for start in range(first, first + count, PAGES_A_STEP):
+            piece = self._read(start, min(PAGES_A_STEP, first + count - start))
+            now = _sums_of(piece)
+            kept = self._sums[start : start + len(now)]
+            if now != kept:
+                # If a new page was freed at once, SQLite does not write it, and the file contains
+                # zeros there.
+                kept.extend([_EMPTY_PAGE] * (len(now) - len(kept)))
+                found.update(
+                    start + offset + 1
+                    for offset, pair in enumerate(zip(now, kept, strict=True))
+                    if pair[0] != pair[1]
+                )
+        return found
+
+    def _excuse(self, differing: set[int], logged: Iterable[int]) -> None:
+        damaged = sorted(differing.difference(logged))
+        if damaged:
+            more = f", and so do {len(damaged) - 1} other pages" if len(damaged) > 1 else ""
+            raise StateDamaged(
+                f"{self._path}: page {damaged[0]} of {len(self._sums)} differs from what was"
+                f" written{more}"
+            )
+
+    def _pages_now(self) -> int:
+        with files.explained(f"{self._path} can't be read"):
+            return -(-os.fstat(self._descriptor).st_size // PAGE_BYTES)
+
+    def _read(self, first: int, count: int) -> bytes:
+        with files.explained(f"{self._path} can't be read"):
+            return os.pread(self._descriptor, count * PAGE_BYTES, first * PAGE_BYTES)
+
+    def _resize(self) -> None:
+        now = self._pages_now()
+        del self._sums[now:]
+        self._sums.extend([_EMPTY_PAGE] * (now - len(self._sums)))
+
+    def _write(self) -> None:
+        _store(self._path, self._sums, self.index)
+
+
+def seal(path: Path, index: int) -> None:
+    """Create the checksums of a state file that was just created or verified. No process may write
+    to the file, and it must not have a write-ahead log.
+
+    :param index: the index of the last entry in the file.
+    :raises StateUnreadable: when the file can't be written.
+    """
+    found = array("I")
+    with files.explained(f"{path} can't be read"), path.open("rb") as file:
+        while piece := file.read(PAGES_A_STEP * PAGE_BYTES):
+            found.extend(_sums_of(piece))
+    _store(path, found, index)
+
+
+def _sums_of(piece: bytes) -> "array[int]":
+    view = memoryview(piece)
+    return array(
+        "I", [crc32(view[start : start + PAGE_BYTES]) for start in range(0, len(piece), PAGE_BYTES)]
+    )
+
+
+def _load(path: Path) -> tuple["array[int]", int]:
+    file = files.sums_path(path)
+    try:
+        content = file.read_bytes()
+    except FileNotFoundError as error:
+        raise StateDamaged(f"{file} is missing, so {path.name} can't be verified") from error
+    except OSError as error:
+        raise StateUnreadable(f"{file} can't be read: {error.strerror}") from error
+    body, total = content[: -_TOTAL.size], content[-_TOTAL.size :]
+    sums = array("I")
+    if len(body) >= _HEADER.size and _TOTAL.pack(crc32(body)) == total:
+        magic, pages, index = _HEADER.unpack_from(body)
+        if magic == _MAGIC and len(body) == _HEADER.size + pages * sums.itemsize:
+            sums.frombytes(body[_HEADER.size :])
+            if sys.byteorder == "big":
+                sums.byteswap()
+            return sums, index
+    raise StateDamaged(f"{file} is damaged, so {path.name} can't be verified")
+
+
+def _store(path: Path, sums: "array[int]", index: int) -> None:
+    ordered = array("I", sums)
+    if sys.byteorder == "big":
+        ordered.byteswap()
+    body = _HEADER.pack(_MAGIC, len(sums), index) + ordered.tobytes()
+    file = files.sums_path(path)
+    new = file.with_name(file.name + ".new")
+    with files.explained(f"{file} can't be written"):
+        new.write_bytes(body + _TOTAL.pack(crc32(body)))
+        files.sync(new)
+        new.replace(file)
+        files.sync(file.parent)

@@ -1,0 +1,162 @@
+"""Creates and verifies snapshots of the state. A snapshot is a copy of the SQLite file. The leader
+sends a snapshot to a follower that is far behind.
+"""
+
+import tempfile
+from collections.abc import Callable
+from pathlib import Path
+from sqlite3 import Connection
+from typing import cast
+
+from pysqlite3 import dbapi2
+
+from service.errors import StateUnreadable
+from service.store import index_offset, statements
+from service.store.disk import engine, files
+
+PIECE_BYTES = 1024 * 1024
+
+
+class FileCapture:
+    """A snapshot of the state at one moment. Creating this object is quick, because it only opens a
+    read transaction. :meth:`write` later copies all data in one step. If the copy had several
+    steps, SQLite would start the copy again after each commit. Until the copy is complete, the
+    write-ahead log keeps growing.
+
+    :param path: the state file in use.
+    :param check: compares all pages of the state file with their checksums, and raises an exception
+        if a page is damaged. The comparison is necessary because SQLite copies damaged pages
+        without an error.
+    """
+
+    def __init__(self, path: Path, check: Callable[[], object]) -> None:
+        self._directory = path.parent
+        self._check = check
+        self._connection: Connection | None = engine.open_reader(path)
+        self._copy: Path | None = None
+        self._connection.execute("BEGIN")
+        found = self._connection.execute(statements.META).fetchone()
+        self._index: int = found[0]
+        self._term: int = found[1]
+
+    @property
+    def index(self) -> int:
+        """The index of the last log entry in the snapshot."""
+        return self._index
+
+    @property
+    def term(self) -> int:
+        """The term of the last log entry in the snapshot."""
+        return self._term
+
+    def write(self, sink: Callable[[bytes], object]) -> None:
+        """Copy the state to a temporary file, verify the copy, and pass its bytes to ``sink`` in
+        pieces. Further calls use the same copy.
+
+        :raises StateDamaged: when a page of the state is damaged. In this case, ``sink`` was not
+            called.
+        :raises StateUnreadable: when the copy failed, or when the copy has a wrong index or term.
+        """
+        if self._copy is None:
+            self._copy = self._make_copy()
+        with self._copy.open("rb") as file:
+            while piece := file.read(PIECE_BYTES):
+                sink(piece)
+
+    def close(self) -> None:
+        """End the read transaction and remove the copy. Idempotent."""
+        if self._connection is not None:
+            self._connection.close()
+            self._connection = None
+        if self._copy is not None:
+            files.remove(self._copy)
+            self._copy = None
+
+    def _make_copy(self) -> Path:
+        if self._connection is None:
+            raise StateUnreadable("the snapshot is already closed")
+        self._check()
+        with tempfile.NamedTemporaryFile(
+            prefix="capture-", suffix=".tmp", dir=self._directory, delete=False
+        ) as file:
+            copy = Path(file.name)
+        try:
+            target = cast(
+                "Connection",
+                dbapi2.connect(str(copy), isolation_level=None, check_same_thread=False),
+            )
+            try:
+                target.execute("PRAGMA journal_mode = off").fetchall()
+                target.execute("PRAGMA synchronous = off")
+                self._connection.backup(target)
+                found = tuple(target.execute(statements.META).fetchone()[:2])
+            finally:
+                target.close()
+        except engine.DATABASE_ERRORS as error:
+            files.remove(copy)
+            raise engine.failure(f"the state can't be copied to {copy}", error) from error
+        if found != (self._index, self._term):
+            files.remove(copy)
+            raise StateUnreadable(
+                f"the copy has index and term {found}, but must have {(self._index, self._term)}"
+            )
+        self._connection.execute("COMMIT")
+        return copy
+
+
+def receive(path: Path, read: Callable[[int], bytes]) -> None:
+    """Write a received snapshot into a new file. This function does not catch exceptions that
+    ``read`` raises.
+
+    :param read: ``read(n)`` returns at most the next ``n`` bytes of the snapshot; empty at the end.
+    :raises StateUnreadable: when the file can't be written.
+    """
+    problem = f"the snapshot can't be written to {path}"
+    with files.explained(problem):
+        files.remove(path)
+        path.touch()
+    while piece := read(PIECE_BYTES):
+        with files.explained(problem), path.open("ab") as file:
+            file.write(piece)
+
+
+def verify(path: Path, index: int, term: int) -> None:
+    """Verify that a file contains an undamaged state with the given index and term, and exactly the
+    tables of its feature level.
+
+    :raises StateUnreadable: when the verification fails. The message describes the problem.
+    """
+    try:
+        connection = engine.open_writer(path)
+        try:
+            problems = [row[0] for row in connection.execute("PRAGMA quick_check(3)").fetchall()]
+            if problems != ["ok"]:
+                raise StateUnreadable(f"the snapshot is damaged: {'; '.join(problems)}")
+            level = engine.level(connection)
+            if not _has_schema_of(connection, level):
+                raise StateUnreadable(
+                    f"the tables of the snapshot differ from those of feature level {level}"
+                )
+            found = connection.execute(statements.META).fetchone()
+        finally:
+            connection.close()
+    except engine.DATABASE_ERRORS as error:
+        raise StateUnreadable(f"the snapshot is damaged: {error}") from error
+    if found is None or tuple(found[:2]) != (index, term):
+        raise StateUnreadable(
+            f"the snapshot has index and term {found and tuple(found[:2])}, but should have"
+            f" {(index, term)}"
+        )
+    if found[3] != 0:
+        raise StateUnreadable(
+            f"the snapshot is outdated: generation {found[3]} had already replaced its state"
+        )
+
+
+def _has_schema_of(connection: Connection, level: int) -> bool:
+    """Whether a file has exactly the tables of a feature level, and the triggers for its offset."""
+    found = engine.schema_text(connection)
+    # The offset can be read safely only if its table is as expected.
+    if any(one not in found for one in engine.schema_text_of(level) if one[0] == "table"):
+        return False
+    return found == engine.schema_text_of(level, index_offset.read(connection))

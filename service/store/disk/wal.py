@@ -1,0 +1,152 @@
+"""Reads the write-ahead log of a state file, to find out which pages the log contains.
+:mod:`service.store.disk.page_checksums` needs this information to update and verify the checksums
+of pages.
+
+The layout is SQLite's (https://sqlite.org/fileformat2.html#the_write_ahead_log): a header, then
+frames of one page each. Every frame contains the salts (random numbers) from the header, and a
+checksum of the log up to and including this frame. The last frame of a transaction also contains
+the size of the database.
+"""
+
+from collections.abc import Iterator
+from pathlib import Path
+from struct import Struct
+from typing import NamedTuple
+from zlib import crc32
+
+PAGE_BYTES = 4096
+
+_HEADER = Struct(">6I8x")  # magic, version, page size, sequence, two salts, and their checksum
+# The number of the page, the size of the database in pages (0 except in the last frame of a
+# transaction), both salts, and the checksum up to this frame.
+_FRAME = Struct(">2I8s2I")
+_PAGE = Struct(">I")
+_WORDS = Struct("<2I"), Struct(">2I")
+_SALTS_AT, _SALTS_BYTES = 16, 8
+_SUMMED_OF_HEADER, _SUMMED_OF_FRAME = 24, 8
+_LITTLE_ENDIAN, _BIG_ENDIAN = 0x377F0682, 0x377F0683
+_FRAMES_A_READ = 256
+_MASK = 0xFFFFFFFF
+_FRAME_BYTES = _FRAME.size + PAGE_BYTES
+
+
+class Frame(NamedTuple):
+    """A page in the log.
+
+    :ivar page: the number of the page. The first page has the number 1.
+    :ivar content: the bytes of the page.
+    """
+
+    page: int
+    content: memoryview
+
+
+def path_of(database: Path) -> Path:
+    """The path of a database's log."""
+    return database.with_name(database.name + "-wal")
+
+
+def salts(path: Path) -> bytes:
+    """Return the salts: random numbers that SQLite changes when it overwrites the log from its
+    beginning. Empty if there is no log.
+    """
+    try:
+        with path.open("rb") as file:
+            header = file.read(_HEADER.size)
+    except FileNotFoundError:
+        return b""
+    return header[_SALTS_AT : _SALTS_AT + _SALTS_BYTES]
+
+
+def newest_frames(path: Path, after: int, up_to: int) -> Iterator[Frame]:
+    """Return the frames with the numbers ``after`` + 1 to ``up_to``, the newest first. The
+    checksums of the frames are not verified.
+
+    Only the process that runs the checkpoints may call this function, and only while no connection
+    can overwrite the log. The content of a frame is valid only until the next step of the
+    iteration.
+    """
+    with path.open("rb") as file:
+        while after < up_to:
+            first = max(after, up_to - _FRAMES_A_READ)
+            file.seek(_HEADER.size + first * _FRAME_BYTES)
+            piece = memoryview(file.read((up_to - first) * _FRAME_BYTES))
+            for start in range((up_to - first - 1) * _FRAME_BYTES, -1, -_FRAME_BYTES):
+                yield Frame(
+                    _PAGE.unpack_from(piece, start)[0],
+                    piece[start + _FRAME.size : start + _FRAME_BYTES],
+                )
+            up_to = first
+
+
+def pages_named(path: Path, after: int) -> set[int]:
+    """Return the numbers of all pages in the log. Frames with invalid checksums are included. This
+    function may be called while SQLite uses the log.
+
+    :param after: the number of frames to skip at the beginning of the log.
+    """
+    try:
+        size, own = path.stat().st_size, salts(path)
+    except FileNotFoundError:
+        return set()
+    found: set[int] = set()
+    with path.open("rb") as file:
+        for start in range(
+            _HEADER.size + after * _FRAME_BYTES, size - _FRAME_BYTES + 1, _FRAME_BYTES
+        ):
+            file.seek(start)
+            page, _, salt, _, _ = _FRAME.unpack(file.read(_FRAME.size))
+            if salt != own:
+                break
+            found.add(page)
+    return found
+
+
+def pages_committed(path: Path) -> dict[int, int]:
+    """Find the pages that SQLite would read from the log instead of the file, and compute their
+    CRC-32. These pages belong to complete transactions with valid checksums.
+
+    This function processes every byte in Python, which takes about 0.1 ms per frame. It is only
+    needed after a crash during a checkpoint.
+    """
+    try:
+        content = path.read_bytes()
+    except FileNotFoundError:
+        return {}
+    if len(content) < _HEADER.size:
+        return {}
+    magic, _, page_bytes, *_ = _HEADER.unpack_from(content)
+    if magic not in (_LITTLE_ENDIAN, _BIG_ENDIAN) or page_bytes != PAGE_BYTES:
+        return {}
+    words = _WORDS[magic == _BIG_ENDIAN]
+    own = content[_SALTS_AT : _SALTS_AT + _SALTS_BYTES]
+    so_far = _add(words, (0, 0), content[:_SUMMED_OF_HEADER])
+    if so_far != _stored(content, _SUMMED_OF_HEADER):
+        return {}
+    found: dict[int, int] = {}
+    waiting: dict[int, int] = {}
+    for start in range(_HEADER.size, len(content) - _FRAME_BYTES + 1, _FRAME_BYTES):
+        page, pages, salt, *stored = _FRAME.unpack_from(content, start)
+        so_far = _add(words, so_far, content[start : start + _SUMMED_OF_FRAME])
+        held = content[start + _FRAME.size : start + _FRAME_BYTES]
+        so_far = _add(words, so_far, held)
+        if salt != own or so_far != tuple(stored):
+            break
+        waiting[page] = crc32(held)
+        if pages:
+            found |= waiting
+            waiting.clear()
+    return found
+
+
+def _stored(content: bytes, at: int) -> tuple[int, int]:
+    first, second = _WORDS[1].unpack_from(content, at)
+    return first, second
+
+
+def _add(words: Struct, so_far: tuple[int, int], piece: bytes) -> tuple[int, int]:
+    first, second = so_far
+    for one, other in words.iter_unpack(piece):
+        first = (first + one + second) & _MASK
+        second = (second + other + first) & _MASK
+    return first, second

@@ -1,0 +1,1 @@
+"""The queries of the tables, except for the table of keys."""

@@ -1,0 +1,163 @@
+"""Which entries a node gathers. The long delay never ends in these tests."""
+
+import asyncio
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+sys.path.insert(0, str(Path(__file__).parent))
+
+from desk_world import Node, run
+
+from raft import Entry, EntryKind
+from raft.runtime.backlog import ENTRIES_MAX, Backlog
+from service.agent import apply_batching as module
+from service.agent.apply_batching import RANGES_MAX, STREAM_ENTRIES, Gathering
+from service.domain import commands
+from service.domain.commands import Command, KvPut, Permitted
+from service.ipc.protocol import Interest, Subscribe
+from service.store.changes import BYTES_MAX, ChangeLog
+
+NEVER, USUAL = 1e9, 0.02
+
+
+def entry(command: Command) -> Entry:
+    """A log entry with a command."""
+    return Entry(1, 1, EntryKind.COMMAND, commands.stamp(commands.encode(command), 1))
+
+
+SET = commands.TxnOperation("set", b"t")
+PUT = entry(KvPut(b"a/b", b"v"))
+
+
+@pytest.fixture
+def streaming(monkeypatch: pytest.MonkeyPatch) -> Gathering:
+    """The rules of a node in the middle of a stream of puts."""
+    monkeypatch.setattr(module, "GATHER_SECONDS", NEVER)
+    gathering = Gathering(lambda: 0.0)
+    gathering.delay([PUT] * STREAM_ENTRIES, USUAL)
+    return gathering
+
+
+def test_only_a_stream_is_gathered() -> None:
+    """The first writes, and the writes after a pause, have the usual delay."""
+    times: Iterator[float] = iter([5.0, 5.01, 6.0])
+    gathering = Gathering(lambda: next(times))
+    delays = [gathering.delay([PUT] * count, USUAL) for count in (STREAM_ENTRIES, 1, 1)]
+    assert delays == [USUAL, module.GATHER_SECONDS, USUAL]
+
+
+@pytest.mark.parametrize(
+    "other",
+    [
+        entry(commands.AclChange(1, deletes=["token"])),
+        entry(commands.SwitchAcl(enabled=True)),
+        entry(commands.SessionExpire("id", 1)),
+        entry(commands.CheckState()),
+        entry(commands.KvDelete(b"k")),
+        entry(KvPut(b"k", b"v", cas=0)),
+        entry(Permitted(1, commands.Txn([SET, commands.TxnOperation("delete", b"k")]))),
+        PUT._replace(kind=EntryKind.CONFIGURATION),
+        PUT._replace(data=PUT.data[:-3]),
+    ],
+)
+def test_only_plain_puts_are_gathered(streaming: Gathering, other: Entry) -> None:
+    """Other entries have the usual delay, and no delay while any blocking query waits."""
+    assert streaming.delay([PUT, entry(Permitted(1, KvPut(b"k", b"v")))], USUAL) == NEVER
+    assert streaming.delay([PUT, other, PUT], USUAL) == USUAL
+    streaming.note("worker", Subscribe(1, on=True))
+    assert streaming.delay([other], USUAL) == 0
+    assert streaming.delay([PUT], USUAL) == NEVER
+    streaming.note("worker", Subscribe(2, on=False))
+    assert streaming.delay([other], USUAL) == USUAL
+
+
+@pytest.mark.parametrize(
+    ("first", "end", "delay"),
+    [
+        (b"a/b", b"a/b\0", 0),
+        (b"a/", b"a0", 0),
+        (b"", None, 0),
+        (b"a/", b"a/\0", NEVER),
+        (b"a/", b"a/b", NEVER),
+        (b"b", b"c", NEVER),
+        (b"zz", None, NEVER),
+    ],
+)
+def test_watched_keys_do_not_wait(
+    streaming: Gathering, first: bytes, end: bytes | None, delay: float
+) -> None:
+    """A key is urgent until the last worker stops watching it."""
+    for worker in "xy":
+        streaming.note(worker, Interest(first, end, on=True))
+    streaming.note("x", Interest(first, end, on=False))
+    assert streaming.delay([entry(KvPut(b"z", b"")), PUT], USUAL) == delay
+    streaming.forget("y")
+    assert streaming.delay([PUT], USUAL) == NEVER
+
+
+def test_a_transaction_of_puts_counts_as_puts(streaming: Gathering) -> None:
+    """It is gathered unless one of its keys is watched."""
+    puts = entry(Permitted(1, commands.Txn([commands.TxnOperation("set", b"s"), SET])))
+    assert streaming.delay([puts], USUAL) == NEVER
+    streaming.note("worker", Interest(SET.key, SET.key + b"\0", on=True))
+    assert streaming.delay([puts], USUAL) == 0
+
+
+def test_redis_and_many_prefixes_end_gathering(streaming: Gathering) -> None:
+    """Neither the cache nor the queries get a change later than without gathering."""
+    streaming.feeds_cache = lambda: True
+    assert streaming.delay([PUT], USUAL) == USUAL
+    for number in range(RANGES_MAX + 1):
+        streaming.note("worker", Interest(b"%d" % number, b"%d~" % number, on=True))
+    assert streaming.delay([PUT], USUAL) == 0
+
+
+def gather(node: Node, gathering: Gathering, applied: list[Entry]) -> Backlog:
+    """Give a desk a backlog with one gathered put."""
+    backlog = Backlog(asyncio.get_running_loop(), lambda found, **_: applied.extend(found))
+    node.desk.gathering = gathering
+    gathering.attach(backlog)
+    backlog.add((PUT,), awaited=False, leads=True)
+    assert applied == []
+    return backlog
+
+
+@pytest.mark.parametrize("message", [Subscribe(1, on=True), Interest(b"a/b", b"a/c", on=True)])
+def test_a_new_query_gets_the_gathered_entries(streaming: Gathering, message: Any) -> None:
+    """A ``?stale`` blocking query has no barrier that would apply them."""
+
+    async def scenario(node: Node) -> None:
+        applied: list[Entry] = []
+        gather(node, streaming, applied)
+        node.ask(message)
+        assert applied == [PUT]
+
+    run(scenario)
+
+
+def test_gathered_entries_count_for_max_stale(streaming: Gathering) -> None:
+    """A follower reports an earlier contact with the leader while entries wait."""
+
+    async def scenario(node: Node) -> None:
+        node.serve()
+        node.server.leads = False
+        backlog = gather(node, streaming, [])
+        backlog._since -= 1_000
+        behind = node.greet().last().contact
+        backlog.flush()
+        assert node.greet().last().contact - behind >= 1_000
+
+    run(scenario)
+
+
+def test_a_large_batch_names_its_keys() -> None:
+    """Otherwise each batch would evaluate all blocking queries. But the keys must fit a frame."""
+    changes = ChangeLog()
+    changes.add([b"%d" % number for number in range(2 * ENTRIES_MAX)], [])
+    assert not changes.take(1).everything
+    changes.add([bytes(BYTES_MAX), b"k"], [])
+    assert changes.take(2).everything

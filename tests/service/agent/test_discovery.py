@@ -1,0 +1,243 @@
+"""Members learn each other's addresses, and accept only addresses that they have verified."""
+
+import asyncio
+import logging
+import ssl
+from dataclasses import replace
+from types import SimpleNamespace
+from typing import Any
+
+import msgspec
+import pytest
+
+from raft import Configuration, Member, Relocate
+from raft.transport.http_answer import Origin
+from raft.transport.resolver import Resolver
+from service.agent.membership.discovery import BODY_BYTES_MAX, SILENT_SECONDS, Announcement, Locator
+
+ALIAS = "cluster"
+"""A host name that resolves to the hosts of all running nodes."""
+
+
+class World:
+    """The members a, b and c, which are configured at ``a:1``, ``b:1`` and ``c:1``. a leads."""
+
+    def __init__(self) -> None:
+        self.configuration = Configuration(tuple(Member(one, one, f"{one}:1") for one in "abc"))
+        self.at: dict[str, Locator] = {}
+        self.old_versions: set[str] = set()
+        self.hanging: set[str] = set()
+        self.called: asyncio.Queue[str] = asyncio.Queue()
+        self.used: dict[str, dict[str, str]] = {}
+        self.now = 0.0
+        self.ahead_seconds: dict[str, float] = {}
+        self.delay_seconds = 0.0
+        self.errors: dict[str, OSError] = {}
+        for name in "abc":
+            self.start(name, f"{name}:1")
+
+    def start(
+        self,
+        name: str,
+        address: str,
+        advertised: str = "",
+        seed: str = "",
+        leader: str | None = "a",
+    ) -> None:
+        """Run a member at an address."""
+        server: Any = SimpleNamespace(
+            node_id=name,
+            leader=leader,
+            leads=name == "a",
+            status=lambda: self,
+            know=lambda addresses, **_: self.used.update({name: dict(addresses)}),
+            change=self._change,
+        )
+        self.at[address] = Locator(
+            server,
+            "c1",
+            advertised or address,
+            seeds=seed.split(),
+            call=self._call,
+            clock=lambda: self.now + self.ahead_seconds.get(name, 0),
+        )
+
+    def settle(self) -> list[str]:
+        """Let every node send a few rounds of announcements. Return the configured addresses."""
+        for locator in [*self.at.values()] * 4:
+            asyncio.run(locator.look())
+        return [member.address for member in self.configuration.members]
+
+    async def resolve(self, host: str, port: int) -> list[tuple[str, int]]:
+        """The name server."""
+        hosts = [address.partition(":")[0] for address in self.at] if host == ALIAS else [host]
+        return [(one, port) for one in hosts]
+
+    async def _call(self, address: str, _path: str, body: bytes, _: float) -> tuple[int, bytes]:
+        self.called.put_nowait(address)
+        if address in self.hanging:
+            await asyncio.Event().wait()
+        self.now += self.delay_seconds
+        if address in self.errors:
+            raise self.errors[address]
+        if address in self.old_versions:
+            return 404, b""
+        if address not in self.at:
+            raise ConnectionRefusedError(address)
+        return await self.at[address].answer_peer(body)
+
+    async def _change(self, change: Relocate) -> None:
+        voters = tuple(
+            one._replace(address=change.address) if one.id == change.node else one
+            for one in self.configuration.voters
+        )
+        self.configuration = replace(self.configuration, voters=voters)
+
+
+@pytest.fixture
+def world(monkeypatch: pytest.MonkeyPatch) -> World:
+    """Three members that have found each other."""
+    made = World()
+    monkeypatch.setattr(Resolver, "resolve", made.resolve)
+    made.settle()
+    return made
+
+
+@pytest.mark.parametrize("seed", [f"{ALIAS}:1", "new-b:1"])
+def test_all_members_move(world: World, seed: str) -> None:
+    """A shared host name is enough to find all members, and so is the address of one member."""
+    world.at.clear()
+    for name in "abc":
+        world.start(name, f"new-{name}:1", seed=seed)
+    assert world.settle() == ["new-a:1", "new-b:1", "new-c:1"]
+    assert world.used["c"] == {"a": "new-a:1", "b": "new-b:1"}
+
+
+def test_old_addresses_do_not_delay_the_search(world: World) -> None:
+    """While requests to old addresses hang, a node tries its seeds, and the recipient replies."""
+    world.hanging = set(world.at)
+    world.at.clear()
+    world.start("b", "new-b:1", leader=None)
+    world.start("c", "new-c:1", leader=None, seed="new-b:1")
+
+    async def scenario() -> None:
+        tasks = [asyncio.create_task(locator.run()) for locator in world.at.values()]
+        async with asyncio.timeout(30):
+            while await world.called.get() != "new-c:1":
+                pass
+        for task in tasks:
+            task.cancel()
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("name", ["a", "b"])
+def test_a_wrong_setting_cuts_no_member_off(world: World, name: str) -> None:
+    """An advertised address is reported, but not used, if the member does not respond there."""
+    world.start(name, f"{name}:1", advertised="c:1")
+    assert world.settle() == ["a:1", "b:1", "c:1"]
+    [warning] = world.at["c:1"].warnings
+    assert warning.startswith(f"{name} advertises c:1, but responds only at {name}:1")
+
+
+def test_a_copy_of_a_running_member_is_not_used(world: World) -> None:
+    """The copy stays excluded after the original has stopped, until the copy starts again."""
+    world.start("b", "copy:1")
+    assert world.settle() == ["a:1", "b:1", "c:1"]
+    assert "stop the node at copy:1" in world.at["a:1"].warnings[0]
+    del world.at["b:1"]
+    assert world.settle() == ["a:1", "b:1", "c:1"]
+    world.start("b", "copy:1")
+    assert world.settle() == ["a:1", "copy:1", "c:1"]
+
+
+def test_an_unreachable_member_is_named(world: World, caplog: pytest.LogCaptureFixture) -> None:
+    """The warning is logged once. A member with an earlier version counts as reachable."""
+    caplog.set_level(logging.INFO, "service.agent.membership.discovery")
+    del world.at["b:1"], world.at["c:1"]
+    world.old_versions.add("c:1")
+    world.settle()
+    assert world.at["a:1"].warnings == []
+    world.now += SILENT_SECONDS
+    world.settle()
+    assert world.at["a:1"].unreachable == ["b"]
+    world.start("b", "b:1")
+    world.settle()
+    assert world.at["a:1"].warnings == []
+    assert caplog.messages == [
+        (
+            "b at b:1 has been unreachable since 1970-01-01 00:00:00 UTC (connection refused; check"
+            " that it runs and has disk space)"
+        ),
+        "the node b is reachable again",
+    ]
+
+
+def refused_certificate() -> OSError:
+    """The error of a node whose clock is far behind."""
+    error = ConnectionError("the TLS handshake failed")
+    error.__cause__ = cause = ssl.SSLCertVerificationError()
+    cause.verify_message = "certificate is not yet valid"
+    return error
+
+
+@pytest.mark.parametrize(
+    ("error", "cause"),
+    [
+        (TimeoutError(), "the firewall"),
+        (ConnectionResetError(), "closes the connection"),
+        (refused_certificate(), "not yet valid; check clocks"),
+    ],
+)
+def test_the_warning_has_the_cause(world: World, error: OSError, cause: str) -> None:
+    """An operator can tell a firewall from a refused certificate."""
+    world.errors["b:1"], world.delay_seconds = error, SILENT_SECONDS
+    world.settle()
+    [warning] = world.at["a:1"].warnings
+    assert cause in warning
+
+
+def test_a_refusal_is_quoted(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The warning repeats the member's reason, without characters that could split a header."""
+
+    async def refuse(_body: bytes) -> tuple[int, bytes]:
+        return 409, b"another\r\ncluster"
+
+    monkeypatch.setattr(world.at["b:1"], "answer_peer", refuse)
+    world.delay_seconds = SILENT_SECONDS
+    world.settle()
+    assert world.at["a:1"].warnings[0].endswith("(it reports: another??cluster)")
+
+
+def test_a_wrong_clock_is_named(world: World) -> None:
+    """Both sides report the difference, in a text that stays the same while the clock drifts. Slow
+    responses cause no warning.
+    """
+    for seconds in (3600, 3601):
+        world.ahead_seconds["b"] = seconds
+        world.settle()
+    assert world.at["a:1"].warnings == ["the clock of b is 3,600 s ahead of the clock of this node"]
+    assert world.at["a:1"].clock_warnings == world.at["a:1"].warnings
+    assert ["3,600 s behind" in text for text in world.at["b:1"].warnings] == [True, True]
+    world.ahead_seconds["b"], world.delay_seconds = 0, 60
+    world.settle()
+    assert [one.warnings for one in world.at.values()] == [[], [], []]
+
+
+@pytest.mark.parametrize(
+    ("announcement", "sender", "status"),
+    [
+        (Announcement("c1", "b", "p", "x:1"), "c", 403),
+        (Announcement("c2", "b", "p", "x:1"), "b", 409),
+        (Announcement("c1", "b", "p", "x\r\n:1"), "b", 400),
+        (Announcement("c1", "b", "p" * BODY_BYTES_MAX, "x:1"), "b", 400),
+    ],
+)
+def test_refused_announcements(
+    world: World, announcement: Announcement, sender: str, status: int
+) -> None:
+    """Only a member itself can announce its address."""
+    locator, body = world.at["a:1"], msgspec.json.encode(announcement)
+    assert asyncio.run(locator.answer_peer(body, Origin(names=(sender,))))[0] == status
+    asyncio.run(locator.look())
+    assert locator.warnings == []

@@ -1,0 +1,381 @@
+"""What is told of a write before it is carried out, against what the machine then does."""
+
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+import msgspec
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from raft import Entry, EntryKind
+from service.agent.early_results import EarlyResults
+from service.domain import commands, results
+from service.domain.acl.records import Token, made, secret_hash
+from service.domain.commands import (
+    AclChange,
+    CheckState,
+    Command,
+    KvConditional,
+    KvDelete,
+    KvDeleteTree,
+    KvLock,
+    KvPut,
+    Once,
+    Permitted,
+    ReapTombstones,
+    RestoreBegin,
+    RestoreCommit,
+    RestorePart,
+    SessionCreate,
+    SessionDestroy,
+    Txn,
+    TxnOperation,
+)
+from service.domain.conditions import Condition
+from service.domain.entries import Row, Session
+from service.domain.levels import FEATURE_LEVEL
+from service.errors import CommandInvalid
+from service.ipc.shared_memory import LeasePage, LeaseView, place_of
+from service.store.machine import KvMachine
+from service.store.reader import Reader
+
+FAR = 2**62
+NEVER_MS = 2**63 // 1_000_000
+"""The last moment that a clock of 64 bits can tell in nanoseconds."""
+MEMORY = Path("/dev/shm")
+"""As in the tests of the store: hundreds of small files are made."""
+
+KEYS = [b"a", b"a/b", b"ab", b"b", b"\xff"]
+HOLDERS = {
+    "11111111-aaaa-4aaa-8aaa-111111111111": "release",
+    "22222222-bbbb-4bbb-8bbb-222222222222": "delete",
+}
+ARCHIVE = "33333333-cccc-4ccc-8ccc-333333333333"
+
+keys = st.sampled_from(KEYS)
+values = st.sampled_from([b"", b"x", b"y"])
+indexes = st.integers(0, 12)
+plain_puts = st.builds(KvPut, keys, values, st.sampled_from([0, 1, (1 << 64) - 1]))
+plain_deletes = st.builds(KvDelete, keys)
+trees = st.builds(KvDeleteTree, st.sampled_from([b"", b"a", b"a/", b"zz"]))
+puts = st.builds(KvPut, keys, values, st.just(0), indexes)
+deletes = st.builds(KvDelete, keys, indexes)
+operations = st.builds(
+    TxnOperation,
+    st.sampled_from(["set", "cas", "delete", "delete-cas", "delete-tree", "get", "nonsense"]),
+    keys,
+    values,
+    st.just(0),
+    indexes,
+)
+txns = st.builds(Txn, st.lists(operations, max_size=3))
+locks = st.builds(
+    KvLock,
+    st.builds(
+        TxnOperation,
+        st.sampled_from(["lock", "unlock"]),
+        keys,
+        values,
+        st.just(0),
+        st.just(0),
+        st.sampled_from([*HOLDERS]),
+    ),
+)
+conditionals = st.builds(
+    KvConditional,
+    st.one_of(plain_puts, plain_deletes, locks),
+    st.builds(Condition, st.none() | st.lists(indexes, max_size=5)),
+)
+writes = st.one_of(plain_puts, plain_deletes, trees, puts, deletes, txns, locks, conditionals)
+onces = st.builds(
+    Once,
+    st.sampled_from(["k", "l"]),
+    values,
+    writes,
+    st.just(b""),
+    st.none(),
+    st.just(100),
+    st.just(10_000),
+)
+permitted = st.builds(Permitted, st.sampled_from([0, 0, 5]), writes)
+begins = st.sampled_from(
+    [
+        SessionCreate(Session(id_, "", "n1", 0, behavior, "", 0, None, None))
+        for id_, behavior in HOLDERS.items()
+    ]
+)
+ends = st.builds(SessionDestroy, st.sampled_from([*HOLDERS]))
+restored = RestorePart(ARCHIVE, 0, [Row(key, b"old", 0, 0, None, 1, 1) for key in KEYS[:2]])
+others = st.sampled_from(
+    [
+        CheckState(),
+        ReapTombstones(9),
+        RestoreBegin(ARCHIVE),
+        restored,
+        RestoreCommit(ARCHIVE, 1, 1, 1),
+        None,
+    ]
+)
+logs = st.lists(
+    st.one_of(
+        plain_puts,
+        plain_puts,
+        plain_puts,
+        plain_deletes,
+        trees,
+        puts,
+        deletes,
+        txns,
+        begins,
+        locks,
+        locks,
+        ends,
+        conditionals,
+        onces,
+        permitted,
+        others,
+    ),
+    min_size=8,
+    max_size=30,
+)
+"""Entries of a log; None stands for Raft's own."""
+
+
+class Leader:
+    """A machine, and what is told of its entries before it gets them."""
+
+    def __init__(self, directory: Path) -> None:
+        self.machine, self.reader = KvMachine(directory), Reader(directory)
+        self.page = LeasePage()
+        self.view = LeaseView(self.page.path)
+        self.foresight = EarlyResults(
+            self.page, lambda: self.machine.acl_seen, lambda: self.machine.offset_seen
+        )
+
+    def commit(self, log: Sequence[Command | None]) -> list[tuple[bytes | None, bytes]]:
+        """Entries are committed, told of, and then applied together.
+
+        :returns: of each what was told, and what the machine answered.
+        """
+        entries = [
+            (
+                Entry(index, 1, EntryKind.NOOP, b"")
+                if command is None
+                else written(index, commands.encode(command))
+            )
+            for index, command in enumerate(log, self.machine.applied_index + 1)
+        ]
+        told = self.foresight(entries)
+        self.page.publish(FAR, entries[-1].index)
+        answers = self.machine.apply(
+            [(entry.index, entry.term, entry.data or None) for entry in entries]
+        )
+        return list(zip(told, answers, strict=True))
+
+    def rows(self) -> dict[bytes, Row]:
+        """All keys."""
+        return {row.key: row for row in self.reader.list(b"").rows}
+
+    def close(self) -> None:
+        """Release everything."""
+        self.reader.close()
+        self.machine.close()
+        self.view.close()
+        self.page.close()
+
+
+def written(index: int, data: bytes) -> Entry:
+    """An entry with a stamp."""
+    return Entry(index, 1, EntryKind.COMMAND, commands.stamp(data, 1_000 + index))
+
+
+@settings(max_examples=150, deadline=None, derandomize=True, print_blob=True)
+@given(log=logs, step=st.sampled_from([1, 3, 30]))
+def test_what_is_told_is_what_happens(log: list[Command | None], step: int) -> None:
+    """Whenever a result is told, the machine gives the same but for the key's ModifyIndex, however
+    many entries it applies at once.
+    """
+    with TemporaryDirectory(dir=MEMORY if MEMORY.is_dir() else None) as directory:
+        leader = Leader(Path(directory))
+        for begin in range(0, len(log), step):
+            batch = log[begin : begin + step]
+            for command, (told, answer) in zip(batch, leader.commit(batch), strict=True):
+                certain = isinstance(command, KvDeleteTree) or (
+                    isinstance(command, KvPut | KvDelete) and command.cas is None
+                )
+                assert (told is not None) is certain or isinstance(command, Permitted), command
+                if told is not None:
+                    assert results.decode(told) == msgspec.structs.replace(
+                        results.decode(answer), modify_index=0
+                    ), command
+        leader.close()
+
+
+LONG = 100_000
+anything = st.sampled_from([None, True, -1, 1.5, 1 << 63, "a", b"a", [], {}])
+names = (
+    st.sampled_from([b"", b"\x00", b"a", b"a/b", b"\xff", b"\xff" * LONG, b"k" * LONG]) | anything
+)
+contents = st.sampled_from([b"", b"x", bytes(LONG * 10)]) | anything
+flags = st.sampled_from([-(1 << 63), -1, 0, 1, (1 << 63) - 1, 1 << 63, (1 << 64) - 1]) | anything
+raw_writes = st.one_of(
+    st.tuples(st.just(1), names, contents, flags),
+    st.tuples(st.just(1), names, contents),
+    st.tuples(st.just(2), names),
+    st.tuples(st.just(3), names),
+    st.tuples(st.just(1), names, contents, flags, st.none(), anything),
+)
+"""A put, a deletion and that of a tree as msgpack has them, with each field at and beyond what it
+may be.
+"""
+
+
+@settings(max_examples=150, deadline=None, derandomize=True, print_blob=True)
+@given(writes=st.lists(raw_writes, min_size=1, max_size=12), permitted=st.booleans())
+def test_what_is_told_before_it_is_applied_can_not_fail(
+    writes: list[tuple[Any, ...]], permitted: bool
+) -> None:
+    """Whatever bytes are proposed as a plain write: a leader refuses them, or they succeed on every
+    node.
+    """
+    with TemporaryDirectory(dir=MEMORY if MEMORY.is_dir() else None) as directory:
+        leader = Leader(Path(directory))
+        admitted = []
+        for write in writes:
+            data = b"\x01" + msgspec.msgpack.encode([42, 0, write] if permitted else write)
+            with suppress(CommandInvalid):
+                admitted.append(commands.admit(data, NEVER_MS))
+        failed: list[results.CommandFailed] = []
+        leader.machine.on_failed = failed.append
+        entries = [
+            Entry(index, 1, EntryKind.COMMAND, data) for index, data in enumerate(admitted, 1)
+        ]
+        told = leader.foresight(entries)
+        answers = leader.machine.apply([(entry.index, 1, entry.data) for entry in entries])
+        leader.close()
+    assert not failed
+    assert None not in told
+    assert all(results.decode(answer).ok for answer in answers)
+
+
+@settings(max_examples=150, deadline=None, derandomize=True, print_blob=True)
+@given(log=logs)
+def test_a_reader_is_asked_for_every_change_of_its_key(log: list[Command | None]) -> None:
+    """Whichever entry changes a key, makes it or removes it: from its commit on a reader of that
+    key must have seen it.
+    """
+    with TemporaryDirectory(dir=MEMORY if MEMORY.is_dir() else None) as directory:
+        leader = Leader(Path(directory))
+        before, changed = leader.rows(), dict.fromkeys(KEYS, 0)
+        for index, command in enumerate(log, 1):
+            leader.commit([command])
+            after = leader.rows()
+            changed |= {key: index for key in KEYS if before.get(key) != after.get(key)}
+            for key, last in changed.items():
+                assert (leader.view.index(place_of(key)) or 0) >= last, (index, command, key)
+            before = after
+        leader.close()
+
+
+def test_plain_writes_spare_the_readers_of_other_keys(tmp_path: Path) -> None:
+    """A put or a deletion of one key is about that key alone, under a condition or not."""
+    leader = Leader(tmp_path)
+    a, b = place_of(b"a"), place_of(b"b")
+    seen = []
+    for command in (
+        KvPut(b"a", b"1"),
+        KvDelete(b"b"),
+        KvPut(b"a", b"2", cas=1),
+        KvDelete(b"b"),
+        KvDeleteTree(b"zz"),
+        None,
+    ):
+        leader.commit([command])
+        seen.append((leader.view.index(a), leader.view.index(b)))
+    assert seen == [(1, 0), (1, 2), (3, 2), (3, 4), (5, 5), (6, 6)]
+    leader.close()
+
+
+def test_a_permission_counts_until_the_acl_changes(tmp_path: Path) -> None:
+    """What was permitted by the ACL as it is succeeds; behind a change of it only the machine can
+    tell, until it has looked at the ACL again.
+    """
+    leader = Leader(tmp_path)
+
+    def known(*log: Command) -> list[bool]:
+        pairs = leader.commit(log)
+        assert all(
+            told is None or results.decode(told).ok is not results.acl_moved(answer)
+            for told, answer in pairs
+        )
+        return [told is not None for told, _ in pairs]
+
+    put = KvPut(b"a", b"1")
+    assert known(
+        Permitted(0, put),
+        Permitted(0, KvDelete(b"b")),
+        Permitted(1, put),
+        Permitted(0, KvPut(b"a", b"2", cas=1)),
+    ) == [True, True, False, False]
+    assert known(
+        AclChange(0, [made(Token("1" * 36, secret_hash("1"), ""))]), Permitted(0, put)
+    ) == [False, False]
+    assert known(Permitted(5, put), Permitted(0, put)) == [True, False]
+    leader.close()
+
+
+PUT = commands.encode(KvPut(b"a", b"1"))
+
+
+@pytest.mark.parametrize(
+    "entry",
+    [
+        Entry(1, 1, EntryKind.COMMAND, b""),
+        Entry(1, 1, EntryKind.COMMAND, b"\x00" * 8),
+        Entry(1, 1, EntryKind.COMMAND, PUT),
+        written(1, bytes([FEATURE_LEVEL + 1]) + PUT[1:]),
+        written(1, PUT[:-1]),
+        written(1, PUT + b"\x00"),
+        written(1, b"\x01" + msgspec.msgpack.encode([99, b"a"])),
+        Entry(1, 1, EntryKind.CONFIGURATION, written(1, PUT).data),
+        Entry(1, 1, EntryKind.NOOP, b""),
+    ],
+    ids=[
+        "empty",
+        "a stamp",
+        "no stamp",
+        "a later version",
+        "cut off",
+        "too long",
+        "an unknown tag",
+        "a configuration",
+        "a new term",
+    ],
+)
+def test_what_is_no_command_is_not_judged(entry: Entry) -> None:
+    """Nothing is told of it, and every reader must have seen it."""
+    page = LeasePage()
+    assert EarlyResults(page, lambda: (0, 0), lambda: (0, 0))([entry]) == [None]
+    page.publish(FAR, 1)
+    view = LeaseView(page.path)
+    assert [view.index(place_of(key)) for key in KEYS] == [1] * len(KEYS)
+    view.close()
+    page.close()
+
+
+def test_predictions_after_a_restore(tmp_path: Path) -> None:
+    """A write is not predicted before an earlier restore is applied, even if another leader has
+    committed the restore. Afterwards, the prediction has the data index.
+    """
+    leader, put = Leader(tmp_path), KvPut(b"a", b"1")
+    restore = [commands.RestoreBegin("r"), commands.RestoreCommit("r", 0, 1, 1, last_index=500)]
+    told, answer = leader.commit([*restore, put])[-1]
+    assert (told, results.decode(answer).index) == (None, 502)
+    ((told, answer),) = leader.commit([put])
+    assert results.decode(told or b"").index == results.decode(answer).index == 503
+    assert leader.foresight([written(7, commands.encode(put))]) == [None]
+    leader.close()

@@ -1,0 +1,130 @@
+"""What a refused client is told, and what the log says about refusals and changes."""
+
+import json
+import logging
+from types import SimpleNamespace
+
+import pytest
+
+from tests.service.api.acl_keeper import Keeper
+
+UNKNOWN = "00000000-0000-4000-8000-000000000001"
+
+
+@pytest.mark.parametrize(
+    ("method", "uri", "body"),
+    [
+        ("PUT", "/v1/kv/a", b"v"),
+        ("PUT", "/v1/kv/a%20b", b"v"),
+        ("GET", "/v1/acl/tokens", None),
+        ("GET", "/v1/cluster/status", None),
+        ("POST", "/v1/cluster/members", b"{}"),
+    ],
+)
+def test_why_a_request_was_refused(
+    acl: Keeper, caplog: pytest.LogCaptureFixture, method: str, uri: str, body: bytes | None
+) -> None:
+    """Consul gives the same response to a client without a token and to one with a weak token."""
+    caplog.set_level(logging.INFO)
+    weak = acl.token('key "other" { policy = "read" }')["SecretID"]
+    for token, reason in (
+        ("", "missing-token"),
+        (UNKNOWN, "unknown-token"),
+        (weak, "insufficient-permission"),
+    ):
+        reply = acl.worker.call(method, uri, body, X_Consul_Token=token)
+        assert (reply.status, reply.headers["X-Kvorum-Denied"]) == (403, reason)
+        assert caplog.messages[-1].startswith(f"refused {method} /v1/")
+        assert caplog.messages[-1].endswith(reason)
+        if uri.startswith("/v1/cluster"):
+            told = json.loads(reply.body)
+            assert told["type"] == "urn:kvorum:problem:permission-denied"
+            assert "token" in told["detail"]
+    assert weak not in caplog.text
+
+
+def test_many_refusals_are_counted(acl: Keeper, caplog: pytest.LogCaptureFixture) -> None:
+    """A client can't fill the log."""
+    caplog.set_level(logging.INFO)
+    for _ in range(500):
+        assert acl.worker.call("PUT", "/v1/kv/a", b"v").status == 403
+    assert len(caplog.messages) < 100
+
+
+def test_changes_are_logged(acl: Keeper, caplog: pytest.LogCaptureFixture) -> None:
+    """Each with the client, but without secrets."""
+    caplog.set_level(logging.INFO)
+    made = acl.token('key "a" { policy = "read" }')
+    assert acl.call("DELETE", f"/v1/acl/token/{made['AccessorID']}").status == 200
+    accessor = acl.first["AccessorID"]
+    assert caplog.messages[-1] == (
+        f"carried out DELETE /v1/acl/token/{made['AccessorID']} for a client with token {accessor}"
+    )
+    assert made["SecretID"] not in caplog.text
+
+
+def test_a_saved_snapshot_is_logged(acl: Keeper, caplog: pytest.LogCaptureFixture) -> None:
+    """The log names each client that downloads all data."""
+    caplog.set_level(logging.INFO)
+    assert acl.call("GET", "/v1/snapshot").status == 200
+    assert "carried out GET /v1/snapshot for a client with token" in caplog.text
+
+
+def test_a_refused_transaction_is_logged(acl: Keeper, caplog: pytest.LogCaptureFixture) -> None:
+    """A missing permission is a refusal, although it has the same status as a failed condition."""
+    caplog.set_level(logging.INFO)
+    operations = [{"KV": {"Verb": "check-index", "Key": "Permission denied", "Index": 7}}]
+    for token, reason in ((acl.secret, None), ("", "missing-token")):
+        reply = acl.call("PUT", "/v1/txn", operations, token)
+        assert (reply.status, reply.headers.get("X-Kvorum-Denied")) == (409, reason)
+    assert caplog.text.count("refused PUT /v1/txn") == 1
+
+
+def test_refusals_can_not_fill_the_log(
+    acl: Keeper, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Refusals get a few short lines in each second. Changes are still logged."""
+    caplog.set_level(logging.INFO)
+    for second in (1.0, 2.0):
+        monkeypatch.setattr(
+            "service.process.logs.time", SimpleNamespace(monotonic=second.__float__)
+        )
+        for _ in range(25):
+            assert acl.call("GET", "/v1/kv/" + "k" * 7_000, token="").status == 403
+        acl.token('operator = "read"', f"p{second:.0f}")
+    assert caplog.text.count("refused GET /v1/kv/kkk") == caplog.text.count("missing-token") == 20
+    assert caplog.text.count("carried out") == 4
+    assert "15 earlier lines" in caplog.text
+    assert len(caplog.text) < 20_000
+
+
+def test_an_operator_can_not_add_a_member(acl: Keeper) -> None:
+    """Only a management token can add a member, because a member can read all secrets."""
+    operator = acl.token('operator = "write"')["SecretID"]
+    assert acl.call("POST", "/v1/cluster/members", {}, operator).status == 403
+    assert acl.call("POST", "/v1/cluster/members", {}).status == 400
+
+
+@pytest.mark.parametrize(
+    ("method", "uri", "tokens"),
+    [
+        # On these three routes, the required permission depends on the body.
+        ("PUT", "/v1/txn", [UNKNOWN]),
+        ("PUT", "/v1/session/create", [UNKNOWN]),
+        ("POST", "/v1/internal/acl/authorize", [UNKNOWN]),
+        ("PUT", "/v1/acl/token", [UNKNOWN, ""]),
+        ("PUT", f"/v1/acl/token/{UNKNOWN}/clone", [UNKNOWN, ""]),
+        ("PUT", "/v1/acl/policy", [UNKNOWN, ""]),
+        ("PUT", "/v1/acl/role", [UNKNOWN, ""]),
+        ("PUT", "/v1/operator/autopilot/configuration", [UNKNOWN, ""]),
+        ("PUT", "/v1/snapshot", [UNKNOWN, ""]),
+        ("POST", "/v1/cluster/members", [UNKNOWN, ""]),
+        ("POST", "/v1/cluster/acl", [UNKNOWN, ""]),
+    ],
+)
+def test_the_token_is_checked_before_the_body(
+    acl: Keeper, method: str, uri: str, tokens: list[str]
+) -> None:
+    """A request with a wrong token is refused before the node finds the mistake in its body."""
+    for token in tokens:
+        assert acl.call(method, uri, b"{[", token).status == 403

@@ -1,0 +1,195 @@
+"""The page in which the agent shows its lease to the workers."""
+
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from service.ipc.shared_memory import PLACES, LeasePage, LeaseView, place_of
+
+FAR = 2**62
+
+
+A, B, C = (place_of(key) for key in (b"a", b"b", b"c"))
+
+
+@pytest.fixture
+def page() -> Iterator[LeasePage]:
+    """The agent's end."""
+    made = LeasePage()
+    yield made
+    made.close()
+
+
+def commit(page: LeasePage, *notes: tuple[int, bytes | None]) -> None:
+    """Note entries and tell that the last one is committed."""
+    for index, key in notes:
+        page.note(index, key)
+    page.publish(FAR, notes[-1][0])
+
+
+def test_a_worker_sees_what_the_agent_tells(page: LeasePage) -> None:
+    """Nothing before the first lease, then always the last commit index that was told, also in
+    another process; nothing once it ends.
+    """
+    view = LeaseView(page.path)
+    assert view.index() is None
+    for commit in (7, 8, 2**63):
+        page.publish(FAR, commit)
+        assert view.index() == commit
+    elsewhere = "from service.ipc.shared_memory import LeaseView\n"
+    elsewhere += f"print(LeaseView({str(page.path)!r}).index())"
+    assert (
+        subprocess.run(
+            [sys.executable, "-c", elsewhere], capture_output=True, text=True, check=True
+        ).stdout
+        == f"{2**63}\n"
+    )
+    page.publish(0, 9)
+    assert view.index() is None
+    view.close()
+
+
+def test_a_lease_ends_by_the_clock(page: LeasePage) -> None:
+    """The agent need not be there any more to end it."""
+    view = LeaseView(page.path)
+    page.publish(time.clock_gettime_ns(time.CLOCK_BOOTTIME) - 1, 7)
+    assert view.index() is None
+    page.publish(time.clock_gettime_ns(time.CLOCK_BOOTTIME) + 60_000_000_000, 7)
+    assert view.index() == 7
+
+
+@pytest.mark.parametrize("words", [1, 2, 3])
+def test_a_reader_in_the_middle_of_a_change_sees_nothing(page: LeasePage, words: int) -> None:
+    """Whatever part of a change is there, it is not taken for the whole."""
+    view = LeaseView(page.path)
+    page.publish(FAR, 7)
+    for number, value in [(0, page._words[0] + 1), (1, FAR + 1), (2, 8)][:words]:
+        page._words[number] = value
+    assert view.index() is None
+
+
+def test_a_change_while_it_is_read_is_noticed(page: LeasePage) -> None:
+    """A change that begins and ends between the first and the last look at the page makes the
+    reader see nothing.
+    """
+
+    class Watched:
+        """The page's words; the second look is followed by a whole change."""
+
+        looks = 0
+
+        def __getitem__(self, number: int) -> int:
+            self.looks += 1
+            value: int = words[number]
+            if self.looks == 2:
+                page.publish(FAR, 8)
+            return value
+
+    view = LeaseView(page.path)
+    page.publish(FAR, 7)
+    words, view._words = view._words, Watched()  # type: ignore[assignment]  # stands in for it
+    assert view.index() is None
+    assert view.index() == 8
+
+
+def test_a_reader_of_one_key_need_not_see_the_others(page: LeasePage) -> None:
+    """Of each key the last entry about it is required, of all together the commit index; of one
+    that nobody wrote nothing.
+    """
+    view = LeaseView(page.path)
+    assert view.index(A) is None
+    commit(page, (1, b"a"), (2, b"b"), (3, b"a"), (4, b"b"))
+    assert (view.index(), view.index(A), view.index(B), view.index(C)) == (4, 3, 4, 0)
+    commit(page, (5, b"c"))
+    assert (view.index(), view.index(A), view.index(B), view.index(C)) == (5, 3, 4, 5)
+    page.publish(0, 5)
+    assert view.index(A) is None
+
+
+def test_what_may_be_about_any_key_is_a_floor(page: LeasePage) -> None:
+    """An entry without a key is required of every reader, and stays so; what was written to a key
+    after it counts for that one alone.
+    """
+    view = LeaseView(page.path)
+    commit(page, (1, b"a"), (2, None), (3, b"b"))
+    assert (view.index(A), view.index(B), view.index(C)) == (2, 3, 2)
+    commit(page, (4, b"a"), (5, None))
+    assert (view.index(A), view.index(B), view.index(C)) == (5, 5, 5)
+    commit(page, (6, b"a"))
+    assert (view.index(A), view.index(B), view.index(C)) == (6, 5, 5)
+
+
+@pytest.mark.parametrize("key", [b"a", None], ids=["a key", "any"])
+def test_what_was_left_out_is_about_every_key(page: LeasePage, key: bytes | None) -> None:
+    """Entries that were committed while another led were never noted: the last of them is required
+    of every reader.
+    """
+    view = LeaseView(page.path)
+    commit(page, (7, b"b"))
+    assert (view.index(A), view.index(B)) == (6, 7)
+    commit(page, (8, b"a"), (12, key), (13, b"a"))
+    assert (view.index(A), view.index(B), view.index(C)) == (13, *[11 if key else 12] * 2)
+
+
+def test_what_is_committed_and_not_noted_yet_is_about_every_key(page: LeasePage) -> None:
+    """A commit index beyond the last noted entry is required of every reader, until it is known
+    what those entries are about.
+    """
+    view = LeaseView(page.path)
+    commit(page, (1, b"a"), (2, b"b"))
+    page.publish(FAR, 4)
+    assert (view.index(), view.index(A), view.index(B), view.index(C)) == (4, 4, 4, 4)
+    commit(page, (3, b"a"), (4, b"c"))
+    assert (view.index(), view.index(A), view.index(B), view.index(C)) == (4, 3, 2, 4)
+
+
+def test_a_note_is_never_seen_too_late(page: LeasePage) -> None:
+    """Between a note and what is told next a reader may be asked for more than it needs, and never
+    for less than was told before.
+    """
+    view = LeaseView(page.path)
+    commit(page, (1, b"a"), (2, None))
+    page.note(3, b"a")
+    assert (view.index(), view.index(A), view.index(B)) == (2, 3, 2)
+    page.note(4, None)
+    assert (view.index(), view.index(A), view.index(B)) == (2, 3, 2)
+
+
+def test_keys_that_share_a_place(page: LeasePage) -> None:
+    """They are asked for the newest entry about any of them; every key has a place, and none is
+    that of something else.
+    """
+    places = {place_of(b"%d" % number) for number in range(20 * PLACES)}
+    assert len(places) == PLACES
+    assert places == set(range(min(places), len(page._words)))
+    neighbour = next(key for number in range(2**20) if place_of(key := b"%d" % number) == A)
+    view = LeaseView(page.path)
+    commit(page, (1, b"a"), (2, neighbour), (3, b"b"))
+    assert view.index(A) == view.index(place_of(neighbour)) == 2
+
+
+@pytest.mark.parametrize("place", [None, A], ids=["all", "one key"])
+def test_a_change_under_way_hides_the_places_too(page: LeasePage, place: int | None) -> None:
+    """While the number is odd nothing is told, of one key either."""
+    view = LeaseView(page.path)
+    commit(page, (1, b"a"))
+    page._words[0] += 1
+    assert view.index(place) is None
+    page._words[0] += 1
+    assert view.index(place) == 1
+
+
+def test_a_closed_page_tells_of_no_lease() -> None:
+    """Whoever has it open sees that it ended; nobody new finds it."""
+    page = LeasePage()
+    page.publish(FAR, 7)
+    view, path = LeaseView(page.path), page.path
+    page.close()
+    page.close()
+    assert view.index() is None
+    with pytest.raises(OSError, match=r"No such file|Permission denied"):
+        LeaseView(Path(f"{path}0000"))

@@ -1,0 +1,37 @@
+"""Cycles of garbage are looked for seldom, and are found all the same."""
+
+import subprocess
+import sys
+
+PROGRAM = """
+import gc
+from service.process.gc_tuning import GROWTH, collect_less_often
+
+class Cycle:
+    def __init__(self):
+        self.me = self
+
+def collections():
+    return sum(generation["collections"] for generation in gc.get_stats())
+
+collect_less_often()
+before = collections()
+for _ in range(50):
+    wave = [[] for _ in range(10_000)]  # requests that come together, and go
+    del wave
+print(collections() - before)
+made = 3 * GROWTH
+for _ in range(made):
+    Cycle()
+print(sum(isinstance(found, Cycle) for found in gc.get_objects()) < GROWTH + 1_000)
+"""
+
+
+def test_waves_of_requests_are_not_looked_at_and_cycles_are_freed() -> None:
+    """Ten thousand containers that come and go cause no search, as with Python's own threshold;
+    cycles never pile up beyond the limit.
+    """
+    run = subprocess.run(
+        [sys.executable, "-c", PROGRAM], capture_output=True, text=True, check=True
+    )
+    assert run.stdout.split() == ["0", "True"]
