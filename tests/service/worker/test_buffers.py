@@ -3,6 +3,7 @@
 import sys
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import gevent
@@ -204,7 +205,8 @@ def test_unread_responses_have_a_limit(
     server: Server, monkeypatch: pytest.MonkeyPatch, disk_is_full: bool
 ) -> None:
     """A client that reads no responses loses connections, and other clients get their responses."""
-    monkeypatch.setattr(spool, "FREE_BYTES_MIN", 2**62 * disk_is_full)
+    disk = SimpleNamespace(f_frsize=2**20, f_blocks=1000, f_bavail=1 if disk_is_full else 900)
+    monkeypatch.setattr(spool.os, "fstatvfs", lambda _descriptor: disk)
     modest = server.send("b", GET % b"/long")
     for _ in range(30):
         server.send("a", GET % b"/long")
