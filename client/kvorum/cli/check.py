@@ -48,12 +48,19 @@ def check(address: str | None, token: str | None, seconds: float, output: str) -
         index = client.begin_check()
         deadline = time.monotonic() + seconds
         found = client.check(index)
-        while found["verdict"] == "computing" and time.monotonic() < deadline:
+        while _is_pending(found) and time.monotonic() < deadline:
             nothing.wait(POLL_SECONDS)
             found = client.check(index)
     click.echo(json.dumps(found, indent=2) if output == "json" else _table(found))
     say(_told(found, seconds))
     leave(0 if found["verdict"] == "equal" else FAILED)
+
+
+def _is_pending(found: Mapping[str, Any]) -> bool:
+    """Whether a digest is still to come. Two digests can show a difference, but only the others
+    show which node is wrong.
+    """
+    return any(node["stage"] in {"behind", "computing"} for node in found["nodes"])
 
 
 def _table(found: Mapping[str, Any]) -> str:

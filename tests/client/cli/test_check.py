@@ -81,6 +81,19 @@ def test_anything_else(
     assert due in capsys.readouterr().err
 
 
+def test_a_difference_waits_for_all_digests(
+    answers: list[dict[str, Any]], capsys: pytest.CaptureFixture[str]
+) -> None:
+    """Two digests that differ don't show which node is wrong, so it waits for the third."""
+    two = [node("n1"), node("n2", sha256="b" * 64)]
+    answers += [
+        {"verdict": "different", "nodes": [*two, node("n3", stage)]}
+        for stage in ("behind", "computing", "done")
+    ]
+    assert run(["check"]) == 1
+    assert capsys.readouterr().out.count("done") == 3
+
+
 def test_json(answers: list[dict[str, Any]], capsys: pytest.CaptureFixture[str]) -> None:
     """With -o json the answer is passed on as it is."""
     answers.append({"verdict": "different", "nodes": [node("n1"), node("n2", sha256="b" * 64)]})
