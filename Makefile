@@ -42,23 +42,23 @@ help: ## list every target
 
 setup: $(STAMP) ## make the virtual environment in .venv with the locked packages (done by others when needed)
 
-$(STAMP): requirements-dev.lock requirements-build.lock $(PROJECTS)
-	@tests/setup-venv.sh $(VENV)
+$(STAMP): requirements/dev.lock requirements/build.lock $(PROJECTS)
+	@tests/tools/setup-venv.sh $(VENV)
 	@touch $(STAMP) $(RUN_STAMP)
 
 # `make run` needs none of the tools of the tests, which are most of the download.
-$(RUN_STAMP): requirements.lock requirements-build.lock $(PROJECTS)
-	@tests/setup-venv.sh $(VENV) requirements.lock
+$(RUN_STAMP): requirements/run.lock requirements/build.lock $(PROJECTS)
+	@tests/tools/setup-venv.sh $(VENV) requirements/run.lock
 	@touch $(RUN_STAMP)
 
 consul: ## a real Consul in .consul, for the tests that compare with one (from Debian's mirror; nothing is installed)
-	@tests/get-consul.sh .consul
+	@tests/tools/get-consul.sh .consul
 
 run: $(RUN_STAMP) ## a three-node cluster of real processes on 127.0.0.1:8501-8503 (NODES, PORT, DATA); Ctrl-C stops it
 	@$(BIN)/kvorum dev --nodes $(NODES) --data-dir $(DATA) --port $(PORT)
 
 test: $(STAMP) ## every test; those that need a Docker engine run where one is found (TEST_OPTIONS)
-	@$(BIN)/python tests/run_all.py $(TEST_OPTIONS)
+	@$(BIN)/python -m tests.tools.run_all $(TEST_OPTIONS)
 
 test-quick: $(STAMP) ## a part of the tests, for daily work: less than two minutes
 	@$(BIN)/python -m pytest -q --quick -n $(JOBS)
@@ -67,105 +67,105 @@ test-image: ## the quick tests, on the Python of the image
 	@docker/test-in-image.sh
 
 ui-pictures: $(STAMP) ## screenshots of every page of the web UI in .ui-pictures, and its times in Chromium (KEYS=1000000)
-	@PYTHONPATH=tests/processes:. $(BIN)/python tests/ui/pictures.py --keys $(KEYS) --out .ui-pictures
+	@$(BIN)/python -m tests.tools.ui.pictures --keys $(KEYS) --out .ui-pictures
 
 readme-picture: $(STAMP) up ## kill the leader's container, and save screenshots of the election in .ui-pictures
-	@PYTHONPATH=tests/ui:tests/processes:. $(BIN)/python tests/docker/election_picture.py
+	@$(BIN)/python -m tests.tools.containers.election_picture
 
 raft-wheel-test: $(STAMP) ## the quick tests of raft/ against its wheel alone, away from this checkout
-	@tests/raft-wheel.sh $(VENV)
+	@tests/tools/raft-wheel.sh $(VENV)
 
 sim: $(STAMP) ## simulated schedules on fresh seeds (SEEDS=200)
 	@$(BIN)/python -m raft.testing.sim --count $(SEEDS) --jobs $(JOBS)
 
 sim-twice: $(STAMP) ## the same schedules, compiled and interpreted, under different hash seeds, take the same steps (SEEDS=200)
-	@$(BIN)/python -m raft.testing.compiled compare --count $(SEEDS) --jobs $(JOBS)
+	@$(BIN)/python -m tests.tools.records.compiled compare --count $(SEEDS) --jobs $(JOBS)
 
 scenarios: $(STAMP) ## the catalogue of Raft scenarios: how many there are, have a test, pass
-	@$(BIN)/python -m tests.raft.scenarios
+	@$(BIN)/python -m tests.tools.scenarios
 
 coverage: $(STAMP) ## lines and branches of raft/core that its own tests reach: all, or it fails
 	@$(BIN)/python -m pytest -q -n $(JOBS) --cov=raft.core --cov-branch --cov-fail-under=100 --cov-report=term-missing tests/raft/core tests/raft/scripts
 
 explore: $(STAMP) ## every order of events of a small cluster, the real core (STATES=200000)
-	@$(BIN)/python -m raft.testing.explore --states $(STATES) --jobs 2
+	@$(BIN)/python -m tests.tools.explore.main --states $(STATES) --jobs 2
 
 sim-record: $(STAMP) ## go on with the recorded schedules until there are SCHEDULES of this core
-	@$(BIN)/python -m raft.testing.compiled sim --record docs/testing/schedules.json --until $(SCHEDULES) --jobs $(JOBS) --require-markers
-	@$(BIN)/python -m raft.testing.record_page docs/testing.md
+	@$(BIN)/python -m tests.tools.records.compiled record docs/testing/schedules.json --until $(SCHEDULES) --jobs $(JOBS) --require-markers
+	@$(BIN)/python -m tests.tools.pages.testing docs/testing.md
 
 explore-record: $(STAMP) ## go on with the recorded exploration until there are EXPLORED states; what it has seen is kept in .explored
-	@$(BIN)/python -m raft.testing.explore --record docs/testing/states.json --table .explored --until $(EXPLORED) --jobs $(JOBS)
-	@$(BIN)/python -m raft.testing.record_page docs/testing.md
+	@$(BIN)/python -m tests.tools.explore.main --record docs/testing/states.json --table .explored --until $(EXPLORED) --jobs $(JOBS)
+	@$(BIN)/python -m tests.tools.pages.testing docs/testing.md
 
 crash-images: $(STAMP) ## a node killed, torn and without power at every call that writes (IMAGES=1000)
-	@$(BIN)/python -m raft.testing.crashes --images $(IMAGES)
+	@$(BIN)/python -m tests.tools.crashes.main --images $(IMAGES)
 
 differential: $(STAMP) ## the same random requests to a real Consul and to kvorum (OPERATIONS=20000; make consul)
-	@$(BIN)/python -m tests.differential --operations $(OPERATIONS) --jobs $(JOBS)
+	@$(BIN)/python -m tests.tools.differential.main --operations $(OPERATIONS) --jobs $(JOBS)
 
 mutants: $(STAMP) ## planted faults of the Raft core: the simulator must find each
-	@$(BIN)/python -m raft.testing.mutants --jobs 2 --limit 3000
+	@$(BIN)/python -m tests.tools.mutants.core --jobs 2 --limit 3000
 
 mutants-service: $(STAMP) ## planted faults of the service: a test must notice each
-	@$(BIN)/python -m tests.mutants_service --jobs 2
-	@$(BIN)/python -m tests.mutants_fixes --jobs 2
+	@$(BIN)/python -m tests.tools.mutants.service --jobs 2
+	@$(BIN)/python -m tests.tools.mutants.fixes --jobs 2
 
 session-faults: $(STAMP) ## 200 sessions with locks through kills of the leader, judged by the whole log (KILLS=20)
-	@$(BIN)/python -m tests.processes.session_faults --sessions 200 --kills $(KILLS)
+	@$(BIN)/python -m tests.tools.faults.session_faults --sessions 200 --kills $(KILLS)
 
 watch-faults: $(STAMP) ## 200 watchers through kills of the leader, each answer judged (KILLS=20)
-	@$(BIN)/python -m tests.processes.watch_faults --watchers 200 --kills $(KILLS)
+	@$(BIN)/python -m tests.tools.faults.watch_faults --watchers 200 --kills $(KILLS)
 
 fuzz-http: $(STAMP) ## random requests, half of them malformed, to the web server and to gunicorn's beside it (REQUESTS=100000)
-	@$(BIN)/python -m tests.service.worker.fuzz --requests $(REQUESTS) --jobs $(JOBS)
+	@$(BIN)/python -m tests.tools.fuzz_http --requests $(REQUESTS) --jobs $(JOBS)
 
 fuzz-cluster: $(STAMP) ## random and damaged requests, archives, commands and messages to a cluster: no node stops (INPUTS=100000)
-	@$(BIN)/python -m tests.fuzz --inputs $(INPUTS)
+	@$(BIN)/python -m tests.tools.fuzz.main --inputs $(INPUTS)
 
 write-faults: $(STAMP) ## writes of every kind through faults of nine kinds: what was called failed never shows (FAULTS=36)
-	@$(BIN)/python -m tests.processes.write_faults --kills $(FAULTS)
+	@$(BIN)/python -m tests.tools.faults.write_faults --kills $(FAULTS)
 
 leader-changes: $(STAMP) ## sessions over a hundred changes of the leader
-	@$(BIN)/python -m tests.processes.session_faults --sessions 100 --kills 20 --transfers 80 --settled-seconds 1
+	@$(BIN)/python -m tests.tools.faults.session_faults --sessions 100 --kills 20 --transfers 80 --settled-seconds 1
 
 older-copies: $(STAMP) ## a follower and a leader whose disks return to an earlier moment, under load (ROUNDS=20)
-	@$(BIN)/python -m tests.processes.older_copies --rounds $(ROUNDS)
+	@$(BIN)/python -m tests.tools.faults.older_copies --rounds $(ROUNDS)
 
 renewals: $(STAMP) ## certificates and their authority are replaced under load (MINUTES=10)
-	@$(BIN)/python -m tests.processes.renewals --minutes $(MINUTES)
+	@$(BIN)/python -m tests.tools.faults.renewals --minutes $(MINUTES)
 
 greedy-client: $(STAMP) ## one client opens 18,000 connections: another client sees no error
-	@$(BIN)/python -m tests.processes.greedy_client
+	@$(BIN)/python -m tests.tools.faults.greedy_client
 
 patroni: $(STAMP) ## Patroni's failovers here and on Consul, then nodes fail behind HAProxy (FAILOVERS=10; make consul)
-	@$(BIN)/python -u -m tests.patroni --failovers $(FAILOVERS)
+	@$(BIN)/python -u -m tests.tools.patroni.main --failovers $(FAILOVERS)
 
 patroni-quick: $(STAMP) ## each node is killed behind HAProxy: Patroni's primary stays; then one failover
-	@$(BIN)/python -u -m tests.patroni --quick
+	@$(BIN)/python -u -m tests.tools.patroni.main --quick
 
 upgrade-test: $(STAMP) ## clusters of 0.1.0 and of the last release (UPGRADED_FROM) are upgraded node by node, under load
 	@for commit in $(UPGRADED_FROM); do echo "upgrade from $$commit"; \
-	  old=$$(tests/get-release.sh $$commit .released $(VENV)) && $(BIN)/python -m tests.processes.upgrade $$old || exit 1; done
+	  old=$$(tests/tools/get-release.sh $$commit .released $(VENV)) && $(BIN)/python -m tests.tools.faults.upgrade $$old || exit 1; done
 
 rolling-changes: $(STAMP) ## `make upgrade` from the commit ROLLED_FROM, and with a changed setting, under load: no request fails twice (ROLLS=10)
-	@$(BIN)/python -m tests.docker.rolling_changes $(ROLLED_FROM) --rounds $(ROLLS)
+	@$(BIN)/python -m tests.tools.containers.rolling_changes $(ROLLED_FROM) --rounds $(ROLLS)
 
 address-changes: $(STAMP) ## processes and containers return with new addresses: a leader within 5 s, nothing lost (MOVES=1)
-	@$(BIN)/python -m tests.docker.address_changes --rounds $(MOVES)
+	@$(BIN)/python -m tests.tools.containers.address_changes --rounds $(MOVES)
 
 three-machines: $(STAMP) ## run the commands of docs/three-machines.md and docs/lost-machine.md, with a Compose project for each machine
-	@$(BIN)/python -m tests.docker.three_machines
+	@$(BIN)/python -m tests.tools.containers.three_machines
 
 healthcheck-cpu: $(STAMP) ## the share of a core that the health check of a container uses: less than 1 %
-	@$(BIN)/python -m tests.docker.healthcheck_cpu
+	@$(BIN)/python -m tests.tools.containers.healthcheck_cpu
 
 verify: $(STAMP) ## linters, types, import direction, shell scripts: what CI runs
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy
 	$(BIN)/lint-imports
-	shellcheck .ci/run docker/*.sh tests/*.sh
+	shellcheck .ci/run docker/*.sh tests/*/*.sh
 
 format: $(STAMP) ## bring the code into the house format
 	$(BIN)/ruff format .
@@ -184,16 +184,16 @@ logs: ## follow the logs of the containers
 	@docker/compose.sh logs --follow --tail=100
 
 chaos-quick: $(STAMP) up ## import /etc, stop the leader while a writer runs, stop and start everything: every byte must be there
-	@$(BIN)/python tests/docker/chaos_quick.py
+	@$(BIN)/python -m tests.tools.containers.chaos_quick
 
 bench-failover: $(STAMP) ## kill -9 of the leader under load (KILLS=20): time to the next acknowledged write
-	@$(BIN)/python benchmarks/failover.py --kills $(KILLS)
+	@$(BIN)/python -m benchmarks.failover --kills $(KILLS)
 
 bench: $(STAMP) .pysyncobj ## with TLS and ACLs, beside Consul, etcd and PySyncObj: writes docs/performance (15 minutes; options: BENCH=--help)
 	@$(BIN)/python -m benchmarks.compare --out docs/performance $(BENCH)
 
-.pysyncobj: requirements-bench.lock
-	@$(BIN)/pip install --quiet --no-deps --require-hashes --target .pysyncobj --requirement requirements-bench.lock
+.pysyncobj: requirements/bench.lock
+	@$(BIN)/pip install --quiet --no-deps --require-hashes --target .pysyncobj --requirement requirements/bench.lock
 
 bench-quick: $(STAMP) ## a minute of it: a few rows beside Consul, nothing to quote
 	@$(BIN)/python -m benchmarks.compare --quick
@@ -220,7 +220,7 @@ bench-waiters: $(STAMP) ## 10,000 idle blocking queries on one node, 2,000 woken
 	@$(BIN)/python -m benchmarks.waiters
 
 bench-wiped: $(STAMP) ## a follower loses its disk among a million keys: times, memory, lost writes
-	@$(BIN)/python benchmarks/wiped_follower.py
+	@$(BIN)/python -m benchmarks.wiped_follower
 
 build: $(STAMP) ## the wheels of client/, raft/ and service/, in dist/
 	@rm -rf dist client/build raft/build service/build
@@ -228,14 +228,14 @@ build: $(STAMP) ## the wheels of client/, raft/ and service/, in dist/
 	@ls -l dist
 
 lock: $(STAMP) ## refresh the lock files (needs uv, which it installs into .venv)
-	@tests/lock.sh $(VENV)
+	@tests/tools/lock.sh $(VENV)
 
 docs: $(STAMP) ## the reference pages that are generated from the code
 	@$(BIN)/python -m service.settings.page > docs/settings.md
 	@$(BIN)/python -m service.api.monitoring.metric_names > docs/metrics.md
-	@$(BIN)/python -m raft.testing.pages
-	@$(BIN)/python -m raft.testing.record_page docs/testing.md
-	@$(BIN)/python -m tests.compatibility
+	@$(BIN)/python -m tests.tools.pages.library
+	@$(BIN)/python -m tests.tools.pages.testing docs/testing.md
+	@$(BIN)/python -m tests.tools.pages.compatibility
 
 clean: ## remove what was built and cached; data and .venv stay
 	@rm -rf dist client/build raft/build service/build client/*.egg-info raft/*.egg-info service/*.egg-info .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis

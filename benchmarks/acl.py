@@ -6,7 +6,7 @@ from types import MappingProxyType
 
 import requests
 
-from tests.processes.cluster import wait_until
+from tests.support.cluster import wait_until
 
 TOKEN = "3b1f0c52-8f0e-4d6b-9b57-6f2f7a1e9d24"
 """Has all permissions. It is no secret: the clusters listen on 127.0.0.1 and end with the run."""

@@ -4,15 +4,12 @@ asked and stopped as a cluster of ours is.
 
 import os
 import subprocess
-import sys
 from pathlib import Path
 
 import requests
 
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "tests" / "processes"))
-
-from cluster import Cluster, Node, free_ports
-from consul_server import find_consul
+from tests.support.cluster import Cluster, Node, free_ports
+from tests.support.consul_server import find_consul
 
 SETTINGS = "performance { raft_multiplier = 1 } limits { http_max_conns_per_client = 8000 }"
 """Consul's own advice for production, and room for the connections of one load generator."""

@@ -19,10 +19,7 @@ from pathlib import Path
 
 from benchmarks import hammer, workload
 from benchmarks.processes import Spent, end_on_sigterm, table
-
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "tests" / "processes"))
-
-from cluster import Cluster, Node
+from tests.support.cluster import Cluster, Node
 
 WORKLOADS = ("put", "get", "consistent", "txn")
 CONNECTIONS = {"txn": 16}

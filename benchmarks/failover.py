@@ -19,9 +19,7 @@ from pathlib import Path
 
 import requests
 
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "tests" / "processes"))
-
-from cluster import PATIENCE_SECONDS, Cluster
+from tests.support.cluster import PATIENCE_SECONDS, Cluster
 
 ANSWER_SECONDS = 10.0
 

@@ -37,10 +37,7 @@ from benchmarks import hammer, workload
 from benchmarks.compare import machine
 from benchmarks.growth_report import BASE, FACTORS, Figures, Point, Results, held_keys, write
 from benchmarks.processes import Spent, end_on_sigterm
-
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "tests" / "processes"))
-
-from cluster import Cluster, Node, NotInTime, wait_until
+from tests.support.cluster import Cluster, Node, NotInTime, wait_until
 
 QUICK = {
     "nodes": (1, 3, 5),

@@ -36,10 +36,7 @@ from benchmarks import acl, hammer, workload
 from benchmarks.compare import machine
 from benchmarks.consul_nodes import ConsulCluster, find_consul, version
 from benchmarks.processes import MIB, disk_mib, end_on_sigterm, memory, table
-
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "tests" / "processes"))
-
-from cluster import Cluster, Node, NotInTime, wait_until
+from tests.support.cluster import Cluster, Node, NotInTime, wait_until
 
 VALUE_BYTES = 128
 LISTINGS = 10

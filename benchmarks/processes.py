@@ -10,9 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "tests" / "processes"))
-
-from cluster import Cluster, Node, command_line
+from tests.support.cluster import Cluster, Node, command_line
 
 MIB = 1024 * 1024
 _MICROSECONDS_A_TICK = 1_000_000 / os.sysconf("SC_CLK_TCK")

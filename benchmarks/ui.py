@@ -23,8 +23,8 @@ from benchmarks.processes import end_on_sigterm, table
 from service.features.ui.files import FOLDER
 from service.features.ui.survey import LINGER_SECONDS
 from service.ipc.survey import now_ms
-from tests.processes.cluster import Cluster, Node, processor_seconds
-from tests.processes.many_keys import add_many_keys
+from tests.support.cluster import Cluster, Node, processor_seconds
+from tests.support.many_keys import add_many_keys
 
 PLACES = ("", "prefix=carts/", "prefix=carts/&start=carts/cart-09", "prefix=warehouse/")
 REPEATS = 10

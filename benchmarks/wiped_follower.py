@@ -32,10 +32,7 @@ import requests
 from kvorum import Client
 from service.domain.commands import KvPut, encode
 from service.ipc import protocol
-
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "tests" / "processes"))
-
-from cluster import Cluster, Node, NotInTime, wait_until
+from tests.support.cluster import Cluster, Node, NotInTime, wait_until
 
 MIB = 1024 * 1024
 BATCH = 500

@@ -15,7 +15,7 @@ docker run --rm --init --volume "$PWD:/checkout:ro" --volume kvorum-test-environ
     fi
     mkdir /copy
     cd /checkout
-    cp -r client raft service tests docker docs benchmarks pyproject.toml README.md LICENSE requirements*.lock Makefile docker-compose.yml /copy/
+    cp -r client raft service tests docker docs benchmarks pyproject.toml README.md LICENSE requirements Makefile docker-compose.yml /copy/
     cd /copy
-    tests/setup-venv.sh /environment
+    tests/tools/setup-venv.sh /environment
     exec /environment/bin/python -m pytest -q --quick -n auto'

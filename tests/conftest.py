@@ -19,7 +19,6 @@ CASES = 2
 """How many cases of a parametrized test are run."""
 THOROUGH = (
     "tests/docs/",
-    "tests/fuzz/",
     "tests/processes/",
     "tests/raft/docs/",
     "tests/raft/exploration/",
@@ -31,7 +30,7 @@ THOROUGH = (
     "tests/service/store/test_acl_model.py",
     "tests/service/store/test_model.py",
     "tests/service/worker/test_fuzz.py",
-    "tests/test_micro.py",
+    "tests/benchmarks/test_micro.py",
     "tests/test_mutants_service.py",
 )
 MARKERS = ("docker", "processes", "slow")

@@ -6,8 +6,8 @@ import ast
 
 import pytest
 
-from tests.mutants_fixes import FIXES
-from tests.mutants_service import MUTANTS, TOP, Mutant, hunt
+from tests.tools.mutants.fixes import FIXES
+from tests.tools.mutants.service import MUTANTS, TOP, Mutant, hunt
 
 PATHS = ("tests/service/settings/test_reloading.py",)
 HARMLESS = Mutant(

@@ -72,7 +72,6 @@ BANNED_CALLS = {
 }
 PRINTING = (
     "raft/examples/",
-    "raft/testing/run.py",
     "tests/",
     "benchmarks/",
     "docker/",

@@ -2,9 +2,7 @@
 
 import shutil
 import subprocess
-import sys
 from contextlib import suppress
-from pathlib import Path
 
 import requests
 
@@ -12,10 +10,7 @@ from benchmarks import acl
 from benchmarks.compare import machine
 from benchmarks.compare.system import COUNT, Missing, System, address_of, ask_json, gauge
 from benchmarks.compare.workloads import WORKLOADS
-
-sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests" / "processes"))
-
-from cluster import Cluster, Node, free_ports
+from tests.support.cluster import Cluster, Node, free_ports
 
 
 class Kvorum(System):

@@ -17,11 +17,8 @@ from benchmarks import acl, consul_nodes
 from benchmarks.compare.load import Address
 from benchmarks.compare.system import COUNT, TOP, Missing, System, ask_json, gauge
 from benchmarks.compare.workloads import WORKLOADS
-
-sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests" / "processes"))
-
-from cluster import free_ports
-from consul_server import find_consul
+from tests.support.cluster import free_ports
+from tests.support.consul_server import find_consul
 
 STEADY_SECONDS = 1.0
 

@@ -1,6 +1,5 @@
 """What is common to all systems that are compared, and how they are asked."""
 
-import sys
 from abc import ABC, abstractmethod
 from pathlib import Path
 from typing import Any
@@ -11,10 +10,7 @@ import requests
 from benchmarks import acl
 from benchmarks.compare.load import Address
 from benchmarks.compare.workloads import CACHED, WORKLOADS
-
-sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests" / "processes"))
-
-from cluster import wait_until
+from tests.support.cluster import wait_until
 
 TOP = Path(__file__).resolve().parents[2]
 COUNT = 3

@@ -3,8 +3,8 @@ the application's state.
 
 Each port is a :class:`typing.Protocol`. The docstrings of its methods define the order of calls,
 the threads that may make these calls, and what must be durable. For each port, the library has an
-adapter that works in memory. :mod:`raft.testing.conformance` has a test suite for each port, which
-every adapter must pass.
+adapter that works in memory. :mod:`raft.testing.contracts.storage` has a test suite for each port,
+which every adapter must pass.
 """
 
 from raft.ports.machine import Capture, StateMachine

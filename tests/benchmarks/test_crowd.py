@@ -6,10 +6,10 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from stub import ANSWER, Stub
 
 from benchmarks.compare import dialects, wakeup
 from benchmarks.compare.crowd import Crowd, CrowdFailed
+from tests.support.stub_server import ANSWER, Stub
 
 REQUEST = wakeup.DIALECT.wait("a?", 1)
 

@@ -3,9 +3,9 @@
 import itertools
 
 import pytest
-from stub import ANSWER, Stub
 
 from benchmarks import hammer
+from tests.support.stub_server import ANSWER, Stub
 
 REQUEST = b"GET / HTTP/1.1\r\nHost: bench\r\n\r\n"
 

@@ -5,10 +5,10 @@ arrive meanwhile.
 import itertools
 
 import pytest
-from stub import ANSWER, Stub
 
 from benchmarks.compare import load
 from benchmarks.compare.load import quantile, status_when_whole
+from tests.support.stub_server import ANSWER, Stub
 
 pytestmark = pytest.mark.timeout(30)
 

@@ -9,17 +9,14 @@ from pathlib import Path
 
 import pytest
 import requests
-from containers import TOP, Cluster, ClusterError, compose, run
-
-sys.path.insert(0, str(TOP / "tests" / "processes"))
-
-from cluster import free_ports
-from consul_server import find_consul
-from patient_clients import Client
 from playwright.sync_api import expect
 
-from tests import peer_port
-from tests.ui.tab import CHROMIUM, Tab, chromium
+from tests.support import peer_port
+from tests.support.cluster import free_ports
+from tests.support.consul_server import find_consul
+from tests.support.containers import TOP, Cluster, ClusterError, compose, run
+from tests.support.ui.tab import CHROMIUM, Tab, chromium
+from tests.tools.faults.patient_clients import Client
 
 pytestmark = [pytest.mark.docker, pytest.mark.slow, pytest.mark.timeout(900)]
 
@@ -153,7 +150,11 @@ def test_consul_command_line(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setenv("CONSUL_BIN", consul)
     leader = cluster.leader()
     assert "checks passed at 2 addresses" in run(
-        [str(TOP / "tests" / "consul-cli.sh"), leader.url, cluster.others(leader)[0].url]
+        [
+            str(TOP / "tests" / "support" / "consul-cli.sh"),
+            leader.url,
+            cluster.others(leader)[0].url,
+        ]
     )
 
 
@@ -186,9 +187,8 @@ def test_chaos(cluster: Cluster, options: list[str]) -> None:
     killed.
     """
     assert len(cluster.nodes) == 3
-    program = Path(__file__).with_name("chaos_quick.py")
     done = subprocess.run(
-        [sys.executable, str(program), *options],
+        [sys.executable, "-m", "tests.tools.containers.chaos_quick", *options],
         capture_output=True,
         text=True,
         timeout=CHAOS_SECONDS_MAX,

@@ -1,7 +1,8 @@
 """The book-keeping of the chaos run: it must notice what it is there to notice."""
 
 import pytest
-from ledger import Ledger, Outcome, Phase
+
+from tests.tools.containers.ledger import Ledger, Outcome, Phase
 
 
 @pytest.fixture

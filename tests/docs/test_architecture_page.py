@@ -7,7 +7,7 @@ import pytest
 
 from raft import RaftServer
 from raft.testing.servers import Servers
-from tests.walk import followed, unnamed
+from tests.support.walk import followed, unnamed
 
 NOT_IN_A_NODE = "raft/transport/memory.py"
 

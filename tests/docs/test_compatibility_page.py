@@ -1,14 +1,11 @@
 """The page about compatibility says what the table and the records say."""
 
 import json
-import sys
 from pathlib import Path
 
 import pytest
 
-sys.path.insert(0, str(Path(__file__).parents[2]))
-
-from tests import compatibility
+from tests.tools.pages import compatibility
 
 PRINTED = """ok   kv-get
 FAIL kv-odd
@@ -25,7 +22,7 @@ def test_the_page_is_up_to_date() -> None:
     it.
     """
     assert compatibility.PAGE.read_text(encoding="utf-8") == compatibility.render(), (
-        "out of date: python -m tests.compatibility"
+        "out of date: python -m tests.tools.pages.compatibility"
     )
 
 

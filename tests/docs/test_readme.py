@@ -10,9 +10,7 @@ from pathlib import Path
 
 import pytest
 
-sys.path.insert(0, str(Path(__file__).parents[1] / "processes"))
-
-from cluster import Cluster
+from tests.support.cluster import Cluster
 
 TOP = Path(__file__).parents[2]
 pytestmark = [

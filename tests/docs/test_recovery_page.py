@@ -10,17 +10,13 @@ from typing import NamedTuple
 import pytest
 import requests
 
-sys.path.insert(0, str(Path(__file__).parents[1] / "processes"))
-sys.path.insert(0, str(Path(__file__).parents[1] / "service" / "offline"))
-
-from cluster import Cluster, Node, wait_until
-from data_directories import data_directory
-
 from raft.core.model import Entry, EntryKind, HardState
 from raft.ports import WriteBatch
 from raft.storage.sqlite import SqliteLog
 from service.domain.commands import KvPut, encode, stamp
 from service.offline.directory import inspect
+from tests.support.cluster import Cluster, Node, wait_until
+from tests.support.data_directories import data_directory
 
 PAGE = Path(__file__).parents[2] / "docs" / "recovery.md"
 SECTION = re.compile(r"^## (.*?)\n(.*?)(?=^## |\Z)", re.MULTILINE | re.DOTALL)

@@ -6,10 +6,13 @@ from typing import Any
 
 import pytest
 
-from raft.testing import record_page, records, sim
-from raft.testing.markers import FAULTS, MARKERS
-from raft.testing.record_page import main, render
-from raft.testing.sim_summary import Summary
+from raft.testing.sim import runner as sim
+from raft.testing.sim.markers import FAULTS, MARKERS
+from raft.testing.sim.summary import Summary
+from tests.tools.pages import testing as record_page
+from tests.tools.pages.testing import main, render
+from tests.tools.records import files as records
+from tests.tools.records.main import main as record_schedules
 
 PAGE = Path(__file__).parents[2] / "docs" / "testing.md"
 
@@ -36,14 +39,14 @@ def recorded(
         return done
 
     monkeypatch.setattr(sim, "run_seeds", run_seeds)
-    sim.main(["--record", str(folder / record_page.SCHEDULES), "--until", str(until)])
+    record_schedules([str(folder / record_page.SCHEDULES), "--until", str(until)])
 
 
 def test_the_page_is_what_the_records_say() -> None:
     """docs/testing.md is up to date with the files in docs/testing."""
     text = PAGE.read_text(encoding="utf-8")
     assert render(text, PAGE.parent / "testing") == text, (
-        "out of date: python -m raft.testing.record_page docs/testing.md"
+        "out of date: python -m tests.tools.pages.testing docs/testing.md"
     )
 
 
@@ -51,7 +54,7 @@ def test_every_part_has_its_place() -> None:
     """Each part stands in the page once."""
     text = PAGE.read_text(encoding="utf-8")
     assert [
-        text.count(f"<!-- {name}: made by raft.testing.record_page -->")
+        text.count(f"<!-- {name}: made by tests.tools.pages.testing -->")
         for name in record_page.PARTS
     ] == [1] * len(record_page.PARTS)
 

@@ -1,14 +1,11 @@
 """Real nodes on loopback: every test starts its own processes and ends exactly those."""
 
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-sys.path.insert(0, str(Path(__file__).parent))
-
-from cluster import Cluster
+from tests.support.cluster import Cluster
 
 
 @pytest.fixture

@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 import requests
-from cluster import Cluster, Node, wait_until
 
 from kvorum import Client
+from tests.support.cluster import Cluster, Node, wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(300)]
 

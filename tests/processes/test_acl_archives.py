@@ -10,12 +10,12 @@ from typing import Any
 
 import pytest
 import requests
-from cluster import Cluster, wait_until
-from consul_server import PATIENCE_SECONDS, ConsulServer, find_consul
 
 from kvorum.archive.container import Writer
 from service.domain.entries import Row
 from service.features.backup import consul_records
+from tests.support.cluster import Cluster, wait_until
+from tests.support.consul_server import PATIENCE_SECONDS, ConsulServer, find_consul
 
 PROGRAM = find_consul()
 pytestmark = [

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 import requests
-from cluster import Cluster, Node, free_ports, wait_until
 from prometheus_client.parser import text_string_to_metric_families
 
 from service.api.monitoring.metric_names import METRICS, PREFIX
+from tests.support.cluster import Cluster, Node, free_ports, wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(300)]
 

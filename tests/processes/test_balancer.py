@@ -12,8 +12,9 @@ from threading import Thread
 
 import pytest
 import requests
-from balancer import HAPROXY, balancer
-from cluster import wait_until
+
+from tests.support.balancer import HAPROXY, balancer
+from tests.support.cluster import wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.skipif(not HAPROXY, reason="needs HAProxy")]
 

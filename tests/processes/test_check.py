@@ -10,11 +10,11 @@ from typing import Any
 
 import pytest
 import requests
-from cluster import Cluster, Node, wait_until
 from pysqlite3 import dbapi2
 
 from service.domain.levels import FEATURE_LEVEL
 from service.store.disk import page_checksums
+from tests.support.cluster import Cluster, Node, wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.timeout(180)]
 

@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 import requests
-from cluster import Cluster, Node, alive, wait_until
+
+from tests.support.cluster import Cluster, Node, alive, wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(180)]
 

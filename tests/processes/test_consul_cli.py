@@ -7,12 +7,13 @@ from pathlib import Path
 
 import pytest
 import requests
-from cluster import Cluster
-from consul_server import find_consul
+
+from tests.support.cluster import Cluster
+from tests.support.consul_server import find_consul
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.timeout(600)]
 
-TESTS = Path(__file__).resolve().parent.parent
+TESTS = Path(__file__).resolve().parents[1] / "support"
 PROGRAM = find_consul()
 
 with_consul = pytest.mark.skipif(

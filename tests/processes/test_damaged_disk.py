@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 import requests
-from cluster import Cluster, Node, wait_until
 
 from raft.core.model import HardState
 from raft.ports import WriteBatch
 from raft.storage.sqlite import SqliteLog
+from tests.support.cluster import Cluster, Node, wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.timeout(180)]
 

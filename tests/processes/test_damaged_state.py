@@ -5,7 +5,8 @@ it runs; its peers go on.
 from pathlib import Path
 
 import pytest
-from cluster import Node, free_ports, wait_until
+
+from tests.support.cluster import Node, free_ports, wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(120)]
 

@@ -9,8 +9,9 @@ from pathlib import Path
 
 import pytest
 import requests
-from cluster import Cluster, Node, wait_until
-from small_disk import fill, leave, small_disk
+
+from tests.support.cluster import Cluster, Node, wait_until
+from tests.support.small_disk import fill, leave, small_disk
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.timeout(240)]
 

@@ -13,12 +13,12 @@ from shutil import copytree
 import consul
 import consul_kv
 import pytest
-from cluster import Cluster, free_ports, wait_until
-from consul_server import find_consul
 
 from kvorum import Client, ClientError
 from service.certificates.authority import Authority
 from service.certificates.folder import provide
+from tests.support.cluster import Cluster, free_ports, wait_until
+from tests.support.consul_server import find_consul
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(120)]
 

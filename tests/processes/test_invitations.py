@@ -9,7 +9,8 @@ import uuid
 from pathlib import Path
 
 import pytest
-from cluster import Cluster, Node, free_ports, wait_until
+
+from tests.support.cluster import Cluster, Node, free_ports, wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(180)]
 

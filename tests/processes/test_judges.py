@@ -6,13 +6,6 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from lock_log import Attempt, Logged, Row, Seen
-from lock_log import judge as judge_locks
-from watch_log import Answer, Watched, Write
-from watch_log import judge as judge_watches
-from write_log import Attempt as Asked
-from write_log import Row as Stored
-from write_log import judge as judge_writes
 
 from service.domain.commands import (
     EndLockDelay,
@@ -31,6 +24,13 @@ from service.domain.commands import (
 )
 from service.domain.conditions import Condition
 from service.domain.entries import Session
+from tests.tools.faults.lock_log import Attempt, Logged, Row, Seen
+from tests.tools.faults.lock_log import judge as judge_locks
+from tests.tools.faults.watch_log import Answer, Watched, Write
+from tests.tools.faults.watch_log import judge as judge_watches
+from tests.tools.faults.write_log import Attempt as Asked
+from tests.tools.faults.write_log import Row as Stored
+from tests.tools.faults.write_log import judge as judge_writes
 
 ONE, TWO = "1" * 36, "2" * 36
 TTL_MS = 10_000

@@ -11,11 +11,12 @@ from typing import Any
 
 import pytest
 import requests
-from cluster import Cluster, Node, wait_until
-from disturbances import WHOLE_LOG, ports
-from links import Connection
-from lock_log import Model, judge, read_log
-from session_clients import PREFIX, Client, Plan
+
+from tests.support.cluster import Cluster, Node, wait_until
+from tests.support.disturbances import WHOLE_LOG, ports
+from tests.support.links import Connection
+from tests.tools.faults.lock_log import Model, judge, read_log
+from tests.tools.faults.session_clients import PREFIX, Client, Plan
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(180)]
 

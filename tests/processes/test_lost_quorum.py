@@ -12,7 +12,8 @@ from pathlib import Path
 
 import pytest
 import requests
-from cluster import Cluster, Node, wait_until
+
+from tests.support.cluster import Cluster, Node, wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.timeout(180)]
 

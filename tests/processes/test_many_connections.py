@@ -6,7 +6,8 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from cluster import Node, free_ports, wait_until
+
+from tests.support.cluster import Node, free_ports, wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(240)]
 

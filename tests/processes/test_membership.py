@@ -8,7 +8,8 @@ from pathlib import Path
 
 import pytest
 import requests
-from cluster import Cluster, Node, free_ports, wait_until
+
+from tests.support.cluster import Cluster, Node, free_ports, wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.timeout(180)]
 

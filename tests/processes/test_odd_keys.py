@@ -8,10 +8,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from cluster import Cluster
 
 from kvorum import Client, ClientError, Once
 from kvorum.cli.main import run
+from tests.support.cluster import Cluster
 
 pytestmark = pytest.mark.processes
 Capture = pytest.CaptureFixture[bytes]

@@ -1,7 +1,6 @@
 """The overview and the event stream of real nodes, from a healthy cluster to a lost quorum."""
 
 import json
-import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -9,13 +8,11 @@ from typing import Any
 
 import pytest
 import requests
-from cluster import PATIENCE_SECONDS, Cluster, Node, wait_until
-
-sys.path.insert(0, str(Path(__file__).parents[2]))
 
 from kvorum.cli.main import run
 from service.api.openapi.schemas import ref
-from tests.schemas import mismatches
+from tests.support.cluster import PATIENCE_SECONDS, Cluster, Node, wait_until
+from tests.support.schemas import mismatches
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow]
 

@@ -9,8 +9,9 @@ from typing import Any
 from urllib.parse import parse_qs, urlsplit
 
 import pytest
-from cluster import free_ports, wait_until
-from patient_clients import Client
+
+from tests.support.cluster import free_ports, wait_until
+from tests.tools.faults.patient_clients import Client
 
 SESSION = "session-1"
 

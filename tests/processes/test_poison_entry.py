@@ -6,7 +6,6 @@ from sys import executable
 
 import pytest
 import requests
-from cluster import Cluster, Node, wait_until
 
 from raft.core.model import Entry, EntryKind
 from raft.ports import WriteBatch
@@ -16,6 +15,7 @@ from service.domain.entries import Session
 from service.errors import RequestFailed, RequestRejected
 from service.ipc.client import AgentClient
 from service.settings import load
+from tests.support.cluster import Cluster, Node, wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(240)]
 

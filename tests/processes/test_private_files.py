@@ -11,7 +11,8 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from cluster import Cluster, wait_until
+
+from tests.support.cluster import Cluster, wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(180)]
 

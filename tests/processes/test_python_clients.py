@@ -15,7 +15,8 @@ import consul
 import consul_kv
 import pytest
 import requests
-from cluster import Cluster, Node
+
+from tests.support.cluster import Cluster, Node
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(180)]
 

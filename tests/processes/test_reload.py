@@ -13,7 +13,8 @@ from typing import Any
 
 import pytest
 import requests
-from cluster import Cluster, Node, wait_until
+
+from tests.support.cluster import Cluster, Node, wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(180)]
 

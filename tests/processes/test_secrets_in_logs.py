@@ -11,7 +11,8 @@ from pathlib import Path
 
 import pytest
 import requests
-from cluster import Cluster, Node, wait_until
+
+from tests.support.cluster import Cluster, Node, wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(180)]
 

@@ -7,11 +7,11 @@ from http.client import HTTPException, HTTPSConnection
 from pathlib import Path
 
 import pytest
-from cluster import Cluster, wait_until
 
 from service.certificates.authority import CERTIFICATE, Authority
 from service.certificates.folder import provide
-from tests.peer_port import ROUTES
+from tests.support.cluster import Cluster, wait_until
+from tests.support.peer_port import ROUTES
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(120)]
 

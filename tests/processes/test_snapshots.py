@@ -12,12 +12,12 @@ from functools import partial
 
 import pytest
 import requests
-from cluster import Cluster, Node, wait_until
 
 from kvorum import Client
 from kvorum.archive.container import Writer
 from kvorum.cli import import_command
 from service.features.backup import consul_records
+from tests.support.cluster import Cluster, Node, wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.timeout(300)]
 

@@ -5,8 +5,9 @@ from pathlib import Path
 
 import pytest
 import requests
-from cluster import Cluster, wait_until
-from load import Load
+
+from tests.support.cluster import Cluster, wait_until
+from tests.support.load import Load
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.timeout(300)]
 

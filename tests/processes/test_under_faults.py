@@ -6,9 +6,8 @@ import random
 from pathlib import Path
 
 import pytest
-import session_faults
-import watch_faults
-import write_faults
+
+from tests.tools.faults import session_faults, watch_faults, write_faults
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.timeout(400)]
 

@@ -31,7 +31,7 @@ from raft.ports import SnapshotStore, WriteBatch
 from raft.ports.storage import POSITIONS_RECORD
 from raft.runtime.recovery import START_MAX
 from raft.storage.memory import MemoryLog, MemorySnapshots
-from raft.testing.conformance import DurableLog, store_snapshot
+from raft.testing.contracts.storage import DurableLog, store_snapshot
 from raft.testing.servers import BRISK, ListMachine, until
 from raft.transport.memory import MemoryNetwork
 

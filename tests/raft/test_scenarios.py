@@ -1,13 +1,19 @@
 """The catalogue of scenarios and the tests agree, and the program that counts them counts right."""
 
-import sys
 from pathlib import Path
 
 import pytest
 
-sys.path.insert(0, str(Path(__file__).parent))
-
-from scenarios import Level, NamedTest, catalogue, find_tests, main, missing, unknown, verdicts
+from tests.tools.scenarios import (
+    Level,
+    NamedTest,
+    catalogue,
+    find_tests,
+    main,
+    missing,
+    unknown,
+    verdicts,
+)
 
 AWAITED = {"ST-07", "ST-11"}
 """Scenarios that may lack a test for now; the program names them and fails all the same."""

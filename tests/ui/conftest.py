@@ -1,22 +1,16 @@
 """Real nodes and a real Chromium. Every test fails if a tab has noticed a fault."""
 
 import os
-import sys
 from collections.abc import Callable, Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
 from playwright.sync_api import Browser
 
-sys.path.insert(0, str(Path(__file__).parent))
-sys.path.insert(0, str(Path(__file__).parents[1] / "processes"))
-
-from cluster import Cluster
-from shop import KEYS, Api
-from tab import CHROMIUM, Tab, chromium
-
 from tests.processes.conftest import cluster  # noqa: F401 - a fixture
+from tests.support.cluster import Cluster
+from tests.support.ui.shop import KEYS, Api
+from tests.support.ui.tab import CHROMIUM, Tab, chromium
 
 
 @pytest.fixture(scope="module")

@@ -2,8 +2,9 @@
 
 import pytest
 from playwright.sync_api import expect
-from shop import MANAGEMENT, WITH_ACL, Api
-from tab import SCRIPT, Tab
+
+from tests.support.ui.shop import MANAGEMENT, WITH_ACL, Api
+from tests.support.ui.tab import SCRIPT, Tab
 
 pytestmark = pytest.mark.processes
 

@@ -8,10 +8,11 @@ from typing import Any
 
 import pytest
 import requests
-from cluster import Cluster, wait_until
 from playwright.sync_api import expect
-from shop import Api
-from tab import SCRIPT, Tab
+
+from tests.support.cluster import Cluster, wait_until
+from tests.support.ui.shop import Api
+from tests.support.ui.tab import SCRIPT, Tab
 
 pytestmark = pytest.mark.processes
 

@@ -9,8 +9,9 @@ from pathlib import Path
 import pytest
 import requests
 from playwright.sync_api import Route, expect
-from shop import DATABASE, Api
-from tab import SCRIPT, Tab
+
+from tests.support.ui.shop import DATABASE, Api
+from tests.support.ui.tab import SCRIPT, Tab
 
 pytestmark = pytest.mark.processes
 

@@ -28,7 +28,7 @@ def test_the_first_setup(tmp_path: Path) -> None:
         (tmp_path / "bin" / name).write_text("#!/usr/bin/env bash\nread -r -t 20\nexit 7\n")
         (tmp_path / "bin" / name).chmod(0o700)
     with subprocess.Popen(
-        [Path(__file__).parents[2] / "setup-venv.sh", tmp_path],
+        [Path(__file__).parents[2] / "tools" / "setup-venv.sh", tmp_path],
         env={**os.environ, "SETUP_PROGRESS_SECONDS": "0.05"},
         stdin=subprocess.PIPE,
         stderr=subprocess.PIPE,

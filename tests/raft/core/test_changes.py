@@ -18,7 +18,7 @@ from raft.core.model import Entry, EntryKind, HardState
 from raft.core.ready import ConfigurationChanged
 from raft.core.roles import Role
 from raft.errors import ChangeOutdated, ChangePending, ChangeRefused, MalformedMessage, NotLeader
-from raft.testing.cluster import QUICK, Cluster, configuration, entries, entry, member
+from raft.testing.scripts.cluster import QUICK, Cluster, configuration, entries, entry, member
 
 T = QUICK.election_ticks
 H = QUICK.heartbeat_ticks

@@ -10,7 +10,7 @@ import pytest
 from raft.core.membership import decode_configuration, encode_configuration
 from raft.core.model import Configuration, Promotion
 from raft.errors import MalformedMessage
-from raft.testing.cluster import configuration
+from raft.testing.scripts.cluster import configuration
 
 A, B, C = (list(member) for member in configuration("abc").voters)
 

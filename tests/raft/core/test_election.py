@@ -30,7 +30,7 @@ from raft.core.reads import ReadQueue
 from raft.core.roles import Role
 from raft.core.state import State
 from raft.errors import MalformedMessage, WrongRecipient
-from raft.testing.cluster import QUICK, Cluster, configuration, entries
+from raft.testing.scripts.cluster import QUICK, Cluster, configuration, entries
 
 T = QUICK.election_ticks
 

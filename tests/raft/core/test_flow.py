@@ -10,7 +10,7 @@ from raft.core.model import ENTRY_OVERHEAD_BYTES, HardState
 from raft.core.progress import ProgressState
 from raft.core.ready import PeerContact
 from raft.errors import UncommittedLimit
-from raft.testing.cluster import QUICK, Cluster, entry
+from raft.testing.scripts.cluster import QUICK, Cluster, entry
 
 T = QUICK.election_ticks
 

@@ -14,7 +14,7 @@ from raft.core.messages import (
 )
 from raft.core.roles import Role
 from raft.errors import WrongRecipient
-from raft.testing.cluster import QUICK, Cluster, entries, member
+from raft.testing.scripts.cluster import QUICK, Cluster, entries, member
 
 T = QUICK.election_ticks
 H = QUICK.heartbeat_ticks

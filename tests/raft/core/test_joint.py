@@ -22,7 +22,7 @@ from raft.errors import (
     OutsideJointChange,
     TransferRefused,
 )
-from raft.testing.cluster import QUICK, Cluster, configuration, entry, member
+from raft.testing.scripts.cluster import QUICK, Cluster, configuration, entry, member
 
 T = QUICK.election_ticks
 H = QUICK.heartbeat_ticks

@@ -7,7 +7,7 @@ from raft.core.messages import TimeoutNow
 from raft.core.model import Promotion
 from raft.core.roles import Role
 from raft.errors import LearnerBehind
-from raft.testing.cluster import QUICK, Cluster, member
+from raft.testing.scripts.cluster import QUICK, Cluster, member
 
 T = QUICK.election_ticks
 H = QUICK.heartbeat_ticks

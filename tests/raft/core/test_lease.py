@@ -21,7 +21,7 @@ from raft.core.messages import (
 )
 from raft.core.model import Boundary
 from raft.core.roles import Role
-from raft.testing.cluster import QUICK, Cluster, configuration, member
+from raft.testing.scripts.cluster import QUICK, Cluster, configuration, member
 
 T = QUICK.election_ticks
 H = QUICK.heartbeat_ticks

@@ -6,7 +6,7 @@ from raft.core.log import RaftLog
 from raft.core.model import ENTRY_OVERHEAD_BYTES, Boundary, Entry, EntryKind, weight_of
 from raft.core.quorum import INFINITY
 from raft.errors import InvariantViolation
-from raft.testing.cluster import entries, entry
+from raft.testing.scripts.cluster import entries, entry
 
 SIZE = 3 + ENTRY_OVERHEAD_BYTES
 """What one of the entries here counts."""

@@ -15,7 +15,7 @@ from raft.core.membership import (
 )
 from raft.core.model import Boundary, Configuration, Entry, EntryKind
 from raft.errors import ChangeRefused, MalformedMessage
-from raft.testing.cluster import configuration, entry, member
+from raft.testing.scripts.cluster import configuration, entry, member
 
 ABC_D = configuration("abc", "d")
 

@@ -8,7 +8,7 @@ from raft.core import messages
 from raft.core.messages import AppendRequest, Heartbeat, InstallSnapshot, Message, VoteRequest
 from raft.core.model import Boundary
 from raft.errors import MalformedMessage
-from raft.testing.cluster import entries
+from raft.testing.scripts.cluster import entries
 
 
 @pytest.mark.parametrize(

@@ -3,7 +3,6 @@ for some fault.
 """
 
 import importlib.util
-import sys
 from collections.abc import Callable
 from functools import cache
 from pathlib import Path
@@ -12,19 +11,15 @@ from typing import Any, NamedTuple
 
 import pytest
 
-sys.path.insert(0, str(Path(__file__).parent))
-sys.path.insert(1, str(Path(__file__).parents[1]))
-
-from planted_elections import ELECTION_FAULTS
-from planted_leases import LEASE_FAULTS
-from planted_replication import REPLICATION_FAULTS
-from planted_requests import REQUEST_FAULTS
-from scenarios import NUMBERED, catalogue
-
 from raft.core.messages import Heartbeat, ReadIndexRequest, VoteRequest, VoteResponse
 from raft.core.roles import Role
-from raft.testing.cluster import configuration
-from raft.testing.mutants import MUTANTS, Mutant
+from raft.testing.scripts.cluster import configuration
+from tests.tools.mutants.core import MUTANTS, Mutant
+from tests.tools.mutants.planted_elections import ELECTION_FAULTS
+from tests.tools.mutants.planted_leases import LEASE_FAULTS
+from tests.tools.mutants.planted_replication import REPLICATION_FAULTS
+from tests.tools.mutants.planted_requests import REQUEST_FAULTS
+from tests.tools.scenarios import NUMBERED, catalogue
 
 EVERY = {
     mutant.name: mutant
@@ -42,8 +37,8 @@ OF_THE_RUNTIME = {"SN-02", "RD-09"}
 """Scenarios of what surrounds the core: no fault of the core makes them fail."""
 
 NOT_LEVELS_OF_THE_CORE = {"CL", "ST", "SL", "WA"}
-"""Levels of the catalogue that are about disks and about the service; ``tests/mutants_service.py``
-plants the faults of the latter.
+"""Levels of the catalogue that are about disks and about the service;
+``tests/tools/mutants/service.py`` plants the faults of the latter.
 """
 
 NOT_OF_THE_CORE = {

@@ -3,7 +3,7 @@
 from raft.core.messages import Heartbeat
 from raft.core.model import Boundary, HardState
 from raft.core.ready import Ready
-from raft.testing.cluster import QUICK, Cluster, entries
+from raft.testing.scripts.cluster import QUICK, Cluster, entries
 
 
 def test_a_leader_shows_its_log_and_its_followers() -> None:

@@ -20,7 +20,7 @@ from raft.core.messages import (
 from raft.core.model import Boundary, Entry, EntryKind, HardState
 from raft.core.roles import TRANSITIONS, Role
 from raft.errors import InvariantViolation, NotLeader
-from raft.testing.cluster import QUICK, Cluster, configuration, entries, entry
+from raft.testing.scripts.cluster import QUICK, Cluster, configuration, entries, entry
 
 T = QUICK.election_ticks
 H = QUICK.heartbeat_ticks

@@ -9,7 +9,7 @@ from raft.core.messages import AppendRequest, Heartbeat, InstallSnapshot, VoteRe
 from raft.core.model import NUMBER_MAX, Boundary
 from raft.core.reception import TERM_JUMP_MAX
 from raft.errors import ImplausibleJump, MalformedMessage
-from raft.testing.cluster import Cluster
+from raft.testing.scripts.cluster import Cluster
 
 
 def led() -> Cluster:

@@ -7,7 +7,7 @@ from raft.core.model import HardState
 from raft.core.ready import LeaderChanged, RoleChanged
 from raft.core.roles import Role
 from raft.errors import InvariantViolation, NotLeader
-from raft.testing.cluster import QUICK, Cluster
+from raft.testing.scripts.cluster import QUICK, Cluster
 
 T = QUICK.election_ticks
 H = QUICK.heartbeat_ticks

@@ -21,7 +21,7 @@ from raft.core.model import Boundary, Entry, EntryKind, Position
 from raft.core.node import RaftNode
 from raft.core.progress import Progress
 from raft.errors import InvariantViolation, LogDiverged, MalformedMessage, RaftError
-from raft.testing.cluster import QUICK, Cluster, configuration, member
+from raft.testing.scripts.cluster import QUICK, Cluster, configuration, member
 
 T = QUICK.election_ticks
 IDS = some.sampled_from("abcdx")

@@ -16,7 +16,7 @@ from raft.core.model import Boundary, HardState
 from raft.core.progress import ProgressState
 from raft.core.roles import Role
 from raft.errors import InvariantViolation, LogDiverged
-from raft.testing.cluster import QUICK, Cluster, configuration, entries, entry, member
+from raft.testing.scripts.cluster import QUICK, Cluster, configuration, entries, entry, member
 
 T = QUICK.election_ticks
 H = QUICK.heartbeat_ticks

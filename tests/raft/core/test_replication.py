@@ -17,7 +17,7 @@ from raft.core.messages import (
 )
 from raft.core.model import Entry, HardState
 from raft.errors import EmptyProposal, NotLeader, ProposalTooLarge
-from raft.testing.cluster import QUICK, Cluster, entries, entry
+from raft.testing.scripts.cluster import QUICK, Cluster, entries, entry
 
 T = QUICK.election_ticks
 

@@ -11,7 +11,7 @@ from raft.core.messages import (
     ReadIndexResponse,
 )
 from raft.core.roles import Role
-from raft.testing.cluster import QUICK, Cluster, member
+from raft.testing.scripts.cluster import QUICK, Cluster, member
 
 T = QUICK.election_ticks
 H = QUICK.heartbeat_ticks

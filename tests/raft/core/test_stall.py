@@ -6,7 +6,7 @@ from raft.core.messages import AppendAccepted, AppendRequest, Message
 from raft.core.progress import ProgressState
 from raft.core.ready import CommitStalled
 from raft.core.roles import Role
-from raft.testing.cluster import QUICK, Cluster
+from raft.testing.scripts.cluster import QUICK, Cluster
 
 T = QUICK.election_ticks
 STALL = 10 * T

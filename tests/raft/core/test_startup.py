@@ -27,7 +27,7 @@ from raft.core.startup import SKIPPED_TERMS_MIN
 from raft.errors import AcknowledgedDataLost, LogDiverged, MalformedMessage
 from raft.ports.storage import WriteBatch
 from raft.storage.memory import MemoryLog
-from raft.testing.cluster import QUICK, Cluster
+from raft.testing.scripts.cluster import QUICK, Cluster
 
 T, HEARTBEAT = QUICK.election_ticks, QUICK.heartbeat_ticks
 

@@ -1,7 +1,7 @@
 """Stepping down for a reason that only the driver knows."""
 
 from raft.core.roles import Role
-from raft.testing.cluster import QUICK, Cluster
+from raft.testing.scripts.cluster import QUICK, Cluster
 
 
 def test_a_leader_steps_down_when_it_is_told_to() -> None:

@@ -6,7 +6,7 @@ from raft.core.membership import Demote, Remove
 from raft.core.messages import AppendAccepted, TimeoutNow
 from raft.core.roles import Role
 from raft.errors import ChangeRefused, NotLeader, TransferInProgress, TransferRefused
-from raft.testing.cluster import QUICK, Cluster
+from raft.testing.scripts.cluster import QUICK, Cluster
 
 T = QUICK.election_ticks
 H = QUICK.heartbeat_ticks

@@ -13,7 +13,7 @@ from raft.core.messages import (
 )
 from raft.core.model import Boundary, HardState
 from raft.core.roles import Role
-from raft.testing.cluster import QUICK, Cluster, entries
+from raft.testing.scripts.cluster import QUICK, Cluster, entries
 
 T = QUICK.election_ticks
 

@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 import raft
-from raft.testing.machine_conformance import StateMachineContract
+from raft.testing.contracts.machine import StateMachineContract
 
 pytest.importorskip("pysqlite3")
 pytest.importorskip("httptools")
@@ -115,7 +115,6 @@ def test_the_named_programs_exist() -> None:
     assert {name for name in named if importlib.util.find_spec(name) is None} == set()
     assert named >= {
         "raft.examples.counter",
-        "raft.testing.pages",
         "raft.testing.scripts",
         "raft.testing.sim",
     }

@@ -15,8 +15,9 @@ from raft.core.messages import Message, ProposeResponse, VoteResponse
 from raft.core.roles import Role
 from raft.core.state import State
 from raft.core.status import describe
-from raft.testing import pages, scripts
-from raft.testing.world import World
+from raft.testing.scripts import runner as scripts
+from raft.testing.sim.world import World
+from tests.tools.pages import library as pages
 
 SCRIPTS = sorted((Path(__file__).parents[1] / "scripts").glob("*.txt"))
 SEEDS = range(70, 72)
@@ -31,9 +32,11 @@ def roles(kind: type, fact: str) -> set[Role]:
 
 @pytest.mark.parametrize("page", pages.PAGES, ids=lambda page: page.name)
 def test_the_tables_are_up_to_date(page: Path) -> None:
-    """Every page of the library is what ``python -m raft.testing.pages`` makes of it."""
+    """Every page of the library is what ``python -m tests.tools.pages.library`` makes of it."""
     text = page.read_text(encoding="utf-8")
-    assert pages.render(text) == text, f"{page.name} is out of date: python -m raft.testing.pages"
+    assert pages.render(text) == text, (
+        f"{page.name} is out of date: python -m tests.tools.pages.library"
+    )
 
 
 def test_every_table_has_its_place() -> None:
@@ -49,7 +52,8 @@ def test_a_page_is_written_on_request_only(
     around it stays.
     """
     page = tmp_path / "PAGE.md"
-    old = "# Roles\n\n<!-- roles: made by raft.testing.pages -->\n| old |\n<!-- end -->\n\nAfter.\n"
+    old = "# Roles\n\n<!-- roles: made by tests.tools.pages.library -->\n| old |\n<!-- end -->"
+    old += "\n\nAfter.\n"
     page.write_text(old, encoding="utf-8")
     assert pages.main(["--check", str(page)]) == 1
     assert page.read_text(encoding="utf-8") == old
@@ -177,7 +181,7 @@ def test_what_depends_on_the_disk_waits_for_it(watched: Watched, kind: type) -> 
 def test_markers_must_name_a_table() -> None:
     """A marker with another name is an error, not an empty place."""
     with pytest.raises(KeyError, match="nonsense"):
-        pages.render("<!-- nonsense: made by raft.testing.pages -->\n<!-- end -->\n")
+        pages.render("<!-- nonsense: made by tests.tools.pages.library -->\n<!-- end -->\n")
 
 
 def test_nothing_of_this_is_loaded_with_the_library() -> None:

@@ -8,11 +8,11 @@ from random import Random
 
 import pytest
 
-from raft.testing import explore_table
-from raft.testing.explore import main, plan
-from raft.testing.explore_search import Fingerprints
-from raft.testing.explore_starts import PARTS
-from raft.testing.explore_table import Table
+from tests.tools.explore import table as explore_table
+from tests.tools.explore.main import main, plan
+from tests.tools.explore.search import Fingerprints
+from tests.tools.explore.starts import PARTS
+from tests.tools.explore.table import Table
 
 
 def test_fingerprints_are_a_set() -> None:

@@ -9,9 +9,9 @@ import pytest
 from raft.core.model import NodeId
 from raft.core.quorum import jointly_agreed
 from raft.core.state import State as CoreState
-from raft.testing.explore_search import attempt, breadth_first, walk
-from raft.testing.explore_starts import PARTS, enter
-from raft.testing.mutants import MUTANTS, Mutant
+from tests.tools.explore.search import attempt, breadth_first, walk
+from tests.tools.explore.starts import PARTS, enter
+from tests.tools.mutants.core import MUTANTS, Mutant
 
 CALM = {"crashes": 0, "drops": 0, "duplicates": 0, "slow": 0}
 STATES = 60_000

@@ -15,12 +15,12 @@ from raft.core.node import RaftNode
 from raft.core.progress import Progress
 from raft.core.reads import ReadQueue
 from raft.core.state import Outbox, State
-from raft.testing.explore_freeze import Freezer
-from raft.testing.explore_search import attempt, breadth_first, walk
-from raft.testing.explore_site import fresh
-from raft.testing.explore_space import NODES, Space
-from raft.testing.explore_space import State as Whole
-from raft.testing.explore_starts import PARTS, enter
+from tests.tools.explore.freeze import Freezer
+from tests.tools.explore.search import attempt, breadth_first, walk
+from tests.tools.explore.site import fresh
+from tests.tools.explore.space import NODES, Space
+from tests.tools.explore.space import State as Whole
+from tests.tools.explore.starts import PARTS, enter
 
 TIME = {
     State: {
@@ -183,8 +183,8 @@ def test_a_state_has_one_name(part: str) -> None:
 def test_names_do_not_depend_on_the_process() -> None:
     """Two processes with different hash seeds see the same fingerprints."""
     program = (
-        "from raft.testing.explore_starts import enter\n"
-        "from raft.testing.explore_search import walk\n"
+        "from tests.tools.explore.starts import enter\n"
+        "from tests.tools.explore.search import walk\n"
         "space, starts = enter('membership', {})\n"
         "print(sum(walk(space, starts, seed=1, states=500).seen))\n"
     )

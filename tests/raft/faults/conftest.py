@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from raft.testing.crashes import workspace_directory
-from raft.testing.recording import NoRecorder, build
+from tests.tools.crashes.main import workspace_directory
+from tests.tools.crashes.recording import NoRecorder, build
 
 
 @pytest.fixture(scope="session")

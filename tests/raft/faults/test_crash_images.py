@@ -1,7 +1,7 @@
 """A node is crashed at any call that changes its files and starts again: nothing that it had
 acknowledged is missing, nothing comes back.
 
-Some hundred images of each role here; ``python -m raft.testing.crashes`` makes thousands.
+Some hundred images of each role here; ``python -m tests.tools.crashes.main`` makes thousands.
 """
 
 import os
@@ -9,7 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from raft.testing.crash_plan import (
+from tests.tools.crashes.images import CLASSES, KILL, POWER, TORN, places
+from tests.tools.crashes.main import CELLS, Summary, crash, hunt, main, places_inside, record_script
+from tests.tools.crashes.plan import (
     FOLLOWER,
     LEADER,
     RECEIVER,
@@ -20,9 +22,7 @@ from raft.testing.crash_plan import (
     Operation,
     Write,
 )
-from raft.testing.crashes import CELLS, Summary, crash, hunt, main, places_inside, record_script
-from raft.testing.images import CLASSES, KILL, POWER, TORN, places
-from raft.testing.recording import Marked, Synced
+from tests.tools.crashes.recording import Marked, Synced
 
 pytestmark = pytest.mark.processes
 IMAGES = 120
@@ -163,7 +163,7 @@ def test_the_command_counts_and_fails_at_zero(
     failure.
     """
     assert library.exists()
-    monkeypatch.setattr("raft.testing.crashes.ROLES", [LEADER])
+    monkeypatch.setattr("tests.tools.crashes.main.ROLES", [LEADER])
     assert main(["--images", "3", "--seed", "5"]) == 0
     printed = capsys.readouterr().out
     assert "3 crash images checked, 0 wrong" in printed

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from raft.testing.crash_plan import FOLLOWER, RECEIVER
-from raft.testing.crashes import Recording, Summary, crash, record_script
-from raft.testing.recording import Event, Marked, Opened, Synced
+from tests.tools.crashes.main import Recording, Summary, crash, record_script
+from tests.tools.crashes.plan import FOLLOWER, RECEIVER
+from tests.tools.crashes.recording import Event, Marked, Opened, Synced
 
 pytestmark = pytest.mark.processes
 

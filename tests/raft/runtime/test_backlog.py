@@ -10,7 +10,7 @@ import pytest
 from raft import Entry
 from raft.runtime import backlog
 from raft.runtime.backlog import DELAY_SECONDS, ENTRIES_MAX, Apply, Backlog
-from raft.testing.cluster import entries
+from raft.testing.scripts.cluster import entries
 from raft.testing.servers import BRISK, Servers, until
 
 Run = Callable[[Coroutine[Any, Any, None]], None]

@@ -15,7 +15,7 @@ from raft.core.ready import Appended
 from raft.runtime import proposals as module
 from raft.runtime.applier import Applied
 from raft.runtime.proposals import Batch, Proposals
-from raft.testing.cluster import entries
+from raft.testing.scripts.cluster import entries
 from raft.testing.servers import ListMachine, Servers, until
 
 Run = Callable[[Coroutine[Any, Any, None]], None]

@@ -11,7 +11,7 @@ from raft import Boundary, Configuration, Entry, EntryKind, HardState, StorageCo
 from raft.ports.storage import WriteBatch
 from raft.runtime.recovery import START_MAX, Recovered, recover
 from raft.storage.memory import MemoryLog, MemorySnapshots
-from raft.testing.cluster import configuration, entries
+from raft.testing.scripts.cluster import configuration, entries
 from raft.testing.servers import ListMachine, Servers
 
 Run = Callable[[Coroutine[Any, Any, None]], None]

@@ -25,7 +25,7 @@ from raft.runtime.disk import _merge
 from raft.runtime.inbox import Inbox, Task
 from raft.runtime.proposals import FORWARDED_MAX, Batch, Proposals
 from raft.runtime.reads import Read, Reads
-from raft.testing.cluster import entries
+from raft.testing.scripts.cluster import entries
 
 
 class Told:

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from raft.testing.script_cluster import NAMES
-from raft.testing.scripts import ScriptFailed, difference, main, run
+from raft.testing.scripts.commands import NAMES
+from raft.testing.scripts.runner import ScriptFailed, difference, main, run
 
 FILES = sorted(Path(__file__).parent.glob("*.txt"))
 SHORT = "Two servers.\n\n> cluster a b\n> elect a\n> logs\n"
@@ -19,7 +19,7 @@ SHORT = "Two servers.\n\n> cluster a b\n> elect a\n> logs\n"
 @pytest.mark.parametrize("file", FILES, ids=lambda file: file.stem)
 def test_a_script_gives_its_answers(file: Path) -> None:
     """Each command leads to exactly the messages, roles and logs that stand behind it; ``python -m
-    raft.testing.scripts --update`` rewrites them.
+    raft.testing.scripts.runner --update`` rewrites them.
     """
     different = difference(file.read_text(encoding="utf-8"), file.name)
     assert not different, (

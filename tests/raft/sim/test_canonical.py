@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from raft.testing import records
-from raft.testing.canonical import canonical
+from tests.tools.records import files as records
+from tests.tools.records.canonical import canonical
 
 CODE = '''
 """Ballots, counted."""

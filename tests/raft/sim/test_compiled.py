@@ -8,8 +8,8 @@ import pytest
 import raft
 from raft.core import messages
 from raft.errors import MalformedMessage
-from raft.testing import compiled
-from raft.testing.plain_classes import expand
+from tests.tools.records import compiled
+from tests.tools.records.plain_classes import expand
 
 
 def test_what_is_compiled_exists() -> None:

@@ -2,8 +2,8 @@
 
 import pytest
 
-from raft.testing.same_steps import compare_twice
-from raft.testing.sim import main, run_seed
+from raft.testing.sim.runner import main, run_seed
+from raft.testing.sim.same_steps import compare_twice
 
 
 def test_a_seed_decides_everything() -> None:

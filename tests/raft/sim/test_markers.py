@@ -20,10 +20,10 @@ from raft.core.model import Boundary, Configuration, Entry, EntryKind, HardState
 from raft.core.ready import RoleChanged
 from raft.core.roles import Role
 from raft.core.state import State
-from raft.testing import markers
-from raft.testing.cluster import QUICK, Cluster, configuration, entries
-from raft.testing.markers import ARRIVING, MARKERS, MINIMUM, MINIMUM_OF
-from raft.testing.sim import run_seed
+from raft.testing.scripts.cluster import QUICK, Cluster, configuration, entries
+from raft.testing.sim import markers
+from raft.testing.sim.markers import ARRIVING, MARKERS, MINIMUM, MINIMUM_OF
+from raft.testing.sim.runner import run_seed
 
 ABC = configuration("abc")
 

@@ -2,14 +2,14 @@
 
 import pytest
 
-from raft.testing.mutants import MUTANTS, Mutant, hunt
-from raft.testing.sim import main
-from raft.testing.world import ScheduleFailed, World
+from raft.testing.sim.runner import main
+from raft.testing.sim.world import ScheduleFailed, World
+from tests.tools.mutants.core import MUTANTS, Mutant, hunt
 
 LIMIT = 60
 RARE = {"M04 longest log"}
 """Found within the 10,000 schedules that the targets allow, but not within seconds: ``python -m
-raft.testing.mutants`` hunts these too.
+tests.tools.mutants.core`` hunts these too.
 """
 
 FIRST_SEEDS = {

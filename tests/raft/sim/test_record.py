@@ -14,12 +14,14 @@ from typing import Any
 
 import pytest
 
-from raft.testing import records, sim, sim_record
-from raft.testing.markers import MARKERS
-from raft.testing.mutants import MUTANTS
-from raft.testing.records import RecordRefused
-from raft.testing.sim import main
-from raft.testing.sim_summary import Summary
+from raft.testing.sim import runner as sim
+from raft.testing.sim.markers import MARKERS
+from raft.testing.sim.summary import Summary
+from tests.tools.mutants.core import MUTANTS
+from tests.tools.records import files as records
+from tests.tools.records import schedules as sim_record
+from tests.tools.records.files import RecordRefused
+from tests.tools.records.main import main
 
 
 @pytest.fixture
@@ -50,7 +52,7 @@ def parts(file: Path) -> list[dict[str, Any]]:
 
 def record(file: Path, until: int, *more: str) -> int:
     """Run until so many are recorded."""
-    return main(["--record", str(file), "--until", str(until), *more])
+    return main([str(file), "--until", str(until), *more])
 
 
 def test_seeds_follow_on_each_other(file: Path, quick: list[int]) -> None:
@@ -134,13 +136,14 @@ def test_the_surroundings_are_complete() -> None:
     those that only the library's package needs.
     """
     program = (
-        "import sys, raft; before = set(sys.modules); import raft.testing.world;"
+        "import sys, raft; before = set(sys.modules); import raft.testing.sim.world;"
         " print(*sorted(set(sys.modules) - before))"
     )
     done = subprocess.run(
         [sys.executable, "-c", program], capture_output=True, text=True, timeout=60, check=True
     )
     loaded = {name for name in done.stdout.split() if name.startswith("raft.testing.")}
+    loaded -= {"raft.testing.sim", "raft.testing.sim.rules"}  # packages without code
     assert loaded
     assert loaded <= {
         "raft." + name.removesuffix(".py").replace("/", ".") for name in sim_record.SURROUNDINGS
@@ -175,8 +178,8 @@ def test_markers_can_be_required(
         if line.startswith("marker reached 0 times in 100 schedules, at least 1")
     ]
     assert len(missed) == len(common)
-    assert main(["--start", "1", "--count", "100", "--require-markers"]) == 1
-    assert main(["--start", "1", "--count", "20", "--require-markers"]) == 0
+    assert sim.main(["--start", "1", "--count", "100", "--require-markers"]) == 1
+    assert sim.main(["--start", "1", "--count", "20", "--require-markers"]) == 0
     assert quick
 
 
@@ -209,12 +212,12 @@ def test_two_files_are_merged(
     here, there = tmp_path / "here.json", tmp_path / "there.json"
     record(here, 10)
     record(there, 20, "--start", "11")
-    assert main(["--record", str(here), "--merge", str(there)]) == 0
+    assert main([str(here), "--merge", str(there)]) == 0
     assert parts(here)[0]["seeds"] == [[1, 30]]
     assert (parts(here)[0]["schedules"], parts(here)[0]["cpu_s"]) == (30, 1.5)
     before = here.read_bytes()
     with pytest.raises(SystemExit):
-        main(["--record", str(here), "--merge", str(there)])
+        main([str(here), "--merge", str(there)])
     assert "seeds 11 to 30 are recorded twice" in capsys.readouterr().err
     assert here.read_bytes() == before
     assert len(quick) == 30
@@ -246,8 +249,8 @@ def test_other_files_are_refused(
         ["--until", "5"],
         ["--seconds", "5"],
         ["--count", "0"],
-        ["--record", "x.json"],
-        ["--record", "/no/such/x", "--until", "1"],
+        ["x.json"],
+        ["/no/such/x", "--until", "1"],
     ],
 )
 def test_flags_that_make_no_sense(arguments: list[str]) -> None:
@@ -277,8 +280,7 @@ def test_a_run_that_is_told_to_stop_keeps_its_work(file: Path) -> None:
     argv = [
         sys.executable,
         "-m",
-        "raft.testing.sim",
-        "--record",
+        "tests.tools.records.main",
         str(file),
         "--until",
         "1000000",

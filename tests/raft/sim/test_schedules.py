@@ -4,9 +4,9 @@ import secrets
 
 import pytest
 
-from raft.testing.markers import FAULTS, MARKERS
-from raft.testing.sim import run_many, run_seed
-from raft.testing.world import COMMITTED_MIN
+from raft.testing.sim.markers import FAULTS, MARKERS
+from raft.testing.sim.runner import run_many, run_seed
+from raft.testing.sim.world import COMMITTED_MIN
 
 FRESH = 60
 
@@ -28,7 +28,7 @@ FOUND = {
     9_622: "the same",
 }
 """Seeds that once failed, and the reason. The first ones fail again when the fault of the core is
-planted again (:mod:`raft.testing.mutants`).
+planted again (:mod:`tests.tools.mutants.core`).
 """
 
 

@@ -2,4 +2,4 @@
 
 import pytest
 
-pytest.register_assert_rewrite("raft.testing.conformance")
+pytest.register_assert_rewrite("raft.testing.contracts.storage")

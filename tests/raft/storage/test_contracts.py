@@ -8,7 +8,7 @@ from raft.ports import SnapshotStore
 from raft.storage.memory import MemoryLog, MemorySnapshots
 from raft.storage.snapshots import FileSnapshots
 from raft.storage.sqlite import SqliteLog
-from raft.testing.conformance import DurableLog, LogStoreContract, SnapshotStoreContract
+from raft.testing.contracts.storage import DurableLog, LogStoreContract, SnapshotStoreContract
 
 
 class TestMemoryLog(LogStoreContract):

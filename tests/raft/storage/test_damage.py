@@ -11,7 +11,7 @@ from raft.core.model import Boundary, HardState
 from raft.errors import IdentityMismatch, StorageCorrupt, StorageFailed, StorageVersion
 from raft.ports import WriteBatch
 from raft.storage.sqlite import SqliteLog
-from raft.testing.conformance import CONFIGURATION, entries_of, raised
+from raft.testing.contracts.storage import CONFIGURATION, entries_of, raised
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ import pytest
 
 from raft.errors import DirectoryLocked, StorageFailed
 from raft.storage.directory import DirectoryLock
-from raft.testing.conformance import raised
+from raft.testing.contracts.storage import raised
 
 HOLDER = """
 import sys

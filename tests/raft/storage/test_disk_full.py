@@ -15,7 +15,7 @@ from raft.ports import WriteBatch
 from raft.storage.directory import DirectoryLock
 from raft.storage.snapshots import FileSnapshots
 from raft.storage.sqlite import SqliteLog
-from raft.testing.conformance import entries_of, raised, store_snapshot
+from raft.testing.contracts.storage import entries_of, raised, store_snapshot
 
 SIZE = 1024 * 1024
 

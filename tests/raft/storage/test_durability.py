@@ -13,7 +13,7 @@ import pytest
 from raft.core.model import Boundary, HardState
 from raft.ports import WriteBatch
 from raft.storage.sqlite import SqliteLog
-from raft.testing.conformance import entries_of
+from raft.testing.contracts.storage import entries_of
 
 WRITER = Path(__file__).with_name("writer.py")
 KILLS = 8

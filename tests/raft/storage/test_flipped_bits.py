@@ -17,8 +17,8 @@ from raft.ports import WriteBatch
 from raft.storage.snapshots import FileSnapshots
 from raft.storage.sqlite import SqliteLog
 from raft.storage.witness import Witness
-from raft.testing.conformance import CONFIGURATION, entries_of, raised, store_snapshot
-from raft.testing.crashes import workspace_directory
+from raft.testing.contracts.storage import CONFIGURATION, entries_of, raised, store_snapshot
+from tests.tools.crashes.main import workspace_directory
 
 FLIPS = 1_000
 Files = dict[str, bytes]

@@ -18,7 +18,7 @@ from raft.storage.directory import DirectoryLock
 from raft.storage.inspection import Damage, hold_for_reading, inspect_log, read_entries
 from raft.storage.snapshots import FileSnapshots, inspect_snapshots
 from raft.storage.sqlite import SqliteLog
-from raft.testing.conformance import CONFIGURATION, entries_of, raised
+from raft.testing.contracts.storage import CONFIGURATION, entries_of, raised
 
 ALONE = Configuration((Member("a", "one", "one.example:1"),))
 

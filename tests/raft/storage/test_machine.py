@@ -9,8 +9,8 @@ import pytest
 
 from raft import AddLearner, RaftConfig
 from raft.examples.counter import Counter
+from raft.testing.contracts.machine import StateMachineContract
 from raft.testing.local import LocalCluster
-from raft.testing.machine_conformance import StateMachineContract
 from raft.testing.servers import BRISK, until
 
 

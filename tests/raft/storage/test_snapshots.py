@@ -10,7 +10,7 @@ import pytest
 from raft.core.model import Boundary
 from raft.errors import StorageFailed, StorageVersion
 from raft.storage.snapshots import FileSnapshots
-from raft.testing.conformance import CONFIGURATION, raised, store_snapshot
+from raft.testing.contracts.storage import CONFIGURATION, raised, store_snapshot
 
 
 @pytest.fixture

@@ -23,7 +23,7 @@ from raft.errors import (
 from raft.ports import WriteBatch
 from raft.storage.engine import PRAGMAS, open_engine, require_library
 from raft.storage.sqlite import SqliteLog
-from raft.testing.conformance import entries_of, raised
+from raft.testing.contracts.storage import entries_of, raised
 
 
 @pytest.fixture

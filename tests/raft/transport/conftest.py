@@ -1,10 +1,8 @@
 """Two nodes that talk over HTTP on loopback, for the tests beside this file."""
 
 import asyncio
-import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from pathlib import Path
 from typing import Any, Self, cast
 
 import pytest
@@ -12,14 +10,12 @@ import uvloop
 
 from raft.core.model import NodeId
 from raft.ports.transport import Transport
-from raft.testing.transport_doubles import CLUSTER, Recorder, bulk, until
+from raft.testing.contracts.transport_doubles import CLUSTER, Recorder, bulk, until
 from raft.transport.http import HttpTransport
 from raft.transport.http_server import HttpServer
 from raft.transport.limits import HttpLimits, LaneLimits
 from raft.transport.security import Security
 from raft.transport.versions import VERSIONS_PATH, answer_versions
-
-sys.path.insert(0, str(Path(__file__).parent))
 
 QUICK = HttpLimits(
     snapshot_chunk_bytes=50_000,
@@ -48,7 +44,7 @@ IMPATIENT = HttpLimits(
 
 class HttpWorld:
     """Nodes ``a`` and ``b`` on loopback; see
-    :class:`raft.testing.transport_conformance.TransportWorld`.
+    :class:`raft.testing.contracts.transport.TransportWorld`.
     """
 
     def __init__(

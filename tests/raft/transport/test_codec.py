@@ -9,7 +9,6 @@ import msgspec
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from random_messages import CLUSTER, SENDER, TO, append_requests, install_snapshots, messages
 
 from raft.core.messages import AppendRequest, Heartbeat, InstallSnapshot, Message, ProposeRequest
 from raft.core.model import NUMBER_MAX, Boundary, Entry, EntryKind
@@ -34,6 +33,14 @@ from raft.transport.http import REFUSALS, HttpTransport
 from raft.transport.http_answer import Origin
 from raft.transport.http_server import HttpServer
 from raft.transport.versions import PROTOCOL_VERSION
+from tests.support.transport.random_messages import (
+    CLUSTER,
+    SENDER,
+    TO,
+    append_requests,
+    install_snapshots,
+    messages,
+)
 
 MIB = 1024 * 1024
 RELAXED = settings(deadline=None)  # the machine may be busy

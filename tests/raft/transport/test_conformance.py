@@ -7,14 +7,14 @@ from typing import Any
 
 import pytest
 import uvloop
-from certificates import Authority
 
 from raft.core.model import NodeId
 from raft.ports.transport import Transport
-from raft.testing.transport_conformance import TransportContract, TransportWorld
-from raft.testing.transport_doubles import Recorder
+from raft.testing.contracts.transport import TransportContract, TransportWorld
+from raft.testing.contracts.transport_doubles import Recorder
 from raft.transport.memory import MemoryNetwork, MemoryTransport
 from raft.transport.security import Security
+from tests.support.transport.certificates import Authority
 
 
 class MemoryWorld:

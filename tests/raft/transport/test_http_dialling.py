@@ -10,7 +10,13 @@ from typing import Any
 
 import pytest
 
-from raft.testing.transport_doubles import MemorySource, bulk, control, snapshot_message, until
+from raft.testing.contracts.transport_doubles import (
+    MemorySource,
+    bulk,
+    control,
+    snapshot_message,
+    until,
+)
 from raft.transport.dialer import Dialer
 from raft.transport.http_client import Caller, call
 from raft.transport.http_server import MESSAGES_PATH

@@ -16,7 +16,7 @@ import pytest
 import uvloop
 
 from raft.core.messages import AppendRequest, Heartbeat, ProposeRequest
-from raft.testing.transport_doubles import append, bulk, control, until
+from raft.testing.contracts.transport_doubles import append, bulk, control, until
 from raft.transport.http_lane import Lane
 from raft.transport.limits import HttpLimits, LaneLimits
 

@@ -20,7 +20,7 @@ from raft.core.messages import (
     VoteResponse,
 )
 from raft.core.model import NodeId
-from raft.testing.transport_doubles import CLUSTER, append, bulk, control, until
+from raft.testing.contracts.transport_doubles import CLUSTER, append, bulk, control, until
 from raft.transport.codec import KINDS, decode, encode
 from raft.transport.http_replies import BYTES_MAX, HELD_MAX, QUESTIONS, REPLIES
 from raft.transport.http_server import MESSAGES_PATH

@@ -8,7 +8,13 @@ from typing import Any
 
 import pytest
 
-from raft.testing.transport_doubles import MemorySource, bulk, control, snapshot_message, until
+from raft.testing.contracts.transport_doubles import (
+    MemorySource,
+    bulk,
+    control,
+    snapshot_message,
+    until,
+)
 from raft.transport.limits import HttpLimits
 
 OpenWorld = Callable[..., AbstractAsyncContextManager[Any]]

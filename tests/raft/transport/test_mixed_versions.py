@@ -21,7 +21,7 @@ from raft.core.messages import (
     TimeoutNow,
 )
 from raft.core.model import NodeId, Position
-from raft.testing.transport_doubles import (
+from raft.testing.contracts.transport_doubles import (
     CLUSTER,
     MemorySource,
     append,

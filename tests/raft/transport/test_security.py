@@ -9,10 +9,9 @@ from pathlib import Path
 from typing import Any, Self
 
 import pytest
-from certificates import Authority
 
 from raft.core.model import NodeId
-from raft.testing.transport_doubles import (
+from raft.testing.contracts.transport_doubles import (
     CLUSTER,
     MemorySource,
     Recorder,
@@ -27,6 +26,7 @@ from raft.transport.http_server import MESSAGES_PATH, SNAPSHOT_PATH, HttpServer
 from raft.transport.limits import HttpLimits
 from raft.transport.security import Contexts, Security
 from raft.transport.versions import VERSIONS_PATH
+from tests.support.transport.certificates import Authority
 
 Run = Callable[[Coroutine[Any, Any, None]], None]
 BODY = b"x" * 1_000

@@ -18,7 +18,7 @@ from service.features.redis_cache.entries import Entry, Link, Links, now_ms
 from service.features.redis_cache.writer import CacheWriter
 from service.settings import Settings, load
 from service.store.machine import KvMachine
-from tests.service.caching import SPACE, fill_by_writes, share_secret
+from tests.support.caching import SPACE, fill_by_writes, share_secret
 
 CLUSTER = "c1"
 TTL_MS = 60_000

@@ -1,16 +1,10 @@
 """Which entries a node gathers. The long delay never ends in these tests."""
 
 import asyncio
-import sys
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
-
-sys.path.insert(0, str(Path(__file__).parent))
-
-from desk_world import Node, run
 
 from raft import Entry, EntryKind
 from raft.runtime.backlog import ENTRIES_MAX, Backlog
@@ -20,6 +14,7 @@ from service.domain import commands
 from service.domain.commands import Command, KvPut, Permitted
 from service.ipc.protocol import Interest, Subscribe
 from service.store.changes import BYTES_MAX, ChangeLog
+from tests.support.agent.desk_world import Node, run
 
 NEVER, USUAL = 1e9, 0.02
 

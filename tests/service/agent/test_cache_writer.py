@@ -14,7 +14,7 @@ import pytest
 from service.domain.commands import KvDelete, KvDeleteTree, KvPut, ReapTombstones
 from service.features.redis_cache import writer as cache_writer
 from service.features.redis_cache.entries import now_ms
-from tests.service.caching import SPACE
+from tests.support.caching import SPACE
 
 pytestmark = [pytest.mark.processes]
 

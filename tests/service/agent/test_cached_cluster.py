@@ -3,7 +3,6 @@ an older dump, all under load.
 """
 
 import shutil
-import sys
 import threading
 import time
 from collections import Counter
@@ -15,9 +14,7 @@ from typing import Any, Self
 import pytest
 import requests
 
-sys.path.insert(0, str(Path(__file__).parents[2] / "processes"))
-
-from cluster import Cluster, Node, wait_until
+from tests.support.cluster import Cluster, Node, wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(400)]
 

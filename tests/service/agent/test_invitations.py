@@ -10,7 +10,7 @@ from raft.transport.http_server import HttpServer
 from service.agent.membership import bootstrap, node_keys
 from service.certificates.invitation import invite, read
 from service.ipc import membership as ask
-from tests.service.agent.agents_world import Holder, World, run, settled
+from tests.support.agent.agents_world import Holder, World, run, settled
 
 
 def test_a_used_or_expired_invitation_is_worthless() -> None:

@@ -2,21 +2,16 @@
 memory.
 """
 
-import sys
 from collections.abc import Callable
 from dataclasses import replace
-from pathlib import Path
 
 import pytest
-
-sys.path.insert(0, str(Path(__file__).parent))
-
-from membership_world import World, be_impatient, kind, others, others_than, run
 
 from raft.core.messages import TimeoutNow
 from raft.testing.servers import BRISK, until
 from service.agent.membership.members import Refused
 from service.ipc import membership as ask
+from tests.support.agent.membership_world import World, be_impatient, kind, others, others_than, run
 
 
 @pytest.fixture(autouse=True)

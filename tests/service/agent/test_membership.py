@@ -3,16 +3,10 @@ comes back, and learns that it was removed.
 """
 
 import asyncio
-import sys
-from pathlib import Path
 from types import SimpleNamespace
 
 import msgspec
 import pytest
-
-sys.path.insert(0, str(Path(__file__).parent))
-
-from membership_world import OURS, World, be_impatient, kind, others, run, wanted
 
 from raft.core.membership import AddLearner, JointChange, Remove
 from raft.core.model import Configuration, Member, Promotion
@@ -27,6 +21,15 @@ from service.agent.membership.members import Refused, addition, find
 from service.agent.membership.removal import MemberView, check_disk, until_removed
 from service.errors import FormationFailed
 from service.ipc import membership as ask
+from tests.support.agent.membership_world import (
+    OURS,
+    World,
+    be_impatient,
+    kind,
+    others,
+    run,
+    wanted,
+)
 
 A, B, C = Member("a", "a", "a:1"), Member("b", "b", "b:1"), Member("c", "c", "c:1")
 NEW = Member("new", "b", "b:1")

@@ -2,7 +2,7 @@
 
 from raft.testing.servers import until
 from service.agent.membership.other_cluster import REMEMBER_SECONDS, OtherCluster
-from tests.service.agent.agents_world import World, run, settled
+from tests.support.agent.agents_world import World, run, settled
 
 
 def test_a_node_that_formed_a_second_cluster_says_what_to_do() -> None:

@@ -1,17 +1,12 @@
 """Long commands wait for their turn, so that the agents need a bounded amount of memory."""
 
 import asyncio
-import sys
-from pathlib import Path
 
 import pytest
 
-sys.path.insert(0, str(Path(__file__).parent))
-
-from desk_world import Node, run
-
 from service.agent import pacing
 from service.ipc import protocol
+from tests.support.agent.desk_world import Node, run
 
 MIB = 1024 * 1024
 HALF = MIB // 2

@@ -26,7 +26,7 @@ from service.certificates import authority
 from service.features.ui import survey
 from service.ipc import membership as ask
 from service.store.machine import KvMachine
-from tests.service.agent.agents_world import SECONDS, Holder, Node, World, run, settled
+from tests.support.agent.agents_world import SECONDS, Holder, Node, World, run, settled
 
 MESSAGES, SNAPSHOT = "/raft/v1/messages", "/raft/v1/snapshot"
 FORGED_TERM = 1_000_000

@@ -2,17 +2,12 @@
 
 import asyncio
 import logging
-import sys
 import time
 from pathlib import Path
 from typing import Any
 
 import msgspec
 import pytest
-
-sys.path.insert(0, str(Path(__file__).parent))
-
-from desk_world import Node, Worker, run
 
 from raft.errors import LeadershipLost, NotLeader, ProposalTimeout, ProposalTooLarge, RaftError
 from raft.testing.servers import Servers
@@ -25,6 +20,7 @@ from service.process.logs import Listener
 from service.settings import load
 from service.settings.reloadable import reloadable_values
 from service.store.changes import Changes
+from tests.support.agent.desk_world import Node, Worker, run
 
 
 def test_results_go_to_those_who_asked() -> None:

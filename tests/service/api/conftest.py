@@ -5,7 +5,6 @@ Only Raft is missing: there is one node, and it always leads.
 """
 
 import io
-import sys
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
@@ -18,10 +17,6 @@ import gevent.server
 import msgspec
 import pytest
 
-sys.path.insert(0, str(Path(__file__).parent))
-
-from acl_keeper import ON, Keeper
-
 from service.api.app import create_app
 from service.api.fast.application import FastPath
 from service.domain import commands
@@ -33,6 +28,7 @@ from service.ipc.survey import News, Survey, Surveyed, Vitals
 from service.settings import load
 from service.store.machine import KvMachine
 from service.store.reader import Reader
+from tests.support.acl_keeper import ON, Keeper
 
 LEADER = "127.0.0.1:8300"
 NUMBERS = {"raft_log_bytes": 4.0, "raft_disk_entries_total": 7.0}

@@ -8,7 +8,7 @@ import pytest
 from service.domain.levels import FEATURE_LEVEL
 from service.ipc.protocol import Configured
 from service.store.rows import acl as acl_rows
-from tests.service.api.acl_keeper import Keeper
+from tests.support.acl_keeper import Keeper
 
 PATH = "/v1/cluster/acl"
 

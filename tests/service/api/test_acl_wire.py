@@ -8,13 +8,13 @@ from typing import Any
 
 import gevent
 import pytest
-from acl_keeper import ON, Keeper
 
 from service.api.http.routing import Route
 from service.domain.acl.records import POLICIES, TOKENS, Policy, row_id
 from service.domain.commands import AclChange, encode, stamp
 from service.ipc import protocol
 from service.store.rows import acl as acl_rows
+from tests.support.acl_keeper import ON, Keeper
 
 NOBODY = "adf4238a-882b-9ddc-4a9d-5b6758e4159e"
 RULES = (

@@ -21,7 +21,7 @@ from service.features.redis_cache import entries as module
 from service.features.redis_cache.entries import CacheUnavailable, Entry, Link, Links
 from service.features.redis_cache.writer import CacheWriter
 from service.store.changes import Changes
-from tests.service.caching import SPACE, fill_by_writes, share_secret
+from tests.support.caching import SPACE, fill_by_writes, share_secret
 
 pytestmark = [
     pytest.mark.processes,

@@ -1,15 +1,11 @@
 """The table of Consul's endpoints and the routes agree."""
 
 import re
-import sys
-from pathlib import Path
 from typing import Any
 
 import pytest
 
-sys.path.insert(0, str(Path(__file__).parents[3]))
-
-from tests.compatibility import Endpoint, endpoints
+from tests.tools.pages.compatibility import Endpoint, endpoints
 
 STATUS = {"absent": 404, "refused": 501}
 NOT_HERE = {404, 405, 501}

@@ -9,7 +9,7 @@ import pytest
 
 from service.api.reads import cut_off
 from service.errors import NoLeader
-from tests.service.api.acl_keeper import Keeper
+from tests.support.acl_keeper import Keeper
 
 FUTURE = "index=1000000&wait=60s"
 NEED_A_LEADER = (

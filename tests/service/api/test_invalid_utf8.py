@@ -3,7 +3,8 @@
 import re
 
 import pytest
-from acl_keeper import Keeper
+
+from tests.support.acl_keeper import Keeper
 
 
 @pytest.mark.parametrize("method", ["GET", "PUT", "DELETE"])

@@ -6,7 +6,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from acl_keeper import Keeper
 
 from kvorum.archive import state_bin
 from kvorum.archive.container import Writer
@@ -15,6 +14,7 @@ from kvorum.cli.main import run
 from service.domain.acl.records import Policy, management_policy, management_token
 from service.domain.entries import Row
 from service.features.backup import consul_acl_records, consul_records
+from tests.support.acl_keeper import Keeper
 
 READER = "22222222-2222-4222-8222-222222222222"
 READ_ONLY = Policy(

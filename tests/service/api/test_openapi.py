@@ -2,16 +2,12 @@
 
 import json
 import re
-import sys
-from pathlib import Path
 from typing import Any
-
-sys.path.insert(0, str(Path(__file__).parents[3]))
 
 from service.api.openapi.routes import document
 from service.api.openapi.schemas import ref
-from tests.compatibility import endpoints
-from tests.schemas import mismatches
+from tests.support.schemas import mismatches
+from tests.tools.pages.compatibility import endpoints
 
 
 def test_every_native_route_is_described(acl: Any) -> None:

@@ -16,8 +16,8 @@ from service.domain.levels import FEATURE_LEVEL
 from service.errors import OutcomeUnknown
 from service.ipc import protocol
 from service.worker.body import BodyBroken
-from tests.service.api.acl_keeper import Keeper
 from tests.service.api.test_cut_off import FUTURE, begin
+from tests.support.acl_keeper import Keeper
 
 MANAGER = 'acl = "write"\noperator = "write"\nagent_prefix "" { policy = "read" }'
 SNAPSHOT = "/v1/snapshot"

@@ -8,7 +8,6 @@ from types import MappingProxyType, SimpleNamespace
 from typing import Any
 
 import pytest
-from acl_keeper import Keeper
 
 from service.api.reads import response_cache
 from service.api.reads.response_cache import CacheDependencies, Entry, ResponseCache
@@ -16,6 +15,7 @@ from service.ipc import protocol
 from service.ipc.shared_memory import LeasePage
 from service.store.reader import Reader
 from service.worker.response import Date, EncodedResponse
+from tests.support.acl_keeper import Keeper
 
 FAR = 2**62
 CLIENT = MappingProxyType({"HTTP_HOST": "x"})

@@ -7,11 +7,11 @@ from typing import Any
 from urllib.parse import quote, unquote_to_bytes
 
 import pytest
-from acl_keeper import Keeper
 
 from service.domain.commands import KvPut, encode
 from service.store.reader import Reader
 from service.store.rows import scans
+from tests.support.acl_keeper import Keeper
 
 KEYS = [b"a", b"a/", b"a/1", b"a/2", b"a0", b"b", b"\xc3\xbc", b"\xff", b"\xff\xff"]
 

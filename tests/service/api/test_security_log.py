@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.service.api.acl_keeper import Keeper
+from tests.support.acl_keeper import Keeper
 
 UNKNOWN = "00000000-0000-4000-8000-000000000001"
 

@@ -11,7 +11,6 @@ from random import Random
 from typing import Any
 
 import pytest
-from acl_keeper import Keeper
 
 from service.api.fast import plain_writes
 from service.domain.results import WriteResult, encode
@@ -19,7 +18,8 @@ from service.ipc import protocol, waiting
 from service.ipc.shared_memory import LeasePage
 from service.worker.channel import State
 from service.worker.timeouts import ConnectionTimeouts
-from tests.service.worker.serving import DATE, Own, connected, exchange, receive_all
+from tests.support.acl_keeper import Keeper
+from tests.support.worker.serving import DATE, Own, connected, exchange, receive_all
 
 FAR = 2**62
 NUMBERS = re.compile(rb'(Index: |ETag: ")\d+')

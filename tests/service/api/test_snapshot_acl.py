@@ -10,7 +10,6 @@ from typing import Any
 
 import gevent
 import pytest
-from acl_keeper import ON, Keeper
 
 from kvorum.archive import msgpack, state_bin
 from kvorum.archive.container import Reader, Writer
@@ -32,6 +31,7 @@ from service.domain.acl.records import (
 from service.features.backup import consul_acl_records, consul_records
 from service.ipc import protocol
 from service.store.rows import acl as acl_rows
+from tests.support.acl_keeper import ON, Keeper
 
 REAL = Path(__file__).parents[1] / "archive" / "consul-1.8.7-acl.tgz"
 REAL_FIRST, REAL_FULL = (

@@ -3,10 +3,10 @@
 from typing import Any
 
 import pytest
-from test_response_cache import FAR, get
 
 from service.ipc.shared_memory import LeasePage
-from tests.walk import followed, unnamed
+from tests.service.api.test_response_cache import FAR, get
+from tests.support.walk import followed, unnamed
 
 
 def write(worker: Any) -> None:

@@ -1,13 +1,10 @@
 """The directory that most tests begin with."""
 
-import sys
 from pathlib import Path
 
 import pytest
 
-sys.path.insert(0, str(Path(__file__).parent))
-
-from data_directories import data_directory
+from tests.support.data_directories import data_directory
 
 
 @pytest.fixture

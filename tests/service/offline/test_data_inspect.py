@@ -7,7 +7,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from data_directories import contents, data_directory
 from pysqlite3 import dbapi2
 
 from kvorum.cli.main import run
@@ -16,6 +15,7 @@ from raft.storage.directory import DirectoryLock
 from raft.storage.snapshots import FileSnapshots
 from service.store.disk.page_checksums import seal
 from service.store.machine import KvMachine
+from tests.support.data_directories import contents, data_directory
 
 
 def inspect(capsys: pytest.CaptureFixture[str], *arguments: str | Path) -> tuple[int, Any]:

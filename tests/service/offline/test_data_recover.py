@@ -11,7 +11,6 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from data_directories import cluster_of, contents, data_directory, member
 from pysqlite3 import dbapi2
 
 from kvorum.cli.main import run
@@ -24,6 +23,7 @@ from service.agent.membership.bootstrap import Hello
 from service.agent.membership.identity import Cluster, load_cluster, load_identity
 from service.offline.directory import inspect
 from service.offline.survivors import best, check_comparable, lacks
+from tests.support.data_directories import cluster_of, contents, data_directory, member
 
 
 @contextmanager

@@ -5,12 +5,12 @@ deleted.
 from pathlib import Path
 
 import pytest
-from data_directories import contents, data_directory
 
 from kvorum.cli.main import run
 from raft.storage.directory import DirectoryLock
 from service.agent.integrity import quarantine
 from service.agent.integrity.quarantine import Kind, set_aside
+from tests.support.data_directories import contents, data_directory
 
 
 def test_files_move(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -8,9 +8,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from data_directories import STAMP_MS, cluster_of, contents, data_directory
 from pysqlite3 import dbapi2
-from test_data_recover import peer, recover, unchanged
 
 from raft.core.model import Boundary, Entry, EntryKind, HardState
 from raft.ports import WriteBatch
@@ -21,6 +19,8 @@ from raft.storage.sqlite import SqliteLog
 from service.domain.commands import KvPut, encode, stamp
 from service.store.disk.page_checksums import seal
 from service.store.machine import KvMachine
+from tests.service.offline.test_data_recover import peer, recover, unchanged
+from tests.support.data_directories import STAMP_MS, cluster_of, contents, data_directory
 
 POISON = stamp(b"\xff\xff", STAMP_MS)
 INVALID = stamp(b"\x01\xff", STAMP_MS)

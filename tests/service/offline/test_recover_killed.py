@@ -10,13 +10,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from data_directories import data_directory
 from sqlalchemy import Engine, event
 
 from raft.core.model import EntryKind
 from raft.storage.inspection import read_entries
 from service.offline import recovery
 from service.offline.directory import inspect
+from tests.support.data_directories import data_directory
 
 NEW_CLUSTER = "the-new-one"
 STEPS_MIN = 15

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from raft.testing.crash_plan import FOLLOWER, LEADER, RECEIVER, Apply, Arrive, Compact, Operation
-from raft.testing.crashes import (
+from tests.tools.crashes.images import CLASSES
+from tests.tools.crashes.main import (
     Summary,
     crash,
     hunt,
@@ -15,11 +15,11 @@ from raft.testing.crashes import (
     record_script,
     workspace_directory,
 )
-from raft.testing.images import CLASSES
-from raft.testing.recording import NoRecorder, build
+from tests.tools.crashes.plan import FOLLOWER, LEADER, RECEIVER, Apply, Arrive, Compact, Operation
+from tests.tools.crashes.recording import NoRecorder, build
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow]
-SUBJECT = "tests.service.store.crash_subject:KvSubject"
+SUBJECT = "tests.support.crash_subject:KvSubject"
 IMAGES = 150
 
 

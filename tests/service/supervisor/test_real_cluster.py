@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from kvorum import Client
-from tests.peer_port import ROUTES, check_refusals
+from tests.support.peer_port import ROUTES, check_refusals
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.timeout(300)]
 KVORUM = (sys.executable, "-m", "kvorum")

@@ -3,7 +3,6 @@
 import socket
 import sys
 from collections.abc import Callable, Iterator
-from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
@@ -11,11 +10,9 @@ import gevent
 import gevent.socket
 import pytest
 
-sys.path.insert(0, str(Path(__file__).parents[3]))
-
 from service.worker.connection import Connection
 from service.worker.response import Date, EncodedResponse
-from tests.service.worker.serving import (
+from tests.support.worker.serving import (
     GET,
     LAST,
     PATIENCE_SECONDS,

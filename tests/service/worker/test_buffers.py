@@ -1,6 +1,5 @@
 """A worker limits the bytes that it keeps for clients. The client that keeps the most pays."""
 
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
@@ -11,8 +10,6 @@ import gevent.event
 import gevent.socket
 import pytest
 
-sys.path.insert(0, str(Path(__file__).parents[3]))
-
 from service.api.access import read_body
 from service.api.http.errors import RequestRefused
 from service.api.http.responses import respond
@@ -21,8 +18,8 @@ from service.worker.connection import Connection
 from service.worker.response import EncodedResponse
 from service.worker.shared import Service
 from service.worker.spool import Spool
-from tests.service.worker.serving import ENVIRON, PATIENCE_SECONDS, receive_all
 from tests.service.worker.test_room import until
+from tests.support.worker.serving import ENVIRON, PATIENCE_SECONDS, receive_all
 
 KIB = 1024
 LIMIT = 2048 * KIB

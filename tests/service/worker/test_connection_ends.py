@@ -1,11 +1,9 @@
 """How connections end: clients that are too slow or have gone, and the stop of the worker."""
 
 import socket
-import sys
 import time
 from collections.abc import Iterator
 from contextlib import closing
-from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
@@ -13,14 +11,12 @@ import gevent
 import gevent.socket
 import pytest
 
-sys.path.insert(0, str(Path(__file__).parents[3]))
-
 from service.worker.channel import State
 from service.worker.connection import Connection
 from service.worker.gunicorn_worker import Worker
 from service.worker.response import EncodedResponse
 from service.worker.timeouts import SLOW_SECONDS, ConnectionTimeouts
-from tests.service.worker.serving import (
+from tests.support.worker.serving import (
     GET,
     LAST,
     PATIENCE_SECONDS,

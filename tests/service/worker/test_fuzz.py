@@ -3,21 +3,17 @@ none; and the comparison notices what it is for.
 """
 
 import re
-import sys
-from pathlib import Path
 from typing import Any
 
 import pytest
 
-sys.path.insert(0, str(Path(__file__).parents[3]))
-
 from service.worker import body, parser
 from service.worker.connection import Connection
-from tests.service.worker import fuzz
-from tests.service.worker.cases import make_case
-from tests.service.worker.growth import Look, grown
-from tests.service.worker.serving import Application, Own, Seen
-from tests.service.worker.wire import NotClosed, Wire, exchange_at_once
+from tests.support.worker.cases import make_case
+from tests.support.worker.growth import Look, grown
+from tests.support.worker.serving import Application, Own, Seen
+from tests.support.worker.wire import NotClosed, Wire, exchange_at_once
+from tests.tools import fuzz_http as fuzz
 
 SEED = 20_260
 REQUESTS = 3_000
@@ -101,7 +97,7 @@ def test_faults_are_noticed(fault: Any, monkeypatch: pytest.MonkeyPatch) -> None
     """A server that is wrong in one place is told from one that is right."""
     fault(monkeypatch)
     done = fuzz.run(SEED, 1, NOTICED_WITHIN, speaks=False)
-    assert "again: python -m tests.service.worker.fuzz --requests 1 --seed " in done.wrong
+    assert "again: python -m tests.tools.fuzz_http --requests 1 --seed " in done.wrong
 
 
 def test_a_leak_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:

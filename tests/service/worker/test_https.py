@@ -17,7 +17,7 @@ from service.certificates.folder import provide
 from service.worker.certificate import Certificate
 from service.worker.https import TlsSocket
 from service.worker.response import EncodedResponse
-from tests.service.worker.serving import GET, LAST, Application, Own, Stock, connected, receive_all
+from tests.support.worker.serving import GET, LAST, Application, Own, Stock, connected, receive_all
 
 
 @pytest.fixture

@@ -3,15 +3,11 @@ connections end.
 """
 
 import contextlib
-import sys
-from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
 import gevent
 import pytest
-
-sys.path.insert(0, str(Path(__file__).parents[3]))
 
 from service.worker.body import BodyBroken, ChunkedDecoder
 from service.worker.parser import (
@@ -22,7 +18,7 @@ from service.worker.parser import (
     Refused,
     parse,
 )
-from tests.service.worker.serving import (
+from tests.support.worker.serving import (
     Application,
     Own,
     Remembering,

@@ -4,10 +4,8 @@ once, keeps nobody out.
 
 import errno
 import os
-import sys
 import time
 from collections.abc import Callable, Iterator
-from pathlib import Path
 from typing import Any
 
 import gevent
@@ -17,13 +15,11 @@ import gevent.socket
 import pytest
 from gunicorn.config import Config
 
-sys.path.insert(0, str(Path(__file__).parents[3]))
-
 from service.api.fast.application import FastPath
 from service.worker import drain, timeouts
 from service.worker.channel import State
 from service.worker.gunicorn_worker import Worker
-from tests.service.worker.serving import PATIENCE_SECONDS, Application, Own, exchange
+from tests.support.worker.serving import PATIENCE_SECONDS, Application, Own, exchange
 
 PLACES = 8
 GET = b"GET %b HTTP/1.1\r\nHost: x\r\n\r\n"

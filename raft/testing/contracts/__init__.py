@@ -1,0 +1,1 @@
+"""Test suites for your own state machine, storage or transport."""

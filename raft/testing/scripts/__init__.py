@@ -1,0 +1,1 @@
+"""Scripts that drive a small cluster step by step, and show every message."""

@@ -1,0 +1,1 @@
+"""The simulator: whole clusters on virtual time, with random faults."""

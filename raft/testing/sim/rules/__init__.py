@@ -1,0 +1,1 @@
+"""The safety rules that the simulator checks after every step."""

@@ -1,0 +1,181 @@
+"""The rules of commitment: what is committed stays, and is on enough disks.
+
+* commit: what two nodes commit at one index is the same, and commit never lies beyond the log.
+* monotonic: in one life a node's commit index never goes back.
+* commit rule: a leader commits by counting only up to an entry of its own term (paper, section
+  5.4.2).
+* durable quorum: a committed entry is durable on a quorum of a configuration that was in force
+  since it was appended.
+* leader completeness: a leader's log holds everything that was committed in earlier terms.
+* one change: a leader's log has at most one uncommitted change. A leader appends a change only
+  after it has committed an entry of its own term.
+"""
+
+from typing import TYPE_CHECKING
+
+from raft.core.membership import decode_configuration
+from raft.core.model import Configuration, Entry, EntryKind
+from raft.core.quorum import is_quorum
+from raft.core.state import State
+from raft.testing.sim.machine import State as MachineState
+from raft.testing.sim.rules.clients import ClientRules
+from raft.testing.sim.rules.shadow import Shadow
+from raft.testing.sim.trace import fail
+
+if TYPE_CHECKING:
+    from raft.testing.sim.node import SimulatedNode
+    from raft.testing.sim.world import World
+
+
+class CommitRules:
+    """See the module's docstring.
+
+    :param shadows: what the checkers know of each node.
+    :param genesis: the configuration before the first entry.
+    """
+
+    def __init__(
+        self,
+        world: "World",
+        shadows: dict[str, Shadow],
+        clients: ClientRules,
+        genesis: Configuration,
+    ) -> None:
+        self._world = world
+        self._shadows = shadows
+        self._clients = clients
+        self._committed_until: dict[int, int] = {}
+        """By term: the last entry that was committed in it."""
+        self.committed: list[Entry] = [Entry(0, 0, EntryKind.NOOP, b"")]
+        """By index: what the cluster has committed; index 0 stands for nothing."""
+        self.states: list[MachineState] = [MachineState(0, 0)]
+        """By index: the state that is right there."""
+        self.configurations: list[tuple[int, Configuration]] = [(0, genesis)]
+        """The committed configurations, with their indexes."""
+
+    def stepped(self, node: "SimulatedNode", shadow: Shadow, state: State) -> None:
+        """The core was called: its commit index may have moved."""
+        if state.log.commit < shadow.commit:
+            fail("monotonic", node.id, f"commit {state.log.commit} after {shadow.commit}")
+        before = shadow.commits[-1][0] if shadow.commits else shadow.commit
+        if state.log.commit > before:
+            shadow.commits.append(
+                (state.log.commit, state.trail.since(max(before + 1, state.log.boundary.index)))
+            )
+
+    def elected(self, node: "SimulatedNode", shadow: Shadow, state: State) -> None:
+        """A node has begun to lead."""
+        for term, index in self._committed_until.items():
+            if term < state.term and not self._complete(shadow, index):
+                fail(
+                    "leader completeness",
+                    node.id,
+                    f"leads term {state.term} without entry {index}, which term {term} committed",
+                )
+
+    def changing(self, node: "SimulatedNode", shadow: Shadow) -> None:
+        """A configuration was appended."""
+        offset = max(len(self.committed) - shadow.boundary.index - 1, 0)
+        pending = [
+            entry for entry in shadow.entries[offset:] if entry.kind is EntryKind.CONFIGURATION
+        ]
+        if len(pending) > 1:
+            fail(
+                "one change",
+                node.id,
+                f"appends a change at {pending[-1].index}; the one at {pending[0].index} is"
+                " committed nowhere",
+            )
+        first_of_term = bool(pending) and shadow.term_at(pending[-1].index - 1) != pending[-1].term
+        if (
+            shadow.led
+            and pending
+            and pending[-1].term == shadow.led
+            and shadow.term_at(shadow.commit) != shadow.led
+            and not first_of_term
+        ):
+            fail(
+                "one change",
+                node.id,
+                f"appends a change at {pending[-1].index} before it has committed an entry of term"
+                f" {shadow.led}",
+            )
+
+    def taken(self, node: "SimulatedNode", shadow: Shadow, led: int) -> None:
+        """A Ready was taken: what it commits is compared.
+
+        :param led: the term that the node led before.
+        """
+        state = node.core.state if node.core is not None else None
+        if state is None or state.log.commit == shadow.commit:
+            return
+        commit = state.log.commit
+        if commit > shadow.last_index:
+            fail("commit", node.id, f"commit {commit} beyond the last index {shadow.last_index}")
+        if led == shadow.led != 0 and shadow.term_at(commit) != led:
+            fail(
+                "commit rule",
+                node.id,
+                f"leads term {led} and commits up to {commit}, an entry of term"
+                f" {shadow.term_at(commit)}",
+            )
+        for index in range(max(shadow.commit, shadow.boundary.index) + 1, commit + 1):
+            entry = shadow.entries[index - shadow.boundary.index - 1]
+            if index >= len(self.committed):
+                self._newly_committed(node, entry, state.term)
+            elif self.committed[index].term != entry.term:
+                fail(
+                    "commit",
+                    node.id,
+                    f"commits {index}/{entry.term}; committed before was"
+                    f" {index}/{self.committed[index].term}",
+                )
+        shadow.commit = commit
+        shadow.commits.clear()
+
+    def _newly_committed(self, node: "SimulatedNode", entry: Entry, term: int) -> None:
+        self._check_quorum(node, entry)
+        if entry.kind is EntryKind.COMMAND:
+            self._clients.committed(node, entry)
+        if entry.term < term:
+            self._world.counts["earlier term's entries committed with a later one"] += 1
+        self.committed.append(entry)
+        self.states.append(self.states[-1].after(entry))
+        self._committed_until[term] = entry.index
+        for shadow in self._shadows.values():
+            if shadow.led > term and not self._complete(shadow, entry.index):
+                fail(
+                    "leader completeness",
+                    node.id,
+                    f"commits {entry.index}/{entry.term} in term {term}; the leader of {shadow.led}"
+                    " lacks it",
+                )
+
+    def _check_quorum(self, node: "SimulatedNode", entry: Entry) -> None:
+        """A change may have followed in the same step, so any configuration since the entry was
+        appended will do.
+        """
+        had = self._world.old_copies.had
+        holders = [
+            other.id
+            for other in self._world.nodes.values()
+            if other.disk.holds(entry.index, entry.term) or had(other.id, entry.index, entry.term)
+        ]
+        configurations = next(
+            those for commit, those in self._shadows[node.id].commits if commit >= entry.index
+        )
+        if not any(is_quorum(one.voter_ids, one.outgoing_ids, holders) for one in configurations):
+            fail(
+                "durable quorum",
+                node.id,
+                f"commits {entry.index}/{entry.term}, which only {holders} hold durably",
+            )
+        if entry.kind is EntryKind.CONFIGURATION:
+            configuration = decode_configuration(entry.data)
+            self.configurations.append((entry.index, configuration))
+            self._world.counts[
+                "joint changes committed" if configuration.is_joint else "changes committed"
+            ] += 1
+
+    def _complete(self, shadow: Shadow, index: int) -> bool:
+        return index < shadow.boundary.index or shadow.term_at(index) == self.committed[index].term

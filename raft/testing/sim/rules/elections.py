@@ -1,0 +1,115 @@
+"""The rules of elections: who leads, who votes, and when a leader must give up.
+
+* election safety: at most one leader a term; a quorum has voted for it in that term, and its own
+  vote is durable.
+* vote: a voter grants at most one candidate a term, over all its lives.
+* monotonic: a node's term never goes back; within a term its vote stays.
+* pre-vote: asking whether one would be elected changes no term (dissertation, section 9.6).
+* check-quorum: nobody leads on without having heard of a quorum for an election timeout
+  (dissertation, section 6.2).
+* durability: a vote leaves only when it is durable.
+"""
+
+from typing import TYPE_CHECKING
+
+from raft.core.messages import VoteResponse
+from raft.core.model import HardState
+from raft.core.quorum import is_quorum
+from raft.core.roles import Role
+from raft.core.state import State
+from raft.testing.sim.rules.shadow import Shadow
+from raft.testing.sim.trace import fail
+
+if TYPE_CHECKING:
+    from raft.testing.sim.node import SimulatedNode
+    from raft.testing.sim.world import World
+
+
+class ElectionRules:
+    """See the module's docstring."""
+
+    def __init__(self, world: "World") -> None:
+        self._world = world
+        self._leaders: dict[int, str] = {}
+        self._votes: dict[tuple[str, int], str] = {}
+
+    def term_changed(self, node: "SimulatedNode", shadow: Shadow, state: State) -> None:
+        """A node's term has changed."""
+        if state.term < shadow.term:
+            fail("monotonic", node.id, f"term {state.term} after {shadow.term}")
+        if state.role is Role.PRE_CANDIDATE:
+            fail(
+                "pre-vote", node.id, f"asks around and goes from term {shadow.term} to {state.term}"
+            )
+        shadow.term = state.term
+
+    def elected(self, node: "SimulatedNode", state: State) -> None:
+        """A node leads; it may have done so before in this term."""
+        term = state.term
+        if self._leaders.get(term) == node.id:
+            return
+        other = self._leaders.setdefault(term, node.id)
+        if other != node.id:
+            fail("election safety", node.id, f"leads term {term}, and so does {other}")
+        durable = node.disk.hard_state
+        if durable.term != term or durable.vote != node.id:
+            fail(
+                "election safety",
+                node.id,
+                f"leads term {term}; on its disk are term {durable.term} and a vote for"
+                f" {durable.vote}",
+            )
+        voters = [
+            node.id,
+            *(voter for voter in self._world.nodes if self._votes.get((voter, term)) == node.id),
+        ]
+        voting = state.configuration
+        if not is_quorum(voting.voter_ids, voting.outgoing_ids, voters):
+            fail("election safety", node.id, f"leads term {term}; only {voters} have voted for it")
+
+    def ticked(self, node: "SimulatedNode") -> None:
+        """Time has passed at a node."""
+        state = node.core.state if node.core is not None else None
+        if state is None or state.role is not Role.LEADER:
+            return
+        since = state.tick_count - state.config.election_ticks
+        heard = {
+            node.id,
+            *(peer for peer, progress in state.progress.items() if progress.contact_tick >= since),
+        }
+        halves = [
+            set(half)
+            for half in (state.configuration.voter_ids, state.configuration.outgoing_ids)
+            if half
+        ]
+        if any(2 * len(half & heard) <= len(half) for half in halves):
+            fail(
+                "check-quorum",
+                node.id,
+                f"leads term {state.term} and has heard of {sorted(heard)} only for an election"
+                " timeout",
+            )
+
+    def saving(self, node: "SimulatedNode", shadow: Shadow, new: HardState) -> None:
+        """Term and vote are about to be written."""
+        old = shadow.hard_state
+        if new.term < old.term or (
+            new.term == old.term and old.vote is not None and new.vote != old.vote
+        ):
+            fail("monotonic", node.id, f"{new} after {old}")
+        shadow.hard_state = new
+
+    def voted(self, node: "SimulatedNode", message: VoteResponse) -> None:
+        """A granted vote leaves a node."""
+        if self._votes.setdefault((node.id, message.term), message.to) != message.to:
+            fail(
+                "vote",
+                node.id,
+                f"votes for {message.to} in term {message.term}, and did for"
+                f" {self._votes[node.id, message.term]}",
+            )
+        durable = node.disk.hard_state
+        if durable.term < message.term or (
+            durable.term == message.term and durable.vote != message.to
+        ):
+            fail("durability", node.id, f"{message} leaves; on disk is {durable}")

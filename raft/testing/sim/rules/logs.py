@@ -1,0 +1,196 @@
+"""The rules of logs: what a node's log holds, and what others believe of it.
+
+* log matching: an entry's index and term determine its content and the term before it.
+* append-only: a leader never removes from its own log.
+* truncation: nothing is removed at or below the commit index.
+* configuration: the last one in the log, or of the boundary, is in force: appended ones at once,
+  truncated ones no more.
+* match: what a leader believes that a follower holds, that one has told it in this term and has on
+  disk; it never becomes less.
+* durability: an acknowledgement leaves only when the entries are durable.
+"""
+
+from typing import TYPE_CHECKING
+
+from raft.core.messages import AppendAccepted
+from raft.core.model import Entry, EntryKind
+from raft.core.roles import Role
+from raft.testing.sim import markers
+from raft.testing.sim.rules.shadow import Shadow
+from raft.testing.sim.trace import fail
+
+if TYPE_CHECKING:
+    from raft.testing.sim.node import SimulatedNode
+    from raft.testing.sim.world import World
+
+
+class LogRules:
+    """See the module's docstring.
+
+    :param shadows: what the checkers know of each node.
+    """
+
+    def __init__(self, world: "World", shadows: dict[str, Shadow]) -> None:
+        self._world = world
+        self._shadows = shadows
+        self._contents: dict[tuple[int, int], tuple[int, EntryKind, bytes]] = {}
+        self._promised: dict[tuple[str, int], int] = {}
+        """By follower and term: up to where it has told the leader that it holds the log."""
+
+    def writing(self, node: "SimulatedNode", shadow: Shadow, entries: tuple[Entry, ...]) -> None:
+        """Entries are about to be written, in the place of those that the log has there."""
+        last = shadow.last_index
+        self._extend(node, shadow, entries)
+        if entries[0].index <= last:
+            self._check_configuration(node, shadow)
+
+    def _extend(self, node: "SimulatedNode", shadow: Shadow, entries: tuple[Entry, ...]) -> None:
+        first = entries[0].index
+        if first > shadow.last_index + 1 or first <= shadow.boundary.index:
+            fail(
+                "log matching",
+                node.id,
+                f"entries from {first} do not fit a log from {shadow.boundary.index} to"
+                f" {shadow.last_index}",
+            )
+        if first <= shadow.last_index:
+            if first <= shadow.commit:
+                fail(
+                    "truncation",
+                    node.id,
+                    f"replaces entries from {first} on; commit is {shadow.commit}",
+                )
+            if (
+                shadow.led
+                and node.core is not None
+                and node.core.state.role is Role.LEADER
+                and node.core.state.term == shadow.led
+            ):
+                fail(
+                    "append-only",
+                    node.id,
+                    f"leads term {shadow.led} and replaces its entries from {first} on",
+                )
+            markers.truncated(
+                self._world.counts, shadow.entries[first - shadow.boundary.index - 1 :]
+            )
+        del shadow.entries[first - shadow.boundary.index - 1 :]
+        before = shadow.entries[-1].term if shadow.entries else shadow.boundary.term
+        for entry in entries:
+            content = (before, entry.kind, entry.data)
+            known = self._contents.setdefault((entry.index, entry.term), content)
+            if known != content or entry.term < before:
+                fail(
+                    "log matching",
+                    node.id,
+                    f"entry {entry.index}/{entry.term} is {content}; elsewhere it is {known}",
+                )
+            before = entry.term
+        shadow.entries.extend(entries)
+
+    def _check_configuration(self, node: "SimulatedNode", shadow: Shadow) -> None:
+        """A log was truncated: the configurations that went with its tail must be in force
+        no more.
+        """
+        index = next(
+            (
+                entry.index
+                for entry in reversed(shadow.entries)
+                if entry.kind is EntryKind.CONFIGURATION
+            ),
+            shadow.boundary.index,
+        )
+        if node.core is not None and node.core.state.trail.current_index != index:
+            fail(
+                "configuration",
+                node.id,
+                f"goes by the one at {node.core.state.trail.current_index}; the last in its log is"
+                f" at {index}",
+            )
+
+    def leading(self, node: "SimulatedNode", shadow: Shadow) -> None:
+        """What a leader believes of a follower must be on that follower's disk, unless a later term
+        has overwritten it.
+        """
+        tracked = node.core.state.progress if node.core is not None else {}
+        for removed in shadow.matches.keys() - tracked.keys():
+            del shadow.matches[removed]
+        for peer, progress in tracked.items():
+            match, disk = progress.match, self._world.nodes[peer].disk
+            if match == shadow.matches.get(peer, 0):
+                continue
+            if match < shadow.matches.get(peer, 0):
+                fail(
+                    "match",
+                    node.id,
+                    f"match of {peer} goes back from {shadow.matches[peer]} to {match}",
+                )
+            shadow.matches[peer] = match
+            if peer in self._world.old_copies.lost:
+                continue  # it did hold this
+            if match > self._promised.get((peer, shadow.led), 0):
+                fail(
+                    "match",
+                    node.id,
+                    f"leads term {shadow.led} and believes that {peer} holds {match}, which it has"
+                    " not said in this term",
+                )
+            comparable = match > max(shadow.boundary.index, disk.boundary.index)
+            held = not comparable or disk.term_at(match) == shadow.term_at(match)
+            if disk.hard_state.term < shadow.led or (
+                disk.hard_state.term == shadow.led and not held
+            ):
+                fail(
+                    "match",
+                    node.id,
+                    f"leads term {shadow.led} and believes that {peer} holds {match}, which is not"
+                    " on its disk",
+                )
+
+    def acknowledged(self, node: "SimulatedNode", message: AppendAccepted) -> None:
+        """An acknowledgement leaves a node."""
+        disk = node.disk
+        if disk.hard_state.term < message.term and message.match_index > 0:
+            fail("durability", node.id, f"{message} leaves; on disk is {disk.hard_state}")
+        if disk.hard_state.term == message.term:
+            self._check_promise(node, message)
+        promise = (node.id, message.term)
+        if message.match_index > self._promised.get(promise, 0):
+            self._promised[promise] = message.match_index
+
+    def _check_promise(self, node: "SimulatedNode", message: AppendAccepted) -> None:
+        index, disk = message.match_index, node.disk
+        if index > disk.last_index:
+            fail(
+                "durability",
+                node.id,
+                f"{message} leaves; the log on disk ends at {disk.last_index}",
+            )
+        leader = self._shadows.get(message.to)
+        if (
+            leader is not None
+            and leader.led == message.term
+            and index > max(leader.boundary.index, disk.boundary.index)
+        ):
+            wanted, held = leader.term_at(index), disk.term_at(index)
+            if wanted != held:
+                fail(
+                    "durability",
+                    node.id,
+                    f"{message} leaves; the entry on disk is of term {held}, the leader's of"
+                    f" {wanted}",
+                )
+
+    def finished(self, node: "SimulatedNode") -> None:
+        """The whole log, once: what the core holds is what it said and what the disk has."""
+        shadow, core = self._shadows[node.id], node.core
+        if core is None:
+            return
+        log = core.state.log
+        held = log.entries_from(log.first_index, 1 << 62)
+        if list(held) != shadow.entries or log.boundary != shadow.boundary:
+            fail("log matching", node.id, "the core's log is not what its Ready values said")
+        if node.disk.idle and (
+            node.disk.entries != shadow.entries or node.disk.boundary != shadow.boundary
+        ):
+            fail("durability", node.id, "the log on disk is not what the Ready values said")

@@ -1,0 +1,207 @@
+"""``python -m raft.testing.sim``: run schedules, say what they reached, and how to see a failing
+one again.
+
+``--seed N`` runs one schedule, ``--trace`` prints each of its steps; ``--count 3000`` runs that
+many, from ``--start`` on (drawn afresh and printed when absent), ``--jobs 2`` at a time;
+``--twice`` runs each twice, in processes with different hash seeds, and compares the digests of all
+steps. ``--require-markers`` names the rare branches (:mod:`raft.testing.sim.markers`) that were
+reached too seldom for so many schedules.
+
+The exit status is 0 when every schedule passed, and no marker that is required was missed.
+"""
+
+import argparse
+import os
+import secrets
+import signal
+import sys
+import threading
+import time
+from collections import Counter, deque
+from collections.abc import Iterable, Iterator
+from concurrent.futures import Future, ProcessPoolExecutor
+
+from raft.testing.sim import markers
+from raft.testing.sim.same_steps import compare_twice
+from raft.testing.sim.summary import Summary
+from raft.testing.sim.trace import Trace
+from raft.testing.sim.world import Report, ScheduleFailed, World
+
+SEEDS_A_TASK = 10
+"""Schedules that a process runs before it reports."""
+
+TASKS_AHEAD = 3
+"""Tasks that wait for each process: enough that none is idle, few enough that a run ends soon when
+it is told to.
+"""
+
+ORPHAN_CHECK_S = 1.0
+"""How often a process looks whether whoever started it still runs."""
+
+
+def run_seed(seed: int, *, digest: bool = False) -> Report:
+    """Run one schedule.
+
+    :raises ScheduleFailed: when it finds something.
+    """
+    return World(seed, trace=Trace(digest=digest)).run()
+
+
+def run_seeds(seeds: Iterable[int], *, digest: bool = False) -> Summary:
+    """Run schedules one after the other; failures are collected."""
+    summary, began = Summary(), time.process_time()
+    for seed in seeds:
+        try:
+            summary.add(run_seed(seed, digest=digest))
+        except ScheduleFailed as failure:
+            summary.schedules += 1
+            summary.failures[seed] = str(failure)
+            summary.rules[seed] = failure.rule
+    summary.cpu_s = time.process_time() - began
+    return summary
+
+
+def run_many(start: int, count: int, *, jobs: int, digest: bool = False) -> Summary:
+    """Run ``count`` schedules from seed ``start`` on, in ``jobs`` processes."""
+    total = Summary()
+    end = start + count
+    parts = (
+        range(first, min(first + SEEDS_A_TASK, end)) for first in range(start, end, SEEDS_A_TASK)
+    )
+    for _, part in run_parts(parts, jobs=jobs, digest=digest):
+        total.merge(part)
+    return total
+
+
+def run_parts(
+    parts: Iterator[range], *, jobs: int, digest: bool = False
+) -> Iterator[tuple[range, Summary]]:
+    """Run ranges of seeds, in ``jobs`` processes; each comes back in its turn, and what failed in
+    it is printed.
+    """
+    if jobs == 1:
+        for part in parts:
+            yield part, _told(run_seeds(part, digest=digest))
+        return
+    with ProcessPoolExecutor(max_workers=jobs, initializer=_serve, initargs=(os.getpid(),)) as pool:
+        waiting: deque[tuple[range, Future[Summary]]] = deque()
+        try:
+            for part in parts:
+                waiting.append((part, pool.submit(run_seeds, part, digest=digest)))
+                if len(waiting) > jobs * TASKS_AHEAD:
+                    seeds, future = waiting.popleft()
+                    yield seeds, _told(future.result())
+            while waiting:
+                seeds, future = waiting.popleft()
+                yield seeds, _told(future.result())
+        finally:
+            pool.shutdown(cancel_futures=True)
+
+
+def _told(part: Summary) -> Summary:
+    for seed, text in part.failures.items():
+        sys.stdout.write(f"{text}\nseed {seed} failed\n")
+        sys.stdout.flush()
+    return part
+
+
+def _serve(parent: int) -> None:
+    """A process of the pool: an interruption is its parent's business, and it does not outlive
+    that.
+    """
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    signal.signal(signal.SIGTERM, signal.SIG_DFL)
+
+    def watch() -> None:
+        while os.getppid() == parent:
+            threading.Event().wait(ORPHAN_CHECK_S)
+        os._exit(1)
+
+    threading.Thread(target=watch, daemon=True).start()
+
+
+def main(arguments: list[str] | None = None) -> int:
+    """The command line; see the module's text."""
+    parser = _parser()
+    options = parser.parse_args(arguments)
+    if options.seed is not None:
+        return _one(options.seed, trace=options.trace)
+    start = options.start if options.start is not None else secrets.randbelow(1 << 40)
+    sys.stdout.write(f"seeds {start} to {start + options.count - 1}\n")
+    sys.stdout.flush()
+    began = time.monotonic()
+    if options.twice:
+        different = compare_twice(start, options.count, options.jobs)
+        sys.stdout.write(
+            f"{options.count} schedules run twice in {time.monotonic() - began:.1f} s;"
+            f" {len(different)} differ {different}\n"
+        )
+        return 1 if different else 0
+    summary = run_many(start, options.count, jobs=options.jobs, digest=options.digests)
+    for seed, digest in sorted(summary.digests.items()) if options.digests else ():
+        sys.stdout.write(f"digest {seed} {digest}\n")
+    sys.stdout.write(summary.text(time.monotonic() - began) + "\n")
+    for seed in sorted(summary.failures):
+        sys.stdout.write(f"failed: python -m raft.testing.sim --seed {seed}\n")
+    void = options.require_markers and report_missed_markers(summary.counts, summary.schedules)
+    return 1 if summary.failures or void else 0
+
+
+def _parser() -> argparse.ArgumentParser:
+    parser = argparse.ArgumentParser(
+        prog="python -m raft.testing.sim", description="Run simulated schedules of a Raft cluster."
+    )
+    parser.add_argument("--seed", type=int, help="run this one schedule")
+    parser.add_argument("--trace", action="store_true", help="with --seed: print every step")
+    parser.add_argument(
+        "--count", type=positive, default=100, help="how many schedules (default 100)"
+    )
+    parser.add_argument(
+        "--start",
+        type=positive,
+        help="the first seed (default: a fresh one)",
+    )
+    parser.add_argument("--jobs", type=positive, default=1, help="processes (default 1)")
+    parser.add_argument("--twice", action="store_true", help="run every schedule twice and compare")
+    parser.add_argument("--digests", action="store_true", help="print the digest of every schedule")
+    parser.add_argument(
+        "--require-markers",
+        action="store_true",
+        help="fail when a rare branch was reached too seldom",
+    )
+    return parser
+
+
+def positive(text: str) -> int:
+    """Parse an argument that must be 1 or more."""
+    if not text.isdecimal() or int(text) < 1:
+        raise argparse.ArgumentTypeError(f"{text} is not 1 or more")
+    return int(text)
+
+
+def report_missed_markers(counts: Counter[str], schedules: int) -> bool:
+    """Name the markers that were reached too seldom. :returns: whether there are any."""
+    missed = markers.missed(counts, schedules)
+    for name, count, least in missed:
+        sys.stdout.write(
+            f"marker reached {count:,} times in {schedules:,} schedules, at least {least:,} wanted:"
+            f" {name}\n"
+        )
+    return bool(missed)
+
+
+def _one(seed: int, *, trace: bool) -> int:
+    echo = (lambda line: sys.stdout.write(line + "\n")) if trace else None
+    began = time.monotonic()
+    try:
+        report = World(seed, trace=Trace(digest=True, echo=echo)).run()
+    except ScheduleFailed as failure:
+        sys.stdout.write(f"{failure}\n")
+        return 1
+    summary = Summary()
+    summary.add(report)
+    sys.stdout.write(
+        f"{summary.text(time.monotonic() - began)}\nseed {seed}: {report.nodes} nodes, digest"
+        f" {report.digest}\n"
+    )
+    return 0

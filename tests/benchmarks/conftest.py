@@ -1,7 +1,0 @@
-"""Where the tests of the benchmarks find them, and each other."""
-
-import sys
-from pathlib import Path
-
-sys.path.insert(0, str(Path(__file__).parent))
-sys.path.insert(0, str(Path(__file__).parents[2]))

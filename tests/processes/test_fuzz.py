@@ -1,0 +1,141 @@
+"""The fuzzer itself: what it draws, and that it notices and finds what breaks a cluster."""
+
+import os
+import signal
+from collections.abc import Sequence
+from pathlib import Path
+from random import Random
+from typing import Self, get_args
+
+import pytest
+
+from raft.errors import MessageRefused
+from raft.transport.codec import decode as decode_messages
+from raft.transport.http_server import MESSAGES_PATH
+from service.domain.commands import Command, decode, stamp
+from service.errors import CommandInvalid, CommandUnknown
+from tests.tools.fuzz import commands, peers
+from tests.tools.fuzz.field import Field
+from tests.tools.fuzz.growth import BYTES_MAX, Look, grown
+from tests.tools.fuzz.inputs import (
+    CLUSTER_ID,
+    HTTP,
+    KINDS,
+    LEADER_ID,
+    NODE_IDS,
+    TERM,
+    Facts,
+    Input,
+    Kept,
+    read,
+)
+from tests.tools.fuzz.judge import Wrong
+from tests.tools.fuzz.run import Plan, batch
+from tests.tools.fuzz.smallest import smallest
+from tests.tools.fuzz.values import FAR
+
+
+def plan(seed: int) -> Plan:
+    """Everything is sent."""
+    return Plan(seed, 0, 0, KINDS, Path())
+
+
+def test_a_seed_gives_the_same_batch() -> None:
+    """Seed and number decide every byte of a batch, which holds what its mix says."""
+    for number in (0, 3):
+        first = batch(plan(1), number, 500)
+        assert first == batch(plan(1), number, 500)
+        assert first != batch(plan(2), number, 500)
+        assert len({one.kind for one in first}) == 3
+
+
+def test_commands_of_every_class() -> None:
+    """Each class of commands is drawn in a form that nodes can read, and many others are not."""
+    dice, found, refused = Random(1), set(), 0
+    for _ in range(10_000):
+        for one in commands.make(dice):
+            try:
+                found.add(type(decode(stamp(one.data, 1))[1]))
+            except (CommandInvalid, CommandUnknown, RecursionError):
+                refused += 1
+    assert found | {commands.CheckState} == set(get_args(Command))
+    assert refused > 400
+
+
+def test_no_plausible_lie_between_nodes() -> None:
+    """A message that the codec takes speaks of a term or an index that no cluster reaches."""
+    dice, taken = Random(1), 0
+    for _ in range(2_000):
+        (one,) = peers.make(dice)
+        head, _, body = one.data.partition(b"\r\n\r\n")
+        if MESSAGES_PATH.encode() not in head:
+            continue
+        try:
+            found = decode_messages(body, CLUSTER_ID, NODE_IDS[one.node], peers.BODY_BYTES_MAX)
+        except MessageRefused:
+            continue
+        taken += 1
+        assert any(str(far) in repr(found) for far in FAR), found
+    assert taken > 200
+
+
+def test_stand_ins() -> None:
+    """Ids, term and index of a cluster take the place of what stands for them, byte for byte."""
+    ids = tuple(f"{number}" * 36 for number in range(3))
+    facts = Facts("c" * 36, ids, leader=2, term=7, last_index=99)
+    data = f"{CLUSTER_ID} {LEADER_ID} {NODE_IDS[0]} ##".encode() + TERM.to_bytes(8, "big")
+    expected = f"{'c' * 36} {ids[2]} {ids[0]} ##".encode() + (7).to_bytes(8, "big")
+    assert facts.fill(data) == expected
+    assert len(data) == len(expected)
+
+
+def test_kept_inputs(tmp_path: Path) -> None:
+    """A file gives back the inputs that were written to it, whatever their bytes."""
+    kept = Kept("why\n", acl=True, inputs=batch(plan(3), 0, 200))
+    kept.write(tmp_path / "kept.json")
+    assert read(tmp_path / "kept.json") == kept
+
+
+class Planted:
+    """In the place of trials on clusters: breaks when all of some inputs are there."""
+
+    def __init__(self, *needed: Input) -> None:
+        self._needed = needed
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        pass
+
+    def breaks(self, inputs: Sequence[Input]) -> bool:
+        """See :class:`tests.tools.fuzz.smallest.Trials`."""
+        return all(one in inputs for one in self._needed)
+
+
+@pytest.mark.parametrize("places", [(700,), (3,), (10, 900)])
+def test_the_smallest_cause_is_found(places: tuple[int, ...]) -> None:
+    """One or two inputs that break a cluster are found among a thousand, sent last or not."""
+    inputs = [Input(HTTP, 0, b"%d" % number) for number in range(1_000)]
+    needed = [inputs[place] for place in places]
+    assert smallest(inputs[-100:], inputs, Planted(*needed)) == needed
+
+
+def test_growth() -> None:
+    """Memory and files beyond their limits are named, unless they are there for a moment only."""
+    steady = [{"n1's agent": Look(BYTES_MAX, 20)}] * 10
+    assert grown(steady) == ""
+    assert grown([*steady, {"n1's agent": Look(9 * BYTES_MAX, 900)}]) == ""
+    for more in (Look(3 * BYTES_MAX, 20), Look(BYTES_MAX, 900)):
+        assert "n1's agent" in grown([*steady, {"n1's agent": more}, {"n1's agent": more}])
+
+
+@pytest.mark.processes
+@pytest.mark.timeout(180)
+def test_a_stopped_agent_is_noticed() -> None:
+    """Inputs that nodes survive pass; a node whose agent has ended does not, and is named."""
+    with Field(acl=False) as field:
+        field.take(batch(plan(4), 0, 200))
+        os.kill(field.cluster.nodes[1].agent_pid(), signal.SIGKILL)
+        with pytest.raises(Wrong, match=r"n2 has lost its .*agent"):
+            field.take(batch(plan(4), 1, 200))

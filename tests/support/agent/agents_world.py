@@ -1,0 +1,205 @@
+"""Whole agents on one event loop, with real certificates and real connections between them."""
+
+import asyncio
+import shutil
+import tempfile
+from collections.abc import Awaitable, Callable
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+import uvloop
+
+from raft.config import RaftConfig
+from raft.runtime.server import RaftServer
+from raft.testing.servers import until
+from raft.transport.http_client import call
+from raft.transport.security import Security, load_contexts
+from service.agent.main import Agent
+from service.agent.membership import changes, node_keys, removal, trust
+from service.agent.report import Reporter
+from service.agent.worker_requests import WorkerRequests
+from service.certificates import folder
+from service.certificates.authority import Authority
+from service.certificates.invitation import Invitation, invite, read
+from service.ipc import membership as ask
+from service.settings import load
+from service.settings.reloadable import Sources
+from tests.support.cluster import free_ports
+
+SECONDS = 60.0
+
+
+class Node(Agent):
+    """An agent whose parts a test can reach."""
+
+    reporter: Reporter | None = None
+    desk: WorkerRequests
+
+    def __init__(self, flags: dict[str, str]) -> None:
+        settings = load({}, flags=flags)
+        super().__init__(settings, RaftConfig(**settings.raft_values), Sources(flags, {}, None))
+        self.flags, self.address = flags, settings.peer_advertise
+        self.task = asyncio.create_task(self.run())
+
+    def _connect_reports(self, reporter: Reporter, desk: WorkerRequests, http: Any) -> None:
+        self.reporter, self.desk = reporter, desk
+        super()._connect_reports(reporter, desk, http)
+
+    def _handle_signals(self, _desk: WorkerRequests) -> None:
+        """Signals belong to pytest."""
+
+    @property
+    def server(self) -> RaftServer:
+        """The running Raft server."""
+        assert self.reporter is not None
+        assert self.reporter.server is not None
+        return self.reporter.server
+
+    @property
+    def waits_for(self) -> str:
+        """The reason why the node is not ready."""
+        if self.task.done():
+            self.task.result()
+        return self.reporter.waits_for if self.reporter else "starting"
+
+    def is_settled(self) -> bool:
+        """Whether the node votes, knows a leader, and keeps records of keys."""
+        if self.waits_for or not self.reporter or not self.reporter.running:
+            return False
+        configuration = self.server.status().configuration
+        return (
+            self.server.leader is not None
+            and self.server.node_id in configuration.voter_ids
+            and not configuration.is_joint
+            and self.reporter.machine.store.level >= node_keys.LEVEL
+        )
+
+    async def stop(self) -> None:
+        """Stop the agent."""
+        self._stop.set()
+        await asyncio.wait((self.task,))
+
+    async def operate(self, operation: ask.Operation) -> dict[str, Any]:
+        """Make a request as an operator does, and repeat it until it succeeds."""
+        async with asyncio.timeout(SECONDS):
+            while True:
+                status, answer = await self.desk._ask_members(ask.encode(operation))
+                if status == 200:
+                    return answer
+                await asyncio.sleep(0.05)
+
+    async def knows(self) -> None:
+        """Wait until the node has applied everything that the cluster has committed."""
+        await self.server.barrier(SECONDS)
+        self._trust.look()
+
+
+class World:
+    """An authority, and the nodes that a test has started."""
+
+    def __init__(self, place: Path) -> None:
+        self.place = place
+        self.authority = Authority.create(place)
+        self.nodes: list[Node] = []
+
+    def certificate(self, name: str, directory: str = "") -> dict[str, str]:
+        """The settings for a certificate in a directory; by default, the one for renewals."""
+        folder.provide(self.authority, name, self.place / (directory or name))
+        return folder.settings_of(self.place / (directory or name))
+
+    def invite(self, name: str, join: str) -> Invitation:
+        """An invitation, as the command makes it."""
+        return read(invite(self.authority, name, self.place / name, join))
+
+    def unpack(self, invitation: Invitation) -> dict[str, str]:
+        """The settings of a new machine that has got an invitation."""
+        found = invitation.settings(Path(tempfile.mkdtemp(dir=self.place)))
+        return {name: value for name, value in found.items() if name != "peer_bind"}
+
+    def start(self, settings: dict[str, str], **more: str) -> Node:
+        """Start a node, by default with a new address and an empty data directory."""
+        address = (settings | more).get("peer_bind") or free_address()
+        usual = {
+            "data_dir": tempfile.mkdtemp(dir=self.place),
+            "peer_bind": address,
+            "peer_advertise": address,
+        }
+        self.nodes.append(Node(usual | settings | more))
+        return self.nodes[-1]
+
+    async def join(self, name: str, at: Node) -> Node:
+        """Start a node that joins with a certificate alone, and wait until it votes."""
+        return await settled(self.start(self.certificate(name), name=name, join=at.address))
+
+    async def form(self, *names: str) -> list[Node]:
+        """Form a cluster."""
+        addresses = {name: free_address() for name in names}
+        initial = ",".join(f"{name}=https://{address}" for name, address in addresses.items())
+        nodes = [
+            self.start(self.certificate(name), name=name, peer_bind=one, initial_cluster=initial)
+            for name, one in addresses.items()
+        ]
+        return [await settled(node) for node in nodes]
+
+    async def wipe(self, node: Node, **more: str) -> Node:
+        """Start a node again with an empty data directory."""
+        await node.stop()
+        await asyncio.to_thread(shutil.rmtree, node.flags["data_dir"])
+        return self.start(node.flags, **more)
+
+
+class Holder:
+    """A program that has the files of a node, but follows no rules."""
+
+    def __init__(self, settings: dict[str, str]) -> None:
+        paths = (Path(settings[name]) for name in folder.SETTINGS)
+        self.security = Security(load_contexts(*paths), lambda _name, _node: True)
+        secret = Path(settings["peer_tls_key"]).with_name("node.secret")
+        if secret.exists():
+            self.security.guard.prove = node_keys.Secret(secret.read_bytes()).prove
+        self.call = partial(call, timeout=SECONDS, security=self.security)
+
+    async def ask(self, node: Node, operation: ask.Operation) -> ask.Reply:
+        """Send a request about members."""
+        envelope = msgspec.json.encode(changes.Envelope(msgspec.Raw(ask.encode(operation))))
+        status, body = await self.call(node.address, changes.PATH, envelope)
+        return status, msgspec.json.decode(body)
+
+    async def is_member_at(self, node: Node) -> bool:
+        """Whether a node reads Raft messages of this program."""
+        status, _ = await self.call(node.address, "/raft/v1/messages", b"")
+        assert status in {400, 403}
+        return status == 400
+
+
+def free_address() -> str:
+    """An address at which nothing listens."""
+    return f"127.0.0.1:{free_ports(1)[0]}"
+
+
+async def settled(node: Node) -> Node:
+    """Wait until :meth:`Node.is_settled`."""
+    await until(node.is_settled, f"{node.flags['name']} has settled")
+    return node
+
+
+def run(scenario: Callable[[World], Awaitable[None]]) -> None:
+    """Run a scenario. The directory is short, because it contains Unix sockets."""
+
+    async def whole(world: World) -> None:
+        try:
+            await scenario(world)
+        finally:
+            await asyncio.gather(*(node.stop() for node in world.nodes))
+            # An agent does not wait for the tasks that it cancels, and they still close sockets.
+            if rest := asyncio.all_tasks() - {asyncio.current_task()}:
+                await asyncio.wait(rest, timeout=SECONDS)
+
+    with tempfile.TemporaryDirectory() as place, pytest.MonkeyPatch.context() as patch:
+        patch.setattr(trust, "PASS_SECONDS", 0.05)
+        patch.setattr(removal, "PAUSE_SECONDS", 0.1)
+        patch.setattr("service.agent.raft_lifecycle.RETIRE_SECONDS", 0.1)
+        uvloop.run(whole(World(Path(place))))

@@ -1,0 +1,81 @@
+"""A node that listens, and plain connections to it, over which a test sends what it likes."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+
+from raft.core.messages import Heartbeat
+from raft.testing.contracts.transport_doubles import CLUSTER, Recorder
+from raft.transport.codec import encode
+from raft.transport.http import HttpTransport
+from raft.transport.http_answer import Origin
+from raft.transport.http_server import MESSAGES_PATH, HttpServer
+from raft.transport.limits import HttpLimits
+
+LIMITS = HttpLimits(body_bytes_max=10_000, head_bytes_max=2_000)
+HEARTBEAT = Heartbeat("a", "b", 1, 2, 3)
+BODY = encode(CLUSTER, [HEARTBEAT])
+
+
+def request(body: bytes, path: str = MESSAGES_PATH, headers: str = "") -> bytes:
+    """A request as text and bytes."""
+    return (
+        f"POST {path} HTTP/1.1\r\nHost: b\r\n{headers}Content-Length: {len(body)}\r\n\r\n".encode()
+        + body
+    )
+
+
+async def echo(body: bytes, _origin: Origin) -> tuple[int, bytes]:
+    """Answers what it got, a little later."""
+    await asyncio.sleep(0.01)
+    return 200, body
+
+
+class Served:
+    """A server with a transport behind it."""
+
+    def __init__(self, server: HttpServer, recorder: Recorder) -> None:
+        self.server = server
+        self.recorder = recorder
+        self.writers: list[asyncio.StreamWriter] = []
+
+    async def connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+        """A plain connection to it."""
+        host, _, port = self.server.address.rpartition(":")
+        reader, writer = await asyncio.open_connection(host, int(port))
+        self.writers.append(writer)
+        return reader, writer
+
+    async def close(self) -> None:
+        """End all plain connections."""
+        for writer in self.writers:
+            writer.transport.abort()
+            with suppress(OSError):
+                await writer.wait_closed()
+
+    async def exchange(self, data: bytes) -> bytes:
+        """Send bytes on a new connection and read until the server closes or stays quiet."""
+        reader, writer = await self.connect()
+        writer.write(data)
+        received = b""
+        with suppress(TimeoutError, ConnectionResetError):
+            async with asyncio.timeout(2.0):
+                while piece := await reader.read(65_536):
+                    received += piece
+        writer.close()
+        return received
+
+
+@asynccontextmanager
+async def serving(limits: HttpLimits = LIMITS) -> AsyncIterator[Served]:
+    """A node ``b`` that listens."""
+    server = HttpServer("127.0.0.1:0", {"/echo": echo}, limits)
+    transport = HttpTransport(server, "b", CLUSTER)
+    recorder = Recorder()
+    await transport.start(recorder)
+    served = Served(server, recorder)
+    try:
+        yield served
+    finally:
+        await served.close()
+        await transport.stop()

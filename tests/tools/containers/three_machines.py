@@ -1,0 +1,143 @@
+"""Runs the commands of ``docs/three-machines.md`` and ``docs/lost-machine.md`` as they are printed.
+
+Each machine is a home directory with a checkout and a Compose project. The projects share only a
+network. Between the two pages, the first machine is destroyed with its volume. Finally another node
+is killed, so that the quorum depends on the new machine.
+"""
+
+# ruff: noqa: T201  (the output on the terminal is what this program is for)
+
+import os
+import re
+import shutil
+import tempfile
+import time
+from pathlib import Path
+
+import requests
+
+from tests.support.containers import PROJECT_LABEL, TOP, built_image, remove_all, run, wait_until
+
+MACHINES = ("kv1", "kv2", "kv3", "kv4")
+BLOCK = re.compile(r"^```sh\n# on ([^\n]+)\n(.*?)^```", re.MULTILINE | re.DOTALL)
+BLOCK_SECONDS_MAX = 600
+VALUES = {f"kept/{number}": f"value {number}" for number in range(50)}
+
+SHELL = r"""
+set -euo pipefail
+exec </dev/null
+export DOCKER_CONFIG=${DOCKER_CONFIG:-$HOME/.docker} NODE_IMAGE=$NETWORK
+export COMPOSE_FILE=docker-compose.yml:shared-network.yml
+export PUBLISH_PEER=127.0.0.1: PUBLISH_HTTP=127.0.0.1: PUBLISH_HTTPS=127.0.0.1:
+log_in() { export HOME=$HOMES/$1 COMPOSE_PROJECT_NAME=$NETWORK-$1; cd; }
+ssh() (log_in "${1%.internal}"; eval "$2")
+if ! docker compose version >/dev/null 2>&1; then
+  docker() { if [[ $1 == compose ]]; then docker-compose "${@:2}"; else command docker "$@"; fi; }
+fi
+kvorum() {
+  docker run --rm --network "$NETWORK" --user "$(id -u)" --volume "$HOME:$HOME" --workdir "$PWD" \
+    --env=KVORUM_{HTTP_ADDR,CACERT,CLIENT_CERT,CLIENT_KEY} "$NODE_IMAGE" "$@"
+}
+"""
+"""Runs before each block of commands. ``ssh`` changes to the home and the project of a machine.
+``kvorum`` runs in a container, because the host names exist only inside the network.
+"""
+
+
+class Site:
+    """The machines.
+
+    :param name: the name of the network and of the image, and the prefix of the projects.
+    :param homes: the directory for the home directories.
+    """
+
+    def __init__(self, name: str, homes: Path) -> None:
+        self._name = name
+        self._homes = homes
+        (homes / "admin").mkdir()
+        files = run(["git", "ls-files", "--cached", "--others", "--exclude-standard"]).splitlines()
+        archive = str(homes / "checkout.tar")
+        run(["tar", "-cf", archive, *files])
+        for machine in MACHINES:
+            (homes / machine / "kvorum").mkdir(parents=True)
+            run(["tar", "-xf", archive, "-C", str(homes / machine / "kvorum")])
+        os.environ.update(NETWORK=name, HOMES=str(homes))
+
+    def follow(self, page: str) -> None:
+        """Run each block of a page on the machines that its first line names."""
+        blocks = BLOCK.findall((TOP / page).read_text())
+        assert blocks, f"{page} has no commands"
+        for number, (places, commands) in enumerate(blocks, start=1):
+            for machine in re.split(", | and ", places):
+                print(f"{page}: block {number} of {len(blocks)}, on {machine}", flush=True)
+                # Without this line, a failure in the middle of `a && b` would not end the shell.
+                strict = commands.replace(" && ", "; ")
+                run(["bash", "-c", f"{SHELL}log_in {machine}\n{strict}"], BLOCK_SECONDS_MAX)
+
+    def container(self, machine: str) -> str:
+        """The running container of a machine."""
+        return run(["docker", "ps", "--quiet", "--filter", f"label={self._label(machine)}"])
+
+    def url(self, machine: str) -> str:
+        """The URL of the HTTP API of a machine."""
+        return f"http://{run(['docker', 'port', self.container(machine), '8500'])}/v1"
+
+    def expect_voters(self, *machines: str) -> None:
+        """Check that the members are the voters n1, n2 and n3, on these machines."""
+        listed = requests.get(f"{self.url(machines[0])}/cluster/members", timeout=30).json()
+        found = sorted((one["name"], one["address"], one["suffrage"]) for one in listed["members"])
+        numbered = enumerate(machines, start=1)
+        assert found == [(f"n{n}", f"{one}.internal:8300", "voter") for n, one in numbered], found
+
+    def destroy(self, machine: str) -> None:
+        """Kill the node of a machine, and delete its volume and its files."""
+        remove_all(self._label(machine))
+        shutil.rmtree(self._homes / machine, ignore_errors=True)
+
+    def _label(self, machine: str) -> str:
+        return f"{PROJECT_LABEL}={self._name}-{machine}"
+
+
+def write(url: str, key: str, value: str) -> None:
+    """Write a key. Repeat the write while the cluster elects a leader."""
+    wait_until(
+        f"{key} is written", lambda: requests.put(f"{url}/kv/{key}", value, timeout=30).ok, 60
+    )
+
+
+def rehearse(site: Site) -> None:
+    """Set up the cluster, replace a machine, and check the members and the data."""
+    site.follow("docs/three-machines.md")
+    site.expect_voters("kv1", "kv2", "kv3")
+    url = site.url("kv1")
+    for key, value in VALUES.items():
+        write(url, key, value)
+    site.destroy("kv1")
+    write(site.url("kv2"), "without-kv1", "yes")
+    site.follow("docs/lost-machine.md")
+    site.expect_voters("kv4", "kv2", "kv3")
+    site.destroy("kv2")
+    url = site.url("kv4")
+    write(url, "without-kv2", "yes")
+    for key, value in (VALUES | {"greeting": "hello", "without-kv1": "yes"}).items():
+        assert requests.get(f"{url}/kv/{key}?raw", timeout=30).text == value, f"{key} is lost"
+
+
+def main() -> None:
+    """Run once. An exception ends the program if a command or a check fails."""
+    print("building the image", flush=True)
+    with built_image("machines") as name, tempfile.TemporaryDirectory(prefix=name) as homes:
+        started = time.monotonic()
+        site = Site(name, Path(homes))
+        run(["docker", "network", "create", name])
+        try:
+            rehearse(site)
+        finally:
+            for machine in MACHINES:
+                site.destroy(machine)
+            run(["docker", "network", "rm", name])
+    print(f"kv4 has replaced kv1, votes, and holds all keys ({time.monotonic() - started:.0f} s)")
+
+
+if __name__ == "__main__":
+    main()

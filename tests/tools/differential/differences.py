@@ -1,0 +1,128 @@
+"""The intended differences from Consul. ``docs/consul-compatibility.md`` lists them. Any other
+difference fails the test.
+"""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+
+from tests.tools.differential.compare import INSIDE_DELETED
+from tests.tools.differential.operations import Operation
+from tests.tools.differential.wire import Reply
+
+Replies = tuple[Reply, Reply]
+Messages = Sequence[str]
+
+
+@dataclass(frozen=True, slots=True)
+class Difference:
+    """An intended difference.
+
+    :ivar name: the name under which it is counted.
+    :ivar consul: what Consul does.
+    :ivar kvorum: what kvorum does instead.
+    :ivar reason: why.
+    :ivar ends: the servers hold different data afterwards, so the sequence ends here.
+    """
+
+    name: str
+    consul: str
+    kvorum: str
+    reason: str
+    applies: Callable[[Operation, Replies, Messages], bool]
+    ends: bool = False
+
+
+PANIC = "panic of Consul"
+
+
+def _never(_operation: Operation, _replies: Replies, _messages: Messages) -> bool:
+    return False
+
+
+def _inside_deleted(_operation: Operation, _replies: Replies, messages: Messages) -> bool:
+    return len(messages) == 1 and messages[0].startswith(INSIDE_DELETED)
+
+
+def _head_with_a_body(operation: Operation, _replies: Replies, _messages: Messages) -> bool:
+    return operation.method == "HEAD" and operation.body is not None
+
+
+def _two_mistakes(_operation: Operation, replies: Replies, _messages: Messages) -> bool:
+    texts = {reply.body for reply in replies}
+    return (
+        replies[1].status == 400
+        and len(texts) == 2
+        and texts - {b"Invalid index", b"Invalid wait time"} == {b"Invalid Cache-Control header."}
+    )
+
+
+def _star(operation: Operation, replies: Replies, _messages: Messages) -> bool:
+    return operation.target.startswith("*") and replies[0].status == replies[1].status == 400
+
+
+def _null_operation(operation: Operation, replies: Replies, _messages: Messages) -> bool:
+    return replies[0].status == 0 and replies[1].status > 0 and b"null" in (operation.body or b"")
+
+
+DIFFERENCES: tuple[Difference, ...] = (
+    Difference(
+        "index below a deleted prefix",
+        "A listing of deleted keys has the `X-Consul-Index` of the whole table, if all keys with"
+        " the prefix were deleted. This index changes with every write to any key, and can be lower"
+        " than the index in an earlier response.",
+        "The response has the index of the deletion.",
+        "A blocking query for the deleted keys returns after the deletion, but not after writes to"
+        " other keys.",
+        _inside_deleted,
+    ),
+    Difference(
+        PANIC,
+        "Some writes crash the server with `panic: close of closed channel`. The server crashes"
+        " again at each start, because the write is in its log.",
+        "The server continues.",
+        "No request may stop a node. After such a crash, the test starts both servers again without"
+        " data.",
+        _never,  # the comparison sees it at the process, not in a response
+        ends=True,
+    ),
+    Difference(
+        "HEAD with a body",
+        "400, as for an invalid request",
+        "The response is the same as without a body.",
+        "A body in a HEAD request does no harm.",
+        _head_with_a_body,
+    ),
+    Difference(
+        "`null` as an operation of a transaction",
+        "The handler panics, and the connection closes without a response.",
+        "The operation is ignored, like the operation `{}`.",
+        "Every request gets a response.",
+        _null_operation,
+    ),
+    Difference(
+        "two errors in one request",
+        "An invalid `Cache-Control` is reported before an invalid `index` or `wait`.",
+        "An invalid `index` or `wait` is reported before an invalid `Cache-Control`.",
+        "The order does not matter. A client that corrects one error learns of the other error.",
+        _two_mistakes,
+    ),
+    Difference(
+        "target `*`",
+        "400 without a body for methods other than OPTIONS",
+        "400 with the body `400 Bad Request`",
+        "The request is refused before it reaches the API.",
+        _star,
+    ),
+)
+
+
+def named(operation: Operation, replies: Replies, messages: Messages) -> Difference | None:
+    """The intended difference that explains these responses, or None."""
+    return next(
+        (
+            difference
+            for difference in DIFFERENCES
+            if difference.applies(operation, replies, messages)
+        ),
+        None,
+    )

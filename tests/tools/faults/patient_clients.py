@@ -1,0 +1,107 @@
+"""Clients that repeat a request that fails, at another node; none may fail more often than allowed.
+
+Each has keys of its own, so that it knows what every answer must be.
+"""
+
+import json
+import threading
+import time
+from collections.abc import Sequence
+from http import HTTPStatus
+from itertools import count
+
+from tests.support.links import Connection, Reply
+from tests.tools.faults.write_clients import rows
+
+PREFIX = "own/"
+FAILURE = 500
+"""From this status on a request has failed; below it, it was answered."""
+PAUSE_SECONDS = 0.02
+RENEWED_EVERY = 20
+"""So many writes, which take much less than the TTL."""
+SESSION = json.dumps({"TTL": "30s", "LockDelay": "0s"}).encode()
+
+
+BACKOFF_SECONDS = 0.05
+"""How much longer a client waits before each attempt, from the third one on."""
+
+
+class Client(threading.Thread):
+    """Writes values, reads each of them back at another node, and holds one lock all the time.
+
+    :param ports: of the nodes' APIs on loopback.
+    :param attempts: how often it makes a request, if that fails.
+    :param pause_seconds: the pause after each write and its read.
+    :ivar requests: how many it has made; ``repeated`` of them failed once or more.
+    :ivar violations: requests that failed each time, and answers that contradict earlier ones.
+    """
+
+    def __init__(
+        self,
+        number: int,
+        ports: Sequence[int],
+        attempts: int = 2,
+        pause_seconds: float = PAUSE_SECONDS,
+    ) -> None:
+        super().__init__(daemon=True, name=f"patient client {number}")
+        self.requests = self.repeated = 0
+        self.violations: list[str] = []
+        self.stopping = threading.Event()
+        self._prefix = f"{PREFIX}{number}/"
+        self._links = [Connection([port], 0) for port in ports]
+        self._turn = number
+        self._attempts = attempts
+        self._pause_seconds = pause_seconds
+        self._written: dict[str, bytes] = {}
+        self._unknown: set[str] = set()  # keys of writes that may or may not have been carried out
+
+    def run(self) -> None:
+        """Work until told to stop; then look for everything that was written, at each node."""
+        created = self._ask("PUT", "/v1/session/create", SESSION)
+        session = json.loads(created.body)["ID"] if created.status == HTTPStatus.OK else ""
+        lock = f"{self._prefix}lock"
+        self._ask("PUT", f"/v1/kv/{lock}?acquire={session}", lock.encode())
+        self._written[lock] = lock.encode()
+        for number in count():
+            self._write(f"{self._prefix}{number if number % 2 else 'latest'}", b"%d" % number)
+            if number % RENEWED_EVERY == 0:
+                self._ask("PUT", f"/v1/session/renew/{session}")
+                self._expect(session in self._ask("GET", f"/v1/kv/{lock}").body.decode(), lock)
+            if self.stopping.wait(self._pause_seconds):
+                break
+        for _ in self._links:
+            listed = rows(self._ask("GET", f"/v1/kv/{self._prefix}?recurse"))
+            found = {row.key: row.value for row in listed}
+            for key in (self._written.keys() | found.keys()) - self._unknown:
+                self._expect(self._written.get(key) == found.get(key), key)
+        for link in self._links:
+            link.close()
+
+    def _write(self, key: str, value: bytes) -> None:
+        """Write a value, and read it back."""
+        if self._ask("PUT", f"/v1/kv/{key}", value).status != HTTPStatus.OK:
+            self._unknown.add(key)
+            return
+        self._written[key] = value
+        self._unknown.discard(key)
+        self._expect(self._ask("GET", f"/v1/kv/{key}?raw").body == value, key)
+
+    def _expect(self, holds: bool, key: str) -> None:
+        if not holds:
+            self.violations.append(f"{self.name}: {key} is not what was acknowledged")
+
+    def _ask(self, method: str, path: str, body: bytes = b"") -> Reply:
+        """Make a request at the next node; if it fails, again at the one after that."""
+        self.requests += 1
+        replies = []
+        for attempt in range(self._attempts):
+            if attempt > 1:
+                time.sleep(attempt * BACKOFF_SECONDS)
+            self._turn += 1
+            replies.append(self._links[self._turn % len(self._links)].ask(method, path, body))
+            if 0 < replies[-1].status < FAILURE:
+                break
+        else:
+            self.violations.append(f"{self.name}: {method} {path} failed each time: {replies}")
+        self.repeated += len(replies) > 1
+        return replies[-1]

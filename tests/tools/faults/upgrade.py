@@ -1,0 +1,299 @@
+"""Upgrades a cluster node by node, under load: ``python -m tests.tools.faults.upgrade PYTHON``.
+
+Three nodes of an earlier version get data of every kind, and clients. Each in turn leads, is
+stopped, and comes back on the same data directory as the present version. Meanwhile two learners
+join, one of each version, and get a snapshot from a leader of the other. After each step all nodes
+must hold the same state and show the data as before. At the end the clients' answers are compared
+with the logs.
+
+Prints what was done; the exit status is 1 after a violation.
+"""
+
+# ruff: noqa: T201  (the output on the terminal is what this program is for)
+
+import argparse
+import random
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import requests
+
+from kvorum import Client
+from raft.transport.versions import PROTOCOL_VERSION, VERSIONS_PATH, common_version
+from service.certificates import invitation
+from service.certificates.authority import Authority
+from service.domain.commands import Permitted
+from tests.support.cluster import Cluster, Node, wait_until
+from tests.support.disturbances import WHOLE_LOG
+from tests.tools.faults.lock_log import Logged, read_log
+from tests.tools.faults.upgrade_data import Data, lost
+from tests.tools.faults.upgrade_load import Load, Locks, Patience, Watches, Writes
+
+ACL = {"KVORUM_ACL_ENABLED": "true", "KVORUM_ACL_DEFAULT_POLICY": "allow"}
+SHORT_LOG = {"KVORUM_RAFT_SNAPSHOT_THRESHOLD_ENTRIES": "10", "KVORUM_RAFT_TRAILING_ENTRIES": "0"}
+"""Settings with which the log is soon cut, so that whoever joins later needs a snapshot."""
+FIRST_LEVEL = 1
+"""Of nodes that tell none."""
+LOG_CHARACTERS = 3_000
+"""Of each node's log, when a step takes too long."""
+COMPACTED = ("compacted the log", "'compacted'")
+INSTALLED = ("installed a snapshot", "'installed'")
+"""What the log of a node says, of this version and of earlier ones."""
+DONE_A_STEP = 30
+"""So much every kind of client does before the next step."""
+
+
+class Version(NamedTuple):
+    """An installed version of kvorum.
+
+    :ivar python: the interpreter of its environment.
+    :ivar protocol: the highest peer protocol that it supports.
+    :ivar level: the highest feature level that it supports.
+    """
+
+    python: str
+    protocol: int
+    level: int
+    has_tls: bool
+
+
+def version_of(python: str) -> Version:
+    """Ask an installed version what it supports."""
+
+    def output(code: str) -> str:
+        return subprocess.check_output([python, "-I", "-c", code], text=True)
+
+    if output("from importlib.metadata import version; print(version('kvorum'))").startswith("0."):
+        return Version(python, 1, FIRST_LEVEL, has_tls=False)
+    protocol = output("import raft.transport.versions as it; print(it.PROTOCOL_VERSION)")
+    level = output("import service.domain.levels as it; print(it.FEATURE_LEVEL)")
+    return Version(python, int(protocol), int(level), has_tls=True)
+
+
+def says(node: Node, texts: tuple[str, ...]) -> bool:
+    """Whether the log of a node has one of the texts."""
+    return any(text in node.log() for text in texts)
+
+
+class Upgrade:
+    """A cluster on its way from one version to the other.
+
+    :param old: the earlier version. If it has no TLS, the cluster also moves to TLS.
+    :ivar violations: what went wrong, one line each.
+    """
+
+    def __init__(self, cluster: Cluster, old: Version, seed: int) -> None:
+        self.violations: list[str] = []
+        self._cluster, self._old = cluster, old
+        self._tls = "required" if old.has_tls else "optional"
+        self._data = Data(cluster)
+        self._shown: dict[str, Any] = {}
+        self._moments: list[float] = []
+        self._loads: list[Load] = [
+            Patience(cluster),
+            Writes(cluster, seed),
+            Locks(cluster, seed),
+            Watches(cluster, seed),
+        ]
+        for node in cluster.nodes:
+            node.python = old.python
+
+    def run(self) -> None:
+        """Do all of it."""
+        voters = first, second, third = tuple(self._cluster.nodes)
+        self._make_data()
+        for load in self._loads:
+            load.start()
+        self._upgrade(first)
+        self._lead(second)
+        self._join("n4", sys.executable)
+        self._upgrade(second)
+        last = self._join("n5", self._old.python)
+        self._upgrade(third)
+        self._replace(last)
+        self._look()
+        if self._tls != "required":
+            self._tls = "required"
+            for node in self._cluster.nodes:
+                self._replace(node)
+            self._look()
+        for load in self._loads:
+            load.stop()
+        self._cluster.stop_all()
+        logs = {node.name: list(_commands(node)) for node in voters}
+        for load in self._loads:
+            found = load.judge(logs, self._moments)
+            self.violations += found.violations
+            print(found.told)
+
+    def _make_data(self) -> None:
+        """Start the cluster and fill it; from now on the nodes keep their logs."""
+        cluster = self._cluster
+        cluster.start_all()
+        self._data.make()
+        self._shown = self._data.shown(cluster.nodes[0])
+        wait_until(
+            lambda: all(says(node, COMPACTED) for node in cluster.nodes), "all nodes cut their logs"
+        )
+        cluster.stop_all()
+        cluster.settings |= WHOLE_LOG
+        for node in cluster.nodes:
+            node.environ |= WHOLE_LOG
+        cluster.start_all()
+
+    def _upgrade(self, node: Node) -> None:
+        """Replace a node while it leads; the new one leads as well."""
+        self._lead(node)
+        self._look()
+        self._replace(node)
+        self._lead(node)
+        self._look()
+
+    def _join(self, name: str, python: str) -> Node:
+        """Let a learner join, which gets its state from the leader."""
+        node = self._cluster.newcomer(name, self._cluster.leader().peer, KVORUM_JOIN_AS="learner")
+        node.python = python
+        if python != self._old.python:
+            node.use_tls(self._tls)
+        if self._old.has_tls:  # with access control, such a version admits only invited nodes
+            place = self._cluster.directory / "tls"
+            text = invitation.invite(Authority.load(place), name, place / name, "")
+            node.environ["KVORUM_JOIN_TICKET"] = invitation.read(text).ticket
+        node.start()
+        wait_until(node.ready, f"{name} is ready")
+        if not says(node, INSTALLED):
+            self.violations.append(f"{name} has joined without a snapshot")
+        return node
+
+    def _lead(self, node: Node) -> None:
+        """Let a node lead."""
+
+        def leads() -> bool:
+            if self._cluster.leader() is not node:
+                url = f"{self._cluster.leader().url}/v1/cluster/transfer?to={node.name}"
+                requests.post(url, timeout=30)
+            return self._cluster.leader() is node
+
+        wait_until(leads, f"{node.name} leads")
+
+    def _replace(self, node: Node) -> None:
+        """Stop a node in good order, and start the present version in its place."""
+        self._moments.append(time.time())
+        began = time.monotonic()
+        code = node.terminate()
+        stopped = time.monotonic()
+        if code:
+            self.violations.append(f"{node.name} ended with {code}: {node.log()[-2000:]}")
+        node.python = sys.executable
+        node.use_tls(self._tls)
+        node.start()
+        wait_until(node.ready, f"{node.name} is ready")
+        down, up = stopped - began, time.monotonic() - stopped
+        print(f"{node.name} stopped in {down:.1f} s, ready {up:.1f} s later", flush=True)
+
+    def _look(self) -> None:
+        """Let the clients work for a while, and compare the nodes."""
+        before = [load.done() for load in self._loads]
+
+        def all_work() -> bool:
+            done = [load.done() for load in self._loads]
+            return all(now - then >= DONE_A_STEP for now, then in zip(done, before, strict=True))
+
+        wait_until(all_work, "clients of every kind are answered")
+        for node in self._cluster.nodes:
+            self._compare(node)
+        levels = self._levels()
+        versions = [self._protocol_version(node) for node in self._cluster.nodes]
+        leader = self._cluster.leader().name
+        print(f"{leader} leads; protocol versions {versions}, feature levels {levels}", flush=True)
+
+    def _compare(self, node: Node) -> None:
+        """Ask a node whether all hold the same state, and for the data from before."""
+        with Client(node.url, self._data.secret) as client:
+            index = client.begin_check()
+            found = wait_until(lambda: _finished(client.check(index)), "all nodes have a digest")
+        if found["verdict"] != "equal":
+            digests = {one["name"]: one["sha256"] or one["stage"] for one in found["nodes"]}
+            self.violations.append(f"{node.name} finds the states {found['verdict']}: {digests}")
+        for line in lost(self._shown, self._data.shown(node)):
+            self.violations.append(f"{node.name} shows other data than before: {line}")
+
+    def _protocol_version(self, node: Node) -> int:
+        """The version that a node speaks with present ones."""
+        if node.environ.get("KVORUM_PEER_TLS") == "required":
+            files = [node.environ[f"KVORUM_PEER_TLS_{name}"] for name in ("CERT", "KEY", "CA")]
+            answer = requests.post(
+                f"https://{node.peer}{VERSIONS_PATH}",
+                timeout=30,
+                cert=(files[0], files[1]),
+                verify=files[2],
+            )
+        else:
+            answer = requests.post(f"http://{node.peer}{VERSIONS_PATH}", timeout=30)
+        version = common_version(answer.status_code, answer.content)
+        if version != (PROTOCOL_VERSION if node.python == sys.executable else self._old.protocol):
+            self.violations.append(f"{node.name} runs {node.python} and speaks version {version}")
+        return version
+
+    def _levels(self) -> list[int]:
+        """The feature level at each node: it rises after the last one was replaced, not before."""
+        nodes = self._cluster.nodes
+
+        def levels(name: str) -> list[int]:
+            return [node.status()["node"].get(name, FIRST_LEVEL) for node in nodes]
+
+        if all(node.python == sys.executable for node in nodes):
+            known = levels("feature_level_known")
+            wait_until(lambda: levels("feature_level") == known, f"the level rises to {known}")
+        elif (found := levels("feature_level")) != [self._old.level] * len(nodes):
+            self.violations.append(f"the feature levels are {found} while {self._old} runs")
+        return levels("feature_level")
+
+
+def _finished(found: dict[str, Any]) -> dict[str, Any] | None:
+    return None if found["verdict"] == "computing" else found
+
+
+def _commands(node: Node) -> Iterator[Logged]:
+    """The log of a node that has stopped, without the permissions that came with commands."""
+    for entry in read_log(node.data_dir):
+        inner = entry.command
+        yield entry._replace(command=inner.command if isinstance(inner, Permitted) else inner)
+
+
+def main(arguments: list[str] | None = None) -> int:
+    """Upgrade once.
+
+    :returns: the exit status.
+    """
+    parser = argparse.ArgumentParser(
+        prog="python -m tests.tools.faults.upgrade",
+        description="Upgrade three nodes one by one, under load.",
+    )
+    parser.add_argument("python", help="of the environment with the earlier version")
+    parser.add_argument("--seed", type=int, default=random.SystemRandom().randrange(1 << 32))
+    options = parser.parse_args(arguments)
+    print(f"seed {options.seed}", flush=True)
+    with tempfile.TemporaryDirectory(prefix="kvorum-upgrade-") as directory:
+        old = version_of(options.python)
+        cluster = Cluster(Path(directory), settings=ACL | SHORT_LOG, secure=old.has_tls)
+        upgrade = Upgrade(cluster, old, options.seed)
+        try:
+            upgrade.run()
+        except AssertionError:
+            for node in cluster.nodes:
+                print(f"the log of {node.name} ends with:\n{node.log()[-LOG_CHARACTERS:]}")
+            raise
+        finally:
+            cluster.stop_all()
+    print("\n".join([f"violations: {len(upgrade.violations)}", *upgrade.violations]))
+    return 1 if upgrade.violations else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

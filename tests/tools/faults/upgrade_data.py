@@ -1,0 +1,114 @@
+"""What a cluster holds after some use, and what a node shows of it, before and after an upgrade."""
+
+import json
+from typing import Any
+
+import requests
+
+from tests.support.cluster import Cluster, Node, wait_until
+
+PREFIX = "kept/"
+KEYS = 600
+OPERATIONS = 60
+"""Of one transaction."""
+BINARY = bytes(range(256)) * 400
+RULES = f'key_prefix "{PREFIX}" {{ policy = "read" }} session_prefix "" {{ policy = "write" }}'
+
+SHOWN = (
+    f"kv/{PREFIX}?recurse",
+    "event/list",
+    "acl/tokens",
+    "acl/policies",
+    "acl/roles",
+    "operator/autopilot/configuration",
+)
+"""What :meth:`Data.make` brings, as clients see it; and the session that holds a lock."""
+
+
+class Data:
+    """Data of every kind, made through the API of a cluster with an ACL that allows by default.
+
+    :ivar secret: the token of management.
+    :ivar reader: a token that may read the keys and not write them.
+    """
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._nodes = cluster.nodes
+        self.secret = ""
+        self.reader = ""
+        self._session = ""
+
+    def ask(self, node: Node, method: str, path: str, body: Any = None) -> requests.Response:
+        """One request with the token of management.
+
+        :raises requests.HTTPError: when it fails.
+        """
+        headers = {"X-Consul-Token": self.secret}
+        data = body if isinstance(body, bytes) else json.dumps(body).encode() if body else None
+        url = f"{node.url}/v1/{path}"
+        answer = requests.request(method, url, headers=headers, data=data, timeout=30)
+        answer.raise_for_status()
+        return answer
+
+    def make(self) -> None:
+        """Make the data, each part at another node, and put them back from an archive."""
+        self._make_acl(self._nodes[0])
+        self._make_keys(self._nodes[1])
+        self._make_lock(self._nodes[2])
+        for number in range(3):
+            self.ask(self._nodes[number], "PUT", f"event/fire/deploy-{number}", b"payload")
+        configuration = {"CleanupDeadServers": False, "MaxTrailingLogs": 500}
+        self.ask(self._nodes[0], "PUT", "operator/autopilot/configuration", configuration)
+        archive = self.ask(self._nodes[1], "GET", "snapshot").content
+        self.ask(self._nodes[2], "DELETE", f"kv/{PREFIX}?recurse")
+        self.ask(self._nodes[2], "PUT", "snapshot", archive)
+
+    def shown(self, node: Node) -> dict[str, Any]:
+        """What a node shows of the data, and what it lets a token do."""
+        paths = (*SHOWN, f"session/info/{self._session}")
+        found: dict[str, Any] = {path: self.ask(node, "GET", path).json() for path in paths}
+        headers = {"X-Consul-Token": self.reader}
+        for method in ("GET", "PUT"):
+            url = f"{node.url}/v1/kv/{PREFIX}0"
+            answer = requests.request(method, url, headers=headers, timeout=30)
+            found[f"{method} with a token that may read"] = answer.status_code
+        return found
+
+    def _make_acl(self, node: Node) -> None:
+        def bootstrap() -> str:
+            answer = requests.put(f"{node.url}/v1/acl/bootstrap", timeout=30)
+            return str(answer.json()["SecretID"]) if answer.ok else ""
+
+        self.secret = wait_until(bootstrap, "the ACL is bootstrapped")
+        self.ask(node, "PUT", "acl/policy", {"Name": "reader", "Rules": RULES})
+        self.ask(node, "PUT", "acl/role", {"Name": "readers", "Policies": [{"Name": "reader"}]})
+        made = self.ask(node, "PUT", "acl/token", {"Roles": [{"Name": "readers"}]})
+        self.reader = made.json()["SecretID"]
+
+    def _make_keys(self, node: Node) -> None:
+        for start in range(0, KEYS, OPERATIONS):
+            numbers = range(start, start + OPERATIONS)
+            self.ask(node, "PUT", "txn", [_set(f"{PREFIX}{number}", number) for number in numbers])
+        self.ask(node, "PUT", f"kv/{PREFIX}binary", BINARY)
+        self.ask(node, "PUT", f"kv/{PREFIX}empty")
+        self.ask(node, "DELETE", f"kv/{PREFIX}7")
+        self.ask(node, "DELETE", f"kv/{PREFIX}1?recurse")
+
+    def _make_lock(self, node: Node) -> None:
+        self._session = self.ask(node, "PUT", "session/create", {"Name": "kept"}).json()["ID"]
+        self.ask(node, "PUT", f"kv/{PREFIX}lock?acquire={self._session}", b"held")
+
+
+def _set(key: str, flags: int) -> dict[str, Any]:
+    return {"KV": {"Verb": "set", "Key": key, "Value": "djE=", "Flags": flags}}
+
+
+def lost(before: Any, after: Any, where: str = "") -> list[str]:
+    """What an answer does not show any more as it did before. A later version may show more."""
+    if isinstance(before, dict) and isinstance(after, dict):
+        both = {key: (found, after.get(key)) for key, found in before.items()}
+        return [line for key, pair in both.items() for line in lost(*pair, f"{where}/{key}")]
+    if isinstance(before, list) and isinstance(after, list) and len(before) == len(after):
+        pairs = enumerate(zip(before, after, strict=True))
+        return [line for place, pair in pairs for line in lost(*pair, f"{where}/{place}")]
+    return [] if before == after else [f"{where}: {before!r:.200} became {after!r:.200}"]

@@ -1,0 +1,87 @@
+"""Values drawn from a type: what a command or a message holds, as lists and plain values."""
+
+from collections.abc import Callable
+from random import Random
+from typing import Any
+
+from msgspec import inspect
+
+from tests.tools.fuzz.values import KEYS, SESSIONS, chance, number, odd_text
+
+Maker = Callable[[Random], Any]
+
+_VERBS = (
+    *("set", "cas", "lock", "unlock", "get", "get-tree", "check-index", "check-session"),
+    *("check-not-exists", "delete", "delete-tree", "delete-cas", "get-or-empty"),
+)
+_TEXTS = {
+    "id": SESSIONS,
+    "session": SESSIONS,
+    "verb": _VERBS,
+    "behavior": ("release", "delete"),
+    "ttl": ("", "10s", "24h"),
+    "node": ("n1", "n2"),
+    "accessor": SESSIONS,
+    "name": ("n1", "a", "b"),
+    "node_filter": ("", "n1", "(a|b)*"),
+    "rules": ('key "a" { policy = "read" }', ""),
+    "address": ("127.0.0.1:1",),
+}
+"""What a field of text holds, by its name."""
+
+
+def some(dice: Random, maker: Maker) -> list[Any]:
+    """A few of them, or none."""
+    return [maker(dice) for _ in range(dice.choice((0, 1, 1, 2, 3)))]
+
+
+def maker_of(kind: inspect.Type, name: str = "") -> Maker:
+    """What draws values of a type, as lists and plain values.
+
+    :param name: of the field that they are for.
+    """
+    match kind:
+        case inspect.UnionType(types):
+            return _any_of([maker_of(one, name) for one in types])
+        case inspect.StructType() | inspect.NamedTupleType():
+            return _record_of(kind)
+        case inspect.ListType(item_type) | inspect.VarTupleType(item_type):
+            item = maker_of(item_type, name)
+            return lambda dice: some(dice, item)
+        case inspect.DictType(key_type, value_type):
+            key, value = maker_of(key_type, name), maker_of(value_type, name)
+            return lambda dice: {key(dice): value(dice) for _ in range(dice.randrange(3))}
+        case inspect.TupleType(item_types):
+            items = [maker_of(one, name) for one in item_types]
+            return lambda dice: [item(dice) for item in items]
+        case _:
+            return _plain(kind, name)
+
+
+def _any_of(makers: list[Maker]) -> Maker:
+    return lambda dice: dice.choice(makers)(dice)
+
+
+def _record_of(kind: inspect.StructType | inspect.NamedTupleType) -> Maker:
+    makers = [maker_of(field.type, field.name) for field in kind.fields]
+    tag = [kind.tag] if isinstance(kind, inspect.StructType) and kind.tag is not None else []
+    return lambda dice: [*tag, *(maker(dice) for maker in makers)]
+
+
+def _plain(kind: inspect.Type, name: str) -> Maker:
+    match kind:
+        case inspect.BytesType() if name in {"key", "prefix"}:
+            return lambda dice: dice.choice(KEYS)
+        case inspect.BytesType():
+            return lambda dice: dice.choice((b"", b"x", b"value", b"\xff", bytes(300)))
+        case inspect.StrType():
+            known = _TEXTS.get(name, ("", "a"))
+            return lambda dice: dice.choice(known) if chance(dice, 0.9) else odd_text(dice)
+        case inspect.IntType():
+            return number
+        case inspect.BoolType():
+            return lambda dice: chance(dice, 0.5)
+        case inspect.NoneType():
+            return lambda _: None
+        case _:
+            raise TypeError(f"nothing here draws a {kind}")

@@ -1,0 +1,76 @@
+"""A cluster that gets inputs: started, sent to, judged, restarted and removed."""
+
+import tempfile
+from collections.abc import Sequence
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Self
+
+from tests.support.cluster import Cluster, NotInTime
+from tests.tools.fuzz.inputs import Input
+from tests.tools.fuzz.judge import Judge, Wrong
+from tests.tools.fuzz.sender import Sender, Sent
+
+MANAGEMENT = "99999999-0000-4000-8000-000000000000"
+"""The secret of a token that may do everything."""
+ACL = {"KVORUM_ACL_ENABLED": "true", "KVORUM_ACL_INITIAL_MANAGEMENT": MANAGEMENT}
+"""Without a token everything but the ACL itself is still allowed, so that the judge needs none."""
+SETTINGS = {"KVORUM_RAFT_SNAPSHOT_THRESHOLD_ENTRIES": "4096", "KVORUM_RAFT_TRAILING_ENTRIES": "512"}
+"""So that nodes compact their logs between two restarts."""
+
+
+class Field:
+    """Three nodes on loopback, in a directory that is gone afterwards.
+
+    :param acl: whether they ask for tokens.
+    """
+
+    def __init__(self, *, acl: bool) -> None:
+        self._settings = SETTINGS | (ACL if acl else {})
+
+    def __enter__(self) -> Self:
+        with ExitStack() as stack:
+            made = tempfile.TemporaryDirectory(prefix="kvorum-fuzz-")
+            self.cluster = Cluster(
+                Path(stack.enter_context(made)),
+                settings=self._settings | {"KVORUM_PEER_TLS": "off"},
+                secure=False,
+            )
+            stack.callback(self.cluster.stop_all)
+            self.cluster.start_all()
+            self.judge = Judge(self.cluster)
+            self.sender = Sender(self.cluster, self.judge.facts, lambda: self.judge.lives)
+            self._stack = stack.pop_all()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._stack.close()
+
+    def take(self, inputs: Sequence[Input]) -> Sent:
+        """Send inputs, and look at the cluster.
+
+        :raises Wrong: it is not as it must be.
+        """
+        sent = self.sender.send(inputs)
+        self.judge.check()
+        return sent
+
+    def restart(self, *, kill: bool) -> None:
+        """End all nodes at once, start them again, and look at the cluster.
+
+        :param kill: leave them no time to end in order.
+        :raises Wrong: it does not come back as it must.
+        """
+        for node in self.cluster.nodes:
+            if kill:
+                node.kill()
+            elif node.process is not None:
+                node.process.terminate()
+        for node in self.cluster.nodes:
+            node.wait()
+        try:
+            self.cluster.start_all()
+        except NotInTime as error:
+            raise Wrong(f"after a restart: {error}") from error
+        self.judge.begin()
+        self.judge.check()

@@ -1,0 +1,143 @@
+"""Whether a cluster is as it must be after any input: alive, led, writable, and of one state."""
+
+import re
+from time import monotonic
+from typing import Any
+
+import requests
+
+from tests.support.cluster import Cluster, Node, NotInTime, alive, wait_until
+from tests.tools.fuzz.inputs import Facts
+
+PATIENCE_SECONDS = 20.0
+"""How long a node may take to serve again: after a lost leader, say."""
+_SEVERE = re.compile(r'"level": ?"(?:error|critical)"')
+_CHANGING = re.compile(r"0x[0-9a-f]+|[0-9]+")
+
+
+class Wrong(Exception):
+    """What must not happen, in words."""
+
+
+class Judge:
+    """Looks at a cluster after each batch.
+
+    :ivar noted: faults that stopped no node: each kind of traceback in the logs, once.
+    """
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._seen = dict.fromkeys((node.name for node in cluster.nodes), 0)
+        self._number = 0
+        self.noted: dict[str, str] = {}
+        self.begin()
+
+    def begin(self) -> None:
+        """All nodes have just been started: from now on each must keep its processes."""
+        self._pids = {node.name: processes(node) for node in self._cluster.nodes}
+
+    @property
+    def lives(self) -> bool:
+        """Whether every node has the processes that it began with."""
+        return all(alive(pid) for pids in self._pids.values() for pid in pids.values())
+
+    def facts(self) -> Facts | None:
+        """What the stand-ins stand for now; None while no node knows a leader.
+
+        :raises requests.RequestException: a node does not answer.
+        """
+        for node in self._cluster.nodes:
+            listed = requests.get(f"{node.url}/v1/cluster/members?stale", timeout=5).json()
+            ids = {member["name"]: member["id"] for member in listed["members"]}
+            found = tuple(ids[one.name] for one in self._cluster.nodes)
+            told = node.status()["node"]
+            if told["leader"] in found:
+                leader = found.index(told["leader"])
+                return Facts(told["cluster_id"], found, leader, told["term"], told["last_index"])
+        return None
+
+    def check(self) -> None:
+        """Hold the cluster against all that must be true.
+
+        :raises Wrong: naming the node and what is wrong with it.
+        """
+        self._read_logs()
+        self._check_lives()
+        try:
+            for node in self._cluster.nodes:
+                self._write_and_read(node)
+            self._compare()
+        except NotInTime as error:
+            self._check_lives()  # that would be the reason
+            raise Wrong(str(error)) from error
+        self._check_lives()
+
+    def _check_lives(self) -> None:
+        for node in self._cluster.nodes:
+            gone = [name for name, pid in self._pids[node.name].items() if not alive(pid)]
+            if gone:
+                raise Wrong(f"{node.name} has lost its {', '.join(gone)}: {last_words(node)}")
+
+    def _write_and_read(self, node: Node) -> None:
+        """A write at the node succeeds, and a read there finds it."""
+        self._number += 1
+        key, value, told = f"judge/{node.name}", b"%d" % self._number, ""
+
+        def done() -> bool:
+            nonlocal told
+            if not self.lives:
+                raise NotInTime("a node has stopped")
+            answer = node.put(key, value)
+            told = f"{answer.status_code} {answer.text[:200]!r}"
+            return answer.text.strip() == "true" and node.get(key).content == value
+
+        try:
+            wait_until(done, f"{node.name} takes a write and reads it back", PATIENCE_SECONDS)
+        except NotInTime as error:
+            raise NotInTime(f"{error}; it answered {told}") from error
+
+    def _compare(self) -> None:
+        """All nodes hold the same state at one index."""
+        node = self._cluster.nodes[self._number % len(self._cluster.nodes)]
+
+        def compared() -> dict[str, Any] | None:
+            begun = requests.post(f"{node.url}/v1/cluster/check", timeout=10)
+            deadline = monotonic() + PATIENCE_SECONDS
+            while begun.status_code == 200 and monotonic() < deadline:
+                index = begun.json()["index"]
+                answer = requests.get(f"{node.url}/v1/cluster/check?at={index}", timeout=10)
+                told: dict[str, Any] = answer.json()
+                if told.get("verdict") != "computing":
+                    return told if told.get("verdict") in {"equal", "different"} else None
+            return None
+
+        told = wait_until(compared, "the nodes compare their states", 2 * PATIENCE_SECONDS)
+        if told["verdict"] != "equal":
+            raise Wrong(f"the nodes differ: {told}")
+
+    def _read_logs(self) -> None:
+        """Note what no input may cause: a traceback."""
+        for node in self._cluster.nodes:
+            with node.log_path.open("rb") as log:
+                log.seek(self._seen[node.name])
+                lines = log.read().decode(errors="replace").splitlines()
+                self._seen[node.name] = log.tell()
+            for number, line in enumerate(lines):
+                if "Traceback" in line:
+                    # The log gives it in one line; what Python prints by itself takes many.
+                    text = line if line.startswith("{") else " ".join(lines[number : number + 30])
+                    place = _CHANGING.sub("0", text.rpartition("File ")[2])[:160]
+                    self.noted.setdefault(place, f"{node.name}: … {text[-3_000:]}")
+
+
+def processes(node: Node) -> dict[str, int]:
+    """The processes that a node must keep."""
+    workers = {f"web worker {number}": pid for number, pid in enumerate(node.worker_pids())}
+    return {"supervisor": node.pids()[0], "agent": node.agent_pid()} | workers
+
+
+def last_words(node: Node) -> str:
+    """Why a node has stopped, as its log has it."""
+    lines = [line for line in node.log().splitlines() if _SEVERE.search(line)]
+    reasons = [line for line in lines if "can't continue" in line] or lines[-2:]
+    return " | ".join(line[:800] for line in reasons)

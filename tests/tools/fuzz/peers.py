@@ -1,0 +1,258 @@
+"""What arrives at the port for peers and must not be believed: malformed, or beyond any limit.
+
+The line is drawn here. An input is sent when it is one of these:
+
+* The codec refuses it: cut off, of wrong types, for another cluster, node or version.
+* A number in it is so large that no cluster reaches it: a term, an index, a count, a length.
+* It asks for something that can't be: a change about a server that does not exist.
+* It brings a snapshot that holds no state.
+
+A well-formed and plausible lie of a member about its log, its vote or its leadership is not sent.
+Raft trusts its members, so such a lie can lose data, and a node that notices one stops on purpose.
+For the same reason a forged message of a leader names the node that really leads.
+"""
+
+import hashlib
+import json
+from collections.abc import Iterator
+from dataclasses import fields
+from random import Random
+from typing import Any, get_type_hints
+
+import msgspec
+from msgspec import inspect
+
+from raft.core import messages
+from raft.core.model import Boundary, Configuration, Member
+from raft.errors import MessageRefused
+from raft.transport import codec
+from raft.transport.http_server import MESSAGES_PATH, SNAPSHOT_PATH
+from raft.transport.security import PROOF_PATH
+from service.agent.integrity import state_comparison
+from service.agent.membership import bootstrap, changes, discovery
+from service.features.ui import survey
+from tests.tools.fuzz.by_type import maker_of
+from tests.tools.fuzz.inputs import (
+    CLUSTER_ID,
+    LEADER,
+    LEADER_ID,
+    NEXT,
+    NODE_IDS,
+    NODES,
+    PEER,
+    TERM,
+    Input,
+)
+from tests.tools.fuzz.values import (
+    DEPTHS,
+    FAR,
+    NUMBERS,
+    SESSIONS,
+    STRANGERS,
+    chance,
+    damaged_bytes,
+    damaged_value,
+    odd_text,
+    weighted,
+)
+
+BODY_BYTES_MAX = 64 * 1024 * 1024
+OF_A_LEADER = (messages.AppendRequest, messages.Heartbeat, messages.InstallSnapshot)
+OF_ANYBODY = (
+    messages.AppendAccepted,
+    messages.AppendRejected,
+    messages.HeartbeatResponse,
+    messages.ProposeRequest,
+    messages.ProposeResponse,
+    messages.ReadIndexRequest,
+    messages.PreVoteRequest,
+)
+"""Messages that are sent in the present term, too. An index that no cluster reaches makes them
+untrue, whatever a log holds."""
+
+_CONFIGURATION = Configuration(tuple(Member(one, one, "127.0.0.1:1") for one in NODE_IDS))
+_DAMAGES = ((6, "value"), (4, "bytes"), (2, "party"), (0.1, "count"), (1, "depth"))
+_LENGTHS = (b"99999999999", b"-1", b"%d" % 2**64, b"1x", b"0x10", b"+5", b"5, 5", b"9" * 400)
+_STATES = (b"", b"no state", b"SQLite format 3\0" + bytes(5_000))
+
+
+def make(dice: Random) -> Iterator[Input]:
+    """One request to the port for peers."""
+    makers = ((5, _far), (6, _malformed), (2, _piece), (2, _question), (1, _no_request))
+    yield weighted(dice, makers)(dice)
+
+
+def _request(node: int, path: str, body: bytes, method: str = "POST") -> Input:
+    head = f"{method} {path} HTTP/1.1\r\nHost: x\r\nContent-Length: {len(body)}\r\n\r\n"
+    return Input(PEER, node, head.encode() + body)
+
+
+def _envelope(dice: Random, node: int, sender: str, trees: list[Any]) -> list[Any]:
+    """What messages travel in.
+
+    :param sender: its id; empty for any other member.
+    """
+    others = [one for one in NODE_IDS if one != NODE_IDS[node]]
+    return [
+        codec.PROTOCOL_VERSION,
+        CLUSTER_ID,
+        sender or dice.choice(others),
+        NODE_IDS[node],
+        trees,
+    ]
+
+
+def _far(dice: Random) -> Input:
+    """A well-formed message that speaks of a term or an index that no cluster reaches."""
+    node, number = dice.randrange(NODES), dice.choice(tuple(codec.KINDS))
+    kind, sender, term = codec.KINDS[number], "", dice.choice(FAR)
+    if kind in OF_A_LEADER and chance(dice, 0.7):
+        sender, term = LEADER_ID, TERM
+    elif kind in OF_ANYBODY and chance(dice, 0.7):
+        term = TERM
+    envelope = _envelope(dice, node, sender, [_message(dice, number, term, FAR)])
+    return _request(node, MESSAGES_PATH, msgspec.msgpack.encode(envelope))
+
+
+def _message(dice: Random, number: int, term: int, numbers: tuple[int, ...]) -> list[Any]:
+    """A message as it travels.
+
+    :param numbers: what its indexes are.
+    """
+    made: list[Any] = [number, term]
+    kind = codec.KINDS[number]
+    if kind is messages.AppendRequest:
+        previous, count = dice.choice(numbers), dice.randrange(3)
+        entries = [[previous + at + 1, term, dice.randrange(3), b"x"] for at in range(count)]
+        return [*made, previous, 1, entries, dice.choice(numbers)]
+    if kind is messages.InstallSnapshot:
+        return [*made, msgspec.to_builtins(Boundary(dice.choice(numbers), 1, _CONFIGURATION))]
+    return made + [_FIELDS[column](dice, numbers) for column in _columns(kind)]
+
+
+def _malformed(dice: Random) -> Input:
+    """Messages that the codec refuses."""
+    node, count = dice.randrange(NODES), dice.choice((0, 1, 1, 1, 2, 5))
+    trees = [_message(dice, dice.choice(tuple(codec.KINDS)), 1, (1, 2, 3)) for _ in range(count)]
+    envelope = _envelope(dice, node, "", trees)
+    damage = weighted(dice, _DAMAGES)
+    if damage == "party":
+        odd = (2, 0, "", SESSIONS[0], NODE_IDS[node])
+        envelope[dice.randrange(4)] = dice.choice(odd)
+    elif damage == "count":
+        envelope[4] = trees * 5_000
+    elif damage == "value":
+        envelope = damaged_value(dice, envelope)
+    body = msgspec.msgpack.encode(envelope)
+    if damage == "bytes":
+        body = damaged_bytes(dice, body)
+    elif damage == "depth":
+        end = dice.choice((b"", b"\xdd\xff\xff\xff\xff"))
+        body = b"\x95\x01" + b"\x91" * dice.choice(DEPTHS) + end
+    try:
+        codec.decode(body, CLUSTER_ID, NODE_IDS[node], BODY_BYTES_MAX)
+    except MessageRefused:
+        return _request(node, MESSAGES_PATH, body)
+    return _request(node, MESSAGES_PATH, body[:-1])  # it could have been believed
+
+
+def _piece(dice: Random) -> Input:
+    """A piece of a snapshot that holds no state, or is said to be longer than any disk."""
+    node, data = dice.randrange(NODES), dice.choice(_STATES)
+    size = len(data) + weighted(dice, ((5, 0), (1, 1), (2, 2**40), (1, 2**62)))
+    boundary = Boundary(dice.choice((NEXT, 2**50, 2**61)), 1, _CONFIGURATION)
+    message = messages.InstallSnapshot(LEADER_ID, NODE_IDS[node], TERM, boundary)
+    checksum = hashlib.sha256(data).hexdigest() if chance(dice, 0.7) else "0" * 64
+    offset = dice.choice((0, 0, 0, size - len(data)))
+    body = codec.encode_piece(
+        CLUSTER_ID, codec.SnapshotPiece(message, size, checksum, offset, data)
+    )
+    return _request(node, SNAPSHOT_PATH, damaged_bytes(dice, body) if chance(dice, 0.4) else body)
+
+
+def _question(dice: Random) -> Input:
+    """What nodes ask each other in JSON. No change that could be made is asked for."""
+    question: Any
+    path, question = dice.choice(
+        (
+            (bootstrap.PATH, {}),
+            (discovery.PATH, _announcement(dice)),
+            (survey.PATH, _survey(dice)),
+            (state_comparison.PATH, {"cluster_id": CLUSTER_ID, "index": dice.choice(NUMBERS)}),
+            (changes.PATH, {"operation": {"type": "members", "stale": chance(dice, 0.5)}}),
+            (changes.PATH, {"operation": {"type": "health"}}),
+            (changes.PATH, {"operation": _change(dice), "forwarded": chance(dice, 0.5)}),
+        )
+    )
+    if chance(dice, 0.5):
+        question = damaged_value(dice, question)
+    body = json.dumps(question, default=repr).encode("utf-8", "surrogatepass")
+    if chance(dice, 0.2):
+        body = damaged_bytes(dice, body)
+    if chance(dice, 0.05):
+        body = b"[" * dice.choice(DEPTHS)
+    return _request(dice.choice((0, 1, 2, LEADER)), path, body)
+
+
+def _survey(dice: Random) -> dict[str, Any]:
+    """A request for events and traffic, from any position."""
+    numbers = {name: dice.choice(NUMBERS) for name in ("cursor", "first_step")}
+    return {"cluster_id": CLUSTER_ID, "name": odd_text(dice), **numbers}
+
+
+def _announcement(dice: Random) -> dict[str, Any]:
+    """An address that is invalid, or at which no node runs."""
+    address = dice.choice(("127.0.0.1:1", "127.0.0.1:99999", "[::1", ""))
+    node = dice.choice((*NODE_IDS, *STRANGERS))
+    return {"cluster_id": CLUSTER_ID, "id": node, "process": odd_text(dice), "address": address}
+
+
+def _change(dice: Random) -> dict[str, Any]:
+    """A change of the membership that can't be made: nobody has this name or answers there."""
+    kind = dice.choice(("remove", "promote", "demote", "transfer", "add"))
+    stranger = dice.choice(STRANGERS) if chance(dice, 0.5) else odd_text(dice) or STRANGERS[0]
+    if kind != "add":
+        return {"type": kind, "member": stranger}
+    address = dice.choice(("127.0.0.1:1", "127.0.0.1:99999", "127.0.0.1", "[::1", ""))
+    return {"type": kind, "name": stranger, "address": address}
+
+
+def _no_request(dice: Random) -> Input:
+    """What is no request for peers, or not a whole one."""
+    path = dice.choice((MESSAGES_PATH, SNAPSHOT_PATH, changes.PATH, PROOF_PATH, "/", "/raft/v1/"))
+    whole = _request(dice.randrange(NODES), path, b"{}", dice.choice(("GET", "POST", "PUT")))
+    head = b"POST " + path.encode() + b" HTTP/1.1\r\nHost: x\r\n"
+    data = dice.choice(
+        (
+            whole.data,
+            damaged_bytes(dice, whole.data),
+            dice.randbytes(200),
+            head + b"Content-Length: " + dice.choice(_LENGTHS) + b"\r\n\r\nx",
+            head + b"Transfer-Encoding: chunked\r\n\r\nffffffffffffffff\r\nx",
+            head + b"X: " + b"x" * 20_000,
+        )
+    )
+    return whole._replace(data=data, alone=True)
+
+
+def _columns(kind: type) -> list[tuple[str, Any]]:
+    """Names and types of a message's fields beside sender, recipient and term."""
+    hints = get_type_hints(kind)
+    names = [field.name for field in fields(kind) if field.name not in {"sender", "to", "term"}]
+    return [(name, hints[name]) for name in names]
+
+
+def _field(name: str, hint: Any) -> Any:
+    """What draws a field of a message, given the numbers that an index may be."""
+    if hint is int:
+        return lambda dice, numbers: dice.choice(numbers)
+    maker = maker_of(inspect.type_info(hint), name)
+    return lambda dice, _: maker(dice)
+
+
+_FIELDS = {
+    column: _field(*column)
+    for kind in codec.KINDS.values()
+    if kind not in {messages.AppendRequest, messages.InstallSnapshot}
+    for column in _columns(kind)
+}

@@ -1,0 +1,167 @@
+"""Draws batches from a seed and sends one after another to clusters."""
+
+# ruff: noqa: T201  (the output on the terminal is what this program is for)
+
+from collections import Counter
+from collections.abc import Sequence
+from pathlib import Path
+from random import Random
+from time import monotonic
+from typing import NamedTuple
+
+from tests.tools.fuzz import archives, commands, peers, web
+from tests.tools.fuzz.field import Field
+from tests.tools.fuzz.growth import Looks, grown, look
+from tests.tools.fuzz.inputs import ARCHIVE, COMMAND, HTTP, PEER, Input, Kept
+from tests.tools.fuzz.judge import Wrong
+from tests.tools.fuzz.sender import Sent
+from tests.tools.fuzz.smallest import Trials, smallest
+from tests.tools.fuzz.values import weighted
+
+BATCH = 5_000
+RESTART_EVERY = 20
+"""Batches from one restart of all nodes to the next. There is one behind the last batch, too."""
+MIXES = (
+    {HTTP: 3, COMMAND: 4, PEER: 3},
+    {HTTP: 3, COMMAND: 4, PEER: 3},
+    {HTTP: 3, COMMAND: 4, PEER: 3},
+    {HTTP: 3, ARCHIVE: 1, PEER: 3},
+)
+"""What batches consist of, in turn. Commands would end most restores before they are done."""
+
+
+class Plan(NamedTuple):
+    """What is to be run.
+
+    :param first: the number of the first batch: a batch can be sent without those before it.
+    :param kinds: of inputs.
+    :param out: where inputs are kept that break a cluster.
+    """
+
+    seed: int
+    inputs: int
+    first: int
+    kinds: tuple[str, ...]
+    out: Path
+
+
+def batch(plan: Plan, number: int, size: int = BATCH) -> list[Input]:
+    """The inputs of a batch: always the same ones."""
+    dice = Random(f"{plan.seed}:{number}")
+    makers = {
+        HTTP: web.Web(dice.getrandbits(64)).make,
+        ARCHIVE: archives.make,
+        COMMAND: commands.make,
+        PEER: peers.make,
+    }
+    mix = MIXES[number % len(MIXES)]
+    kinds = [kind for kind in mix if kind in plan.kinds] or plan.kinds
+    choices = [(mix.get(kind, 1), makers[kind]) for kind in kinds]
+    found: list[Input] = []
+    while len(found) < size:
+        found += weighted(dice, choices)(dice)
+    return found[:size]
+
+
+def run(plan: Plan) -> str:
+    """Send batches until there were enough inputs, the second half where tokens are asked for.
+
+    :returns: what went wrong; empty when nothing did.
+    """
+    print(f"seed {plan.seed}", flush=True)
+    report = Report()
+    half = -(-plan.inputs // (2 * BATCH))
+    middle = plan.first + half
+    wrong = _live(plan, range(plan.first, middle), report, acl=False)
+    wrong = wrong or _live(plan, range(middle, middle + half), report, acl=True)
+    report.show()
+    return wrong or ("faults that stopped no node" if report.noted else "")
+
+
+class Report:
+    """What has been sent, and what came of it.
+
+    :ivar noted: what no input may cause, though it stops no node, with an example.
+    """
+
+    def __init__(self) -> None:
+        self.noted: dict[str, str] = {}
+        self._sent = 0
+        self._answers = Counter[tuple[str, int]]()
+        self._began = monotonic()
+
+    def add(self, number: int, came: Sent, taken: Looks) -> None:
+        """A batch is done.
+
+        :param taken: what each process has now.
+        """
+        self._sent += BATCH
+        self._answers += came.answers
+        for told, one in came.noted.items():
+            self.noted.setdefault(told, f"{one}"[:1_000])
+        rate = self._sent / (monotonic() - self._began)
+        most = max((one.bytes >> 20, name) for name, one in taken.items()) if taken else "?"
+        print(
+            f"{self._sent} inputs, {rate:.0f} a second; batch {number} is done; MiB: {most}",
+            flush=True,
+        )
+
+    def show(self) -> None:
+        """Print what was answered, and what was noted."""
+        for (kind, status), times in sorted(self._answers.items()):
+            print(f"{times:>9} {kind} answered {status or 'by nothing'}")
+        for told, example in self.noted.items():
+            print(f"NOTED: {told}\n    {example}")
+
+
+def _live(plan: Plan, numbers: range, report: Report, *, acl: bool) -> str:
+    """Send batches to one cluster.
+
+    :returns: what went wrong; empty when nothing did.
+    """
+    looks: list[Looks] = []
+    with Field(acl=acl) as field:
+        for number in numbers:
+            inputs = batch(plan, number)
+            restarts = number == numbers[-1] or number % RESTART_EVERY == RESTART_EVERY - 1
+            try:
+                came = field.take(inputs)
+                looks.append(look(field.cluster))
+                if restarts:
+                    if more := grown(looks):
+                        return f"seed {plan.seed}, up to batch {number}: it takes more: {more}"
+                    looks.clear()
+                    field.restart(kill=number % 2 == 0)
+            except Wrong as wrong:
+                field.cluster.stop_all()
+                told = f"seed {plan.seed}, batch {number}, the first was {numbers[0]}: {wrong}"
+                print(told, flush=True)
+                trials = Trials(acl=acl, restarts=restarts)
+                found = smallest(list(field.sender.latest), inputs, trials)
+                return _keep(plan.out / f"fuzz-{plan.seed}-{number}.json", Kept(told, acl, found))
+            report.add(number, came, looks[-1] if looks else {})
+        report.noted |= field.judge.noted
+    return ""
+
+
+def _keep(path: Path, kept: Kept) -> str:
+    """Write a file.
+
+    :returns: what went wrong, and how to see it again.
+    """
+    kept.write(path)
+    return f"{kept.told}\n{len(kept.inputs)} do it: python -m tests.tools.fuzz.main --replay {path}"
+
+
+def replay(kept: Kept) -> str:
+    """Send the inputs of a file to a new cluster, and restart that.
+
+    :returns: what went wrong; empty when nothing did.
+    """
+    with Field(acl=kept.acl) as field:
+        try:
+            noted: Sequence[str] = list(field.take(kept.inputs).noted)
+            field.restart(kill=False)
+        except Wrong as wrong:
+            return str(wrong)
+        return "\n".join([*noted, *field.judge.noted.values()])

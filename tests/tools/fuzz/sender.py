@@ -1,0 +1,138 @@
+"""Sends inputs to a cluster over many connections at once, and notes the answers."""
+
+import asyncio
+from collections import Counter, deque
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from itertools import count
+from time import monotonic
+
+import requests
+
+from raft.core.messages import ProposeRequest
+from raft.transport.codec import encode
+from raft.transport.http_server import MESSAGES_PATH
+from tests.support.cluster import Cluster, wait_until
+from tests.tools.fuzz.connection import Connection
+from tests.tools.fuzz.inputs import ARCHIVE, COMMAND, HTTP, LEADER, PEER, Facts, Input
+
+ANSWER_SECONDS = 10.0
+ALONE_SECONDS = 0.3
+"""How long an answer is waited for that may never come."""
+SLOW_SECONDS = 3.0
+LOOK_SECONDS = 0.2
+CONNECTIONS = {HTTP: 12, ARCHIVE: 1, COMMAND: 4, PEER: 3}
+"""How many connections take inputs from one queue. There is a queue for each kind and node."""
+COMMANDS_AT_ONCE = 16
+LATEST = 400
+"""So many of the last inputs are remembered: one of them is to blame when a node stops."""
+_INTERNAL = b"internal error"
+
+
+@dataclass
+class Sent:
+    """What came of a batch.
+
+    :ivar answers: how many of each status, by kind of input; 0 stands for none.
+    :ivar noted: what no input may cause, though it stops no node, with the first that did.
+    """
+
+    answers: Counter[tuple[str, int]] = field(default_factory=Counter)
+    noted: dict[str, Input] = field(default_factory=dict)
+
+    def add(self, one: Input, status: int, body: bytes, seconds: float) -> None:
+        """Take an answer."""
+        self.answers[one.kind, status] += 1
+        if _INTERNAL in body:
+            self.noted.setdefault(f"a {one.kind} input was answered {status} {body!r}", one)
+        elif seconds > SLOW_SECONDS:
+            self.noted.setdefault(f"a {one.kind} input was answered {status}, but late", one)
+
+
+class Sender:
+    """Sends batches to one cluster.
+
+    :param look: finds out what the stand-ins stand for.
+    :param lives: whether all nodes run; when one does not, the rest of a batch is not sent.
+    :ivar latest: the last inputs that were sent.
+    """
+
+    def __init__(
+        self, cluster: Cluster, look: Callable[[], Facts | None], lives: Callable[[], bool]
+    ) -> None:
+        self._clients = [int(node.url.rpartition(":")[2]) for node in cluster.nodes]
+        self._peers = [int(node.peer.rpartition(":")[2]) for node in cluster.nodes]
+        self._look = look
+        self._lives = lives
+        self._contexts = count(2**40)
+        self._stopped = False
+        self.latest: deque[Input] = deque(maxlen=LATEST)
+
+    def send(self, inputs: Sequence[Input]) -> Sent:
+        """Send them all, in no order."""
+        return asyncio.run(self._send(inputs))
+
+    async def _send(self, inputs: Sequence[Input]) -> Sent:
+        self._facts: Facts = wait_until(self._look, "a leader is known")
+        self._stopped = False
+        sent = Sent()
+        queues: dict[tuple[str, int], deque[Input]] = {}
+        for one in inputs:
+            queues.setdefault((one.kind, one.node), deque()).append(one)
+        work = []
+        for (kind, _), queue in queues.items():
+            work += [self._work(queue, sent) for _ in range(CONNECTIONS[kind])]
+        watching = asyncio.create_task(self._watch())
+        try:
+            await asyncio.gather(*work)
+        finally:
+            watching.cancel()
+        return sent
+
+    async def _watch(self) -> None:
+        """Notice a change of the leader, and the end of a node."""
+        while not self._stopped:
+            await asyncio.sleep(LOOK_SECONDS)
+            self._stopped = not self._lives()
+            with suppress(requests.RequestException, LookupError):
+                found = await asyncio.to_thread(self._look)
+                self._facts = found or self._facts
+
+    async def _work(self, queue: deque[Input], sent: Sent) -> None:
+        """Send what is in a queue over one connection; over another when the leader changes."""
+        while queue and not self._stopped:
+            first, leader = queue[0], self._facts.leader
+            ports = self._clients if first.kind in {HTTP, ARCHIVE} else self._peers
+            connection = Connection(ports[leader if first.node == LEADER else first.node])
+            while queue and not self._stopped:
+                if first.node == LEADER and leader != self._facts.leader:
+                    break
+                await self._send_next(queue, connection, sent)
+            connection.close()
+
+    async def _send_next(self, queue: deque[Input], connection: Connection, sent: Sent) -> None:
+        count = min(len(queue), COMMANDS_AT_ONCE if queue[0].kind == COMMAND else 1)
+        taken = [queue.popleft() for _ in range(count)]
+        self.latest.extend(taken)
+        first, began = taken[0], monotonic()
+        data = self._proposal(taken) if first.kind == COMMAND else self._facts.fill(first.data)
+        seconds = ALONE_SECONDS if first.alone else ANSWER_SECONDS
+        status, body = await connection.ask(data, seconds, alone=first.alone)
+        for one in taken:
+            sent.add(one, status, body, monotonic() - began)
+
+    def _proposal(self, commands: Sequence[Input]) -> bytes:
+        """Commands as a follower passes them on.
+
+        Each has a message of its own: one that is refused takes no other along.
+        """
+        facts = self._facts
+        leader, follower = facts.node_ids[facts.leader], facts.node_ids[facts.leader - 1]
+        messages = []
+        for one in commands:
+            context = next(self._contexts)
+            messages.append(ProposeRequest(follower, leader, facts.term, context, (one.data,)))
+        body = encode(facts.cluster_id, messages)
+        head = f"POST {MESSAGES_PATH} HTTP/1.1\r\nHost: x\r\nContent-Length: {len(body)}\r\n\r\n"
+        return head.encode() + body

@@ -1,0 +1,77 @@
+"""Finds the few inputs of a batch that break a cluster, by trying halves of it on new ones."""
+
+# ruff: noqa: T201  (the output on the terminal is what this program is for)
+
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack
+from typing import Self
+
+from tests.tools.fuzz.field import Field
+from tests.tools.fuzz.inputs import Input
+from tests.tools.fuzz.judge import Wrong
+
+PARTS_MAX = 8
+
+
+def smallest(latest: Sequence[Input], inputs: Sequence[Input], trials: "Trials") -> Sequence[Input]:
+    """As few of the inputs as still break a new cluster; all, if they need what came before them.
+
+    :param latest: those that were sent last: the first to be suspected.
+    """
+    with trials:
+        if trials.breaks(latest):
+            inputs = latest
+        parts = 2
+        while len(inputs) > 1:
+            smaller = next((part for part in _parts(inputs, parts) if trials.breaks(part)), None)
+            if smaller is not None:
+                inputs, parts = smaller, 2
+                print(f"{len(inputs)} inputs still do it", flush=True)
+            elif parts < min(PARTS_MAX, len(inputs)):
+                parts *= 2
+            else:
+                break
+    return inputs
+
+
+def _parts(inputs: Sequence[Input], parts: int) -> Iterator[Sequence[Input]]:
+    """Each of so many parts, then all without each of them."""
+    size = -(-len(inputs) // parts)
+    starts = range(0, len(inputs), size)
+    yield from (inputs[start : start + size] for start in starts)
+    if parts > 2:
+        yield from ([*inputs[:start], *inputs[start + size :]] for start in starts)
+
+
+class Trials:
+    """Tries inputs on a cluster, which serves until something breaks it.
+
+    :param acl: whether it asks for tokens.
+    :param restarts: whether it is restarted behind the inputs.
+    """
+
+    def __init__(self, *, acl: bool, restarts: bool) -> None:
+        self._acl = acl
+        self._restarts = restarts
+        self._field: Field | None = None
+        self._stack = ExitStack()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._stack.close()
+
+    def breaks(self, inputs: Sequence[Input]) -> bool:
+        """Whether a cluster is not as it must be after these."""
+        if self._field is None:
+            self._field = self._stack.enter_context(Field(acl=self._acl))
+        try:
+            self._field.take(inputs)
+            if self._restarts:
+                self._field.restart(kill=False)
+        except Wrong:
+            self._stack.close()
+            self._field = None
+            return True
+        return False

@@ -1,0 +1,40 @@
+#!/usr/bin/env bash
+# kvorum as it was at an earlier commit, with its own locked packages: for the test that upgrades a cluster from there.
+#
+# usage: tests/tools/get-release.sh COMMIT FOLDER VIRTUAL_ENVIRONMENT     prints the path of its interpreter
+#   COMMIT               in full, because a shallow clone has to fetch it by that name
+#   VIRTUAL_ENVIRONMENT  whose Python makes the new one
+set -euo pipefail
+cd "$(dirname "$0")/../.."
+readonly commit=${1:?the commit} environment=${3:?a virtual environment}
+folder=$(realpath -m "${2:?the folder to install into}")/$commit
+export PIP_DISABLE_PIP_VERSION_CHECK=1
+
+if [[ ! -f $folder/.installed ]]; then
+  if ! git cat-file -e "$commit^{commit}" 2>/dev/null; then
+    echo "get-release: this clone lacks $commit; asking origin for it" >&2
+    if ! git fetch --quiet --no-tags --depth 1 origin "$commit" >&2; then
+      echo "get-release: commit $commit is neither in this clone nor to be had from origin, so there is nothing to upgrade from." >&2
+      echo "get-release: in a shallow clone try: git fetch --unshallow" >&2
+      exit 1
+    fi
+  fi
+  rm -rf "$folder"
+  mkdir -p "$folder/source"
+  git archive "$commit" | tar -x -C "$folder/source"
+  "$environment/bin/python" -m venv "$folder"
+  (
+    cd "$folder/source"
+    # Up to version 1.0.0, the lock files were at the top.
+    if [[ -d requirements ]]; then locks=(requirements/{build,run}.lock); else locks=(requirements{-build,}.lock); fi
+    for lock in "${locks[@]}"; do
+      "$folder/bin/pip" install --quiet --no-deps --require-hashes --requirement "$lock" >&2
+    done
+    # Before there was a client of its own, the server was built from the top.
+    if [[ -d client ]]; then parts=(./client ./raft ./service); else parts=(./raft .); fi
+    "$folder/bin/pip" install --quiet --no-deps --no-build-isolation "${parts[@]}" >&2
+  )
+  rm -rf "$folder/source"
+  touch "$folder/.installed"
+fi
+echo "$folder/bin/python"

@@ -1,0 +1,21 @@
+#!/usr/bin/env bash
+# Refresh the three lock files from the files pyproject.toml: tests/tools/lock.sh VIRTUAL_ENVIRONMENT
+#   requirements/run.lock        what a node runs with
+#   requirements/dev.lock    that, with the tools of the tests
+#   requirements/build.lock  what makes the wheels
+# Hashes of every file, for every supported Python and platform, and no address of an index.
+set -euo pipefail
+cd "$(dirname "$0")/../.."
+readonly environment=${1:?usage: tests/tools/lock.sh VIRTUAL_ENVIRONMENT}
+export UV_PYTHON=$environment/bin/python
+uv=$(command -v uv || echo "$environment/bin/uv")
+[[ -x $uv ]] || "$environment/bin/pip" install --quiet uv
+
+lock() {
+  "$uv" pip compile --quiet --upgrade --universal --python-version 3.11 --generate-hashes --no-header --no-emit-package kvorum --no-emit-package kvorum-raft "$@"
+}
+lock service/pyproject.toml --output-file requirements/run.lock
+# The first file is a constraint of the second: what is tested is what runs.
+lock service/pyproject.toml --group pyproject.toml:dev --constraint requirements/run.lock --output-file requirements/dev.lock
+printf 'setuptools>=77\n' | lock - --no-annotate --output-file requirements/build.lock
+git --no-pager diff --stat -- requirements

@@ -1,0 +1,382 @@
+"""The mutants: deliberate faults of the core, of disks and of leases, which the simulator must
+find.
+
+``python -m tests.tools.mutants.core`` runs schedules against every mutant until one fails and
+prints which rule found it, and after how many. The faults are patched in at run time: the core
+itself has no switch for them. Numbers such as M01 are those of the catalogue of scenarios; the
+others are our own.
+"""
+
+import argparse
+import sys
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ProcessPoolExecutor
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from unittest.mock import patch
+
+from raft.config import RaftConfig
+from raft.core import elections, follower, leader, quorum, replication, stall, startup, state
+from raft.core.log import RaftLog
+from raft.core.membership import ConfigurationTrail
+from raft.core.model import Configuration
+from raft.core.node import RaftNode
+from raft.core.progress import Progress
+from raft.core.reads import ReadQueue
+from raft.core.state import State
+from raft.runtime.lease import Lease
+from raft.testing.sim.disk import Disk
+from raft.testing.sim.node import SimulatedNode
+from raft.testing.sim.world import ScheduleFailed, World
+from tests.tools.mutants import core_faults, disk_faults, lease_faults
+
+Patch = tuple[object, str, object]
+
+
+@dataclass(frozen=True, slots=True)
+class Mutant:
+    """A fault to plant.
+
+    :param name: short, for the table.
+    :param fault: what is wrong with it.
+    :param patches: (owner, attribute, replacement) of each function to replace while it lives.
+    :param prepare: a fault of the surroundings instead: done to each world before it starts.
+    """
+
+    name: str
+    fault: str
+    patches: tuple[Patch, ...] = ()
+    prepare: Callable[[World], None] | None = None
+
+    @contextmanager
+    def planted(self) -> Iterator[None]:
+        """The core, with the fault in it."""
+        with ExitStack() as stack:
+            for owner, attribute, replacement in self.patches:
+                stack.enter_context(patch.object(owner, attribute, replacement))
+            yield
+
+
+@dataclass(frozen=True, slots=True)
+class Verdict:
+    """What became of a mutant: ``rule`` is empty when it survived."""
+
+    name: str
+    rule: str
+    seed: int
+    schedules: int
+    elapsed_s: float
+
+
+def hunt(mutant: Mutant, *, limit: int, start: int = 1) -> Verdict:
+    """Run at most ``limit`` schedules, from seed ``start`` on, until one fails."""
+    began = time.monotonic()
+    with mutant.planted():
+        for seed in range(start, start + limit):
+            try:
+                World(seed, prepare=mutant.prepare).run()
+            except ScheduleFailed as failure:
+                return Verdict(
+                    mutant.name, failure.rule, seed, seed - start + 1, time.monotonic() - began
+                )
+    return Verdict(mutant.name, "", 0, limit, time.monotonic() - began)
+
+
+def hunt_by_name(name: str, limit: int, start: int) -> Verdict:
+    """The same for another process."""
+    return hunt(next(mutant for mutant in MUTANTS if mutant.name == name), limit=limit, start=start)
+
+
+MUTANTS: tuple[Mutant, ...] = (
+    Mutant(
+        "M01 figure 8",
+        "counts entries of earlier terms toward commitment",
+        ((replication, "maybe_commit", core_faults.commit_earlier_terms),),
+    ),
+    Mutant(
+        "M02 follower commit",
+        "heartbeats announce the whole commit index, and followers take it up to their last index,"
+        " unverified",
+        (
+            (replication, "broadcast_heartbeat", core_faults.announce_the_whole_commit),
+            (follower, "on_heartbeat", core_faults.commit_unverified),
+        ),
+    ),
+    Mutant(
+        "M03 any log",
+        "grants votes without comparing logs",
+        ((RaftLog, "is_up_to_date", core_faults.any_log_will_do),),
+    ),
+    Mutant(
+        "M04 longest log",
+        "compares the length of logs before the term",
+        ((RaftLog, "is_up_to_date", core_faults.longest_log_wins),),
+    ),
+    Mutant(
+        "M05 early replies",
+        "answers before its disk has",
+        ((State, "send_after_persist", core_faults.send_at_once),),
+    ),
+    Mutant(
+        "M06 vote unwritten",
+        "writes the term, and the vote only along with something else",
+        ((State, "must_save", property(core_faults.write_the_term_only)),),
+    ),
+    Mutant(
+        "M13 own sync",
+        "the leader counts itself before its own disk has answered",
+        ((replication, "maybe_commit", core_faults.commit_before_own_sync),),
+    ),
+    Mutant(
+        "M14 no round",
+        "serves reads without asking a quorum",
+        ((ReadQueue, "confirm", core_faults.confirm_at_once),),
+    ),
+    Mutant(
+        "M15 early reads",
+        "serves reads before the first commit of the term",
+        ((State, "has_committed_in_term", property(core_faults.leads)),),
+    ),
+    Mutant(
+        "M18 early change",
+        "changes the membership before a commit of its term",
+        ((leader, "change", core_faults.change_before_a_commit),),
+    ),
+    Mutant(
+        "M19 change stays",
+        "keeps a configuration whose entry was truncated",
+        ((ConfigurationTrail, "undo_from", core_faults.keep_what_is_undone),),
+    ),
+    Mutant(
+        "M20 union",
+        "takes a majority of all who vote in a joint change for one of each half",
+        (
+            (state, "jointly_agreed", core_faults.union_agreed),
+            (elections, "joint_vote", core_faults.union_vote),
+            (leader, "is_quorum", core_faults.union_is_quorum),
+        ),
+    ),
+    Mutant(
+        "M21 learners count",
+        "counts learners in every quorum",
+        ((Configuration, "voter_ids", property(core_faults.voters_and_learners)),),
+    ),
+    Mutant(
+        "M37 pre-vote's term",
+        "enters a new term to ask around",
+        ((elections, "_ask_around", core_faults.ask_in_a_new_term),),
+    ),
+    Mutant(
+        "M38 no check-quorum",
+        "leads on without a quorum",
+        ((leader, "_has_quorum", lambda _state: True),),
+    ),
+    Mutant(
+        "two changes",
+        "begins a change before the last is committed",
+        ((leader, "change", core_faults.change_before_the_last_is_applied),),
+    ),
+    Mutant(
+        "leaves early",
+        "leaves a joint change before it is committed",
+        ((leader, "_continue_changes", core_faults.leave_at_once),),
+    ),
+    Mutant(
+        "label too new",
+        "labels a state with a configuration that is not committed",
+        ((RaftNode, "boundary_at", core_faults.label_with_what_is_in_force),),
+    ),
+    Mutant(
+        "M24 install in two",
+        "puts a snapshot in place by two transactions",
+        ((Disk, "crash", disk_faults.install_in_two),),
+    ),
+    Mutant(
+        "older copy",
+        "takes part without asking how far it had acknowledged",
+        ((startup, "begin", core_faults.take_part_at_once),),
+    ),
+    Mutant(
+        "distant witness",
+        "listens only to the first quorum of answers after a start",
+        ((startup, "on_response", core_faults.stop_listening_at_a_quorum),),
+    ),
+    Mutant(
+        "diverges silently",
+        "does not compare its committed entries with those of other nodes",
+        ((RaftLog, "check_agrees", lambda *_: None),),
+    ),
+    Mutant(
+        "terms used again",
+        "skips no terms when it starts without a voter",
+        ((startup, "_skip_terms", lambda _state: None),),
+    ),
+    Mutant(
+        "stalled leader stays",
+        "leads on although it can't commit",
+        ((stall, "tick", lambda _state: None),),
+    ),
+    Mutant(
+        "M25 apply in two",
+        "moves effects and the applied index by two transactions",
+        ((SimulatedNode, "crash", disk_faults.apply_in_two),),
+    ),
+    Mutant(
+        "M26 lost sync",
+        "a disk that says it has synced and has not",
+        prepare=disk_faults.lie_about_syncs,
+    ),
+    Mutant(
+        "M27 sync tried again",
+        "takes a sync that failed once for done",
+        ((Disk, "_end", disk_faults.forget_failed_syncs),),
+    ),
+    Mutant(
+        "commit goes back",
+        "takes over a lower commit index",
+        ((RaftLog, "commit_to", core_faults.commit_anywhere),),
+    ),
+    Mutant(
+        "truncates always",
+        "replaces its log from an append's first entry on, conflict or not",
+        ((RaftLog, "merge", core_faults.replace_always),),
+    ),
+    Mutant(
+        "votes twice",
+        "votes for everybody who asks",
+        ((elections, "answer_vote", core_faults.vote_again),),
+    ),
+    Mutant(
+        "vote forgotten",
+        "loses its vote in a restart",
+        ((State, "__init__", core_faults.forget_the_vote),),
+    ),
+    Mutant(
+        "old votes",
+        "counts votes of an earlier candidacy",
+        ((RaftNode, "step", core_faults.take_old_votes),),
+    ),
+    Mutant(
+        "old acknowledgements",
+        "counts acknowledgements of an earlier leadership",
+        ((RaftNode, "step", core_faults.take_old_acknowledgements),),
+    ),
+    Mutant(
+        "applies early",
+        "applies what its own disk does not hold yet",
+        ((RaftLog, "take_committed", core_faults.apply_before_durable),),
+    ),
+    Mutant(
+        "appends blindly",
+        "does not compare the term of the entry before",
+        ((follower, "on_append", core_faults.append_blindly),),
+    ),
+    Mutant(
+        "counts what it sent",
+        "takes an append for acknowledged when it is sent",
+        ((Progress, "sent", core_faults.count_what_was_sent),),
+    ),
+    Mutant(
+        "old snapshots",
+        "installs snapshots older than its own state",
+        ((follower, "on_snapshot", core_faults.install_old_snapshots),),
+    ),
+    Mutant(
+        "applied on arrival",
+        "takes a snapshot for applied when it arrives",
+        ((RaftLog, "reset", core_faults.applied_on_arrival),),
+    ),
+    Mutant(
+        "lease from the answers",
+        "counts the lease from the answers instead of the sending",
+        ((Lease, "is_held", lease_faults.count_from_the_answers),),
+    ),
+    Mutant(
+        "lease without answers",
+        "relies on rounds that nobody has answered",
+        ((RaftNode, "round_for_lease", property(lease_faults.any_round)),),
+    ),
+    Mutant(
+        "lease too long",
+        "takes the election timeout for the lease",
+        ((RaftConfig, "lease_ns", property(lease_faults.whole_timeout)),),
+    ),
+    Mutant(
+        "lease before a commit",
+        "relies on the lease before an entry of the term is committed",
+        ((RaftNode, "round_for_lease", property(lease_faults.from_the_election_on)),),
+    ),
+    Mutant(
+        "lease without margin",
+        "allows for no difference of clocks",
+        ((RaftConfig, "lease_ns", property(lease_faults.no_margin)),),
+    ),
+    Mutant(
+        "votes after a start",
+        "grants votes when it has just started, and waits for no member",
+        (
+            (State, "__init__", lease_faults.vote_after_the_start),
+            (startup, "begin", core_faults.take_part_at_once),
+        ),
+    ),
+    Mutant(
+        "late ticks caught up",
+        "makes up for the ticks that a pause has cost, in one burst",
+        ((SimulatedNode, "resume", lease_faults.catch_up_late_ticks),),
+    ),
+    Mutant(
+        "lease in a transfer",
+        "keeps the lease in a transfer",
+        ((RaftNode, "round_for_lease", property(lease_faults.through_a_transfer)),),
+    ),
+    Mutant(
+        "lease after a transfer",
+        "takes the lease up again when a transfer is given up",
+        ((RaftNode, "round_for_lease", property(lease_faults.after_a_transfer)),),
+    ),
+    Mutant(
+        "half a quorum",
+        "takes half of an even number for a majority",
+        ((quorum, "majority", lambda voters: (voters + 1) // 2),),
+    ),
+)
+
+
+def main(arguments: list[str] | None = None) -> int:
+    """Hunt every mutant and print the table; the exit status is 0 when all were found."""
+    parser = argparse.ArgumentParser(
+        prog="python -m tests.tools.mutants.core",
+        description="Check that the simulator finds planted faults.",
+    )
+    parser.add_argument(
+        "--limit", type=int, default=1_000, help="schedules for each mutant (default 1000)"
+    )
+    parser.add_argument("--start", type=int, default=1, help="the first seed (default 1)")
+    parser.add_argument("--jobs", type=int, default=1, help="processes (default 1)")
+    parser.add_argument("--only", default="", help="the mutants whose names contain this")
+    options = parser.parse_args(arguments)
+    mutants = [mutant for mutant in MUTANTS if options.only in mutant.name]
+    width = max(len(mutant.name) for mutant in mutants)
+    survivors = 0
+    with ProcessPoolExecutor(max_workers=options.jobs) as pool:
+        verdicts = [
+            pool.submit(hunt_by_name, mutant.name, options.limit, options.start)
+            for mutant in mutants
+        ]
+        for mutant, future in zip(mutants, verdicts, strict=True):
+            verdict = future.result()
+            survivors += not verdict.rule
+            found = (
+                f"{verdict.rule}, schedule {verdict.schedules} (seed {verdict.seed})"
+                if verdict.rule
+                else f"SURVIVED {verdict.schedules} schedules"
+            )
+            sys.stdout.write(f"{mutant.name:<{width}}  {found:<52} {mutant.fault}\n")
+            sys.stdout.flush()
+    sys.stdout.write(f"{len(mutants) - survivors} of {len(mutants)} mutants found\n")
+    return 1 if survivors else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

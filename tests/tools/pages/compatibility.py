@@ -1,0 +1,221 @@
+"""Writes ``docs/consul-compatibility.md``.
+
+    python -m tests.tools.pages.compatibility                    write the page
+    python -m tests.tools.pages.compatibility --replayed FILE    first store the results of a replay
+
+The page depends only on files of this repository: the table ``compatibility.toml``, the intended
+differences (``differential/differences.py``), and the recorded results ``docs/differential.json``
+and ``docs/conformance.json``.
+"""
+
+import argparse
+import json
+import re
+import tomllib
+from collections import Counter
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from tests.tools.differential.differences import DIFFERENCES
+
+TOP = Path(__file__).resolve().parents[3]
+TABLE = Path(__file__).with_suffix(".toml")
+DOCS = TOP / "docs"
+PAGE = DOCS / "consul-compatibility.md"
+VERDICTS = ("same", "better", "partly", "refused", "absent")
+_OUTCOME = re.compile(r"^(ok|FAIL) +(\S+)$", re.MULTILINE)
+_GROUP = re.compile(r"^group (\S+): (\d+) passed, (\d+) failed$", re.MULTILINE)
+
+HEAD = """\
+# Compatibility with Consul
+
+kvorum implements the HTTP API of Consul 1.8.7. Existing clients can use the key-value store,
+sessions, locks, transactions, ACLs and snapshots without changes. [Extensions](http-extensions.md)
+describes the features that Consul does not have.
+
+## What differs
+
+* **Services.** kvorum is not a service registry. The catalog lists only the members of the cluster.
+  Each member is a node with the service `consul`.
+* **Sessions.** A session does not end when the node that created it stops. Give each session a TTL,
+  or destroy it when you no longer need it. As in Consul, a session ends if it was not renewed for
+  twice its TTL. The time during which the cluster has no leader does not count. Lock delays
+  continue after a change of leader ([decision 14](decisions/0014-sessions.md)).
+* **Events.** The cluster stores the newest 256 events, so they are not lost in a restart. A filter
+  for events is a regular expression. If a compiled expression needs more than 256 KiB of memory,
+  the event is refused.
+* **Autopilot.** `CleanupDeadServers` is off by default, because a removed node can only return with
+  an empty data directory. If you turn it on, the leader removes a server that has sent nothing for
+  30 s. It does this only if fewer than half of the voters are dead and at least `MinQuorum` voters
+  remain. A server counts as healthy for at least one election timeout after its last message.
+
+## Clients for newer versions of Consul
+
+kvorum also has these features of later versions: 128 operations in a transaction, the verb
+`get-or-empty`, the rules `mesh` and `peering`, and the header
+[`X-Consul-Results-Filtered-By-ACLs`](http-extensions.md#listings-that-may-be-incomplete). In these
+points, it still behaves like Consul 1.8.7:
+
+* A read of a missing token or policy gets `403 ACL not found`, not 404.
+* A new cluster has no policy `builtin/global-read-only`.
+* A token or a role with `TemplatedPolicies` is refused with 400.
+* Rules for other new resources, such as `identity`, are accepted and have no effect.
+* Responses have no header `X-Consul-Default-ACL-Policy`.
+
+## Endpoints
+
+| verdict | meaning |
+| --- | --- |
+| same | The status, the headers and the body are the same as in Consul. |
+| better | The response is the same as in Consul. The note describes an advantage of kvorum. |
+| partly | The note says which part works, or which part is missing. |
+| refused | The response is 501 with the reason. |
+| absent | The response is 404. |
+
+| endpoint | methods | verdict | note |
+| --- | --- | --- | --- |
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class Endpoint:
+    """An endpoint of Consul.
+
+    :ivar methods: separated by commas.
+    :ivar verdict: one of :data:`VERDICTS`.
+    """
+
+    path: str
+    methods: str
+    verdict: str
+    note: str = ""
+
+
+def endpoints() -> list[Endpoint]:
+    """The endpoints in the table."""
+    found = [
+        Endpoint(**entry) for entry in tomllib.loads(TABLE.read_text(encoding="utf-8"))["endpoint"]
+    ]
+    for one in found:
+        if one.verdict not in VERDICTS or (not one.note and one.verdict != "same"):
+            raise ValueError(
+                f"{TABLE.name}: {one.path} needs a verdict ({', '.join(VERDICTS)}) and, unless that"
+                f" is same, a note; it has {one}"
+            )
+    return found
+
+
+def deviations() -> dict[str, str]:
+    """Recorded scenarios with a different result on purpose, each with the reason."""
+    return {
+        entry["scenario"]: entry["why"]
+        for entry in tomllib.loads(TABLE.read_text(encoding="utf-8"))["deviation"]
+    }
+
+
+def replayed(text: str) -> dict[str, Any]:
+    """The results in a replay's output: how many scenarios passed in each group, and which
+    failed.
+    """
+    groups = {name: int(passed) for name, passed, _ in _GROUP.findall(text)}
+    failed = [name for outcome, name in _OUTCOME.findall(text) if outcome == "FAIL"]
+    return {"consul": "1.8.7", "passed": dict(sorted(groups.items())), "failed": failed}
+
+
+def render() -> str:
+    """The page."""
+    rows = "".join(
+        f"| `{one.path}` | {one.methods} | {one.verdict} | {one.note} |\n" for one in endpoints()
+    )
+    return (
+        HEAD
+        + rows
+        + _differential(json.loads((DOCS / "differential.json").read_text("utf-8")))
+        + _conformance(DOCS / "conformance.json")
+    )
+
+
+def _differential(record: dict[str, Any]) -> str:
+    runs = record["runs"]
+    total: Counter[str] = Counter()
+    meant: Counter[str] = Counter()
+    for run in runs:
+        total += Counter(operations=run["operations"], sequences=run["sequences"])
+        meant += Counter(run["meant"])
+    kinds = sum((Counter(run["kinds"]) for run in runs), Counter())
+    groups: Counter[str] = Counter()
+    for kind, count in kinds.items():
+        groups[kind.partition(" ")[0]] += count
+    names = {
+        "get": "reads",
+        "put": "writes",
+        "delete": "deletions",
+        "txn": "transactions",
+        "session": "sessions",
+    }
+    names |= {"method": "other methods", "path": "unusual paths"}
+    shown = ", ".join(f"{names[name]} {count:,}" for name, count in groups.most_common())
+    rows = "".join(
+        f"| {one.name} | {one.consul} | {one.kvorum} | {one.reason} | {meant[one.name]:,} |\n"
+        for one in DIFFERENCES
+    )
+    seeds = ", ".join(str(run["seed"]) for run in runs)
+    return f"""
+## Compared with a real Consul
+
+`python -m tests.tools.differential.main` sends the same random requests to a real Consul 1.8.7 and
+to kvorum: reads and writes of keys, conditions, locks, sessions, transactions, short blocking
+queries, unusual keys and paths, invalid parameters and wrong methods. Then it compares the status,
+the headers and the body of the two responses. The two servers use different session ids and
+indexes. For these values, the test only checks that ids belong to the same session, and that
+indexes are in the same order. To repeat a run, pass its seed with `--seed`.
+
+In **{total["operations"]:,} requests**, the test found **only intended differences**, which are
+listed below. The requests were sent in {total["sequences"]:,} sequences, with the seeds {seeds}.
+Kinds of requests: {shown}.
+
+| difference | Consul | kvorum | reason | occurrences |
+| --- | --- | --- | --- | --- |
+{rows}"""
+
+
+def _conformance(path: Path) -> str:
+    found = json.loads(path.read_text(encoding="utf-8"))
+    rows = "".join(f"| {name} | {count} |\n" for name, count in found["passed"].items())
+    why = deviations()
+    failed = "".join(f"| `{name}` | {why[name]} |\n" for name in found["failed"])
+    return f"""
+## Replayed from a recording
+
+We recorded requests to a real Consul {found["consul"]} and its responses. A test sends the same
+requests to a kvorum cluster with three nodes. The responses must be equal to Consul's, including
+the headers, the spaces and the order of the fields.
+
+| scenarios | passed |
+| --- | --- |
+{rows}
+| scenario with a different response | reason |
+| --- | --- |
+{failed}"""
+
+
+def main(argv: list[str] | None = None) -> int:
+    """Write the page."""
+    parser = argparse.ArgumentParser(
+        prog="python -m tests.tools.pages.compatibility",
+        description="Write docs/consul-compatibility.md.",
+    )
+    parser.add_argument("--replayed", type=Path, help="a file with the output of a replay")
+    arguments = parser.parse_args(argv)
+    if arguments.replayed:
+        found = replayed(arguments.replayed.read_text(encoding="utf-8"))
+        if not found["passed"]:
+            parser.error(f"{arguments.replayed} has no results of a replay")
+        (DOCS / "conformance.json").write_text(json.dumps(found, indent=2) + "\n", encoding="utf-8")
+    PAGE.write_text(render(), encoding="utf-8")
+    return 0
+
+
+if __name__ == "__main__":
+    raise SystemExit(main())

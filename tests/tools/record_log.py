@@ -1,0 +1,282 @@
+"""Records what a version makes of a log: `python -m tests.tools.record_log LEVEL`.
+
+It applies random commands to a state and writes them to `level-LEVEL.log`, with the digest of the
+state after each batch. Every later version must come to the same digests (`test_log.py`).
+"""
+
+import random
+import sys
+import zlib
+from collections.abc import Callable
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+import msgspec
+
+from service.domain.acl.records import NodeIdentity, Policy, Role, Token, row_id_of, secret_hash
+from service.domain.autopilot import DEFAULT
+from service.domain.commands import (
+    AclChange,
+    CheckState,
+    Command,
+    EndLockDelay,
+    FireEvent,
+    KeepNote,
+    KvConditional,
+    KvDelete,
+    KvDeleteTree,
+    KvLock,
+    KvPut,
+    Once,
+    Origin,
+    Permitted,
+    RaiseLevel,
+    ReapTokens,
+    ReapTombstones,
+    RecordServers,
+    RestoreAbandon,
+    RestoreBegin,
+    RestoreCommit,
+    RestorePart,
+    ServerRecord,
+    SessionCreate,
+    SessionDestroy,
+    SessionExpire,
+    SessionRenew,
+    SetAutopilot,
+    SwitchAcl,
+    Txn,
+    TxnOperation,
+    encode,
+    stamp,
+)
+from service.domain.conditions import Condition
+from service.domain.entries import Row, ServiceCheck, Session
+from service.features.backup import record_kinds
+from service.store.machine import KvMachine
+from service.store.reader import Reader
+from service.store.rows import acl as acl_rows
+
+BATCHES = 400
+STAMP_MS = 1_700_000_000_000
+KEYS = [b"", b"a", b"a/", b"a/b", b"a/c", b"b", b"\xff", "ü/€".encode(), b"z" * 200]
+VALUES = [b"", b"1", b"\x00\xff", b"v" * 900, b"w" * 5_000]
+SESSIONS = [f"{digit * 8}-0000-4000-8000-000000000000" for digit in "0123"]
+VERBS = [
+    "set",
+    "cas",
+    "lock",
+    "unlock",
+    "get",
+    "get-tree",
+    "check-index",
+    "check-session",
+    "check-not-exists",
+]
+VERBS += ["delete", "delete-cas", "delete-tree", "nonsense"]
+
+
+class Author:
+    """Invents commands that mean something to the state as it is.
+
+    :param reader: of that state.
+    """
+
+    def __init__(self, reader: Reader, seed: int) -> None:
+        self._reader = reader
+        self._random = random.Random(seed)
+        self._restore: tuple[str, int] = ("", 0)
+        self._kinds: list[tuple[int, Callable[[], Command]]] = [
+            (20, self._put),
+            (6, lambda: KvDelete(self._key(), self._maybe(self._index()))),
+            (1, lambda: KvDeleteTree(self._key())),
+            (6, lambda: KvLock(self._operation(["lock", "unlock"]))),
+            (
+                10,
+                lambda: Txn(
+                    [self._operation(VERBS) for _ in range(self._random.randrange(1, 5))],
+                    Origin("me", "r", "w"),
+                ),
+            ),
+            (5, self._conditional),
+            (5, self._once),
+            (3, lambda: Permitted(self._acl_index(), self._put())),
+            (5, self._session),
+            (3, lambda: SessionDestroy(self._choose(SESSIONS))),
+            (3, lambda: SessionRenew(self._choose(SESSIONS))),
+            (3, lambda: SessionExpire(self._choose(SESSIONS), self._index())),
+            (3, lambda: EndLockDelay(self._key(), self._index())),
+            (3, lambda: FireEvent(self._choose(SESSIONS), b"event", self._value(), "n", "s", "t")),
+            (2, self._servers),
+            (2, lambda: SetAutopilot(DEFAULT, self._maybe(self._index()))),
+            (1, lambda: ReapTombstones(self._index())),
+            (1, CheckState),
+            (5, self._acl),
+            (1, ReapTokens),
+            (5, self._archive),
+            (1, lambda: SwitchAcl(*(self._choose([True, False]) for _ in range(3)))),
+            (1, lambda: KeepNote(self._choose(["one", "two", "three"]), self._value())),
+        ]
+
+    def command(self) -> Command | None:
+        """The next one; None for an entry of Raft's own."""
+        if self._random.random() < 0.02:
+            return None
+        weights = [weight for weight, _ in self._kinds]
+        return self._random.choices(self._kinds, weights)[0][1]()
+
+    def size(self) -> int:
+        """How many entries come next."""
+        return self._random.choice([1, 1, 2, 5, 15])
+
+    def _choose(self, options: list[Any]) -> Any:
+        return self._random.choice(options)
+
+    def _maybe(self, value: int) -> int | None:
+        return self._choose([None, None, 0, value])
+
+    def _key(self) -> bytes:
+        return bytes(self._choose(KEYS))
+
+    def _value(self) -> bytes:
+        return bytes(self._choose(VALUES))
+
+    def _index(self) -> int:
+        """That of a key, or any."""
+        found = self._reader.get(self._key())
+        return found.row.modify_index if found.row else self._random.randrange(found.applied + 1)
+
+    def _acl_index(self) -> int:
+        indexes, _ = self._reader.tables(acl_rows.indexes)
+        return int(indexes.get(acl_rows.TABLE, 0)) + self._choose([0, 0, 0, 1])
+
+    def _put(self) -> KvPut:
+        key = self._key()
+        found = self._reader.get(key).row
+        return KvPut(
+            key,
+            self._value(),
+            self._choose([0, 7, 2**64 - 1]),
+            self._maybe(found.modify_index if found else 3),
+        )
+
+    def _operation(self, verbs: list[str]) -> TxnOperation:
+        return TxnOperation(
+            self._choose(verbs),
+            self._key(),
+            self._value(),
+            5,
+            self._index(),
+            self._choose(SESSIONS),
+        )
+
+    def _conditional(self) -> KvConditional:
+        key = self._key()
+        found = self._reader.get(key).row
+        condition = Condition([found.modify_index if found else 0], self._choose([[], [4]]))
+        inner = [
+            KvPut(key, self._value()),
+            KvDelete(key),
+            KvLock(TxnOperation("lock", key, b"l", session=self._choose(SESSIONS))),
+        ]
+        return KvConditional(self._choose(inner), condition)
+
+    def _once(self) -> Once:
+        txn = Txn([self._operation(VERBS)])
+        inner = self._choose([self._put(), self._conditional(), self._session(), txn])
+        return Once(
+            self._choose(["k1", "k2", "k3"]),
+            self._choose([b"d1", b"d2"]),
+            inner,
+            b"memo",
+            self._maybe(1),
+            60,
+            2_000,
+        )
+
+    def _session(self) -> SessionCreate:
+        checks = self._choose([None, [], [ServiceCheck("s", "")]])
+        session = Session(
+            self._choose(SESSIONS),
+            "näme",
+            "n1",
+            self._choose([0, 10**9]),
+            self._choose(["release", "delete"]),
+            "10s",
+            10**10,
+            ["serfHealth"],
+            checks,
+        )
+        return SessionCreate(session)
+
+    def _servers(self) -> RecordServers:
+        alive = [self._choose([True, False]) for _ in range(3)]
+        names = ["n0", "n1", "n2"]
+        found = zip(names, alive, strict=True)
+        return RecordServers(
+            [ServerRecord(name, name, "h:1", name < "n2", up) for name, up in found]
+        )
+
+    def _acl(self) -> AclChange:
+        name = self._choose(["one", "two"])
+        records: list[Any] = [
+            Policy(f"p-{name}", name, "d", 'key_prefix "" { policy = "read" }', ["dc1"]),
+            Role(f"r-{name}", name, "d", [f"p-{name}"], [], [NodeIdentity("n", "dc1")]),
+            Token(
+                f"t-{name}",
+                secret_hash(name),
+                name,
+                "d",
+                [f"p-{name}"],
+                lifetime_ns=self._choose([0, 60 * 10**9]),
+            ),
+        ]
+        chosen = self._choose(records)
+        deletes = [row_id_of(self._choose(records))] if self._random.random() < 0.3 else []
+        return AclChange(self._acl_index(), [chosen], deletes, self._choose([True, False, False]))
+
+    def _archive(self) -> Command:
+        """The next step of a restore; now and then the end of one."""
+        id_, parts = self._restore
+        if not id_:
+            self._restore = f"restore-{self._random.random()}", 0
+            return RestoreBegin(self._restore[0])
+        if parts < 3:
+            self._restore = id_, parts + 1
+            row = Row(b"restored/%d" % parts, self._value(), 1, 0, None, 1, 2)
+            records = [
+                (record_kinds.TOMBSTONES, record_kinds.encode([(b"gone", 1)])),
+                (record_kinds.AUTOPILOT, record_kinds.encode((DEFAULT, 1, 1))),
+            ]
+            return RestorePart(id_, parts, [row], records if parts == 0 else [])
+        self._restore = "", 0
+        jump = RestoreCommit(id_, parts, 1, 1, last_index=self._index() + 1_000, members=["n1"])
+        return self._choose([RestoreCommit(id_, parts, 1, 1), jump, RestoreAbandon(id_)])
+
+
+def record(level: int, seed: int) -> list[tuple[list[tuple[int, bytes | None]], str]]:
+    """Batches of (term, entry), and the digest of the state after each."""
+    done = []
+    with TemporaryDirectory() as folder:
+        machine, reader = KvMachine(Path(folder)), Reader(Path(folder))
+        author = Author(reader, seed)
+        for number in range(BATCHES):
+            invented = [author.command() for _ in range(author.size())]
+            if number == 0:
+                invented.insert(0, RaiseLevel(level))
+            stamp_ms = STAMP_MS + number * 20_000
+            term = 1 + number // 50
+            batch = [(term, command and stamp(encode(command), stamp_ms)) for command in invented]
+            first = machine.applied_index + 1
+            machine.apply([(first + offset, *entry) for offset, entry in enumerate(batch)])
+            done.append((batch, machine.digest().sha256))
+        reader.close()
+        machine.close()
+    return done
+
+
+if __name__ == "__main__":
+    path = Path(__file__).parents[1] / "compat" / f"level-{int(sys.argv[1])}.log"
+    path.write_bytes(zlib.compress(msgspec.msgpack.encode(record(int(sys.argv[1]), seed=1)), 9))
+    sys.stdout.write(f"{path}: {path.stat().st_size} bytes\n")

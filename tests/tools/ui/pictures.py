@@ -1,0 +1,205 @@
+"""Takes screenshots of every page of the web UI, and measures the UI: ``make ui-pictures``.
+
+Each page is shown light and dark, 390 and 1,440 pixels wide, and axe examines it. The program fails
+if a tab notices a fault. It only prints its measurements.
+"""
+
+# ruff: noqa: T201  (the figures on the terminal are what this program is for)
+
+import argparse
+import itertools
+import math
+import tempfile
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+import requests
+
+from tests.support.cluster import Cluster, Node
+from tests.support.many_keys import add_many_keys
+from tests.support.ui.shop import DATABASE, KEYS, MANAGEMENT, WITH_ACL, Api
+from tests.support.ui.tab import Tab, chromium
+from tests.tools.ui import timings
+
+SETTINGS = WITH_ACL | {"KVORUM_START_COMMAND": "docker compose start NODE"}
+KEY = "shop/prod/database"
+PAGES = {
+    "keys": "keys/shop/prod/",
+    "keys-empty": "keys/team/",
+    "key": f"keys/{KEY}",
+    "key-binary": "keys/shop/prod/logo.png",
+    "key-new": "keys/shop/?do=new",
+    "key-delete": f"keys/{KEY}?do=delete",
+    "folder-delete": "keys/shop/prod/?do=delete",
+    "search": "search?q=data",
+    "members": "members",
+    "member-add": "members/add",
+    "member-remove": "members/remove?member=node3",
+    "locks": "locks",
+    "access": "access",
+    "token": "access/tokens/new",
+    "policy": "access/policies/new",
+}
+
+
+class Camera:
+    """Saves pictures of a tab in a directory."""
+
+    def __init__(self, tab: Tab, directory: Path) -> None:
+        self.tab = tab
+        self._directory = directory
+
+    def take(self, name: str, address: str | None = None) -> None:
+        """Save four pictures of an address, or of what the tab shows now."""
+        page = self.tab.page
+        if address is not None:
+            self.tab.open(address)
+        self.tab.wait_loaded()
+        page.get_by_text("Connecting to the cluster").wait_for(state="detached")
+        page.mouse.click(0, 0)
+        for width, theme in itertools.product((390, 1440), ("dark", "light")):
+            page.set_viewport_size({"width": width, "height": 720})
+            page.emulate_media(color_scheme=theme)
+            page.screenshot(path=self._directory / f"{name}-{width}-{theme}.png", full_page=True)
+            if (width, theme) in {(390, "dark"), (1440, "light")}:
+                self.tab.audit()
+
+
+@contextmanager
+def customers(api: Api) -> Iterator[None]:
+    """Send a few requests each second, so that the charts and the logs have something to show."""
+    stopped = threading.Event()
+
+    def visit() -> None:
+        for number in itertools.count():
+            with suppress(AssertionError, requests.RequestException):
+                api.call("GET", f"kv/{KEY}")
+                if number % 4 == 0:
+                    api.call("PUT", "kv/warehouse/orders", number)
+            if stopped.wait(0.1 + 0.03 * math.sin(number / 70)):
+                return
+
+    thread = threading.Thread(target=visit)
+    thread.start()
+    try:
+        yield
+    finally:
+        stopped.set()
+        thread.join()
+
+
+def limited(camera: Camera, api: Api) -> None:
+    """The pages without a token, and with a token for one prefix."""
+    camera.take("sign-in", "")
+    camera.tab.sign_in(api.limited_token("shop-team")["SecretID"])
+    camera.take("keys-limited")
+    camera.take("overview-limited", "")
+    camera.take("access-limited", f"access?key={KEY}")
+    camera.tab.open("sign-in")
+    camera.tab.sign_in(MANAGEMENT)
+    camera.tab.sees("Cluster requests per second")
+
+
+def editing(camera: Camera, api: Api) -> None:
+    """The steps of a change that meets a conflict."""
+    tab = camera.tab
+    tab.open(f"keys/{KEY}?do=edit")
+    tab.type("Value", DATABASE.replace(": 20,", ": 32"))
+    tab.sees("Not valid JSON")
+    camera.take("key-edit")
+    tab.type("Value", DATABASE.replace(": 20,", ": 32,"))
+    tab.press("Review the change")
+    tab.type("Reason", "The checkout waits for connections at noon")
+    camera.take("key-review")
+    api.put({KEY: DATABASE.replace("5432", "6432").encode()})
+    tab.press(f"Save {KEY}")
+    tab.sees("Not saved")
+    camera.take("key-conflict")
+    tab.press("Edit side by side")
+    camera.take("key-conflict-edit")
+    tab.follow("Cancel")
+
+
+def pause_at_a_vote(tab: Tab, leader: str, kill: Callable[[], object]) -> None:
+    """Kill the leader, and pause the open live page in the election that follows."""
+    timings.election(tab, kill)
+    tab.sees(f"{leader} stops", ".milestones")
+    tab.page.locator(".events button", has_text=" votes for ").first.click()
+    tab.sees("my vote", ".ring")
+
+
+def failures(camera: Camera, cluster: Cluster, api: Api, own: Node) -> None:
+    """The nodes fail one by one: first the leader, and last the node ``own`` with the page."""
+    tab = camera.tab
+    leader, other = (node for node in cluster.nodes if node is not own)
+    if api.call("GET", "cluster/overview")["leader"] != leader.name:
+        api.call("POST", f"cluster/transfer?to={leader.name}")
+    camera.take("overview", "")
+    camera.take("live", "live")
+    pause_at_a_vote(tab, leader.name, leader.kill)
+    camera.take("live-election")
+    tab.press("Go live")
+    camera.take("live-one-down")
+    tab.follow("Overview")
+    camera.take("overview-one-down")
+    camera.take("keys-one-down", PAGES["keys"])
+    other.kill()
+    tab.sees("See what to do", "#banner")
+    tab.follow("Overview")
+    tab.sees("no longer reaches a majority", ".events")
+    camera.take("overview-no-quorum")
+    camera.take("keys-no-quorum", PAGES["keys"])
+    tab.follow("Overview")
+    own.kill()
+    tab.sees("no longer answers", "#banner")
+    camera.take("overview-node-gone")
+
+
+def tour(camera: Camera, cluster: Cluster, keys: int) -> None:
+    """Visit every page and state. The tab shows the last node."""
+    api = Api(cluster.nodes[-1], MANAGEMENT)
+    api.wait_for_token()
+    api.put(KEYS)
+    session = api.lock("billing/leader", "invoice-worker-1")
+    api.lock("warehouse/stocktaking", "nightly-stocktaking")
+    timings.first_load(camera.tab)
+    with customers(api):
+        limited(camera, api)
+        for name, address in (PAGES | {"session": f"locks/{session}"}).items():
+            camera.take(name, address)
+        editing(camera, api)
+        failures(camera, cluster, api, cluster.nodes[-1])
+    if keys:
+        cluster.start_all()
+        cluster.stop_all()  # Now the killed nodes have closed their files.
+        for node in cluster.nodes:
+            add_many_keys(node.data_dir, keys)
+        cluster.start_all()
+        for address in ("keys/", "keys/warehouse/", f"keys/carts/?from=cart-{keys // 2:07}"):
+            timings.folder(camera.tab, address)
+        camera.take("keys-million")
+        camera.take("overview-million", "")
+
+
+def main() -> int:
+    """Start a cluster and a browser, and take the tour."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--keys", type=int, default=0, help="how many keys to add at the end")
+    parser.add_argument("--out", type=Path, required=True, help="the directory for the pictures")
+    arguments = parser.parse_args()
+    with tempfile.TemporaryDirectory() as directory, chromium() as browser:
+        cluster = Cluster(Path(directory), settings=SETTINGS, prefix="node")
+        tab = Tab(browser, cluster.nodes[-1].url)
+        try:
+            cluster.start_all()
+            tour(Camera(tab, arguments.out), cluster, arguments.keys)
+        finally:
+            cluster.stop_all()
+            print(*tab.faults, f"{len(tab.faults)} faults; pictures in {arguments.out}", sep="\n")
+    return 1 if tab.faults else 0
+
+
+if __name__ == "__main__":
+    raise SystemExit(main())
