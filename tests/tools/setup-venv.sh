@@ -5,7 +5,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 readonly directory=${1:?usage: tests/tools/setup-venv.sh DIRECTORY [LOCK_FILE]}
-readonly lock_file=${2:-requirements-dev.lock}
+readonly lock_file=${2:-requirements/dev.lock}
 
 fits() {
   "$1" -c 'import sys, venv, ensurepip; sys.exit(not (3, 11) <= sys.version_info[:2] < (3, 14))' >/dev/null 2>&1
