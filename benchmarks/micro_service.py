@@ -20,6 +20,7 @@ from service.api.app import create_app
 from service.api.fast.application import FastPath
 from service.domain import commands
 from service.domain.commands import KvPut, Txn, TxnOperation
+from service.features.state import REGISTRY
 from service.ipc.client import AgentClient
 from service.settings import load
 from service.store.machine import KvMachine
@@ -99,7 +100,7 @@ def transaction(operations: int, directory: Path) -> Iterator[Run]:
 @contextmanager
 def filled(directory: Path) -> Iterator[KvMachine]:
     """A state with all the keys."""
-    with closing(KvMachine(directory)) as state:
+    with closing(KvMachine(directory, REGISTRY)) as state:
         state.apply([(index, 1, put(index)) for index in range(1, KEYS + 1)])
         state.take_changes()
         state.checkpoint()

@@ -53,6 +53,7 @@ from service.agent.stores import Stores, open_stores
 from service.agent.tasks.acl_switch import AclSwitch
 from service.agent.worker_requests import WorkerRequests
 from service.errors import SettingsInvalid
+from service.features.state import REGISTRY
 from service.features.ui import survey
 from service.ipc.worker_links import listen
 from service.process import logs
@@ -225,7 +226,7 @@ class Agent:
         self._trust.recall()
         while True:
             try:
-                return open_stores(data_dir, self._settings.name)
+                return open_stores(data_dir, self._settings.name, REGISTRY)
             except StorageCorrupt as damage:
                 await self._repair.heal(damage)
 
@@ -288,7 +289,11 @@ class Agent:
                 if not await self._unless_stopped(way_out):
                     return None
                 stores = await asyncio.to_thread(
-                    open_stores, self._settings.data_dir, self._settings.name, generation + 1
+                    open_stores,
+                    self._settings.data_dir,
+                    self._settings.name,
+                    REGISTRY,
+                    generation + 1,
                 )
             except RepairRefused:
                 raise

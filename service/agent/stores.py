@@ -11,6 +11,7 @@ from service.agent.membership import identity
 from service.agent.membership.identity import Identity
 from service.settings.node_name import remember_name
 from service.store.machine import FIRST_GENERATION, KvMachine
+from service.store.registry import Registry
 
 
 class Stores(NamedTuple):
@@ -21,10 +22,13 @@ class Stores(NamedTuple):
     state: KvMachine
 
 
-def open_stores(data_dir: Path, name: str, generation: int = FIRST_GENERATION) -> Stores:
+def open_stores(
+    data_dir: Path, name: str, registry: Registry, generation: int = FIRST_GENERATION
+) -> Stores:
     """Open the log and the state, or create them.
 
     :param name: the name of the node. The directory must belong to this node.
+    :param registry: the tables and the commands of the state.
     :param generation: the generation number for the state, if the state has to be created. A new
         generation number tells readers that the state is now in another file.
     :raises StorageFull: when the disk is full.
@@ -39,7 +43,7 @@ def open_stores(data_dir: Path, name: str, generation: int = FIRST_GENERATION) -
         me = identity.load_identity(log, name)
         remember_name(data_dir, name)
         with translate_errors("open the state", data_dir, opening=True):
-            return Stores(log, me, KvMachine(data_dir, generation))
+            return Stores(log, me, KvMachine(data_dir, registry, generation))
     except BaseException:
         log.close()
         raise

@@ -1,9 +1,9 @@
 """Defines the feature levels. Each level is a number that stands for a set of commands, fields and
 tables.
 
-A cluster uses only a level that all members support (decision 21). Commands, fields and tables that
-are not listed here belong to level 1, which all versions of kvorum support. `CONTRIBUTING.md`
-explains how to add a command, a field or a table.
+A cluster uses only a level that all members support (decision 21). Commands and fields that are not
+listed here belong to level 1, which all versions of kvorum support. A table names its level in its
+declaration. `CONTRIBUTING.md` explains how to add a command, a field or a table.
 """
 
 from collections.abc import Iterator
@@ -32,9 +32,6 @@ VERBS = {"get-or-empty": 3}
 """Maps a verb of transactions to the level that added it. Only a command of at least this level
 knows the verb.
 """
-
-TABLES: dict[str, int] = {"notes": 2}
-"""Maps the name of a table or an SQL index in the state to the level that added it."""
 
 
 def needed(value: object) -> int:

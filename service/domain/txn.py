@@ -81,6 +81,12 @@ class PutLock(NamedTuple):
     row: Row
 
 
+class Rewrite(NamedTuple):
+    """A successful write that leaves a key unchanged. A feature may still react to it."""
+
+    key: bytes
+
+
 class Delete(NamedTuple):
     """Effect: a key was deleted."""
 
@@ -93,7 +99,7 @@ class DeleteTree(NamedTuple):
     prefix: bytes
 
 
-Effect = Put | PutLock | Delete | DeleteTree
+Effect = Put | PutLock | Rewrite | Delete | DeleteTree
 
 
 class Outcome(NamedTuple):
@@ -366,11 +372,12 @@ class Workspace:
         )
 
     def _keep(self, old: Row | None, new: Row, effect: Effect) -> list[Row]:
-        """Record the effect of an operation. If the operation changes nothing, no effect is
-        recorded, and the key keeps its ModifyIndex.
+        """Record the effect of an operation. If the operation changes nothing, the effect is a
+        :class:`Rewrite`, and the key keeps its ModifyIndex.
         """
         # Compare all columns except CreateIndex and ModifyIndex.
         if old is not None and new[:5] == old[:5]:
+            self.effects.append(Rewrite(new.key))
             return [_without_value(old)]
         self._change(new.key, new)
         self.effects.append(effect)

@@ -23,6 +23,7 @@ from service.agent.membership.identity import (
     Identity,
 )
 from service.errors import StateUnreadable
+from service.features.state import REGISTRY
 from service.store.disk import files
 from service.store.disk.inspection import StateReport, inspect_state
 
@@ -200,7 +201,7 @@ def _read_state(found: Inspection) -> None:
         found.damages.append(Damage("state", 0, f"{path.name} is missing"))
         return
     with still(path) as file:
-        found.state = inspect_state(file, path)
+        found.state = inspect_state(file, path, REGISTRY.tables)
     found.damages += [
         Damage(path.name, found.applied[0], problem) for problem in found.state.problems
     ]

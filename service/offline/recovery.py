@@ -34,6 +34,7 @@ from service.agent.membership.identity import (
     Cluster,
     FormedMember,
 )
+from service.features.state import REGISTRY
 from service.offline.directory import DataUnusable, Inspection, Mark
 from service.offline.leaving_out import entries_left_out
 from service.store.machine import KvMachine
@@ -163,7 +164,7 @@ def execute(plan: Plan) -> None:
     except OSError as error:
         raise DataUnusable(f"the copy at {plan.backup} can't be made: {error}") from error
     try:
-        with closing(SqliteLog(path)) as log, closing(KvMachine(path)) as machine:
+        with closing(SqliteLog(path)) as log, closing(KvMachine(path, REGISTRY)) as machine:
             recover_cluster(
                 log_store=log,
                 stable_store=log,

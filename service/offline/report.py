@@ -12,7 +12,7 @@ from service.domain.commands import decode
 from service.errors import CommandInvalid, CommandUnknown
 from service.offline.directory import Inspection
 from service.redaction import fields
-from service.store.schema import level_of
+from service.store.tables import level_of
 
 UNREAD = "can't be read"
 

@@ -7,7 +7,8 @@ import msgspec
 from service.domain.commands import Command, KvPut, Permitted, decode
 from service.domain.results import Result, WriteResult
 from service.errors import CommandInvalid, CommandUnknown
-from service.store.apply import dispatch, kv
+from service.store.apply import kv
+from service.store.registry import Registry
 from service.store.transaction import Transaction
 
 
@@ -36,6 +37,7 @@ def read(
 
 
 def execute(
+    registry: Registry,
     transaction: Transaction,
     entries: Sequence[tuple[int, int, bytes | None]],
     commands: Sequence[tuple[int, Command | CommandInvalid] | None],
@@ -59,7 +61,7 @@ def execute(
             results.append(None)
             continue
         stamp_ms, command = item
-        result = dispatch.apply(transaction, index + transaction.offset, stamp_ms, command)
+        result = registry.apply(transaction, index + transaction.offset, stamp_ms, command)
         results.append(result if awaited else None)  # the results of a long batch can be large
     return results
 

@@ -40,7 +40,7 @@ class Changes(NamedTuple):
     :param prefixes: prefixes whose keys were all deleted.
     :param everything: True if anything in the state may have changed. In this case, ``keys``,
         ``prefixes`` and ``sessions`` are empty.
-    :param tables: the names of the changed tables (:mod:`service.store.schema`), except those of
+    :param tables: the names of the changed tables (:mod:`service.store.tables`), except those of
         keys and sessions.
     :param sessions: the ids of created and destroyed sessions.
     :param timers: the timers that began or ended, in order. The timers in a restored snapshot are

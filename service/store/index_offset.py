@@ -7,7 +7,7 @@ never decreases.
 
 from sqlite3 import Connection
 
-from service.store.schema import triggers
+from service.store.tables import index_triggers
 
 JUMP_INDEX_MAX = 1 << 62
 """The highest index that a restore jumps to. SQLite's numbers end at 2**63 - 1, so half of them
@@ -28,6 +28,6 @@ def read(connection: Connection) -> int:
 def store(connection: Connection, offset: int) -> None:
     """Store a new offset, and replace the triggers, because they contain the offset."""
     connection.execute("INSERT OR REPLACE INTO table_indexes VALUES (?, ?)", (_NAME, offset))
-    for name, statement in triggers(offset).items():
+    for name, statement in index_triggers(offset).items():
         connection.execute(f"DROP TRIGGER {name}")
         connection.execute(statement)

@@ -23,12 +23,12 @@ from service.errors import (
 )
 from service.store import batches, failures, index_offset, statements
 from service.store.changes import ChangeLog, Changes, Timer
-from service.store.disk import engine, files, page_checksums, upgrade
-from service.store.disk import snapshots as capture
+from service.store.disk import engine, files, page_checksums, snapshots
 from service.store.disk.creation import find_or_create
 from service.store.disk.digest import Digest, Held
 from service.store.disk.page_checksums import PageSums
 from service.store.disk.snapshots import FileCapture
+from service.store.registry import Registry
 from service.store.rows import sessions as session_rows
 from service.store.transaction import Transaction
 
@@ -55,6 +55,7 @@ class KvMachine(StateMachine):
     connections, so they may run in other threads during :meth:`apply`.
 
     :param data_dir: the node's data directory. If it contains no state, an empty state is created.
+    :param registry: the tables and the commands, including those of the features.
     :param generation: the generation number for a new state file.
     :ivar level: the feature level of the state. Any thread may read it.
     :ivar on_failed: called when a command has failed, on the thread that applies entries.
@@ -68,7 +69,10 @@ class KvMachine(StateMachine):
         CURRENT does not contain the name of a state file.
     """
 
-    def __init__(self, data_dir: Path, generation: int = FIRST_GENERATION) -> None:
+    def __init__(
+        self, data_dir: Path, registry: Registry, generation: int = FIRST_GENERATION
+    ) -> None:
+        self._registry = registry
         self._data_dir = data_dir
         self._damage: StateDamaged | None
         self._changes = ChangeLog()
@@ -81,7 +85,7 @@ class KvMachine(StateMachine):
         self.offset_seen = (0, 0)
         self.on_failed: Callable[[CommandFailed], None] = lambda _: None
         with files.explained(f"the state in {data_dir} can't be prepared"):
-            self._generation = find_or_create(data_dir, generation)
+            self._generation = find_or_create(data_dir, registry.tables, generation)
             files.remove_leftovers(data_dir, self._generation)
         self._open()
         self._durable_index = 0
@@ -180,6 +184,7 @@ class KvMachine(StateMachine):
         """Apply the commands. Return their results and :attr:`Transaction.unmoved`."""
         transaction = Transaction(
             self._connection,
+            self._registry.tables,
             self._term,
             entries[-1][:2],
             self.level,
@@ -187,7 +192,9 @@ class KvMachine(StateMachine):
             answering=awaited,
         )
         try:
-            results = batches.execute(transaction, entries, commands, awaited=awaited)
+            results = batches.execute(
+                self._registry, transaction, entries, commands, awaited=awaited
+            )
             last_index, last_term, _ = entries[-1]
             transaction.commit(last_index, last_term)
         except engine.DATABASE_ERRORS as error:
@@ -200,7 +207,9 @@ class KvMachine(StateMachine):
             raise
         if transaction.replaced:
             self._changes.add_replaced()
-        self._changes.add(transaction.keys, transaction.prefixes, transaction.tables)
+        self._changes.add(
+            transaction.keys + transaction.touched, transaction.prefixes, transaction.tables
+        )
         if transaction.timers or transaction.sessions:
             self._changes.add_sessions(transaction.sessions, transaction.timers)
         self._index, self._term, self.level = last_index, last_term, transaction.level
@@ -286,8 +295,8 @@ class KvMachine(StateMachine):
         path = files.received_path(self._data_dir)
         self._received = None
         try:
-            capture.receive(path, read)
-            capture.verify(path, index, term)
+            snapshots.receive(path, read)
+            snapshots.verify(path, self._registry.tables, index, term)
         except BaseException:
             files.remove(path)
             raise
@@ -333,7 +342,7 @@ class KvMachine(StateMachine):
         """Keep the current state readable, so that its digest can be computed while writes
         continue. The state is not copied.
         """
-        return Held(files.state_path(self._data_dir, self._generation))
+        return Held(files.state_path(self._data_dir, self._generation), self._registry.tables)
 
     def digest(self) -> Digest:
         """Compute a digest of the whole replicated state. Two nodes with the same applied index
@@ -416,7 +425,6 @@ class KvMachine(StateMachine):
 
     def _open(self) -> None:
         path = files.state_path(self._data_dir, self._generation)
-        upgrade.upgrade(path)
         with ExitStack() as opened:
             self._pages = opened.enter_context(closing(PageSums(path)))
             self._pages.check()
@@ -428,9 +436,8 @@ class KvMachine(StateMachine):
             try:
                 position = _position(self._connection)
                 self._pages.check_index(position[0])
-                upgrade.finish(self._connection)
                 self.level = engine.level(self._connection)
-                engine.complete(self._connection, self.level)
+                engine.complete(self._connection, self._registry.tables, self.level)
                 self.offset_seen = (position[0], index_offset.read(self._connection))
             except engine.DATABASE_ERRORS as error:
                 raise engine.failure(f"{path} can't be read", error) from error

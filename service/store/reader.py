@@ -30,7 +30,7 @@ from service.store.disk import engine, files
 from service.store.rows import acl as acl_rows
 from service.store.rows import scans
 from service.store.rows import sessions as session_rows
-from service.store.schema import to_unsigned
+from service.store.tables import to_unsigned
 
 _ROWS_A_PAGE = 512
 _KEPT_CONNECTIONS_MAX = 4

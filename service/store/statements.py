@@ -1,5 +1,5 @@
 """The SQL text of all frequent statements. Each text is created only once, from the tables in
-:mod:`service.store.schema`.
+:mod:`service.store.tables`.
 
 The statements are executed directly through the SQLite driver, and not through SQLAlchemy. For each
 row, SQLAlchemy alone would need several times as much time as SQLite.
@@ -14,7 +14,6 @@ from typing import Any
 from sqlalchemy import (
     ClauseElement,
     ColumnElement,
-    Table,
     bindparam,
     literal_column,
     null,
@@ -24,24 +23,7 @@ from sqlalchemy import (
 from sqlalchemy.dialects import sqlite
 from sqlalchemy.dialects.sqlite import insert
 
-from service.domain.levels import FIRST, TABLES
-from service.store.schema import (
-    acl_records,
-    autopilot,
-    events,
-    kv,
-    lock_delays,
-    meta,
-    notes,
-    requests,
-    restoring,
-    restoring_kv,
-    restoring_records,
-    servers,
-    sessions,
-    table_indexes,
-    tombstones,
-)
+from service.store.tables import kv, meta
 
 _dialect = sqlite.dialect(paramstyle="qmark")
 
@@ -205,51 +187,6 @@ SET_META = (
 SUPERSEDE = "UPDATE meta SET superseded_by = ? WHERE id = 1"
 
 
-def _digest_step(table: Table, condition: str) -> tuple[str, str]:
-    """Return two statements about the next rows of a table, for the digest. The first returns their
-    size in bytes. The second returns the number of rows, the last key, and all rows as one text, in
-    the order of their keys.
-    """
-    key = "key" if "key" in table.columns else table.primary_key.columns[0].name
-    row = " || ',' || ".join(f"quote({column.name})" for column in table.columns)
-    size = " + ".join(f"ifnull(octet_length({column.name}), 0)" for column in table.columns)
-    rows = f"FROM {table.name} {condition.format(key=key)} ORDER BY {key} LIMIT ?"
-    joined = f"CAST(group_concat({row}, x'0a' ORDER BY {key}) AS BLOB)"
-    return (
-        f"SELECT total(size) FROM (SELECT {size} AS size {rows})",  # noqa: S608  # no user input
-        f"SELECT count(*), max({key}), {joined} FROM (SELECT * {rows})",  # noqa: S608  # no user input
-    )
-
-
-_REPLICATED = (
-    kv,
-    tombstones,
-    events,
-    servers,
-    autopilot,
-    table_indexes,
-    sessions,
-    lock_delays,
-    restoring,
-    restoring_kv,
-    restoring_records,
-    requests,
-    acl_records,
-    notes,
-)
-
-
-def digested(level: int) -> tuple[tuple[tuple[str, str], tuple[str, str]], ...]:
-    """Return the statements that read the whole replicated state at a feature level, in a fixed
-    order. Each table is read in steps. So there are two pairs of statements for each table: one
-    for the first step, and one for all further steps.
-    """
-    tables = [table for table in _REPLICATED if TABLES.get(table.name, FIRST) <= level]
-    return tuple(
-        (_digest_step(table, ""), _digest_step(table, "WHERE {key} > ?")) for table in tables
-    )
-
-
 DELETE = "DELETE FROM kv WHERE key = ?"
 INSERT_TOMBSTONE = (
     "INSERT INTO tombstones (key, modify_index, deleted_at_ms) VALUES (?, ?, ?) ON CONFLICT (key)"
@@ -281,6 +218,8 @@ def bury_range(bounded: bool) -> str:
 _ROW_COLUMNS = "key, value, flags, lock_index, session, create_index, modify_index"
 ROW = f"SELECT {_ROW_COLUMNS} FROM kv WHERE key = ?"  # noqa: S608  # no user input
 """Reads a key, with the columns in the order of :class:`service.domain.entries.Row`."""
+REWRITE = "INSERT INTO kv SELECT * FROM kv WHERE key = ? ON CONFLICT DO NOTHING"
+"""Changes no key, but runs the triggers ``BEFORE INSERT ON kv``."""
 VALUE = "SELECT value FROM kv WHERE key = ?"
 PUT_LOCK = (
     "INSERT INTO kv (key, flags, lock_index, session, create_index, modify_index, value) VALUES (?,"

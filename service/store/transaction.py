@@ -18,8 +18,6 @@ itself. Therefore:
 from collections.abc import Mapping, Sequence
 from sqlite3 import Connection
 
-import msgspec
-
 from service.domain.commands import TxnOperation
 from service.domain.entries import Row, Session
 from service.domain.keys import upper_bound
@@ -28,36 +26,32 @@ from service.store.changes import Timer
 from service.store.disk import engine
 from service.store.rows import acl as acl_rows
 from service.store.rows import idempotency
+from service.store.rows import keys as key_rows
 from service.store.rows import sessions as session_rows
-from service.store.schema import to_signed, to_unsigned
+from service.store.tables import StateTable, to_signed
 
 ROWS_MAX = 128
 """The maximum number of rows in one upsert. It is limited because each number of rows needs its own
 prepared statement.
 """
 
-_LOOKUPS_MAX = 400
-"""The maximum number of keys that one statement looks up. SQLite allows at most 500 rows in a
-VALUES clause.
-"""
-
-_columns = msgspec.json.Decoder(list[tuple[int, int, int, str | None, int, int]]).decode
-"""Decodes the result of :func:`service.store.statements.rows_without_values`."""
-
-_kept_columns = msgspec.json.Decoder(list[tuple[int, int, str | None]]).decode
-"""Decodes the result of :func:`service.store.statements.kept_columns`."""
-
 
 class Transaction:
     """Applies one batch of entries. Implements :class:`service.store.apply.txn.View`.
 
+    A feature changes keys with :meth:`put` and :meth:`delete`, and its own tables through
+    :meth:`open`.
+
     :param connection: the connection for writing, without an open transaction.
+    :param declared: :attr:`service.store.registry.Registry.tables`.
     :param term: the term of the last applied entry before this batch.
     :param last: the index and term of the last entry in the batch.
     :param level: the feature level of the state.
     :param offset: the index offset of the state. ``last`` and :meth:`commit` use log indexes. All
         other indexes are data indexes (:mod:`service.store.index_offset`).
     :param answering: True if a caller waits for the results.
+    :ivar touched: keys whose rows are unchanged, but that are reported as changed, because a
+        feature has changed its own data about them.
     :ivar acl_found: the result of :meth:`acl_index`; None if the method was not called, or if the
         ACL may have changed since the call.
     :ivar unmoved: the puts that have changed nothing: for each data index, the ModifyIndex of the
@@ -69,6 +63,7 @@ class Transaction:
     def __init__(
         self,
         connection: Connection,
+        declared: Sequence[StateTable],
         term: int,
         last: tuple[int, int],
         level: int,
@@ -77,6 +72,7 @@ class Transaction:
         answering: bool = True,
     ) -> None:
         self.keys: list[bytes] = []
+        self.touched: list[bytes] = []
         self.prefixes: list[bytes] = []
         self.tables: list[str] = []
         self.sessions: list[str] = []
@@ -85,6 +81,7 @@ class Transaction:
         self.level = level
         self.offset = offset
         self._connection = connection
+        self._declared = declared
         self._term = term
         self._last = last
         self._answering = answering
@@ -104,8 +101,8 @@ class Transaction:
         """Read the ModifyIndex of all given keys with as few statements as possible. Call this
         method before the first entry is applied.
         """
-        for start in range(0, len(keys), _LOOKUPS_MAX):
-            chunk = keys[start : start + _LOOKUPS_MAX]
+        for start in range(0, len(keys), key_rows.LOOKUPS_MAX):
+            chunk = keys[start : start + key_rows.LOOKUPS_MAX]
             self._known.update(dict.fromkeys(chunk, 0))
             found = self._connection.execute(
                 statements.modify_indexes(len(chunk)), chunk
@@ -134,30 +131,7 @@ class Transaction:
     def rows(self, wanted: Mapping[bytes, bytes | None]) -> dict[bytes, Row]:
         """Read several keys; see :class:`service.store.apply.txn.View`."""
         self._flush_inside()
-        found: dict[bytes, Row] = {}
-        keys = list(wanted)
-        for start in range(0, len(keys), _LOOKUPS_MAX):
-            chunk = keys[start : start + _LOOKUPS_MAX]
-            parameters = [parameter for key in chunk for parameter in (key, wanted[key])]
-            statement = statements.compared_rows(len(chunk))
-            text = self._connection.execute(statement, parameters).fetchone()[0]
-            values = [value for value in parameters if value]
-            statements.unbind(self._connection, statement, len(parameters), values)
-            for item in text.split(",") if text else ():
-                position, flags, lock_index, session, created, modified, same = item.split(":")
-                key = chunk[int(position)]
-                written = wanted[key]
-                value = (written or b"") if same == "1" else b"" if written else b"?"
-                found[key] = Row(
-                    key,
-                    value,
-                    to_unsigned(int(flags)),
-                    int(lock_index),
-                    session or None,
-                    int(created),
-                    int(modified),
-                )
-        return found
+        return key_rows.compared(self._connection, wanted)
 
     def value(self, key: bytes) -> bytes:
         """Return the value of an existing key. Call :meth:`rows` directly before this method, so
@@ -170,19 +144,7 @@ class Transaction:
         """Return all keys with a prefix; None if their total size exceeds ``bytes_max``. Call
         :meth:`rows` directly before this method, so that the collected puts are written.
         """
-        end = upper_bound(prefix)
-        bounds = (prefix,) if end is None else (prefix, end)
-        if (
-            self._connection.execute(statements.bytes_in_range(end is not None), bounds).fetchone()[
-                0
-            ]
-            > bytes_max
-        ):
-            return None
-        rows = self._connection.execute(
-            statements.rows_in_range(end is not None), bounds
-        ).fetchall()
-        return [Row(key, value, to_unsigned(flags), *rest) for key, value, flags, *rest in rows]
+        return key_rows.tree(self._connection, prefix, bytes_max)
 
     def put_lock(self, index: int, row: Row) -> None:
         """Write all columns of a key except CreateIndex."""
@@ -213,6 +175,14 @@ class Transaction:
         self._indexes.append(index)
         self._parameters += (key, to_signed(flags), index, index, value)
 
+    def rewrite(self, key: bytes) -> None:
+        """Run the features' triggers for a successful write that leaves a key unchanged."""
+        connection = self.open()
+        before = connection.total_changes
+        connection.execute(statements.REWRITE, (key,))
+        if connection.total_changes > before:
+            self.touched.append(key)
+
     def keep_results(self) -> None:
         """From now on, create complete results even if no caller waits for them. This is necessary
         because the result of the next command is stored in the state.
@@ -236,43 +206,15 @@ class Transaction:
             self._flush()
         else:
             self._flush_inside()
-        find = self._found_moved if len(self.keys) - before == len(operations) else self._found
+        all_changed = len(self.keys) - before == len(operations)
         rows: list[Row] = []
-        for start in range(0, len(operations), _LOOKUPS_MAX):
-            rows += find(index, operations[start : start + _LOOKUPS_MAX])
+        for start in range(0, len(operations), key_rows.LOOKUPS_MAX):
+            chunk = operations[start : start + key_rows.LOOKUPS_MAX]
+            if all_changed:
+                rows += key_rows.just_changed(self._connection, index, chunk)
+            else:
+                rows += key_rows.without_values(self._connection, chunk)
         return rows
-
-    def _found_moved(self, index: int, operations: Sequence[TxnOperation]) -> list[Row]:
-        """Return the keys of the operations, without their values. All these keys were changed at
-        ``index``, so only some columns must be read.
-        """
-        text = self._connection.execute(
-            statements.kept_columns(len(operations)), [operation.key for operation in operations]
-        ).fetchone()[0]
-        rows: list[Row] = []
-        for position, created, session in sorted(_kept_columns(text)):
-            operation = operations[position]
-            rows.append(Row(operation.key, b"", operation.flags, 0, session, created, index))
-        return rows
-
-    def _found(self, _index: int, operations: Sequence[TxnOperation]) -> list[Row]:
-        """Read the keys of the operations, without their values."""
-        text = self._connection.execute(
-            statements.rows_without_values(len(operations)),
-            [operation.key for operation in operations],
-        ).fetchone()[0]
-        return [
-            Row(
-                operations[position].key,
-                b"",
-                to_unsigned(flags),
-                lock_index,
-                session,
-                created,
-                modified,
-            )
-            for position, flags, lock_index, session, created, modified in sorted(_columns(text))
-        ]
 
     def delete(self, index: int, stamp_ms: int, key: bytes) -> None:
         """If a key exists, delete the key and create a tombstone."""
@@ -382,12 +324,16 @@ class Transaction:
         self._begin()
         return self._connection
 
+    def existing_tables(self) -> list[StateTable]:
+        """The tables of the state at its present feature level."""
+        return engine.at_level(self._declared, self.level)
+
     def raise_level(self, level: int) -> None:
         """Raise the feature level of the state to ``level``, unless the state already has this
         level or a higher one.
         """
         if level > self.level:
-            engine.raise_level(self.open(), level)
+            engine.raise_level(self.open(), self._declared, level)
             self.level = level
 
     def skip_indexes(self, count: int) -> None:
@@ -451,6 +397,7 @@ class Transaction:
         if not keys:
             return
         statement, parameters = statements.upsert(len(keys)), self._parameters
+        before = self._connection.total_changes
         counted = self._connection.execute(statement, parameters).rowcount
         statements.unbind(self._connection, statement, len(parameters), parameters[4::5])
         if counted == len(keys):
@@ -458,6 +405,9 @@ class Transaction:
             self.keys += keys
         else:
             self._note_unmoved(keys)
+            # Each written key also changes the applied index. Any further row is a feature's.
+            if self._connection.total_changes - before > 2 * counted:
+                self.touched += keys
         self._waiting = []
         self._indexes = []
         self._parameters = []

@@ -22,7 +22,7 @@ from service.domain.commands import Command
 from service.domain.levels import FIRST
 from service.domain.results import Result
 from service.domain.txn import _VERBS
-from service.features.backup.record_kinds import KINDS
+from service.features.state import REGISTRY
 from service.store.disk import engine
 
 HERE = Path(__file__).parent
@@ -36,13 +36,16 @@ state keeps can't get another field at all: each node writes it anew, and digest
 def listing(level: int) -> str:
     """All that a level knows, as text."""
     kept = [*get_args(Result), *get_args(Record), AutopilotConfiguration]
-    kinds = KINDS.items()
+    tables = engine.at_level(REGISTRY.tables, level)
+    kinds = [(kind.name, kind) for table in tables for kind in table.records]
     parts = {
         "commands": _classes([Command], level, fields=levels.FIELDS),
         "kept in the state": _classes(kept, level, fields={}),
         "archives on their way": [f"{name}: {_told(one.type, level)}" for name, one in kinds],
         "verbs of transactions": [one for one in _VERBS if levels.VERBS.get(one, FIRST) <= level],
-        "tables": [repr(sql or name) for _, name, _, sql in engine.schema_text_of(level)],
+        "tables": [
+            repr(sql or name) for _, name, _, sql in engine.schema_text_of(REGISTRY.tables, level)
+        ],
     }
     told = [[f"[{title}]", *sorted(lines), ""] for title, lines in parts.items()]
     return "\n".join(line for part in told for line in part)
@@ -123,11 +126,10 @@ def test_every_later_name_exists() -> None:
     """What the levels name is there, at a later level than the first that this version knows."""
     commands = _named([Command])
     fields = {f"{name}.{one.name}" for name, node in commands.items() for one in node.fields}
-    schema = engine.schema_text_of(levels.FEATURE_LEVEL)
     assert levels.COMMANDS.keys() <= commands.keys()
     assert levels.FIELDS.keys() <= fields
-    assert levels.TABLES.keys() <= {name for _, name, _, _ in schema}
-    for known in (levels.COMMANDS, levels.FIELDS, levels.TABLES):
+    assert all(FIRST <= table.level <= levels.FEATURE_LEVEL for table in REGISTRY.tables)
+    for known in (levels.COMMANDS, levels.FIELDS):
         assert all(FIRST < level <= levels.FEATURE_LEVEL for level in known.values())
 
 

@@ -6,6 +6,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from service.features.state import REGISTRY
 from service.store.machine import KvMachine
 
 RELEASED = sorted(Path(__file__).parent.glob("level-*.txt"))
@@ -20,7 +21,7 @@ def test_old_entries_mean_what_they_meant(path: Path, tmp_path: Path) -> None:
     to behave differently needs a feature level (CONTRIBUTING.md).
     """
     recorded = msgspec.msgpack.decode(zlib.decompress(path.read_bytes()))
-    machine = KvMachine(tmp_path)
+    machine = KvMachine(tmp_path, REGISTRY)
     kinds = set()
     for number, (batch, digest) in enumerate(recorded):
         first = machine.applied_index + 1

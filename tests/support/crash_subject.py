@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from unittest.mock import patch
 
 from service.domain.commands import KvDelete, KvDeleteTree, KvPut, ReapTombstones, encode, stamp
+from service.features.state import REGISTRY
 from service.store import machine as machines
 from service.store import statements
 from service.store.machine import KvMachine
@@ -30,7 +31,7 @@ class KvSubject:
         start anew.
         """
         machines.LOG_FRAMES_MAX = 10
-        return KvMachine(directory)
+        return KvMachine(directory, REGISTRY)
 
     def command(self, index: int, term: int) -> bytes:
         """Always the same for an index and a term."""

@@ -13,6 +13,7 @@ from raft.storage.sqlite import SqliteLog
 from service.agent.membership import identity
 from service.agent.membership.identity import IDENTITY_RECORD, Cluster, FormedMember, Identity
 from service.domain.commands import KvPut, encode, stamp
+from service.features.state import REGISTRY
 from service.store.machine import KvMachine
 
 NAMES = ("n1", "n2", "n3")
@@ -60,7 +61,7 @@ def data_directory(
         for index, term in enumerate(terms, 1)
     )
     log.write(WriteBatch(HardState(max(terms, default=0), None, commit), entries))
-    machine = KvMachine(path)
+    machine = KvMachine(path, REGISTRY)
     taken = entries[: commit if applied is None else applied]
     machine.apply(
         [

@@ -54,6 +54,7 @@ from service.domain.commands import (
 from service.domain.conditions import Condition
 from service.domain.entries import Row, ServiceCheck, Session
 from service.features.backup import record_kinds
+from service.features.state import REGISTRY
 from service.store.machine import KvMachine
 from service.store.reader import Reader
 from service.store.rows import acl as acl_rows
@@ -259,7 +260,7 @@ def record(level: int, seed: int) -> list[tuple[list[tuple[int, bytes | None]], 
     """Batches of (term, entry), and the digest of the state after each."""
     done = []
     with TemporaryDirectory() as folder:
-        machine, reader = KvMachine(Path(folder)), Reader(Path(folder))
+        machine, reader = KvMachine(Path(folder), REGISTRY), Reader(Path(folder))
         author = Author(reader, seed)
         for number in range(BATCHES):
             invented = [author.command() for _ in range(author.size())]

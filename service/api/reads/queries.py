@@ -33,7 +33,7 @@ from service.domain.acl.records import TOKENS
 from service.domain.acl.rules import READ
 from service.domain.entries import Row
 from service.errors import BackendError, NoLeader, RequestRejected, StateUnreadable
-from service.features.catalog import autopilot_rows, server_rows
+from service.features.catalog import rows as catalog_rows
 from service.features.events import rows as event_rows
 from service.features.events.model import NO_EVENTS_INDEX, index_of, is_for
 from service.ipc.client import REQUEST_SECONDS_MAX, AgentClient
@@ -71,10 +71,10 @@ class Kind(Enum):
 
 TABLES = {
     Kind.EVENTS: event_rows.TABLE,
-    Kind.NODES: server_rows.TABLE,
-    Kind.CHECKS: server_rows.TABLE,
-    Kind.HEALTH: server_rows.TABLE,
-    Kind.AUTOPILOT: autopilot_rows.TABLE,
+    Kind.NODES: catalog_rows.SERVERS.name,
+    Kind.CHECKS: catalog_rows.SERVERS.name,
+    Kind.HEALTH: catalog_rows.SERVERS.name,
+    Kind.AUTOPILOT: catalog_rows.AUTOPILOT.name,
     Kind.ACL: acl_rows.TABLE,
     Kind.OWN_TOKEN: acl_rows.TABLE,
 }
@@ -444,7 +444,7 @@ class StateReads:
                     index_of(shown[-1].id) if shown else NO_EVENTS_INDEX, applied, found=shown
                 )
             case Kind.AUTOPILOT:
-                stored, applied = self._state.tables(autopilot_rows.find)
+                stored, applied = self._state.tables(catalog_rows.read_autopilot)
                 return Result(stored.modify_index if stored else 1, applied, found=stored)
             case Kind.OWN_TOKEN:
                 own, applied = self._state.tables(partial(own_records, query.key))
@@ -455,7 +455,7 @@ class StateReads:
                     everything.indexes.get(query.key.decode(), 1), applied, found=everything
                 )
             case _:
-                (servers, nodes, checks), applied = self._state.tables(server_rows.every)
+                (servers, nodes, checks), applied = self._state.tables(catalog_rows.read_servers)
                 index = {Kind.NODES: nodes, Kind.CHECKS: checks}.get(query.kind, max(nodes, checks))
                 return Result(index, applied, found=servers)
 

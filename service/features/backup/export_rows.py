@@ -4,15 +4,19 @@ from collections.abc import Iterator
 from sqlite3 import Connection
 from typing import NamedTuple
 
+import msgspec
+
+from service.domain.autopilot import AutopilotConfiguration, Stored
 from service.domain.entries import Row
 from service.store import index_offset, statements
 from service.store.rows import scans
 from service.store.rows import sessions as session_rows
-from service.store.schema import to_unsigned
+from service.store.tables import to_unsigned
 
 _KEYS = (
     "SELECT key, value, flags, lock_index, session, create_index, modify_index FROM kv ORDER BY key"
 )
+_AUTOPILOT = "SELECT configuration, create_index, modify_index FROM autopilot"
 _TOMBSTONES = "SELECT key, x'', modify_index FROM tombstones ORDER BY key"
 
 
@@ -48,3 +52,15 @@ def tombstones(connection: Connection) -> Iterator[list[tuple[bytes, int]]]:
     """Return the tombstones page by page: each deleted key with the index of its deletion."""
     for page in scans.pieces(connection.execute(_TOMBSTONES)):
         yield [(key, index) for key, _, index in page]
+
+
+def autopilot(connection: Connection) -> Stored | None:
+    """Read the autopilot's configuration, which is a part of Consul's format. Return None if no
+    configuration was set, or if this build has no feature with the table.
+    """
+    if not connection.execute("SELECT 1 FROM sqlite_schema WHERE name = 'autopilot'").fetchall():
+        return None
+    row = connection.execute(_AUTOPILOT).fetchone()
+    if row is None:
+        return None
+    return Stored(msgspec.msgpack.decode(row[0], type=AutopilotConfiguration), row[1], row[2])

@@ -25,7 +25,6 @@ from service.errors import RequestRejected
 from service.features.backup import acl as archived_acl
 from service.features.backup import consul_records, export_rows
 from service.features.backup.export_rows import Heads
-from service.features.catalog import autopilot_rows
 from service.ipc.client import AgentClient
 from service.settings import Settings
 from service.store.rows import acl as acl_rows
@@ -127,7 +126,7 @@ def _write_records(connection: Connection, heads: Heads, writer: Writer) -> None
         writer.write(b"".join(map(consul_records.pack_key, page)))
     for buried in export_rows.tombstones(connection):
         writer.write(b"".join(consul_records.pack_tombstone(key, index) for key, index in buried))
-    if stored := autopilot_rows.find(connection):
+    if stored := export_rows.autopilot(connection):
         writer.write(consul_records.pack_autopilot(*stored))
     writer.write(consul_records.pack_index(consul_records.KVS_INDEX, heads.kv_index))
     writer.write(consul_records.pack_index(consul_records.SESSIONS_INDEX, heads.sessions_index))

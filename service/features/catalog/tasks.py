@@ -27,7 +27,7 @@ from service.domain.commands import (
 )
 from service.domain.servers import Server, ServerRecord
 from service.errors import StateUnreadable
-from service.features.catalog import autopilot_rows, server_rows
+from service.features.catalog import rows as catalog_rows
 from service.store.reader import Reader
 
 log = logging.getLogger(__name__)
@@ -195,8 +195,8 @@ class Autopilot:
     def _stored(self) -> tuple[AutopilotConfiguration | None, list[Server]]:
         (stored, recorded), _ = self._state.tables(
             lambda connection: (
-                autopilot_rows.find(connection),
-                server_rows.every(connection).servers,
+                catalog_rows.read_autopilot(connection),
+                catalog_rows.read_servers(connection).servers,
             )
         )
         return stored and stored.configuration, recorded

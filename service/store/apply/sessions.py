@@ -12,7 +12,7 @@ from service.domain.commands import (
 )
 from service.domain.entries import Session
 from service.domain.results import SessionResult, WriteResult
-from service.domain.txn import LockRefused, OperationFailed, PutLock, Workspace
+from service.domain.txn import LockRefused, OperationFailed, PutLock, Rewrite, Workspace
 from service.store.apply import txn
 
 DELETE = "delete"
@@ -83,6 +83,8 @@ def lock(view: View, index: int, _stamp_ms: int, command: KvLock) -> WriteResult
     for effect in workspace.effects:
         if isinstance(effect, PutLock):
             view.put_lock(index, effect.row)
+        elif isinstance(effect, Rewrite):
+            view.rewrite(effect.key)
     row = workspace.row(operation.key)
     return WriteResult(ok=True, index=index, modify_index=row.modify_index if row else 0)
 

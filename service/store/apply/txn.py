@@ -10,7 +10,7 @@ from service.domain.entries import Row, Session
 from service.domain.levels import FIRST
 from service.domain.results import TxnResult
 from service.domain.sessions import SessionIdRefused, canonical_id, unknown
-from service.domain.txn import Delete, DeleteTree, OperationFailed, Put, PutLock, evaluate
+from service.domain.txn import Delete, DeleteTree, OperationFailed, Put, PutLock, Rewrite, evaluate
 from service.store.apply import kv
 from service.store.apply.tables import Tables
 from service.store.rows.txn_reads import Moment
@@ -65,6 +65,10 @@ class View(kv.View, Tables, Protocol):
         """Write all columns of a key, including session and LockIndex. The ModifyIndex becomes
         ``index``.
         """
+        ...
+
+    def rewrite(self, key: bytes) -> None:
+        """Record a successful write that leaves a key unchanged."""
         ...
 
     def set_all(self, index: int, operations: Sequence[TxnOperation]) -> list[Row]:
@@ -159,6 +163,8 @@ def execute(view: View, index: int, stamp_ms: int, command: Txn) -> TxnResult:
                 view.put(index, row.key, row.value, row.flags)
             case PutLock(row):
                 view.put_lock(index, row)
+            case Rewrite(key):
+                view.rewrite(key)
             case Delete(key):
                 view.delete(index, stamp_ms, key)
             case DeleteTree(prefix):

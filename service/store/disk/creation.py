@@ -1,13 +1,15 @@
 """Finds the state file in a data directory. If there is no state file, this module creates one."""
 
+from collections.abc import Sequence
 from pathlib import Path
 
 from service.errors import StateDamaged
 from service.store import statements
 from service.store.disk import engine, files, page_checksums
+from service.store.tables import StateTable
 
 
-def find_or_create(data_dir: Path, first: int) -> int:
+def find_or_create(data_dir: Path, tables: Sequence[StateTable], first: int) -> int:
     """Return the generation of the state file in use. If there is no state file, create an empty
     one.
 
@@ -22,7 +24,7 @@ def find_or_create(data_dir: Path, first: int) -> int:
     path = files.state_path(data_dir, first)
     new = path.with_name(path.name + ".new")
     files.remove(new)
-    engine.create(new)
+    engine.create(new, tables)
     files.publish(new, path)
     page_checksums.seal(path, 0)
     files.write_current(data_dir, first)

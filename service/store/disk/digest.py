@@ -10,14 +10,17 @@ support this level compute the same digest.
 """
 
 import hashlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from sqlite3 import Connection
 from typing import NamedTuple
 
+from sqlalchemy import Table
+
 from service.domain.levels import FIRST
 from service.store import statements
 from service.store.disk import engine
+from service.store.tables import KV, StateTable
 
 ROWS_A_STEP = 64
 """The number of rows in one step. This number is a part of the digest, so it must be the same on
@@ -52,10 +55,12 @@ class Held:
     The write-ahead log keeps growing while the transaction is open, so close this object soon.
 
     :param path: the state file in use.
+    :param tables: :attr:`service.store.registry.Registry.tables`.
     :raises StateUnreadable: when the file can't be opened.
     """
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, tables: Sequence[StateTable]) -> None:
+        self._tables = tables
         self._connection = engine.open_reader(path)
         try:
             self._connection.execute("BEGIN")
@@ -73,7 +78,7 @@ class Held:
         :raises StateUnreadable: when a page can't be read.
         """
         try:
-            return digest(self._connection, go_on)
+            return digest(self._connection, self._tables, go_on)
         except engine.DATABASE_ERRORS as error:
             raise engine.failure("the state can't be read", error) from error
 
@@ -82,7 +87,9 @@ class Held:
         self._connection.close()
 
 
-def digest(connection: Connection, go_on: Callable[[], bool] = lambda: True) -> Digest | None:
+def digest(
+    connection: Connection, tables: Sequence[StateTable], go_on: Callable[[], bool] = lambda: True
+) -> Digest | None:
     """Compute the digest through a connection with an open read transaction; see
     :meth:`Held.digest`.
     """
@@ -91,23 +98,22 @@ def digest(connection: Connection, go_on: Callable[[], bool] = lambda: True) -> 
     stands = (index, term, kv_index) if level == FIRST else (index, term, kv_index, level)
     total = hashlib.sha256(repr(stands).encode())
     keys = 0
-    for number, (first, following) in enumerate(statements.digested(level)):
-        for count, text in _steps(connection, first, following):
+    for table in engine.at_level(tables, level):
+        for count, text in _steps(connection, table.table):
             if not go_on():
                 return None
             total.update(text)
-            keys += count if number == 0 else 0
+            keys += count if table is KV else 0
         total.update(b"\0")
     return Digest(index, term, keys, total.hexdigest())
 
 
-def _steps(
-    connection: Connection, first: tuple[str, str], following: tuple[str, str]
-) -> Iterator[tuple[int, bytes]]:
+def _steps(connection: Connection, table: Table) -> Iterator[tuple[int, bytes]]:
     """Read a table in steps, in the order of its keys. Return the text of all rows in pieces, each
     with its number of rows. A line break separates the rows of one step.
     """
-    measure, read = first
+    measure, read = _statements(table, "")
+    following = _statements(table, "WHERE {key} > ?")
     after: tuple[object, ...] = ()
     while True:
         (size,) = connection.execute(measure, (*after, ROWS_A_STEP)).fetchone()
@@ -122,3 +128,19 @@ def _steps(
             if count < rows:
                 return
             (measure, read), after = following, (last,)
+
+
+def _statements(table: Table, condition: str) -> tuple[str, str]:
+    """Return two statements about the next rows of a table. The first returns their
+    size in bytes. The second returns the number of rows, the last key, and all rows as one text, in
+    the order of their keys.
+    """
+    key = "key" if "key" in table.columns else table.primary_key.columns[0].name
+    row = " || ',' || ".join(f"quote({column.name})" for column in table.columns)
+    size = " + ".join(f"ifnull(octet_length({column.name}), 0)" for column in table.columns)
+    rows = f"FROM {table.name} {condition.format(key=key)} ORDER BY {key} LIMIT ?"
+    joined = f"CAST(group_concat({row}, x'0a' ORDER BY {key}) AS BLOB)"
+    return (
+        f"SELECT total(size) FROM (SELECT {size} AS size {rows})",  # noqa: S608  # no user input
+        f"SELECT count(*), max({key}), {joined} FROM (SELECT * {rows})",  # noqa: S608  # no user input
+    )

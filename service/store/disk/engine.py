@@ -6,6 +6,8 @@ old. In SQLite versions before 3.51.3, a checkpoint could corrupt the file if an
 committed at the same time.
 """
 
+from collections.abc import Sequence
+from contextlib import closing
 from pathlib import Path
 from sqlite3 import Connection
 from typing import Any, cast
@@ -17,11 +19,19 @@ from sqlalchemy.dialects import sqlite
 from sqlalchemy.exc import SQLAlchemyError
 from sqlalchemy.schema import CreateIndex, CreateTable
 
-from service.domain.levels import FIRST, TABLES
+from service.domain.levels import FIRST
 from service.errors import StateDamaged, StateUnreadable
 from service.store import index_offset
 from service.store.disk.wal import PAGE_BYTES
-from service.store.schema import APPLICATION_ID, check_version, format_of, level_of, meta, metadata
+from service.store.tables import (
+    APPLICATION_ID,
+    StateTable,
+    check_version,
+    format_of,
+    index_triggers,
+    level_of,
+    meta,
+)
 
 dbapi2.register_adapter(
     bytes,
@@ -91,14 +101,15 @@ def open_still(path: Path) -> Connection:
     return _open(path, "ro", _READER, immutable=True)
 
 
-def create(path: Path) -> None:
+def create(path: Path, tables: Sequence[StateTable]) -> None:
     """Create an empty state file at the first feature level. The applied index in this file is 0.
 
     :raises StateUnreadable: when the file can't be written.
     """
     try:
         with _engine(path, "rwc", _WRITER).connect() as connection:
-            metadata.create_all(connection, _tables(FIRST))
+            driver_connection = cast("Connection", connection.connection.driver_connection)
+            _create_first_level(driver_connection, tables)
             connection.execute(
                 meta.insert().values(
                     id=1, applied_index=0, applied_term=0, kv_index=0, superseded_by=0
@@ -106,7 +117,6 @@ def create(path: Path) -> None:
             )
             connection.exec_driver_sql(f"PRAGMA application_id = {APPLICATION_ID}")
             connection.exec_driver_sql(f"PRAGMA user_version = {format_of(FIRST)}")
-            driver_connection = cast("Connection", connection.connection.driver_connection)
             driver_connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
     except DATABASE_ERRORS as error:
         raise StateUnreadable(f"{path} can't be created: {error}") from error
@@ -117,27 +127,47 @@ def level(connection: Connection) -> int:
     return level_of(connection.execute("PRAGMA user_version").fetchone()[0])
 
 
-def raise_level(connection: Connection, to: int) -> None:
+def has(connection: Connection, table: StateTable) -> bool:
+    """Whether the state has reached the feature level that creates a table."""
+    return level(connection) >= table.level
+
+
+def at_level(tables: Sequence[StateTable], at: int) -> list[StateTable]:
+    """Return those tables that exist at a feature level."""
+    return [table for table in tables if table.level <= at]
+
+
+def raise_level(connection: Connection, tables: Sequence[StateTable], to: int) -> None:
     """Raise the feature level of the state, and create the tables that the new level adds."""
-    complete(connection, to)
+    complete(connection, tables, to)
     connection.execute(f"PRAGMA user_version = {format_of(to)}")
 
 
-def complete(connection: Connection, at: int) -> None:
-    """Create the missing tables and indexes of a feature level. Even tables of the first level can
-    be missing, if an early version of kvorum has created the file.
+def complete(connection: Connection, tables: Sequence[StateTable], at: int) -> None:
+    """Create the missing tables, indexes and triggers of a feature level. Even tables of the first
+    level can be missing, if an early version of kvorum has created the file.
     """
-    present = {
-        name
-        for (name,) in connection.execute(
-            "SELECT name FROM sqlite_schema WHERE type IN ('table', 'index')"
-        )
-    }
-    for table in _tables(at):
+    wanted = at_level(tables, at)
+    _create_missing(connection, [one.table for one in wanted])
+    for table in wanted:
+        for name, text in table.triggers.items():
+            connection.execute(f"CREATE TRIGGER IF NOT EXISTS {name} {text}")
+
+
+def _create_first_level(connection: Connection, tables: Sequence[StateTable]) -> None:
+    _create_missing(connection, [meta, *(one.table for one in at_level(tables, FIRST))])
+    for statement in index_triggers(0).values():
+        connection.execute(statement)
+    complete(connection, tables, FIRST)
+
+
+def _create_missing(connection: Connection, tables: Sequence[Table]) -> None:
+    present = {name for (name,) in connection.execute("SELECT name FROM sqlite_schema")}
+    for table in sorted(tables, key=lambda table: table.name):
         if table.name not in present:
             connection.execute(str(CreateTable(table).compile(dialect=sqlite.dialect())))
         for index in table.indexes:
-            if index.name not in present and TABLES.get(str(index.name), FIRST) <= at:
+            if index.name not in present:
                 connection.execute(str(CreateIndex(index).compile(dialect=sqlite.dialect())))
 
 
@@ -167,19 +197,13 @@ def schema_text(connection: Connection) -> list[tuple[str, ...]]:
     ).fetchall()
 
 
-def schema_text_of(at: int, offset: int = 0) -> list[tuple[str, ...]]:
+def schema_text_of(tables: Sequence[StateTable], at: int, offset: int = 0) -> list[tuple[str, ...]]:
     """Return the SQL schema of a valid state database with a feature level and an index offset."""
-    with create_engine("sqlite://", module=dbapi2, poolclass=NullPool).connect() as connection:
-        metadata.create_all(connection, _tables(FIRST))
-        made = cast("Connection", connection.connection.driver_connection)
-        complete(made, at)
+    with closing(cast("Connection", dbapi2.connect(":memory:"))) as made:
+        _create_first_level(made, tables)
+        complete(made, tables, at)
         index_offset.store(made, offset)
         return schema_text(made)
-
-
-def _tables(at: int) -> list[Table]:
-    """The tables of the state at a feature level."""
-    return [table for table in metadata.sorted_tables if TABLES.get(table.name, FIRST) <= at]
 
 
 def _open(

@@ -2,6 +2,7 @@
 digest of the state, and finds damage. The file stays unchanged.
 """
 
+from collections.abc import Sequence
 from contextlib import closing
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -10,7 +11,7 @@ from service.errors import StateUnreadable
 from service.store.disk import engine
 from service.store.disk.digest import Digest, digest
 from service.store.disk.page_checksums import PageSums
-from service.store.schema import UNSUMMED_VERSION
+from service.store.tables import StateTable
 
 _FINDINGS_MAX = 100
 
@@ -33,12 +34,13 @@ class StateReport:
     problems: list[str] = field(default_factory=list)
 
 
-def inspect_state(path: Path, original: Path) -> StateReport:
+def inspect_state(path: Path, original: Path, tables: Sequence[StateTable]) -> StateReport:
     """Read and verify a whole file.
 
     :param path: a complete state file without a write-ahead log. No process may write to this file.
     :param original: the path of the state file in the data directory, if ``path`` is a copy of this
         file. The checksums are beside the original file.
+    :param tables: :attr:`service.store.registry.Registry.tables`.
     """
     report = StateReport()
     try:
@@ -57,13 +59,12 @@ def inspect_state(path: Path, original: Path) -> StateReport:
                 report.problems.append("the file is incomplete: it has no applied index")
                 return report
             report.superseded_by, report.tombstones = found
-            report.digest = digest(connection)
+            report.digest = digest(connection, tables)
     except StateUnreadable as error:
         report.problems.append(str(error))
     except engine.DATABASE_ERRORS as error:
         report.problems.append(f"the file can't be read: {error}")
-    if report.format_version != UNSUMMED_VERSION:
-        report.problems += _page_problems(original, report.digest)
+    report.problems += _page_problems(original, report.digest)
     return report
 
 

@@ -33,12 +33,14 @@ from zlib import crc32
 from service.errors import StateDamaged, StateUnreadable
 from service.store.disk import files, wal
 from service.store.disk.wal import PAGE_BYTES
+from service.store.tables import APPLICATION_ID, check_version
 
 PAGES_A_STEP = 256
 """The number of pages that are read at once: one mebibyte."""
 
 _MAGIC = b"kvsums01"
 _HEADER = Struct("<8sIQ")  # magic, number of pages, applied index of the state
+_VERSIONS = Struct(">60xi4xi")  # the user version and the application id in SQLite's header
 _TOTAL = Struct("<I")
 _EMPTY_PAGE = crc32(bytes(PAGE_BYTES))
 
@@ -63,6 +65,8 @@ class PageSums:
         self._noted: tuple[bytes, int] = (b"", 0)
         if not path.exists():
             raise StateUnreadable(f"{path} is missing")
+        if not files.sums_path(path).exists():
+            _refuse_format_1(path)
         self._sums, self.index = _load(path)
         with files.explained(f"{path} can't be read"):
             self._descriptor = os.open(path, os.O_RDONLY)
@@ -269,3 +273,11 @@ def _store(path: Path, sums: "array[int]", index: int) -> None:
         files.sync(new)
         new.replace(file)
         files.sync(file.parent)
+
+
+def _refuse_format_1(path: Path) -> None:
+    """Refuse a file of format 1. It never had checksums, so it must not count as damaged."""
+    with files.explained(f"{path} can't be read"), path.open("rb") as file:
+        header = file.read(_VERSIONS.size)
+    if len(header) == _VERSIONS.size and _VERSIONS.unpack(header) == (1, APPLICATION_ID):
+        check_version(str(path), APPLICATION_ID, 1)

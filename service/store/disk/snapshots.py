@@ -3,7 +3,7 @@ sends a snapshot to a follower that is far behind.
 """
 
 import tempfile
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from sqlite3 import Connection
 from typing import cast
@@ -13,6 +13,7 @@ from pysqlite3 import dbapi2
 from service.errors import StateUnreadable
 from service.store import index_offset, statements
 from service.store.disk import engine, files
+from service.store.tables import StateTable
 
 PIECE_BYTES = 1024 * 1024
 
@@ -120,7 +121,7 @@ def receive(path: Path, read: Callable[[int], bytes]) -> None:
             file.write(piece)
 
 
-def verify(path: Path, index: int, term: int) -> None:
+def verify(path: Path, tables: Sequence[StateTable], index: int, term: int) -> None:
     """Verify that a file contains an undamaged state with the given index and term, and exactly the
     tables of its feature level.
 
@@ -133,7 +134,7 @@ def verify(path: Path, index: int, term: int) -> None:
             if problems != ["ok"]:
                 raise StateUnreadable(f"the snapshot is damaged: {'; '.join(problems)}")
             level = engine.level(connection)
-            if not _has_schema_of(connection, level):
+            if not _has_schema_of(connection, tables, level):
                 raise StateUnreadable(
                     f"the tables of the snapshot differ from those of feature level {level}"
                 )
@@ -153,10 +154,10 @@ def verify(path: Path, index: int, term: int) -> None:
         )
 
 
-def _has_schema_of(connection: Connection, level: int) -> bool:
+def _has_schema_of(connection: Connection, tables: Sequence[StateTable], level: int) -> bool:
     """Whether a file has exactly the tables of a feature level, and the triggers for its offset."""
     found = engine.schema_text(connection)
     # The offset can be read safely only if its table is as expected.
-    if any(one not in found for one in engine.schema_text_of(level) if one[0] == "table"):
+    if any(one not in found for one in engine.schema_text_of(tables, level) if one[0] == "table"):
         return False
-    return found == engine.schema_text_of(level, index_offset.read(connection))
+    return found == engine.schema_text_of(tables, level, index_offset.read(connection))

@@ -14,9 +14,35 @@ control, has no owner. Its id is only the idempotency key.
 from sqlite3 import Connection
 from typing import NamedTuple
 
-from service.redaction import summary
+from sqlalchemy import (
+    Column,
+    Integer,
+    LargeBinary,
+    MetaData,
+    Table,
+    Text,
+)
 
-TABLE = "requests"
+from service.redaction import summary
+from service.store.tables import OnRestore, StateTable
+
+REQUESTS = StateTable(
+    Table(
+        "requests",
+        MetaData(),
+        Column("first_index", Integer, primary_key=True),  # the index of the entry that was applied
+        Column("id", Text, nullable=False, unique=True),  # the client's idempotency key
+        Column("digest", LargeBinary, nullable=False),  # the digest of the request
+        Column("result", LargeBinary, nullable=False),  # encoded by service.domain.results
+        Column("memo", LargeBinary, nullable=False),
+        Column("end_bytes", Integer, nullable=False),  # the total size of all rows up to this one
+        sqlite_strict=True,
+    ),
+    level=1,
+    on_restore=OnRestore.KEEP,
+    position=12,
+)
+TABLE = REQUESTS.name
 ROW_BYTES = 128
 """The assumed size of a row without its idempotency key, result and memo."""
 

@@ -16,6 +16,7 @@ from service.agent.machine import ObservedMachine
 from service.domain.commands import Command, encode, stamp
 from service.features.redis_cache.entries import Entry, Link, Links, now_ms
 from service.features.redis_cache.writer import CacheWriter
+from service.features.state import REGISTRY
 from service.settings import Settings, load
 from service.store.machine import KvMachine
 from tests.support.caching import SPACE, fill_by_writes, share_secret
@@ -120,7 +121,7 @@ class State:
             "KVORUM_REDIS_URL": redis_url,
         }
         self.settings: Settings = load(environ | settings)
-        self.machine = ObservedMachine(KvMachine(directory), directory)
+        self.machine = ObservedMachine(KvMachine(directory, REGISTRY), directory)
         self.writer = CacheWriter(self.settings, CLUSTER)
         self.machine.listeners.append(self.writer.publish)
 

@@ -25,6 +25,7 @@ from service.domain.acl.records import (
     secret_hash,
 )
 from service.domain.commands import AclChange, ReapTokens, decode, encode, stamp
+from service.features.state import REGISTRY
 from service.settings import load
 from service.store.machine import KvMachine
 from service.store.reader import Reader
@@ -50,7 +51,7 @@ class Node:
     """
 
     def __init__(self, directory: Path, **given: str) -> None:
-        self.machine = KvMachine(directory)
+        self.machine = KvMachine(directory, REGISTRY)
         self.machine.apply([(1, 1, None)])
         self.reader = Reader(directory)
         environment = {"KVORUM_NAME": "n1", "KVORUM_DATA_DIR": str(directory)}

@@ -16,6 +16,7 @@ from service.agent.membership.bootstrap import VERSION, Hello
 from service.agent.tasks import acl_switch
 from service.agent.tasks.acl_switch import AclSwitch
 from service.domain.commands import SwitchAcl, decode, encode, stamp
+from service.features.state import REGISTRY
 from service.settings import load
 from service.store.machine import KvMachine
 from service.store.rows.acl import Switch
@@ -28,7 +29,7 @@ class Node:
     """
 
     def __init__(self, directory: Path, *, enabled: bool) -> None:
-        self.machine = KvMachine(directory)
+        self.machine = KvMachine(directory, REGISTRY)
         environ = {"KVORUM_DATA_DIR": str(directory), "KVORUM_ACL_ENABLED": str(enabled).lower()}
         self.told: list[Switch] = []
         self.switch = AclSwitch(load(environ), self.told.append)

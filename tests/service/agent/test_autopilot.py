@@ -17,8 +17,9 @@ from raft.errors import NotLeader
 from service.domain import commands
 from service.domain.autopilot import DEFAULT, AutopilotConfiguration, removable
 from service.domain.commands import SetAutopilot
-from service.features.catalog import autopilot_rows, server_rows
+from service.features.catalog import rows as catalog_rows
 from service.features.catalog.tasks import DEAD_MS, FAILED_MS, Autopilot
+from service.features.state import REGISTRY
 from service.store.machine import KvMachine
 from service.store.reader import Reader
 
@@ -36,7 +37,7 @@ class Cluster:
     leads = True
 
     def __init__(self, directory: Path, size: int) -> None:
-        self.machine = KvMachine(directory)
+        self.machine = KvMachine(directory, REGISTRY)
         self.reader = Reader(directory)
         self.members = tuple(
             Member(f"i{number}", f"n{number}", f"host{number}:8300")
@@ -98,7 +99,9 @@ class Cluster:
 
     def alive(self) -> dict[str, bool]:
         """What is recorded."""
-        return {one.name: one.alive for one in self.reader.tables(server_rows.every)[0].servers}
+        return {
+            one.name: one.alive for one in self.reader.tables(catalog_rows.read_servers)[0].servers
+        }
 
     def configure(self, **fields: Any) -> None:
         """Set the autopilot's configuration."""
@@ -120,7 +123,7 @@ def test_records_what_changes(cluster: Cluster) -> None:
     """
     cluster.look()
     assert cluster.alive() == {"n1": True, "n2": True, "n3": True}
-    assert cluster.reader.tables(autopilot_rows.find)[0].configuration == DEFAULT
+    assert cluster.reader.tables(catalog_rows.read_autopilot)[0].configuration == DEFAULT
     assert cluster.entries == 2
     cluster.look()
     cluster.silent_ms["i3"] = FAILED_MS - TICK_MS

@@ -39,6 +39,7 @@ from service.domain.conditions import Condition
 from service.domain.entries import Row, Session
 from service.domain.levels import FEATURE_LEVEL
 from service.errors import CommandInvalid
+from service.features.state import REGISTRY
 from service.ipc.shared_memory import LeasePage, LeaseView, place_of
 from service.store.machine import KvMachine
 from service.store.reader import Reader
@@ -149,7 +150,7 @@ class Leader:
     """A machine, and what is told of its entries before it gets them."""
 
     def __init__(self, directory: Path) -> None:
-        self.machine, self.reader = KvMachine(directory), Reader(directory)
+        self.machine, self.reader = KvMachine(directory, REGISTRY), Reader(directory)
         self.page = LeasePage()
         self.view = LeaseView(self.page.path)
         self.foresight = EarlyResults(

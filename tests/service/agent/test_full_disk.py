@@ -18,6 +18,7 @@ from service.agent.machine import ObservedMachine, StateCorrupt, translate_error
 from service.agent.stores import open_stores
 from service.domain.commands import KvPut, encode, stamp
 from service.errors import StateUnreadable
+from service.features.state import REGISTRY
 from service.store.disk import files
 from service.store.machine import KvMachine
 
@@ -25,7 +26,7 @@ from service.store.machine import KvMachine
 @pytest.fixture
 def machine(tmp_path: Path) -> ObservedMachine:
     """A machine that holds something."""
-    made = ObservedMachine(KvMachine(tmp_path), tmp_path)
+    made = ObservedMachine(KvMachine(tmp_path, REGISTRY), tmp_path)
     put(made, 1, b"small")
     return made
 
@@ -146,7 +147,7 @@ def test_a_damaged_state_has_a_name(tmp_path: Path, machine: ObservedMachine) ->
     machine.store.close()
     path = files.state_path(tmp_path, 1)
     content = path.read_bytes()
-    opened = ObservedMachine(KvMachine(tmp_path), tmp_path)
+    opened = ObservedMachine(KvMachine(tmp_path, REGISTRY), tmp_path)
     path.write_bytes(content[: len(content) // 2] + b"\x55" * (len(content) - len(content) // 2))
 
     def put_everywhere() -> None:
@@ -158,7 +159,7 @@ def test_a_damaged_state_has_a_name(tmp_path: Path, machine: ObservedMachine) ->
     opened.store.close()
     path.write_bytes(b"\x55" * len(content))
     with pytest.raises(StateCorrupt, match="open the state"):
-        open_stores(tmp_path, "n1")
+        open_stores(tmp_path, "n1", REGISTRY)
 
 
 def test_waiters_look_again_after_a_reopening(tmp_path: Path, machine: ObservedMachine) -> None:
@@ -167,7 +168,7 @@ def test_waiters_look_again_after_a_reopening(tmp_path: Path, machine: ObservedM
     """
     machine.changes.clear()
     machine.store.close()
-    machine.replace(KvMachine(tmp_path))
+    machine.replace(KvMachine(tmp_path, REGISTRY))
     assert machine.changes.popleft().everything
     put(machine, 2, b"x")
     machine.store.close()

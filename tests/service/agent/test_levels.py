@@ -20,6 +20,7 @@ from service.agent.tasks.feature_level import LevelledServer, Levels
 from service.domain.commands import KvPut, RaiseLevel, encode
 from service.domain.levels import FEATURE_LEVEL, FIRST
 from service.errors import LevelTooLow
+from service.features.state import REGISTRY
 from service.store.machine import KvMachine
 
 FUTURE = bytes([FEATURE_LEVEL + 1]) + b"a command that only a later version knows"
@@ -36,7 +37,7 @@ class Leader:
     leads = True
 
     def __init__(self, directory: Path) -> None:
-        self.machine = ObservedMachine(KvMachine(directory), directory)
+        self.machine = ObservedMachine(KvMachine(directory, REGISTRY), directory)
         self.levels = Levels(self.machine, self.call)
         self.known: dict[str, int | None] = {
             "n2": FEATURE_LEVEL,
@@ -168,7 +169,7 @@ def test_a_command_of_a_later_level_never_enters_the_log(tmp_path: Path) -> None
     """A leader refuses a command that its cluster does not know, also one that a follower passes
     on, and a node's own parts can't even send one; the other commands of the cluster go on.
     """
-    machine = KvMachine(tmp_path)
+    machine = KvMachine(tmp_path, REGISTRY)
     observed = ObservedMachine(machine, tmp_path)
     check = Levels(observed, None)  # type: ignore[arg-type]  # no member is asked
 

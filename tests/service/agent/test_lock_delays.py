@@ -28,6 +28,7 @@ from service.domain.commands import (
 from service.domain.conditions import Condition
 from service.domain.entries import Session
 from service.domain.results import decode as decode_result
+from service.features.state import REGISTRY
 from service.store.machine import KvMachine
 
 if TYPE_CHECKING:
@@ -58,7 +59,7 @@ class Leader:
     """
 
     def __init__(self, directory: Path) -> None:
-        self.machine = KvMachine(directory)
+        self.machine = KvMachine(directory, REGISTRY)
         self.now_ns = 10**12
         self.delays = LockDelays(self.machine, lambda: self.now_ns)
 

@@ -19,6 +19,7 @@ from service.agent.machine import StateCorrupt
 from service.agent.membership import identity
 from service.agent.membership.identity import Cluster, FormedMember
 from service.agent.stores import open_stores
+from service.features.state import REGISTRY
 from service.settings import load
 
 PEERS = "n1=http://h1:8300,n2=http://h2:8300,n3=http://h3:8300"
@@ -41,7 +42,7 @@ def directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 def make(path: Path, boundary: int = 0) -> None:
     """Make the data directory of a member."""
-    stores = open_stores(path, "n1")
+    stores = open_stores(path, "n1", REGISTRY)
     members = [FormedMember(name, f"i-{name}", f"{name}:8300") for name in ("n1", "n2", "n3")]
     identity.join(stores.log, Cluster("c1", members))
     if boundary:
@@ -97,7 +98,7 @@ def test_the_whole_directory_is_set_aside(directory: Path) -> None:
     assert names(directory) == {"NAME", "unrelated"}
     place = next(directory.glob("damaged-*"))
     assert {path.name for path in place.iterdir()} == before - {"NAME", "unrelated"}
-    stores = open_stores(directory, "n1", 8)
+    stores = open_stores(directory, "n1", REGISTRY, 8)
     assert identity.load_cluster(stores.log) is None
     assert stores.state.generation == 8
     stores.log.close()

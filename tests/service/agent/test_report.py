@@ -21,6 +21,7 @@ from service.agent.membership.bootstrap import Formation
 from service.agent.membership.identity import Cluster, FormedMember, Identity
 from service.agent.report import Reporter
 from service.domain.commands import KvPut, encode, stamp
+from service.features.state import REGISTRY
 from service.ipc import protocol, report
 from service.store.machine import KvMachine
 
@@ -65,7 +66,7 @@ def reporter(directory: Path, *, cluster: Cluster | None = None) -> Reporter:
 
     return Reporter(
         ME,
-        ObservedMachine(KvMachine(directory), directory),
+        ObservedMachine(KvMachine(directory, REGISTRY), directory),
         Formation(ME, [], cluster, call),
         tick_ms=20,
     )

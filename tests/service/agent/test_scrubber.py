@@ -14,6 +14,7 @@ from raft.errors import StorageCorrupt
 from service.agent.integrity.scrubber import Scrubber
 from service.agent.machine import ObservedMachine
 from service.domain.commands import KvPut, encode, stamp
+from service.features.state import REGISTRY
 from service.store.machine import KvMachine
 
 if TYPE_CHECKING:
@@ -32,7 +33,7 @@ def entry(index: int, value: bytes) -> tuple[int, int, bytes]:
 @pytest.fixture
 def machine(tmp_path: Path) -> Iterator[ObservedMachine]:
     """A state of some mebibytes, all of it in the file."""
-    made = ObservedMachine(KvMachine(tmp_path), tmp_path)
+    made = ObservedMachine(KvMachine(tmp_path, REGISTRY), tmp_path)
     made.apply([entry(index, b"v" * 2_000) for index in range(1, 2_001)])
     assert made.checkpoint() == 2_000
     yield made
@@ -116,7 +117,7 @@ def test_what_sqlite_finds_while_applying(tmp_path: Path) -> None:
     """A tree that SQLite can't follow any more stops the node at that entry with the same error;
     nothing of the batch is applied.
     """
-    first = ObservedMachine(KvMachine(tmp_path), tmp_path)
+    first = ObservedMachine(KvMachine(tmp_path, REGISTRY), tmp_path)
     first.apply([entry(index, b"v" * 2_000) for index in range(1, 2_001)])
     assert first.checkpoint() == 2_000
     path = tmp_path / "state-1.db"

@@ -29,6 +29,7 @@ from service.domain.commands import (
     stamp,
 )
 from service.domain.entries import Session
+from service.features.state import REGISTRY
 from service.store.changes import Timer
 from service.store.machine import KvMachine
 
@@ -54,7 +55,7 @@ class Node:
     """A state with its expiry, and a clock that is moved by hand."""
 
     def __init__(self, directory: Path) -> None:
-        self.machine = KvMachine(directory)
+        self.machine = KvMachine(directory, REGISTRY)
         self.now = 100.0
         self.expiry = SessionExpiry(self.machine, lambda: self.now)
         self.expiry.tick(self.now, has_leader=True)

@@ -28,6 +28,7 @@ from service.domain.commands import (
     stamp,
 )
 from service.errors import StateUnreadable
+from service.features.state import REGISTRY
 from service.store.disk.digest import Held
 from service.store.machine import KvMachine
 
@@ -41,7 +42,7 @@ class Node:
     def __init__(self, directory: Path, name: str = "n1") -> None:
         directory.mkdir()
         self.name = name
-        self.machine = ObservedMachine(KvMachine(directory), directory)
+        self.machine = ObservedMachine(KvMachine(directory, REGISTRY), directory)
 
     def apply(self, *commands: Command) -> int:
         """Apply a batch; the index of its last entry."""

@@ -14,6 +14,7 @@ from raft.testing.servers import Servers
 from service.agent import worker_requests as module
 from service.agent.machine import ObservedMachine
 from service.domain.results import CommandFailed, encode
+from service.features.state import REGISTRY
 from service.ipc import protocol
 from service.ipc.membership import Reply
 from service.process.logs import Listener
@@ -436,7 +437,7 @@ def test_the_machine_passes_on_what_changed(tmp_path: Path) -> None:
     from service.domain.commands import KvPut, encode, stamp  # noqa: PLC0415 - the real machine is used here only
     from service.store.machine import KvMachine  # noqa: PLC0415 - the real machine is used here only
 
-    machine = ObservedMachine(KvMachine(tmp_path), tmp_path)
+    machine = ObservedMachine(KvMachine(tmp_path, REGISTRY), tmp_path)
     heard: list[tuple[Changes, int]] = []
     machine.listeners.append(lambda changes, stamp_ms: heard.append((changes, stamp_ms)))
     machine.apply([(1, 1, None)])

@@ -20,6 +20,7 @@ import pytest
 from service.api.app import create_app
 from service.api.fast.application import FastPath
 from service.domain import commands
+from service.features.state import REGISTRY
 from service.ipc import protocol
 from service.ipc.client import AgentClient
 from service.ipc.report import MemberReport, NodeReport
@@ -267,7 +268,7 @@ class Worker:
     """
 
     def __init__(self, directory: Path, **settings: Any) -> None:
-        self.agent = FakeAgent(directory / "agent.sock", KvMachine(directory))
+        self.agent = FakeAgent(directory / "agent.sock", KvMachine(directory, REGISTRY))
         self.agent.start()
         self.client = AgentClient(self.agent.path)
         self.reader = Reader(directory)
@@ -419,7 +420,7 @@ def make_agent() -> Iterator[Callable[[Path], FakeAgent]]:
     machines: list[KvMachine] = []
 
     def make(directory: Path) -> FakeAgent:
-        machines.append(KvMachine(directory))
+        machines.append(KvMachine(directory, REGISTRY))
         return FakeAgent(directory / "agent.sock", machines[-1])
 
     yield make

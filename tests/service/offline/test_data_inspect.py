@@ -13,6 +13,7 @@ from kvorum.cli.main import run
 from raft.core.model import Boundary, Configuration
 from raft.storage.directory import DirectoryLock
 from raft.storage.snapshots import FileSnapshots
+from service.features.state import REGISTRY
 from service.store.disk.page_checksums import seal
 from service.store.machine import KvMachine
 from tests.support.data_directories import contents, data_directory
@@ -34,7 +35,7 @@ def test_whole_directory(directory: Path, capsys: pytest.CaptureFixture[str]) ->
     """Identity, hard state, log, members and state are told as they are, with exit code 0; no byte
     changes.
     """
-    machine = KvMachine(directory)
+    machine = KvMachine(directory, REGISTRY)
     digest = machine.digest()
     machine.close()
     before = contents(directory)

@@ -17,6 +17,7 @@ from raft.storage import rows, schema, witness
 from raft.storage.snapshots import FileSnapshots
 from raft.storage.sqlite import SqliteLog
 from service.domain.commands import KvPut, encode, stamp
+from service.features.state import REGISTRY
 from service.store.disk.page_checksums import seal
 from service.store.machine import KvMachine
 from tests.service.offline.test_data_recover import peer, recover, unchanged
@@ -48,7 +49,7 @@ def keys_after_start(directory: Path) -> dict[str, int]:
     """Start from a directory as a node does, and apply its whole log: each key with the index that
     made it.
     """
-    log, machine = SqliteLog(directory), KvMachine(directory)
+    log, machine = SqliteLog(directory), KvMachine(directory, REGISTRY)
     found = start(
         log_store=log,
         stable_store=log,
@@ -186,7 +187,7 @@ def test_a_snapshot_that_was_not_installed(tmp_path: Path) -> None:
         data_directory(tmp_path / "n1"),
         data_directory(tmp_path / "n3", "n3", terms=(1, 1, 1, 2, 2, 2)),
     )
-    machine = KvMachine(ahead)
+    machine = KvMachine(ahead, REGISTRY)
     capture, sink = (
         machine.capture(),
         FileSnapshots(path / "snapshots").create(Boundary(8, 1, cluster_of().configuration())),

@@ -21,6 +21,7 @@ from raft.ports.storage import WriteBatch
 from raft.storage.sqlite import SqliteLog
 from service.domain import results
 from service.domain.commands import Command, decode, encode, stamp
+from service.features.state import REGISTRY
 from service.ipc import protocol
 from service.redaction import NAMES, SECRETS, VALUES, summary
 from service.store.machine import KvMachine
@@ -119,7 +120,7 @@ def test_an_error_quotes_no_command(command: Any) -> None:
 def test_applying_gives_nothing_away(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     """Every kind of command is applied to a real state, and nothing logged or raised quotes it."""
     caplog.set_level(logging.DEBUG)
-    with closing(KvMachine(tmp_path)) as machine:
+    with closing(KvMachine(tmp_path, REGISTRY)) as machine:
         for command in marked(*KINDS):
             entry = (machine.applied_index + 1, 1, stamp(encode(command), 1_700_000_000_000))
             assert not gives_away(failure(partial(machine.apply, [entry])))

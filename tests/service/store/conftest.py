@@ -7,6 +7,7 @@ import pytest
 
 from service.domain import commands, results
 from service.domain.commands import Command, KvDelete, KvPut
+from service.features.state import REGISTRY
 from service.store.machine import KvMachine
 from service.store.reader import Reader
 
@@ -19,7 +20,7 @@ class Node:
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
-        self.machine = KvMachine(directory)
+        self.machine = KvMachine(directory, REGISTRY)
         self.reader = Reader(directory)
         self.term = 1
 

@@ -36,6 +36,7 @@ from service.domain.commands import (
     RestorePart,
 )
 from service.features.backup import record_kinds
+from service.features.state import REGISTRY
 from service.store.machine import KvMachine
 from service.store.reader import Reader
 from service.store.rows import acl as acl_rows
@@ -312,15 +313,19 @@ def test_equals_the_model(log: list[Any], cuts: set[int], half: int) -> None:
         at = {name: Path(directory) / name for name in ("whole", "cut", "single", "copy")}
         for path in at.values():
             path.mkdir()
-        whole, cut, copy = KvMachine(at["whole"]), KvMachine(at["cut"]), KvMachine(at["copy"])
+        whole, cut, copy = (
+            KvMachine(at["whole"], REGISTRY),
+            KvMachine(at["cut"], REGISTRY),
+            KvMachine(at["copy"], REGISTRY),
+        )
         assert apply(whole, entries, set()) == expected
         assert apply(cut, entries, cuts) == expected
-        single = KvMachine(at["single"])
+        single = KvMachine(at["single"], REGISTRY)
         outcome = apply(single, entries[:half], set(range(half)))
         if half:
             transfer(single, copy)
         single.close()
-        single = KvMachine(at["single"])
+        single = KvMachine(at["single"], REGISTRY)
         assert outcome + apply(single, entries, set(range(len(entries)))) == expected
         assert outcome + apply(copy, entries, cuts) == expected
         machines = [whole, cut, single, copy]

@@ -19,6 +19,7 @@ from service.domain.acl.records import (
 )
 from service.domain.commands import AclChange, Command, ReapTokens, encode, stamp
 from service.domain.results import AclResult, decode_acl
+from service.features.state import REGISTRY
 from service.store.machine import KvMachine
 from service.store.reader import Reader
 from service.store.rows import acl as acl_rows
@@ -45,7 +46,7 @@ def test_change_is_applied_once(tmp_path: Path) -> None:
     """A change that was judged by an older ACL does nothing; one judged by the present ACL is
     whole, with the leader's time and the entry's index.
     """
-    machine = KvMachine(tmp_path)
+    machine = KvMachine(tmp_path, REGISTRY)
     assert decode_acl(
         apply(
             machine, AclChange(0, [management_policy(), anonymous_token(), TOKEN], bootstraps=True)
@@ -74,7 +75,7 @@ def test_change_is_applied_once(tmp_path: Path) -> None:
 
 def test_ids_of_different_kinds_do_not_meet(tmp_path: Path) -> None:
     """A client may choose a token's accessor: that of a policy's id does not touch the policy."""
-    machine = KvMachine(tmp_path)
+    machine = KvMachine(tmp_path, REGISTRY)
     policy = Policy(TOKEN.accessor, "p", "", "")
     apply(machine, AclChange(0, [policy]))
     apply(machine, AclChange(1, [TOKEN]))
@@ -87,7 +88,7 @@ def test_expired_tokens_are_forgotten_by_the_leaders_time(tmp_path: Path) -> Non
     """A lifetime counts from the entry's time; the entry that reaps decides by its own time
     alone.
     """
-    machine = KvMachine(tmp_path)
+    machine = KvMachine(tmp_path, REGISTRY)
     apply(machine, AclChange(0, [msgspec.structs.replace(TOKEN, lifetime_ns=500 * 10**6)]))
     assert acl(tmp_path).tokens[TOKEN.accessor].expires_ns == 1_500 * 10**6
     apply(machine, ReapTokens(), 1_499)
@@ -102,7 +103,7 @@ def test_snapshot_carries_the_acl(tmp_path: Path) -> None:
     """A node that is restored from a snapshot has the same tokens and the same digest."""
     (tmp_path / "a").mkdir()
     (tmp_path / "b").mkdir()
-    source, target = KvMachine(tmp_path / "a"), KvMachine(tmp_path / "b")
+    source, target = KvMachine(tmp_path / "a", REGISTRY), KvMachine(tmp_path / "b", REGISTRY)
     apply(source, AclChange(0, [management_policy(), TOKEN]))
     capture, pieces = source.capture(), bytearray()
     capture.write(pieces.extend)

@@ -29,8 +29,8 @@ from service.domain.commands import (
 from service.domain.entries import Row, Session
 from service.domain.results import decode
 from service.features.backup import record_kinds
-from service.features.backup.apply import FORGOTTEN_AFTER_MS, OVERTAKEN
-from service.features.catalog import autopilot_rows
+from service.features.backup.apply import ABANDONED_AFTER_MS, OVERTAKEN
+from service.features.catalog import rows as catalog_rows
 from service.store.changes import REPLACED, Timer
 
 if TYPE_CHECKING:
@@ -118,7 +118,7 @@ def test_the_state_is_replaced_at_once(node: Node) -> None:
     assert node.reader.list(b"dead").index == 5
     sessions = node.reader.sessions()
     assert ([one.id for one in sessions.sessions], sessions.index) == ([NEW], 3)
-    stored, applied = node.reader.tables(autopilot_rows.find)
+    stored, applied = node.reader.tables(catalog_rows.read_autopilot)
     assert stored is not None
     assert (
         stored.configuration.max_trailing_logs,
@@ -255,13 +255,13 @@ def test_forgotten_after_an_hour(node: Node) -> None:
     for at, command in (
         (start, RestoreBegin(ONE)),
         (start + 10, PARTS[0]),
-        (start + 10 + FORGOTTEN_AFTER_MS, ReapTombstones(0)),
-        (start + 10 + FORGOTTEN_AFTER_MS, PARTS[1]),
+        (start + 10 + ABANDONED_AFTER_MS, ReapTombstones(0)),
+        (start + 10 + ABANDONED_AFTER_MS, PARTS[1]),
     ):
         assert decode(
             node.machine.apply([(node.machine.applied_index + 1, 1, stamp(encode(command), at))])[0]
         ).ok
-    late = stamp(encode(ReapTombstones(0)), start + 11 + 2 * FORGOTTEN_AFTER_MS)
+    late = stamp(encode(ReapTombstones(0)), start + 11 + 2 * ABANDONED_AFTER_MS)
     node.machine.apply([(node.machine.applied_index + 1, 1, late)])
     assert texts(node, COMMIT) == [OVERTAKEN]
 

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from service.domain.commands import KvPut
+from service.features.state import REGISTRY
 from service.store import machine, statements
 from service.store.disk import files, wal
 from service.store.disk.page_checksums import PageSums
@@ -29,7 +30,7 @@ def test_checkpoint_moves_everything_into_the_file(node: Node, tmp_path: Path) -
     copy.mkdir()
     for name in ("CURRENT", "state-1.db", "state-1.db-sums"):
         shutil.copy(node.directory / name, copy / name)
-    alone = KvMachine(copy)
+    alone = KvMachine(copy, REGISTRY)
     assert alone.digest() == node.machine.digest()
     alone.close()
 

@@ -23,6 +23,7 @@ from service.domain.commands import (
     encode,
     stamp,
 )
+from service.features.state import REGISTRY
 from service.store.machine import KvMachine
 
 ROUNDS = 6
@@ -66,7 +67,7 @@ def apply_for_ever(directory: Path) -> None:
     """The process that gets killed: batches of all sizes, a checkpoint now and then, and a line for
     each batch.
     """
-    machine = KvMachine(directory)
+    machine = KvMachine(directory, REGISTRY)
     sizes = random.Random(SEED)
     for turn in count():
         first = machine.applied()[0] + 1
@@ -86,7 +87,7 @@ def test_kill_amid_applying(tmp_path: Path) -> None:
     directory.mkdir()
     never_killed = tmp_path / "whole"
     never_killed.mkdir()
-    whole = KvMachine(never_killed)
+    whole = KvMachine(never_killed, REGISTRY)
     pauses = random.Random(SEED)
     for _ in range(ROUNDS):
         with subprocess.Popen(
@@ -98,7 +99,7 @@ def test_kill_amid_applying(tmp_path: Path) -> None:
             lines = [int(child.stdout.readline()) for _ in range(pauses.randrange(3, 25))]
             child.send_signal(signal.SIGKILL)
             lines += [int(line) for line in child.stdout.read().split(b"\n")[:-1] if line]
-        machine = KvMachine(directory)
+        machine = KvMachine(directory, REGISTRY)
         applied, term = machine.applied()
         assert applied >= lines[-1]
         assert term == 1 + applied // 300

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from service.domain.commands import KvDelete, KvPut, ReapTombstones
+from service.features.state import REGISTRY
 from service.store.disk import digest, engine, files
 from service.store.disk.inspection import inspect_state
 
@@ -104,7 +105,7 @@ def test_inspection(make_node: Callable[[str], object], tmp_path: Path) -> None:
     node.close()
     path = files.state_path(node.directory, 1)
     assert not path.with_name(path.name + "-wal").exists()
-    report = inspect_state(path, path)
+    report = inspect_state(path, path, REGISTRY.tables)
     assert (report.problems, report.digest, report.tombstones, report.superseded_by) == (
         [],
         expected,
@@ -113,11 +114,11 @@ def test_inspection(make_node: Callable[[str], object], tmp_path: Path) -> None:
     )
     content = path.read_bytes()
     path.write_bytes(content[:8192] + b"\xff" * 4096 + content[12288:])
-    assert inspect_state(path, path).problems
+    assert inspect_state(path, path, REGISTRY.tables).problems
     path.write_bytes(b"x" * 4096)
-    assert inspect_state(path, path).problems
+    assert inspect_state(path, path, REGISTRY.tables).problems
     missing = tmp_path / "state-9.db"
-    assert "is missing" in inspect_state(missing, missing).problems[0]
+    assert "is missing" in inspect_state(missing, missing, REGISTRY.tables).problems[0]
 
 
 @pytest.mark.parametrize("count", [digest.ROWS_A_STEP, digest.ROWS_A_STEP + 1, KEYS])

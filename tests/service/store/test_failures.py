@@ -28,7 +28,7 @@ from service.domain.commands import (
 from service.domain.entries import Row, Session
 from service.domain.levels import FEATURE_LEVEL
 from service.errors import StateDamaged, UpgradeNeeded
-from service.store.apply import dispatch
+from service.features.state import REGISTRY
 from service.store.disk.engine import DATABASE_ERRORS
 
 if TYPE_CHECKING:
@@ -199,7 +199,7 @@ def test_a_failure_of_this_node_is_not_the_commands(
         raise error
 
     with monkeypatch.context() as patched:
-        patched.setitem(dispatch._HANDLERS, KvDelete, fail)
+        patched.setitem(REGISTRY.commands, KvDelete, fail)
         with pytest.raises((type(error), StateDamaged)):
             apply(node.machine, log)
     assert node.machine.applied() == (0, 0)

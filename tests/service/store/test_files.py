@@ -11,11 +11,12 @@ import pytest
 from service.domain.commands import KvPut
 from service.domain.levels import FEATURE_LEVEL
 from service.errors import StateDamaged, StateUnreadable
+from service.features.state import REGISTRY
 from service.store.disk import engine, files
 from service.store.disk.page_checksums import seal
 from service.store.machine import KvMachine
 from service.store.reader import Reader
-from service.store.schema import format_of
+from service.store.tables import format_of
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -26,7 +27,7 @@ if TYPE_CHECKING:
 def opened_by_both(directory: Path, match: str) -> None:
     """Writer and reader both refuse, with this reason."""
     with pytest.raises(StateUnreadable, match=match):
-        KvMachine(directory)
+        KvMachine(directory, REGISTRY)
     with pytest.raises(StateUnreadable, match=match):
         Reader(directory).get(b"k")
 
@@ -36,7 +37,7 @@ def test_a_state_is_found_again(node: Node) -> None:
     node.apply(KvPut(b"k", b"v"))
     digest = node.machine.digest()
     node.close()
-    again = KvMachine(node.directory)
+    again = KvMachine(node.directory, REGISTRY)
     assert (again.applied(), again.digest(), again.generation) == ((1, 1), digest, 1)
     again.close()
 
@@ -67,7 +68,7 @@ def test_an_unfinished_file_is_refused(node: Node) -> None:
     node.machine._connection.execute("DELETE FROM meta")
     node.close()
     with pytest.raises(StateUnreadable, match="it has no applied index"):
-        KvMachine(node.directory)
+        KvMachine(node.directory, REGISTRY)
     with pytest.raises(StateUnreadable, match="can't be read"):
         Reader(node.directory).get(b"k")
     connection = engine.open_writer(node.directory / "state-1.db")
@@ -85,7 +86,7 @@ def test_what_is_no_database_is_refused(node: Node) -> None:
         StateDamaged,
         match=r"state-1.db: page 1 of \d+ differs from what was written, and so do \d+ other",
     ):
-        KvMachine(node.directory)
+        KvMachine(node.directory, REGISTRY)
     seal(node.directory / "state-1.db", 0)
     opened_by_both(node.directory, "not a database")
 
@@ -134,9 +135,9 @@ def test_a_lost_current_is_not_a_fresh_start(node: Node) -> None:
             r" with the content state-1.db"
         ),
     ):
-        KvMachine(node.directory)
+        KvMachine(node.directory, REGISTRY)
     (node.directory / "CURRENT").write_text("state-1.db")
-    again = KvMachine(node.directory)
+    again = KvMachine(node.directory, REGISTRY)
     assert again.applied() == (1, 1)
     again.close()
 
@@ -162,7 +163,7 @@ def test_leftovers_are_removed_by_the_writer_alone(node: Node) -> None:
     reader = Reader(node.directory)
     assert reader.get(b"k").row.value == b"v"
     assert {*rubbish, *others} <= {path.name for path in node.directory.iterdir()}
-    machine = KvMachine(node.directory)
+    machine = KvMachine(node.directory, REGISTRY)
     names = {path.name for path in node.directory.iterdir()}
     assert names.isdisjoint(rubbish)
     assert set(others) <= names
@@ -215,7 +216,7 @@ def test_an_old_sqlite_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
         StateUnreadable,
         match=r"can lose data; 99.0.0 or newer is needed: install the pysqlite3 wheel",
     ):
-        KvMachine(tmp_path)
+        KvMachine(tmp_path, REGISTRY)
     assert list(tmp_path.iterdir()) == []
 
 
@@ -224,14 +225,14 @@ def test_a_directory_that_can_not_be_written(tmp_path: Path) -> None:
     with pytest.raises(
         StateUnreadable, match=r"the state in .*nowhere can't be prepared: No such file"
     ):
-        KvMachine(tmp_path / "nowhere")
+        KvMachine(tmp_path / "nowhere", REGISTRY)
 
 
 def test_paths_with_odd_characters(tmp_path: Path) -> None:
     """Blanks, question marks, percent signs and hashes in the path are only a path."""
     directory = tmp_path / "a b?mode=memory#%41"
     directory.mkdir()
-    machine = KvMachine(directory)
+    machine = KvMachine(directory, REGISTRY)
     machine.apply([(1, 1, None)])
     assert Reader(directory).get(b"k").applied == 1
     assert (directory / "state-1.db").exists()

@@ -20,6 +20,7 @@ from service.domain.commands import (
     stamp,
 )
 from service.errors import StateDamaged, StateUnreadable
+from service.features.state import REGISTRY
 from service.store.disk.digest import Digest
 from service.store.machine import KvMachine
 from service.store.reader import Reader
@@ -84,7 +85,7 @@ def answers(directory: Path, machine: KvMachine) -> Answers:
 def stopped(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The directory of a node that was stopped in order: no write-ahead log is left."""
     directory = tmp_path_factory.mktemp("stopped")
-    machine = KvMachine(directory)
+    machine = KvMachine(directory, REGISTRY)
     for start in range(0, ENTRIES, 50):
         machine.apply(entries()[start : start + 50])
     machine.close()
@@ -102,7 +103,7 @@ def killed(tmp_path_factory: pytest.TempPathFactory, request: pytest.FixtureRequ
     nothing of it, or nothing at all.
     """
     directory = tmp_path_factory.mktemp("killed")
-    machine = KvMachine(directory)
+    machine = KvMachine(directory, REGISTRY)
     for start in range(0, ENTRIES, 50):
         machine.apply(entries()[start : start + 50])
         if request.param != "never" and start == ENTRIES // 2:
@@ -128,7 +129,7 @@ def look(directory: Path, sound: Answers) -> str:
     it up to date.
     """
     try:
-        machine = KvMachine(directory)
+        machine = KvMachine(directory, REGISTRY)
     except StateDamaged:
         return "detected"
     except StateUnreadable:
@@ -145,7 +146,7 @@ def look(directory: Path, sound: Answers) -> str:
 
 def strike(directory: Path, name: str, count: int, workplace: Path) -> Counter[str]:
     """Flip one bit of a file at a time, each time from a sound copy."""
-    with closing(KvMachine(shutil.copytree(directory, workplace / "sound"))) as machine:
+    with closing(KvMachine(shutil.copytree(directory, workplace / "sound"), REGISTRY)) as machine:
         sound = answers(workplace / "sound", machine)
     chosen, content, seen = (
         random.Random(f"{SEED}/{name}"),

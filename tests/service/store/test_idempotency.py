@@ -25,6 +25,7 @@ from service.domain.commands import (
 )
 from service.domain.conditions import Condition
 from service.domain.results import OnceResult, Verdict, WriteResult
+from service.features.state import REGISTRY
 from service.store.machine import KvMachine
 from service.store.rows import idempotency
 
@@ -143,7 +144,7 @@ def test_cl_01_remembered_over_a_restart_and_a_snapshot(
     (first,) = ask(node.machine, once("a", KvPut(b"k", b"v")))
     if how == "restart":
         node.machine.close()
-        machine = node.machine = KvMachine(node.directory)
+        machine = node.machine = KvMachine(node.directory, REGISTRY)
     else:
         machine = make_node("other").machine
         capture = node.machine.capture()
@@ -236,7 +237,7 @@ def _run(
     directory: Path, log: list[Command | None], ends: Sequence[int]
 ) -> tuple[list[OnceResult | None], Any, list[Any]]:
     directory.mkdir()
-    machine = KvMachine(directory)
+    machine = KvMachine(directory, REGISTRY)
     answers: list[bytes] = []
     for start, end in zip([0, *ends], ends, strict=False):
         answers += apply(machine, *log[start:end])

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from service.domain import commands, results
 from service.domain.commands import Command, KvPut, Txn, TxnOperation
+from service.features.state import REGISTRY
 from service.store.machine import KvMachine
 
 if TYPE_CHECKING:
@@ -54,7 +55,7 @@ def test_cl_07_what_an_index_means(node: Node, make_node: Callable[[str], Node])
     for key in (b"a", b"b", b"a"):
         write(node.machine, key)
     node.machine.close()
-    machine = node.machine = KvMachine(node.directory)
+    machine = node.machine = KvMachine(node.directory, REGISTRY)
     write(machine, b"b")
     other = make_node("other")
     machine = restored(machine, other.machine)

@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 import pytest
 
-from service.domain import levels
 from service.domain.commands import FireEvent, KvPut, RaiseLevel
 from service.domain.levels import FEATURE_LEVEL, FIRST
 from service.errors import StateUnreadable
 from service.features.events import rows as event_rows
-from service.store import schema
+from service.features.state import REGISTRY
+from service.store import tables
 from service.store.disk import engine
 from service.store.machine import KvMachine
 
@@ -55,7 +56,7 @@ def test_a_state_rises_and_never_falls(make_node: Callable[[str], Node]) -> None
     node.apply(RaiseLevel(FEATURE_LEVEL), RaiseLevel(FIRST))
     assert node.machine.level == FEATURE_LEVEL
     node.close()
-    node.machine = KvMachine(node.directory)
+    node.machine = KvMachine(node.directory, REGISTRY)
     assert (node.machine.level, node.machine.applied_index) == (FEATURE_LEVEL, 5)
     assert node.machine.digest().sha256 != before
 
@@ -67,7 +68,8 @@ def test_a_later_table_comes_with_its_level(
     with and without it hold the same. Raising the level makes it, beside readers that go on.
     """
     with monkeypatch.context() as later:
-        later.setitem(levels.TABLES, "events", 2)
+        moved = [replace(one, level=2) if one.name == "events" else one for one in REGISTRY.tables]
+        later.setattr(REGISTRY, "tables", moved)
         node, behind = make_node("node"), make_node("behind")
         names = {name for _, name, _, _ in engine.schema_text(node.machine._connection)}
         assert "kv" in names
@@ -94,7 +96,7 @@ def test_a_snapshot_above_the_own_level_is_refused(
     node.apply(RaiseLevel(FEATURE_LEVEL))
     old.apply(KvPut(b"k", b"v"))
     picture = picture_of(node)
-    monkeypatch.setattr(schema, "FEATURE_LEVEL", FEATURE_LEVEL - 1)
+    monkeypatch.setattr(tables, "FEATURE_LEVEL", FEATURE_LEVEL - 1)
     with pytest.raises(
         StateUnreadable,
         match=f"needs level {FEATURE_LEVEL}, but .* only knows levels up to {FEATURE_LEVEL - 1}",

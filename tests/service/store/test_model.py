@@ -23,6 +23,7 @@ from service.domain.commands import (
     TxnOperation,
 )
 from service.domain.conditions import Condition
+from service.features.state import REGISTRY
 from service.store.machine import KvMachine
 from service.store.reader import Reader
 
@@ -224,7 +225,7 @@ def run(
     each batch.
     """
     directory.mkdir()
-    machine = KvMachine(directory)
+    machine = KvMachine(directory, REGISTRY)
     outcomes: list[bool | None] = []
     changes = []
     ends = [*sorted(cut for cut in cuts if 0 < cut < len(log)), len(log)]
@@ -340,7 +341,7 @@ def test_the_version_that_a_write_tells(log: list[Command | None]) -> None:
     expected = versions(log)
     with TemporaryDirectory(dir=MEMORY if MEMORY.is_dir() else None) as directory:
         for name, step in (("one", len(log)), ("single", 1)):
-            machine = KvMachine(_made(Path(directory) / name))
+            machine = KvMachine(_made(Path(directory) / name), REGISTRY)
             for start in range(0, len(log), step):
                 numbered = list(enumerate(log[start : start + step], start + 1))
                 answers = machine.apply(

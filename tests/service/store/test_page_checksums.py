@@ -16,6 +16,7 @@ from pysqlite3 import dbapi2
 
 from service.domain.commands import KvDeleteTree, KvPut
 from service.errors import StateDamaged, StateUnreadable
+from service.features.state import REGISTRY
 from service.store.disk import files, page_checksums, wal
 from service.store.disk.page_checksums import PageSums
 from service.store.machine import KvMachine
@@ -25,7 +26,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
-    from tests.service.store.conftest import EntryOf, Node
+    from tests.service.store.conftest import Node
 
 PAGE = wal.PAGE_BYTES
 
@@ -82,7 +83,7 @@ def test_a_pinned_reader_at_the_close(node: Node) -> None:
     node.close()
     held.close()
     assert (node.directory / "state-1.db-wal").stat().st_size
-    again = KvMachine(node.directory)
+    again = KvMachine(node.directory, REGISTRY)
     assert (again.digest(), again.checkpoint()) == (digest, 200)
     again.check_all()
     again.close()
@@ -101,7 +102,7 @@ def test_a_disk_that_is_full_at_the_close(node: Node) -> None:
     with patch.object(page_checksums, "_store", side_effect=StateUnreadable("no space left")):
         node.machine.close()
     assert (node.directory / "state-1.db-wal").stat().st_size
-    with closing(KvMachine(node.directory)) as again:
+    with closing(KvMachine(node.directory, REGISTRY)) as again:
         assert again.digest() == digest
 
 
@@ -145,7 +146,7 @@ def test_killed_before_the_sums_are_kept(node: Node, tmp_path: Path) -> None:
     ):
         pages.check()
     (killed / "aside").rename(killed / "state-1.db-wal")
-    again = KvMachine(killed)
+    again = KvMachine(killed, REGISTRY)
     assert again.digest() == digest
     again._pages.check()
     assert page_checksums._load(killed / "state-1.db")[0] == page_checksums._sums_of(
@@ -195,7 +196,7 @@ def test_a_page_outside_of_the_log_is_not_excused(node: Node, tmp_path: Path) ->
     with pytest.raises(
         StateDamaged, match=rf"state-1\.db: page {free} of \d+ differs from what was written"
     ):
-        KvMachine(killed)
+        KvMachine(killed, REGISTRY)
     turn(killed / "state-1.db", free)
     content = (killed / "state-1.db-wal").read_bytes()
     (killed / "state-1.db-wal").write_bytes(
@@ -203,7 +204,7 @@ def test_a_page_outside_of_the_log_is_not_excused(node: Node, tmp_path: Path) ->
     )
     assert wal.pages_committed(killed / "state-1.db-wal") == {}
     with pytest.raises(StateDamaged, match="differs from what was written"):
-        KvMachine(killed)
+        KvMachine(killed, REGISTRY)
 
 
 @pytest.mark.parametrize("lost", ["log", "half of the log"])
@@ -220,10 +221,10 @@ def test_a_log_that_lost_what_was_moved(node: Node, tmp_path: Path, lost: str) -
     node.machine.checkpoint()
     killed = image(node.directory, tmp_path / "killed")
     log = killed / "state-1.db-wal"
-    assert KvMachine(image(killed, tmp_path / "sound")).applied() == (302, 1)
+    assert KvMachine(image(killed, tmp_path / "sound"), REGISTRY).applied() == (302, 1)
     if lost == "log":
         log.unlink()
-        assert KvMachine(killed).applied() == (302, 1)
+        assert KvMachine(killed, REGISTRY).applied() == (302, 1)
         return
     content = log.read_bytes()
     log.write_bytes(content[: 32 + 8 * (24 + PAGE)])
@@ -234,7 +235,7 @@ def test_a_log_that_lost_what_was_moved(node: Node, tmp_path: Path, lost: str) -
             r" or belongs to another file"
         ),
     ):
-        KvMachine(killed)
+        KvMachine(killed, REGISTRY)
 
 
 def test_damage_while_the_node_runs(node: Node) -> None:
@@ -306,7 +307,7 @@ def test_a_restored_state_has_sums(node: Node, make_node: Callable[[str], Node])
     ]
     turn(other.directory / "state-2.db", 3)
     with pytest.raises(StateDamaged, match=r"state-2\.db: page 3 of"):
-        KvMachine(other.directory)
+        KvMachine(other.directory, REGISTRY)
 
 
 def test_lost_sums(node: Node) -> None:
@@ -317,12 +318,12 @@ def test_lost_sums(node: Node) -> None:
     for wrong in (b"", b"kvsums01", content[:-1], content + b"x", content[:-8] + content[-4:]):
         kept.write_bytes(wrong)
         with pytest.raises(StateDamaged, match=r"state-1\.db-sums is damaged"):
-            KvMachine(node.directory)
+            KvMachine(node.directory, REGISTRY)
     kept.unlink()
     with pytest.raises(
         StateDamaged, match=r"state-1\.db-sums is missing, so state-1\.db can't be verified"
     ):
-        KvMachine(node.directory)
+        KvMachine(node.directory, REGISTRY)
 
 
 def test_what_sqlite_can_not_decode_is_named(node: Node) -> None:
@@ -331,12 +332,12 @@ def test_what_sqlite_can_not_decode_is_named(node: Node) -> None:
     path = node.directory / "state-1.db"
     path.write_bytes(path.read_bytes().replace(b"tablemetameta", b"table\xff\xfe\xfd\xfcmeta"))
     with pytest.raises(StateDamaged, match=r"page 1(, and \d+ others)? of"):
-        KvMachine(node.directory)
+        KvMachine(node.directory, REGISTRY)
     with pytest.raises(StateDamaged, match="can't be read"):
         Reader(node.directory).get(b"k")
     page_checksums.seal(path, 0)
     with pytest.raises(StateUnreadable):
-        KvMachine(node.directory)
+        KvMachine(node.directory, REGISTRY)
 
 
 def as_format_1(directory: Path) -> Path:
@@ -348,62 +349,13 @@ def as_format_1(directory: Path) -> Path:
     return path
 
 
-def test_a_state_without_sums_is_upgraded(node: Node, entry_of: EntryOf) -> None:
-    """A file of format 1 is verified, given its sums and its new number, and goes on as any
-    other.
-    """
-    fill(node)
-    digest = node.machine.digest()
-    node.close()
-    as_format_1(node.directory)
-    again = KvMachine(node.directory)
-    assert (again.digest(), again.applied()) == (digest, (100, 1))
-    again.apply([(101, 1, entry_of(KvPut(b"new", b"v")))])
-    again.close()
-    turn(node.directory / "state-1.db", 4)
-    with pytest.raises(StateDamaged, match="page 4 of"):
-        KvMachine(node.directory)
-
-
-def test_an_upgrade_that_was_cut_short(node: Node, tmp_path: Path) -> None:
-    """Killed when the sums are there and the number is not, or not yet in the file: it opens, and
-    nothing is lost.
-    """
-    fill(node)
-    digest = node.machine.digest()
-    node.close()
-    path = as_format_1(node.directory)
-    with (
-        patch("service.store.disk.upgrade.finish", side_effect=StateUnreadable("killed")),
-        pytest.raises(StateUnreadable, match="killed"),
-    ):
-        KvMachine(node.directory)
-    assert path.read_bytes()[63] == 1
-    half = KvMachine(node.directory)
-    killed = image(node.directory, tmp_path / "killed")
-    assert (killed / "state-1.db").read_bytes()[63] == 1
-    half.close()
-    with (
-        patch(
-            "service.store.disk.page_checksums.seal", side_effect=StateUnreadable("killed again")
-        ),
-        closing(KvMachine(image(killed, tmp_path / "twice"))),
-    ):
-        pass
-    for directory in (killed, node.directory):
-        with closing(KvMachine(directory)) as again:
-            assert again.digest() == digest
-        assert (directory / "state-1.db").read_bytes()[63] == 2
-
-
-def test_a_damaged_state_without_sums_is_refused(node: Node) -> None:
-    """What SQLite finds wrong in a file of format 1 ends the upgrade, and the file stays of that
-    format.
-    """
+def test_a_state_of_format_1_is_refused(node: Node) -> None:
+    """A file of format 1 stays as it is. It does not count as damaged, so no repair replaces it."""
     fill(node)
     node.close()
     path = as_format_1(node.directory)
-    path.write_bytes(path.read_bytes().replace(b"key/050", b"key/05x", 1))
-    with pytest.raises(StateDamaged, match=r"state-1\.db is damaged: row \d+ missing from index"):
-        KvMachine(node.directory)
-    assert not files.sums_path(path).exists()
+    before = path.read_bytes()
+    with pytest.raises(StateUnreadable, match=r"has format 1, .* with kvorum 1\.0\.0") as refused:
+        KvMachine(node.directory, REGISTRY)
+    assert not isinstance(refused.value, StateDamaged)
+    assert path.read_bytes() == before

@@ -27,6 +27,7 @@ from service.domain.commands import (
     stamp,
 )
 from service.domain.results import WriteResult
+from service.features.state import REGISTRY
 from service.store.machine import KvMachine
 
 if TYPE_CHECKING:
@@ -41,7 +42,7 @@ MANY = 10**9
 @pytest.fixture
 def machine(tmp_path: Path) -> Iterator[KvMachine]:
     """An empty state."""
-    opened = KvMachine(tmp_path)
+    opened = KvMachine(tmp_path, REGISTRY)
     yield opened
     opened.close()
 
@@ -192,7 +193,7 @@ def test_replicas_agree_however_the_log_is_cut(
 def _run(directory: Path, log: Sequence[Command], ends: Sequence[int]) -> tuple[set[int], Any]:
     """Which entries came too late, and what the state is then."""
     directory.mkdir()
-    machine = KvMachine(directory)
+    machine = KvMachine(directory, REGISTRY)
     answers: list[bytes] = []
     for start, end in zip([0, *ends], ends, strict=False):
         answers += apply(machine, *log[start:end])

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from service.domain.commands import Command, KvDelete, KvPut, Permitted, encode, stamp
+from service.features.state import REGISTRY
 from service.store.machine import KvMachine
 
 
@@ -27,7 +28,7 @@ def test_the_shortcut_changes_nothing(tmp_path: Path, middle: Command) -> None:
     found = []
     for awaited in (True, False):
         (directory := tmp_path / str(awaited)).mkdir()
-        with closing(KvMachine(directory)) as machine:
+        with closing(KvMachine(directory, REGISTRY)) as machine:
             machine.apply(entries, awaited=awaited)
             found.append((machine.digest(), machine.take_changes(), machine.acl_seen))
     assert found[0] == found[1]

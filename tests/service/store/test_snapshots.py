@@ -13,6 +13,7 @@ import pytest
 
 from service.domain.commands import KvDelete, KvPut
 from service.errors import StateUnreadable
+from service.features.state import REGISTRY
 from service.store import reader as reading
 from service.store import statements
 from service.store.changes import Changes
@@ -119,7 +120,7 @@ def test_restore_replaces_everything(node: Node, make_node: MakeNode) -> None:
         made.apply(KvPut(b"k", b"v"), KvDelete(b"new/0001"))
     assert other.machine.digest() == node.machine.digest()
     other.close()
-    again = KvMachine(other.directory)
+    again = KvMachine(other.directory, REGISTRY)
     assert (again.digest(), again.generation) == (node.machine.digest(), 2)
     again.close()
 
@@ -348,7 +349,7 @@ def test_a_crash_at_any_step_leaves_one_whole_state(
         other.machine.restore(55, 1, io.BytesIO(picture).read)
     outcomes = []
     for image in images:
-        machine = KvMachine(image)
+        machine = KvMachine(image, REGISTRY)
         outcomes.append(machine.digest())
         assert names_in(image) == {
             "CURRENT",
@@ -375,9 +376,9 @@ def test_a_crash_at_any_step_of_the_first_start(
     images: list[Path] = []
     with monkeypatch.context() as patched:
         _take_images(patched, directory, tmp_path / "images", images)
-        KvMachine(directory).close()
+        KvMachine(directory, REGISTRY).close()
     for image in images:
-        machine = KvMachine(image)
+        machine = KvMachine(image, REGISTRY)
         assert (machine.applied(), machine.generation, names_in(image)) == (
             (0, 0),
             1,
@@ -404,7 +405,7 @@ def test_a_disk_that_refuses_to_move_current_stops_the_machine(
             other.machine.restore(55, 1, io.BytesIO(picture).read)
     with pytest.raises(Exception, match="closed"):
         other.apply(KvPut(b"k", b"v"))
-    again = KvMachine(other.directory)
+    again = KvMachine(other.directory, REGISTRY)
     assert again.digest() == old
     again.close()
 

@@ -15,9 +15,10 @@ from service.domain.commands import (
     SetAutopilot,
 )
 from service.domain.servers import Server
-from service.features.catalog import autopilot_rows, server_rows
+from service.features.catalog import rows as catalog_rows
 from service.features.events import rows as event_rows
 from service.features.events.model import KEPT
+from service.features.state import REGISTRY
 from service.store.changes import Changes
 from service.store.disk import engine, files
 from service.store.disk.page_checksums import seal
@@ -81,7 +82,7 @@ def test_servers(node: Node) -> None:
     node.apply(RecordServers([one, two]), KvPut(b"k", b"v"))
     assert node.machine.take_changes() == Changes(3, [b"k"], [], everything=False)
     node.apply(RecordServers([one, ServerRecord("i2", "n2", "a:2", True, False)]))
-    found, _ = node.reader.tables(server_rows.every)
+    found, _ = node.reader.tables(catalog_rows.read_servers)
     assert found == (
         [
             Server("i1", "n1", "a:1", True, True, 1, 1, 1),
@@ -91,24 +92,24 @@ def test_servers(node: Node) -> None:
         4,
     )
     node.apply(RecordServers([ServerRecord("i1", "n1", "b:1", False, True)]))
-    found, _ = node.reader.tables(server_rows.every)
+    found, _ = node.reader.tables(catalog_rows.read_servers)
     assert found == ([Server("i1", "n1", "b:1", False, True, 1, 5, 1)], 5, 5)
 
 
 def test_autopilot(node: Node) -> None:
     """The record is replaced whole; a condition that does not hold changes nothing."""
-    assert node.reader.tables(autopilot_rows.find)[0] is None
+    assert node.reader.tables(catalog_rows.read_autopilot)[0] is None
     new = AutopilotConfiguration(cleanup_dead_servers=True, max_trailing_logs=2**64 - 1)
     default = autopilot.DEFAULT
     assert node.apply(
         SetAutopilot(default, cas=5), SetAutopilot(default, cas=0), SetAutopilot(new, cas=0)
     ) == [False, True, False]
-    assert node.reader.tables(autopilot_rows.find)[0] == (autopilot.DEFAULT, 2, 2)
+    assert node.reader.tables(catalog_rows.read_autopilot)[0] == (autopilot.DEFAULT, 2, 2)
     assert node.apply(SetAutopilot(new, cas=2), SetAutopilot(autopilot.DEFAULT, cas=2)) == [
         True,
         False,
     ]
-    assert node.reader.tables(autopilot_rows.find)[0] == (new, 2, 4)
+    assert node.reader.tables(catalog_rows.read_autopilot)[0] == (new, 2, 4)
 
 
 def test_digest_covers_every_table(make_node: Callable[[str], Node]) -> None:
@@ -145,7 +146,7 @@ def test_file_of_an_earlier_version(make_node: Callable[[str], Node]) -> None:
         connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
     connection.close()
     seal(path, 1)
-    old.machine = type(old.machine)(old.directory)
+    old.machine = type(old.machine)(old.directory, REGISTRY)
     assert old.apply(FireEvent(id_of(0), b"e")) == [True]
     with_reader = engine.open_reader(path)
     fresh = engine.open_reader(files.state_path(make_node("new").directory, 1))

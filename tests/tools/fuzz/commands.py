@@ -16,7 +16,7 @@ from service.domain.commands import CheckState, Command, SwitchAcl, decode, enco
 from service.domain.entries import Row
 from service.domain.levels import FEATURE_LEVEL, FIRST
 from service.errors import CommandInvalid, CommandUnknown
-from service.features.backup import record_kinds as restored
+from service.features.state import REGISTRY
 from tests.tools.fuzz.by_type import Maker, maker_of, some
 from tests.tools.fuzz.inputs import COMMAND, LEADER, Input
 from tests.tools.fuzz.values import DEPTHS, chance, damaged_bytes, damaged_value, number, weighted
@@ -91,4 +91,8 @@ def _command_maker() -> Maker:
 
 _COMMAND = _command_maker()
 _ROW = maker_of(inspect.type_info(Row))
-_KINDS = {name: maker_of(inspect.type_info(kind.type)) for name, kind in restored.KINDS.items()}
+_KINDS = {
+    kind.name: maker_of(inspect.type_info(kind.type))
+    for table in REGISTRY.tables
+    for kind in table.records
+}

@@ -10,11 +10,68 @@ from functools import cache
 from sqlite3 import Connection
 from typing import NamedTuple
 
+from sqlalchemy import (
+    CheckConstraint,
+    Column,
+    Integer,
+    LargeBinary,
+    MetaData,
+    Table,
+    Text,
+)
+
 from service.domain.entries import Row
+from service.errors import CommandInvalid
 from service.features.backup import record_kinds
 from service.store import statements
 from service.store.rows import sessions as session_rows
-from service.store.schema import to_signed
+from service.store.tables import Now, OnRestore, StateTable, kv, to_signed
+
+PROGRESS = StateTable(
+    Table(
+        "restoring",
+        MetaData(),
+        Column("id", Integer, CheckConstraint("id = 1"), primary_key=True),
+        Column("restore", Text, nullable=False),  # the restore in progress; empty if there is none
+        Column("parts", Integer, nullable=False),
+        Column("touched_at_ms", Integer, nullable=False),  # the leader's time, since 1970
+        Column("committed", Text, nullable=False),  # the last completed restore
+        sqlite_strict=True,
+    ),
+    level=1,
+    on_restore=OnRestore.KEEP,
+    position=9,
+)
+STAGED_KEYS = StateTable(
+    Table(
+        "restoring_kv",
+        MetaData(),
+        Column("key", LargeBinary, primary_key=True),
+        *(
+            Column(column.name, column.type, nullable=column.nullable)
+            for column in kv.columns
+            if column is not kv.c.key
+        ),
+        sqlite_strict=True,
+    ),
+    level=1,
+    on_restore=OnRestore.KEEP,
+    position=10,
+)
+"""The keys of an archive during a restore. The table has the same columns as ``kv``."""
+STAGED_RECORDS = StateTable(
+    Table(
+        "restoring_records",
+        MetaData(),
+        Column("position", Integer, primary_key=True),
+        Column("name", Text, nullable=False),
+        Column("body", LargeBinary, nullable=False),
+        sqlite_strict=True,
+    ),
+    level=1,
+    on_restore=OnRestore.KEEP,
+    position=11,
+)
 
 ROWS_MAX = 128
 MOVED_BYTES = 1024 * 1024
@@ -56,12 +113,12 @@ def position(connection: Connection) -> Position:
     return Position(*found) if found else Position()
 
 
-def note(connection: Connection, position: Position) -> None:
+def store_position(connection: Connection, position: Position) -> None:
     """Store the progress of the restore."""
     connection.execute(_NOTE, position)
 
 
-def forget(connection: Connection) -> None:
+def clear(connection: Connection) -> None:
     """Remove all stored parts."""
     connection.execute("DELETE FROM restoring_kv")
     connection.execute("DELETE FROM restoring_records")
@@ -95,22 +152,33 @@ def stage(
 
 
 def swap_in(
-    connection: Connection, now: record_kinds.Now, kv_index: int, sessions_index: int
+    connection: Connection,
+    tables: Sequence[StateTable],
+    now: Now,
+    kv_index: int,
+    sessions_index: int,
 ) -> None:
-    """Replace the keys, the sessions and the other records of the state with the stored records.
-    Replace the ACL only if the archive contains an ACL. Unlock keys whose session does not exist.
+    """Replace the content of the state with the stored keys and records. Unlock keys whose session
+    does not exist.
+
+    :param tables: the tables of the state. Each says what a restore does to it.
+    :raises CommandInvalid: when a stored record is invalid.
     """
-    connection.execute("DELETE FROM kv")
-    connection.execute("DELETE FROM lock_delays")
-    record_kinds.clear(
-        connection,
-        {name for (name,) in connection.execute("SELECT DISTINCT name FROM restoring_records")},
-    )
+    kinds = {kind.name: kind for table in tables for kind in table.records}
+    for table in tables:
+        if table.on_restore is OnRestore.EMPTY:
+            connection.execute(f"DELETE FROM {table.name}")  # noqa: S608  # no user input
+    for (name,) in connection.execute("SELECT DISTINCT name FROM restoring_records").fetchall():
+        if name in kinds and kinds[name].clear:
+            connection.execute(kinds[name].clear)
     _move(connection, now.index)
     for name, body in connection.execute(
         "SELECT name, body FROM restoring_records ORDER BY position"
     ):
-        record_kinds.put(connection, now, name, body)
+        if name in kinds:
+            kinds[name].put(connection, now, record_kinds.decode(kinds[name], body))
+        elif name not in record_kinds.NAMES:  # otherwise this build lacks the record's feature
+            raise CommandInvalid(f"an archive can't have a record with the name {name!r}")
     connection.execute(_RELEASE_LOST)
     session_rows.set_table_index(connection, min(sessions_index, now.index))
     connection.execute("UPDATE meta SET kv_index = ? WHERE id = 1", (min(kv_index, now.index),))

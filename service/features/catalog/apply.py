@@ -1,0 +1,64 @@
+"""Applies the commands that record the members and configure the autopilot."""
+
+from service.domain.autopilot import Stored
+from service.domain.commands import RecordServers, SetAutopilot
+from service.domain.servers import Server
+from service.features.catalog import rows
+from service.store.registry import StatePart
+from service.store.transaction import Transaction
+
+
+def record_servers(
+    transaction: Transaction, index: int, _stamp_ms: int, command: RecordServers
+) -> bool:
+    """Store the members. If no member has changed, the indexes of the list stay unchanged."""
+    connection = transaction.open()
+    kept = {server.id: server for server in rows.read_servers(connection).servers}
+    wanted = {one.id: one for one in command.servers}
+    nodes = checks = False
+    for one in wanted.values():
+        old = kept.get(one.id)
+        nodes_differ = old is None or (old.name, old.address, old.voter) != (
+            one.name,
+            one.address,
+            one.voter,
+        )
+        checks_differ = old is None or old.alive != one.alive
+        if not (nodes_differ or checks_differ):
+            continue
+        created = index if old is None else old.create_index
+        modified = index if old is None or nodes_differ else old.modify_index
+        checked = index if old is None or checks_differ else old.check_index
+        rows.put_server(
+            connection,
+            Server(one.id, one.name, one.address, one.voter, one.alive, created, modified, checked),
+        )
+        nodes, checks = nodes or nodes_differ, checks or checks_differ
+    for gone in kept.keys() - wanted.keys():
+        rows.delete_server(connection, gone)
+        nodes = checks = True
+    if nodes or checks:
+        rows.move_indexes(connection, index, nodes=nodes, checks=checks)
+        transaction.changed(rows.SERVERS.name)
+    return True
+
+
+def configure_autopilot(
+    transaction: Transaction, index: int, _stamp_ms: int, command: SetAutopilot
+) -> bool:
+    """Replace the configuration if the command's condition (cas) holds."""
+    connection = transaction.open()
+    old = rows.read_autopilot(connection)
+    if command.cas is not None and command.cas != (old.modify_index if old else 0):
+        return False
+    rows.put_autopilot(
+        connection, Stored(command.configuration, old.create_index if old else index, index)
+    )
+    transaction.changed(rows.AUTOPILOT.name)
+    return True
+
+
+STATE = StatePart(
+    tables=[rows.SERVERS, rows.AUTOPILOT],
+    commands={RecordServers: record_servers, SetAutopilot: configure_autopilot},
+)

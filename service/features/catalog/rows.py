@@ -1,0 +1,133 @@
+"""Reads and writes the members of the cluster, and the autopilot's configuration."""
+
+from sqlite3 import Connection
+from typing import NamedTuple
+
+import msgspec
+from sqlalchemy import (
+    CheckConstraint,
+    Column,
+    Integer,
+    LargeBinary,
+    MetaData,
+    Table,
+    Text,
+)
+
+from service.domain.autopilot import AutopilotConfiguration, Stored
+from service.domain.servers import Server
+from service.store.tables import Now, OnRestore, RecordKind, StateTable
+
+SERVERS = StateTable(
+    Table(
+        "servers",
+        MetaData(),
+        Column("id", Text, primary_key=True),
+        Column("name", Text, nullable=False),
+        Column("address", Text, nullable=False),
+        Column("voter", Integer, nullable=False),
+        Column("alive", Integer, nullable=False),
+        Column("create_index", Integer, nullable=False),
+        Column("modify_index", Integer, nullable=False),
+        Column("check_index", Integer, nullable=False),
+        sqlite_with_rowid=False,
+        sqlite_strict=True,
+    ),
+    level=1,
+    on_restore=OnRestore.KEEP,  # the members belong to this cluster, not to an archive
+    position=4,
+)
+_MOVE = (
+    "INSERT INTO table_indexes VALUES (?, ?) ON CONFLICT (name) DO UPDATE SET modify_index ="
+    " excluded.modify_index"
+)
+
+
+class Servers(NamedTuple):
+    """All members, ordered by their names.
+
+    :ivar nodes_index: the index of the last change of any member; at least 1. Changes of health
+        checks do not count.
+    :ivar checks_index: the index of the last change of any health check; at least 1.
+    """
+
+    servers: list[Server]
+    nodes_index: int
+    checks_index: int
+
+
+def read_servers(connection: Connection) -> Servers:
+    """All members."""
+    rows = connection.execute("SELECT * FROM servers ORDER BY name, id").fetchall()
+    indexes = dict(
+        connection.execute(
+            "SELECT name, modify_index FROM table_indexes WHERE name IN ('nodes', 'checks')"
+        ).fetchall()
+    )
+    servers = [
+        Server(id_, name, address, bool(voter), bool(alive), *rest)
+        for id_, name, address, voter, alive, *rest in rows
+    ]
+    return Servers(servers, indexes.get("nodes", 1), indexes.get("checks", 1))
+
+
+def put_server(connection: Connection, server: Server) -> None:
+    """Store a member. An existing record of the same member is replaced."""
+    connection.execute("INSERT OR REPLACE INTO servers VALUES (?, ?, ?, ?, ?, ?, ?, ?)", server)
+
+
+def delete_server(connection: Connection, server_id: str) -> None:
+    """Remove a member."""
+    connection.execute("DELETE FROM servers WHERE id = ?", (server_id,))
+
+
+def move_indexes(connection: Connection, index: int, *, nodes: bool, checks: bool) -> None:
+    """Store ``index`` as the index of the last change of nodes, of checks, or of both."""
+    for name, moved in (("nodes", nodes), ("checks", checks)):
+        if moved:
+            connection.execute(_MOVE, (name, index))
+
+
+def read_autopilot(connection: Connection) -> Stored | None:
+    """Read the configuration in effect; None if no configuration was ever set."""
+    row = connection.execute(
+        "SELECT configuration, create_index, modify_index FROM autopilot"
+    ).fetchone()
+    return (
+        None
+        if row is None
+        else Stored(msgspec.msgpack.decode(row[0], type=AutopilotConfiguration), row[1], row[2])
+    )
+
+
+def put_autopilot(connection: Connection, stored: Stored) -> None:
+    """Store the configuration and replace the previous one."""
+    row = (msgspec.msgpack.encode(stored.configuration), stored.create_index, stored.modify_index)
+    connection.execute("INSERT OR REPLACE INTO autopilot VALUES (1, ?, ?, ?)", row)
+
+
+def _restore_autopilot(
+    connection: Connection, now: Now, found: tuple[AutopilotConfiguration, int, int]
+) -> None:
+    configuration, created, modified = found
+    put_autopilot(
+        connection, Stored(configuration, min(created, now.index), min(modified, now.index))
+    )
+
+
+AUTOPILOT = StateTable(
+    Table(
+        "autopilot",
+        MetaData(),
+        Column("id", Integer, CheckConstraint("id = 1"), primary_key=True),
+        # An AutopilotConfiguration from service.domain.autopilot, in msgpack.
+        Column("configuration", LargeBinary, nullable=False),
+        Column("create_index", Integer, nullable=False),
+        Column("modify_index", Integer, nullable=False),
+        sqlite_strict=True,
+    ),
+    level=1,
+    on_restore=OnRestore.EMPTY,
+    position=5,
+    records=[RecordKind("autopilot", tuple[AutopilotConfiguration, int, int], _restore_autopilot)],
+)

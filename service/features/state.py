@@ -1,0 +1,12 @@
+"""Lists the features that add tables or commands to the replicated state."""
+
+from service.features.backup import apply as backup
+from service.features.catalog import apply as catalog
+from service.features.events import apply as events
+from service.store.registry import Registry
+
+REGISTRY = Registry(
+    backup.STATE,
+    catalog.STATE,
+    events.STATE,
+)

@@ -1,0 +1,160 @@
+"""Collects the tables and the commands of the core and of the features, and selects the function
+that applies a command.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any
+
+from service.domain import commands
+from service.domain.commands import Command
+from service.domain.results import Result, WriteResult
+from service.errors import CommandInvalid
+from service.store import tables
+from service.store.apply import acl, conditions, idempotency, kv, sessions, txn
+from service.store.rows import acl as acl_rows
+from service.store.rows import idempotency as idempotency_rows
+from service.store.rows import internal_values
+from service.store.rows import sessions as session_rows
+from service.store.tables import StateTable
+from service.store.transaction import Transaction
+
+Apply = Callable[[Transaction, int, int, Any], bool | Result]
+"""Applies a command; for the arguments, see :meth:`Registry.apply`. It returns the result, or only
+whether the command has succeeded. It must do the same on every node, so it uses no clock, no random
+numbers and no settings.
+"""
+
+
+@dataclass(frozen=True)
+class StatePart:
+    """What the core or a feature adds to the replicated state.
+
+    :param commands: maps the class of each command to the function that applies it.
+    :param clean_up: called with the leader's time, in milliseconds since 1970, whenever old
+        tombstones are removed.
+    """
+
+    tables: Sequence[StateTable] = ()
+    commands: Mapping[type, Apply] = field(default_factory=dict)
+    clean_up: Callable[[Transaction, int], None] | None = None
+
+
+class Registry:
+    """The tables and the commands of a build. All nodes of a cluster need the same features.
+
+    :param features: the parts that the features add to those of the core.
+    :ivar tables: all replicated tables, in the order of the digest.
+    :raises ValueError: when two parts declare the same table or the same command.
+    """
+
+    def __init__(self, *features: StatePart) -> None:
+        parts = (self._core(), *features)
+        names = Counter(table.name for part in parts for table in part.tables)
+        names.update(kind.__name__ for part in parts for kind in part.commands)
+        if twice := [name for name, count in names.items() if count > 1]:
+            raise ValueError(f"declared more than once: {', '.join(twice)}")
+        self.tables = sorted(
+            (table for part in parts for table in part.tables),
+            key=lambda table: (table.level, table.position, table.name),
+        )
+        self.commands = {kind: one for part in parts for kind, one in part.commands.items()}
+        self._clean_ups = [part.clean_up for part in parts if part.clean_up]
+
+    def apply(
+        self, transaction: Transaction, index: int, stamp_ms: int, command: Command | CommandInvalid
+    ) -> Result:
+        """Apply a command.
+
+        :param index: the data index of the command's entry (:mod:`service.store.index_offset`).
+        :param stamp_ms: the time at which the leader appended the entry, in milliseconds since
+            1970.
+        :param command: the command, or the error that was found when the entry was decoded.
+        :returns: the result for the sender of the command.
+        :raises CommandInvalid: when the entry has no valid command, or this build lacks its
+            feature.
+        """
+        kind = type(command)
+        if kind not in self.commands:
+            if isinstance(command, CommandInvalid):
+                raise command
+            raise CommandInvalid(f"this build of kvorum lacks the feature of {kind.__name__}")
+        done = self.commands[kind](transaction, index, stamp_ms, command)
+        return WriteResult(done, index) if isinstance(done, bool) else done
+
+    def _core(self) -> StatePart:
+        return StatePart(
+            tables=[
+                tables.KV,
+                tables.TOMBSTONES,
+                tables.TABLE_INDEXES,
+                session_rows.SESSIONS,
+                session_rows.LOCK_DELAYS,
+                idempotency_rows.REQUESTS,
+                acl_rows.ACL_RECORDS,
+                internal_values.INTERNAL_VALUES,
+            ],
+            commands={
+                commands.KvPut: kv.put,
+                commands.KvDelete: kv.delete,
+                commands.KvDeleteTree: kv.delete_tree,
+                commands.KvConditional: conditions.execute,
+                commands.ReapTombstones: self._reap,
+                commands.Txn: txn.execute,
+                commands.BoundedTxn: txn.execute,
+                commands.KvLock: sessions.lock,
+                commands.SessionCreate: sessions.create,
+                commands.SessionDestroy: sessions.destroy,
+                commands.SessionRenew: sessions.renew,
+                commands.SessionExpire: sessions.expire,
+                commands.EndLockDelay: sessions.end_lock_delay,
+                commands.Once: self._once,
+                commands.Permitted: self._permitted,
+                commands.AclChange: acl.change,
+                commands.ReapTokens: acl.reap,
+                commands.SwitchAcl: acl.switch,
+                commands.CheckState: _check_state,
+                commands.KeepNote: _keep_internal_value,
+                commands.RaiseLevel: _raise_level,
+            },
+        )
+
+    def _once(
+        self, transaction: Transaction, index: int, stamp_ms: int, command: commands.Once
+    ) -> Result:
+        inner = partial(self.apply, transaction, index, stamp_ms)
+        return idempotency.execute(transaction, index, command, inner)
+
+    def _permitted(
+        self, transaction: Transaction, index: int, stamp_ms: int, command: commands.Permitted
+    ) -> Result:
+        return acl.execute(transaction, command, partial(self.apply, transaction, index, stamp_ms))
+
+    def _reap(
+        self, transaction: Transaction, index: int, stamp_ms: int, command: commands.ReapTombstones
+    ) -> bool:
+        for clean_up in self._clean_ups:
+            clean_up(transaction, stamp_ms)
+        return kv.reap_tombstones(transaction, index, stamp_ms, command)
+
+
+def _check_state(transaction: Transaction, index: int, _stamp_ms: int, _: object) -> WriteResult:
+    """Change nothing. After this entry, the caller computes the digest of the state. The result
+    contains the log index, because the nodes store their digests under this index.
+    """
+    return WriteResult(ok=True, index=index - transaction.offset)
+
+
+def _keep_internal_value(
+    transaction: Transaction, _index: int, _stamp_ms: int, command: commands.KeepNote
+) -> bool:
+    return internal_values.add(transaction.open(), command.name, command.value)
+
+
+def _raise_level(
+    transaction: Transaction, _index: int, _stamp_ms: int, command: commands.RaiseLevel
+) -> bool:
+    transaction.raise_level(command.level)
+    return True

@@ -1,0 +1,98 @@
+"""Reads keys while a batch is applied, with as few statements as possible."""
+
+from collections.abc import Mapping, Sequence
+from sqlite3 import Connection
+
+import msgspec
+
+from service.domain.commands import TxnOperation
+from service.domain.entries import Row
+from service.domain.keys import upper_bound
+from service.store import statements
+from service.store.tables import to_unsigned
+
+LOOKUPS_MAX = 400
+"""The maximum number of keys that one statement looks up. SQLite allows at most 500 rows in a
+VALUES clause.
+"""
+
+_columns = msgspec.json.Decoder(list[tuple[int, int, int, str | None, int, int]]).decode
+"""Decodes the result of :func:`service.store.statements.rows_without_values`."""
+
+_kept_columns = msgspec.json.Decoder(list[tuple[int, int, str | None]]).decode
+"""Decodes the result of :func:`service.store.statements.kept_columns`."""
+
+
+def compared(connection: Connection, wanted: Mapping[bytes, bytes | None]) -> dict[bytes, Row]:
+    """Read several keys; see :meth:`service.store.apply.txn.View.rows`."""
+    found: dict[bytes, Row] = {}
+    keys = list(wanted)
+    for start in range(0, len(keys), LOOKUPS_MAX):
+        chunk = keys[start : start + LOOKUPS_MAX]
+        parameters = [parameter for key in chunk for parameter in (key, wanted[key])]
+        statement = statements.compared_rows(len(chunk))
+        text = connection.execute(statement, parameters).fetchone()[0]
+        values = [value for value in parameters if value]
+        statements.unbind(connection, statement, len(parameters), values)
+        for item in text.split(",") if text else ():
+            position, flags, lock_index, session, created, modified, same = item.split(":")
+            key = chunk[int(position)]
+            written = wanted[key]
+            value = (written or b"") if same == "1" else b"" if written else b"?"
+            found[key] = Row(
+                key,
+                value,
+                to_unsigned(int(flags)),
+                int(lock_index),
+                session or None,
+                int(created),
+                int(modified),
+            )
+    return found
+
+
+def tree(connection: Connection, prefix: bytes, bytes_max: int) -> list[Row] | None:
+    """Read all keys with a prefix; None if their total size exceeds ``bytes_max``."""
+    end = upper_bound(prefix)
+    bounds = (prefix,) if end is None else (prefix, end)
+    (size,) = connection.execute(statements.bytes_in_range(end is not None), bounds).fetchone()
+    if size > bytes_max:
+        return None
+    rows = connection.execute(statements.rows_in_range(end is not None), bounds).fetchall()
+    return [Row(key, value, to_unsigned(flags), *rest) for key, value, flags, *rest in rows]
+
+
+def just_changed(
+    connection: Connection, index: int, operations: Sequence[TxnOperation]
+) -> list[Row]:
+    """Return the keys of the operations, without their values. All these keys were changed at
+    ``index``, so only some columns must be read.
+    """
+    text = connection.execute(
+        statements.kept_columns(len(operations)), [operation.key for operation in operations]
+    ).fetchone()[0]
+    rows: list[Row] = []
+    for position, created, session in sorted(_kept_columns(text)):
+        operation = operations[position]
+        rows.append(Row(operation.key, b"", operation.flags, 0, session, created, index))
+    return rows
+
+
+def without_values(connection: Connection, operations: Sequence[TxnOperation]) -> list[Row]:
+    """Read the keys of the operations, without their values."""
+    text = connection.execute(
+        statements.rows_without_values(len(operations)),
+        [operation.key for operation in operations],
+    ).fetchone()[0]
+    return [
+        Row(
+            operations[position].key,
+            b"",
+            to_unsigned(flags),
+            lock_index,
+            session,
+            created,
+            modified,
+        )
+        for position, flags, lock_index, session, created, modified in sorted(_columns(text))
+    ]

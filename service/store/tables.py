@@ -1,0 +1,257 @@
+"""Defines how a table of ``state.db`` is declared, and declares the tables of keys. Every other
+table is declared in the module that has its queries.
+
+The table ``kv`` has a rowid, and a unique index on the keys. Two alternatives were measured: a
+table WITHOUT ROWID, and a second (covering) index for ``?keys`` listings. The measurements show µs
+per key, with 100,000 keys, batches of 64 puts and SQLite 3.53:
+
+====================  ======  ============  ===============
+128-byte values       rowid   without       covering index
+====================  ======  ============  ===============
+put of a new key      12.5    18.5          21.9
+put of a known key    13.5    13.8          24.8
+get                   7.1     6.2           6.5
+listing keys          1.0     0.4           0.3
+put known key, 4 KiB  32      37            37
+get, 4 KiB            6.9     13.8          6.6
+====================  ======  ============  ===============
+
+In a table without a rowid, the values are stored in the B-tree of the keys. So inserting new keys
+in random order changes many more pages, and values above 1,002 bytes need overflow pages. With the
+second index, every write changes one more page. For the cluster, a write is more expensive than a
+read. Therefore the table ``kv`` has a rowid and no second index, although a listing of 1,000 keys
+then takes half a millisecond longer.
+
+Triggers update the applied index with each change of a key. So a batch of plain puts needs only one
+statement and no explicit transaction: the statement changes the keys and the applied index
+together, and the thread releases the interpreter lock once instead of four times. The triggers can
+compute the applied index from the ModifyIndex of the changed row, because both belong to the same
+entry. If the last entries of a batch change nothing, no trigger runs for these entries, so a second
+statement sets the applied index. A crash between the two statements is harmless: the node applies
+these entries again, and again they change nothing.
+
+SQLite does not store checksums of its pages. kvorum stores them in a separate file
+(:mod:`service.store.disk.page_checksums`).
+"""
+
+import enum
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from sqlite3 import Connection
+from typing import Any, NamedTuple
+
+from sqlalchemy import CheckConstraint, Column, Index, Integer, LargeBinary, MetaData, Table, Text
+
+from service.domain.levels import FEATURE_LEVEL, FIRST
+from service.errors import StateUnreadable
+
+APPLICATION_ID = 0x6B766F72
+"""SQLite's application id in the header of every state file: the letters ``kvor``."""
+
+FORMAT_VERSION = 2
+"""The format number of a state file at the first feature level. Each further level increases the
+number by one. So a version of kvorum that does not support the level refuses the file.
+"""
+
+
+class OnRestore(enum.Enum):
+    """What the restore of an archive does to the rows of a table, before it adds the archive's."""
+
+    KEEP = enum.auto()
+    EMPTY = enum.auto()
+
+
+class Now(NamedTuple):
+    """The log entry that completes a restore.
+
+    :param index: the data index of the entry. It is normally above all indexes in the archive. If
+        the command has not announced a higher index, such an index is reduced to this one, because
+        later writes must get higher indexes than the restored records.
+    :param stamp_ms: the time at which the leader appended the entry, in milliseconds since 1970.
+    """
+
+    index: int  # type: ignore[assignment]  # hides tuple.index, which is not needed
+    stamp_ms: int
+
+
+class RecordKind(NamedTuple):
+    """Describes how the records of an archive with one name are written into a table.
+
+    :param type: the type of a decoded record.
+    :param put: writes one decoded record.
+    :param clear: an SQL statement that runs first, and only if the archive has such records.
+    """
+
+    name: str
+    type: Any
+    put: Callable[[Connection, Now, Any], None]
+    clear: str = ""
+
+
+@dataclass(frozen=True)
+class StateTable:
+    """Declares a replicated table. The declaration can't change once its level is released.
+
+    :param table: the columns and the indexes. The first column of the primary key must be unique,
+        because the digest reads the rows in its order.
+    :param level: the feature level that creates the table. Below this level, it does not exist.
+    :param on_restore: what the restore of an archive does to the rows.
+    :param records: the records of an archive that belong into this table.
+    :param triggers: maps the name of each SQL trigger to the text that follows the name in ``CREATE
+        TRIGGER``. The triggers are created with the table. ``BEFORE INSERT ON kv`` runs for every
+        successful put, lock and unlock of a key, even if the key stays unchanged. If such a trigger
+        changes a row, the key is reported as changed.
+    :param position: only for the tables of level 1. The digest reads the tables in the order of
+        level, position and name, and this order must be the same in all versions.
+    """
+
+    table: Table
+    level: int
+    on_restore: OnRestore
+    records: Sequence[RecordKind] = ()
+    triggers: Mapping[str, str] = field(default_factory=dict)
+    position: int = 0
+
+    @property
+    def name(self) -> str:
+        """The name of the table in SQL."""
+        return self.table.name
+
+
+kv = Table(
+    "kv",
+    MetaData(),
+    Column("key", LargeBinary, nullable=False, unique=True),
+    # An unsigned 64-bit number, stored as the signed number with the same bits.
+    Column("flags", Integer, nullable=False),
+    Column("lock_index", Integer, nullable=False),
+    Column("session", Text),
+    Column("create_index", Integer, nullable=False),
+    Column("modify_index", Integer, nullable=False),
+    # The value is the last column, so that SQLite can read the other columns without overflow
+    # pages.
+    Column("value", LargeBinary, nullable=False),
+    sqlite_strict=True,
+)
+
+meta = Table(
+    "meta",
+    MetaData(),
+    Column("id", Integer, CheckConstraint("id = 1"), primary_key=True),
+    Column("applied_index", Integer, nullable=False),
+    Column("applied_term", Integer, nullable=False),
+    # The index of the last entry that has changed any key.
+    Column("kv_index", Integer, nullable=False),
+    # The generation of the file that has replaced this file; 0 if this file is in use.
+    Column("superseded_by", Integer, nullable=False),
+    sqlite_strict=True,
+)
+
+kv_sessions = Index(
+    "kv_sessions", kv.c.session.collate("NOCASE"), sqlite_where=kv.c.session.is_not(None)
+)
+"""An index on the session that holds a key. It contains only locked keys, so a plain put does not
+change the index.
+"""
+
+
+def _restore_tombstones(connection: Connection, now: Now, found: list[tuple[bytes, int]]) -> None:
+    rows = [(key, min(index, now.index), now.stamp_ms) for key, index in found]
+    connection.executemany("INSERT OR REPLACE INTO tombstones VALUES (?, ?, ?)", rows)
+
+
+KV = StateTable(kv, level=1, on_restore=OnRestore.EMPTY, position=1)
+TOMBSTONES = StateTable(
+    Table(
+        "tombstones",
+        MetaData(),
+        Column("key", LargeBinary, primary_key=True),
+        Column("modify_index", Integer, nullable=False),
+        Column("deleted_at_ms", Integer, nullable=False),  # the leader's time, since 1970
+        sqlite_with_rowid=False,
+        sqlite_strict=True,
+    ),
+    level=1,
+    on_restore=OnRestore.EMPTY,
+    position=2,
+    records=[RecordKind("tombstones", list[tuple[bytes, int]], _restore_tombstones)],
+)
+TABLE_INDEXES = StateTable(
+    Table(
+        "table_indexes",
+        MetaData(),
+        Column("name", Text, primary_key=True),
+        # The index of the last change under this name, including deletions.
+        Column("modify_index", Integer, nullable=False),
+        sqlite_with_rowid=False,
+        sqlite_strict=True,
+    ),
+    level=1,
+    on_restore=OnRestore.KEEP,
+    position=6,
+)
+
+
+def index_triggers(offset: int) -> dict[str, str]:
+    """Return the name and the SQL text of each trigger that updates the applied index.
+
+    :param offset: see :mod:`service.store.index_offset`. It is a constant in the text, so that a
+        write does not have to read it.
+    """
+    applied = f"NEW.modify_index - {offset:d}" if offset else "NEW.modify_index"
+    return {
+        name: f"CREATE TRIGGER {name} AFTER {change} ON kv BEGIN UPDATE meta"  # noqa: S608  # no user input
+        f" SET applied_index = {applied}, kv_index = NEW.modify_index WHERE id = 1; END"
+        for name, change in (("kv_insert", "INSERT"), ("kv_update", "UPDATE OF modify_index"))
+    }
+
+
+INTEGER_MODULUS = 1 << 64
+INTEGER_SIGNED_MAX = (1 << 63) - 1
+
+
+def to_signed(number: int) -> int:
+    """Convert an unsigned 64-bit number into the signed number with the same bits, because SQLite
+    has only signed numbers.
+    """
+    return number - INTEGER_MODULUS if number > INTEGER_SIGNED_MAX else number
+
+
+def to_unsigned(number: int) -> int:
+    """The inverse of :func:`to_signed`."""
+    return number + INTEGER_MODULUS if number < 0 else number
+
+
+def format_of(level: int) -> int:
+    """The format number of a state file at a feature level."""
+    return FORMAT_VERSION + level - FIRST
+
+
+def level_of(version: int) -> int:
+    """The inverse of :func:`format_of`."""
+    return max(FIRST, version - FORMAT_VERSION + FIRST)
+
+
+def check_version(path: str, application_id: int, version: int) -> None:
+    """Refuse a file that is not a state of kvorum, or that has an unknown feature level.
+
+    :raises StateUnreadable: when the file is refused. The message contains the path, the problem
+        and a solution.
+    """
+    if application_id != APPLICATION_ID:
+        raise StateUnreadable(
+            f"{path} is not a state file of kvorum: its application id is {application_id:#x}, not"
+            f" {APPLICATION_ID:#x}"
+        )
+    if level_of(version) > FEATURE_LEVEL:
+        raise StateUnreadable(
+            f"{path} needs level {level_of(version)}, but this version only knows levels up to"
+            f" {FEATURE_LEVEL}; start the version that the other nodes use"
+        )
+    if version < 1:
+        raise StateUnreadable(f"{path} is incomplete: its format version is {version}")
+    if version < FORMAT_VERSION:
+        raise StateUnreadable(
+            f"{path} has format {version}, but this version needs format {FORMAT_VERSION} or"
+            " higher; start the node once with kvorum 1.0.0, which converts the file"
+        )
