@@ -163,7 +163,7 @@ class Agent:
                 self._config.proposal_timeout_ms / 1000,
             )
             desk.configure(settings)
-            self._connect_reports(reporter, desk, http)
+            surveyor = self._connect_reports(reporter, desk, http)
             self._acl = AclSwitch(settings, desk.switch_acl)
             desk.acl_may_differ = self._acl.look
             desk.reload = self._reloading.reload
@@ -191,10 +191,12 @@ class Agent:
             )
             self._certificates.server = lambda: reporter.server
             watching = asyncio.create_task(self._certificates.watch())
+            noting = asyncio.create_task(surveyor.keep_journal())
             try:
                 return await self._run_with_recovery(stores, http, reporter, desk)
             finally:
                 watching.cancel()
+                noting.cancel()
                 desk.close()
                 door.close()
                 await http.stop()
@@ -203,7 +205,9 @@ class Agent:
                 machine.digests.stop()
                 machine.store.close()
 
-    def _connect_reports(self, reporter: Reporter, desk: WorkerRequests, http: HttpServer) -> None:
+    def _connect_reports(
+        self, reporter: Reporter, desk: WorkerRequests, http: HttpServer
+    ) -> survey.Surveyor:
         """Make the state of this node available to its web workers and to the other members."""
         surveyor = survey.Surveyor(
             reporter, survey.browser_url(self._settings), self._certificates.security
@@ -215,6 +219,7 @@ class Agent:
         reporter.numbers = lambda: (
             self._reloading.numbers | self._certificates.numbers | surveyor.numbers
         )
+        return surveyor
 
     async def _open(self) -> Stores:
         """Open the log and the state. Repair damaged files if this is safe.

@@ -26,7 +26,7 @@ from service.errors import (
 from service.ipc.survey import Traffic
 from service.redaction import Redacted
 
-VERSION = 6
+VERSION = 7
 FRAME_BYTES_MAX = 64 * 1024 * 1024
 HEADER_BYTES = 4
 

@@ -5,13 +5,22 @@ A field that ends with ``at_ms`` or ``since_ms`` is a time in milliseconds since
 """
 
 import time
-from typing import Annotated, NamedTuple
+from collections import Counter
+from typing import Annotated
 
 import msgspec
 
 STEP_MS = 5_000
 """Requests are counted in steps of this length. The steps are numbered since 1970."""
 STEPS_KEPT = 180
+BOUNDS_SECONDS = tuple(
+    float(f"{digits}e{power}")
+    for power in range(-5, 2)
+    for digits in (1, 1.25, 1.5, 2, 2.5, 3, 4, 5, 6, 8)
+)
+"""The upper limits of the buckets for the durations of requests. One more bucket has no limit."""
+Histogram = dict[Annotated[int, msgspec.Meta(ge=0, le=len(BOUNDS_SECONDS))], int]
+"""The number of requests in each bucket that is not empty, by the number of the bucket."""
 
 
 def now_ms() -> int:
@@ -19,21 +28,22 @@ def now_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
-class Traffic(NamedTuple):
-    """The numbers of requests in one step, and the sums of their durations."""
+class Traffic(msgspec.Struct, array_like=True, frozen=True):
+    """The durations of the requests in one step."""
 
-    reads: int = 0
-    read_seconds: float = 0.0
-    writes: int = 0
-    write_seconds: float = 0.0
+    reads: Histogram = {}
+    writes: Histogram = {}
 
     def plus(self, other: "Traffic") -> "Traffic":
         """The sum of both."""
-        return Traffic._make(mine + its for mine, its in zip(self, other, strict=True))
+        return Traffic(
+            dict(Counter(self.reads) + Counter(other.reads)),
+            dict(Counter(self.writes) + Counter(other.writes)),
+        )
 
 
 class Event(msgspec.Struct, frozen=True):
-    """A Raft message, or a change of a node's Raft state. ``docs/ui-api.md`` lists the kinds.
+    """A Raft message, or a change of a node or the cluster. ``docs/ui-api.md`` lists the kinds.
 
     :param node: the name of the sender, or of the node that has changed.
     :param details: further fields. A message has the name of its recipient in ``to``.
@@ -104,6 +114,7 @@ class Survey(msgspec.Struct, frozen=True):
     :param traffic: the requests to all members, by the number of the step.
     :param warnings: one sentence for each member that has a wrong address.
     :param clock_warnings: one sentence for each member whose clock differs from this node's.
+    :param events: the events of the last 24 hours, oldest first.
     """
 
     own: Vitals
@@ -111,6 +122,7 @@ class Survey(msgspec.Struct, frozen=True):
     traffic: dict[int, Traffic] = {}
     warnings: list[str] = []
     clock_warnings: list[str] = []
+    events: list[Event] = []
 
 
 class News(msgspec.Struct, frozen=True):

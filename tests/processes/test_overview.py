@@ -53,6 +53,15 @@ def shows_election(watcher: Watcher, other: Node) -> bool:
     return False
 
 
+def knows_of_outage(node: Node, witness: Node) -> bool:
+    """Whether the overview of a node has an outage of ``witness`` that is over."""
+    if not node.ready():
+        return False
+    overview = requests.get(f"{node.url}/v1/cluster/overview", timeout=30).json()
+    assert list(mismatches(overview, ref("Overview"))) == []
+    return any(one.get("over") and one["node"] == witness.name for one in overview["events"])
+
+
 def test_watching_a_cluster(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """One node shows the state, the traffic and the messages of all nodes, also without a quorum.
     The work ends when the client disconnects.
@@ -84,7 +93,7 @@ def test_watching_a_cluster(tmp_path: Path, capsys: pytest.CaptureFixture[str]) 
             overview = f"{seen.url}/v1/cluster/overview"
             watcher.until(
                 lambda _: any(
-                    point["writes"] and point["write_ms"]
+                    point["writes"] and point["write_p99_ms"]
                     for point in requests.get(overview, timeout=30).json()["traffic"]["points"]
                 )
             )
@@ -98,6 +107,8 @@ def test_watching_a_cluster(tmp_path: Path, capsys: pytest.CaptureFixture[str]) 
         run(["status", "--http-addr", seen.url])
         assert f"has stopped, start it.\n  start {other.name}\n" in capsys.readouterr().out
         wait_until(lambda: not is_watched(seen), "the node stops watching")
+        other.start()
+        wait_until(lambda: knows_of_outage(other, seen), "a restarted node tells of the outage")
         assert "Traceback" not in seen.log()
     finally:
         cluster.stop_all()

@@ -1,6 +1,7 @@
 """The overview, the live page and the members in a real browser."""
 
 import json
+import re
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -84,6 +85,7 @@ def test_replay_with_script_in_names(tab: Tab, api: Api) -> None:
     problem = dict.fromkeys(["node", "title", "detail", "remedy", "command"], SCRIPT)
     overview |= {"nodes": [own, other, down], "voters": 3, "quorum": 2}
     overview["problems"] = [problem | {"kind": "down", "severity": "down"}]
+    overview["events"] = [{"kind": "elected", "node": SCRIPT, "at_ms": overview["at_ms"]}]
     events = [
         {"kind": "role", "node": SCRIPT, "role": "candidate", "reason": SCRIPT},
         {"kind": "vote-request", "node": SCRIPT, "to": "n1"},
@@ -112,6 +114,28 @@ def test_replay_with_script_in_names(tab: Tab, api: Api) -> None:
     tab.audit()
     tab.press("Play")
     tab.sees("wins the election", ".events")
+
+
+def test_an_earlier_outage_and_a_slow_request(tab: Tab, api: Api) -> None:
+    """A page tells of an outage from before it was opened. A slow request flattens no line."""
+    overview = api.call("GET", "cluster/overview")
+    now_ms = overview["at_ms"]
+    outage = {"kind": "outage", "node": "n1", "duration_ms": 42_000, "over": True}
+    overview["events"] = [outage | {"at_ms": now_ms - 100_000}]
+    overview["events"] += [{"kind": "started", "node": "n2", "at_ms": now_ms}] * 9
+    point = {"reads": 1, "writes": 1, "read_p50_ms": None, "read_p99_ms": None, "write_p50_ms": 10}
+    overview["traffic"]["points"] = [
+        point | {"at_ms": now_ms - 5_000, "write_p99_ms": 7_000},
+        point | {"at_ms": now_ms, "write_p99_ms": 100},
+    ]
+    fix_stream(tab, overview, [])
+    tab.open("")
+    tab.sees("n1 could not save changes for 42 s", ".lead")
+    tab.sees("median 10 ms99th percentile 100 ms")
+    median = tab.page.locator(".chart >> nth=2").locator("path.dotted:not(.dots)")
+    expect(median).to_have_attribute("d", re.compile(r" 75\.00h0$"))
+    tab.follow("Show all 10 events")
+    tab.sees("n1 can't save changes for 42 s", ".events")
 
 
 def test_adding_and_removing_a_member(new_tab: Callable[..., Tab], tmp_path: Path) -> None:

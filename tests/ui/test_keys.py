@@ -83,6 +83,30 @@ def test_browse_and_search(tab: Tab, api: Api) -> None:
     expect(tab.page.get_by_role("link", name="Edit")).to_have_count(0)
 
 
+def test_secrets_are_hidden_until_one_asks(tab: Tab, api: Api) -> None:
+    """No page contains a value that looks secret before a button is pressed."""
+    hidden = dict.fromkeys(["db_password", "apiToken", "tls.key", "secrets/a"], b"hunter2")
+    hidden |= {"db": b'{"Pass": "hunter2"}', "url": b"postgres://shop:hunter2@db/shop"}
+    visible = dict.fromkeys(["passengers", "monkey", "keys/a"], b'{"key": "http://a:1/@b"}')
+    api.put({f"vault/{name}": value for name, value in (hidden | visible).items()})
+    for address, label, count in [
+        ("keys/vault/", "Show", len(hidden) - 1),
+        ("search?q=vault/", "Show", len(hidden)),
+        ("keys/vault/?do=delete", "Show", len(hidden)),
+        ("keys/vault/db_password", "Show the value", 1),
+        ("keys/vault/db?do=delete", "Show the value", 1),
+        ("keys/vault/?do=new", "Show both values", 1),
+    ]:
+        tab.open(address)
+        if address.endswith("new"):
+            tab.type("Name of the new key", "db_password")
+            review(tab, "another")
+        expect(tab.button(label)).to_have_count(count)
+        assert "hunter2" not in tab.page.content()
+        tab.button(label).first.press("Enter")
+        tab.sees("hunter2")
+
+
 def test_edit_check_review_save(tab: Tab, api: Api) -> None:
     """Invalid JSON is stopped, the difference marks the word, and only Save writes."""
     api.put({"edit/db": DATABASE.encode()}, Flags=FLAGS_MAX)
@@ -265,7 +289,10 @@ def test_deleting_a_folder_spares_its_neighbours(tab: Tab, api: Api) -> None:
     """Only the keys below the folder are listed and deleted. The request has the reason."""
     keys = ["old/a", "old/b/c", "old", "older/a"]
     api.put(dict.fromkeys(keys, b""))
-    tab.open("keys/old/?do=delete")
+    tab.open("keys/old/")
+    expect(tab.page.get_by_role("link", name="Delete")).to_have_count(0)
+    tab.page.get_by_text("More actions").press("Enter")
+    tab.follow("Delete this folder…")
     tab.type("to confirm", "old/")
     expect(tab.page.locator("tbody th")).to_have_text(["old/a", "old/b/c"])
     tab.type("Reason", "unused")

@@ -5,8 +5,10 @@ values. Counting a request takes only a few additions. The library prometheus-cl
 the result.
 """
 
+import math
 import os
 import platform
+from bisect import bisect_left
 from collections.abc import Iterator
 from itertools import accumulate
 
@@ -17,7 +19,7 @@ from service.api.cluster.diagnosis import margin_of
 from service.api.http.errors import READ_METHODS
 from service.api.monitoring.metric_names import METRICS, PREFIX
 from service.ipc.report import BUCKETS_SECONDS, Durations, NodeReport
-from service.ipc.survey import Traffic
+from service.ipc.survey import BOUNDS_SECONDS, Histogram, Traffic
 from service.process.logs import dropped_lines
 from service.settings.reloadable import WORKER_VARIABLE
 
@@ -34,9 +36,10 @@ class Requests:
 
     def __init__(self) -> None:
         self.counts: dict[tuple[str, int], int] = {}
-        self.durations = Durations()
-        self._reads = self._writes = 0
-        self._read_seconds = self._write_seconds = 0.0
+        self._reads, self._writes, self._others, self._reads_taken, self._writes_taken = (
+            [0] * (len(BOUNDS_SECONDS) + 1) for _ in range(5)
+        )
+        self._seconds = 0.0
 
     def count(
         self,
@@ -57,19 +60,30 @@ class Requests:
         self.counts[key] = self.counts.get(key, 0) + 1
         if waited:
             return
-        self.durations.add(seconds)
-        if traffic and method in READ_METHODS:
-            self._reads += 1
-            self._read_seconds += seconds
-        elif traffic:
-            self._writes += 1
-            self._write_seconds += seconds
+        buckets = self._reads if method in READ_METHODS else self._writes
+        (buckets if traffic else self._others)[bisect_left(BOUNDS_SECONDS, seconds)] += 1
+        self._seconds += seconds
+
+    @property
+    def durations(self) -> Durations:
+        """The durations of all requests, in the wider buckets of ``/metrics``."""
+        made = Durations(seconds=self._seconds)
+        buckets = (*BOUNDS_SECONDS, math.inf), self._reads, self._writes, self._others
+        for bound, *counts in zip(*buckets, strict=True):
+            made.counts[bisect_left(BUCKETS_SECONDS, bound)] += sum(counts)
+        return made
 
     def take_traffic(self) -> Traffic:
         """The requests since the previous call, without blocking queries."""
-        taken = Traffic(self._reads, self._read_seconds, self._writes, self._write_seconds)
-        self._reads, self._read_seconds, self._writes, self._write_seconds = Traffic()
-        return taken
+        return Traffic(
+            _take(self._reads, self._reads_taken), _take(self._writes, self._writes_taken)
+        )
+
+
+def _take(counts: list[int], taken: list[int]) -> Histogram:
+    added = {at: count - taken[at] for at, count in enumerate(counts) if count > taken[at]}
+    taken[:] = counts
+    return added
 
 
 def exposition(requests: Requests, blocking_queries: int, report: NodeReport | None) -> bytes:

@@ -116,6 +116,7 @@ SCHEMAS: dict[str, Schema] = {
         **_MARGIN,
         nodes=_list(ref("Node")),
         problems=_list(ref("Problem")),
+        events=_list(ref("ClusterEvent")),
         traffic=_object(step_ms=INTEGER, points=_list(ref("TrafficPoint"))),
     ),
     "Node": _object(
@@ -132,10 +133,17 @@ SCHEMAS: dict[str, Schema] = {
         severity=choice("down behind"),
         **_each("node command", _or_null(TEXT)),
     ),
+    "ClusterEvent": _object(
+        {**_each("observer members", TEXT), "duration_ms": INTEGER, "over": BOOLEAN},
+        at_ms=TIME,
+        kind=choice("started down back elected members outage"),
+        node=TEXT,
+        term=INTEGER,
+    ),
     "TrafficPoint": _object(
         at_ms=TIME,
         **_each("reads writes", NUMBER | {"description": "Requests per second."}),
-        **_each("read_ms write_ms", _or_null(NUMBER) | {"description": "The mean duration."}),
+        **_each("read_p50_ms read_p99_ms write_p50_ms write_p99_ms", _or_null(NUMBER)),
     ),
     "StreamLine": {
         "anyOf": [ref("Overview"), _object(type=choice("raft"), events=_list(ref("Event")))]

@@ -9,7 +9,7 @@ import msgspec
 
 from service.api.cluster import diagnosis
 from service.api.cluster.diagnosis import BEHIND, DOWN, Problem, listed, spell
-from service.ipc.survey import STEP_MS, Survey, Surveyed, Traffic
+from service.ipc.survey import BOUNDS_SECONDS, STEP_MS, Event, Histogram, Survey, Surveyed, Traffic
 from service.settings import Settings
 
 HEALTHY = "healthy"
@@ -81,6 +81,7 @@ class Overview:
             "heartbeat_ms": self._timing["heartbeat_ms"],
             "nodes": [self._node(one) for one in self.members],
             "problems": found,
+            "events": [flat(event) for event in self._survey.events],
             "traffic": {
                 "step_ms": STEP_MS,
                 "points": [_point(*step) for step in self._survey.traffic.items()],
@@ -199,15 +200,30 @@ class Overview:
         return HEALTHY, few.get(count, f"All {spell(count)} nodes agree."), leads
 
 
+def flat(event: Event) -> dict[str, Any]:
+    """An event as clients get it: its details are fields like the others."""
+    fields = msgspec.structs.asdict(event)
+    del fields["details"]
+    return fields | event.details
+
+
 def _point(step: int, traffic: Traffic) -> dict[str, float | None]:
     return {
         "at_ms": (step + 1) * STEP_MS,
-        "reads": traffic.reads * 1000 / STEP_MS,
-        "writes": traffic.writes * 1000 / STEP_MS,
-        "read_ms": _mean_ms(traffic.read_seconds, traffic.reads),
-        "write_ms": _mean_ms(traffic.write_seconds, traffic.writes),
+        "reads": sum(traffic.reads.values()) * 1000 / STEP_MS,
+        "writes": sum(traffic.writes.values()) * 1000 / STEP_MS,
+        "read_p50_ms": _percentile_ms(traffic.reads, 50),
+        "read_p99_ms": _percentile_ms(traffic.reads, 99),
+        "write_p50_ms": _percentile_ms(traffic.writes, 50),
+        "write_p99_ms": _percentile_ms(traffic.writes, 99),
     }
 
 
-def _mean_ms(seconds: float, count: int) -> float | None:
-    return round(seconds * 1000 / count, 3) if count else None
+def _percentile_ms(histogram: Histogram, percent: int) -> float | None:
+    """The upper limit of the bucket that contains a percentile; None without requests."""
+    remaining = sum(histogram.values()) * percent / 100
+    for bucket, count in sorted(histogram.items()):
+        remaining -= count
+        if remaining <= 0:
+            return round(BOUNDS_SECONDS[min(bucket, len(BOUNDS_SECONDS) - 1)] * 1000, 4)
+    return None

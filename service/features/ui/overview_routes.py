@@ -18,11 +18,11 @@ from service.api.http.responses import json
 from service.api.http.routing import Route, Stream
 from service.api.http.types import Environ
 from service.errors import BackendError
-from service.features.ui.overview import Overview
+from service.features.ui.overview import Overview, flat
 from service.features.ui.preview import EFFECTS, preview
 from service.ipc.client import REQUEST_SECONDS_MAX
 from service.ipc.protocol import AskNews
-from service.ipc.survey import STEPS_KEPT, Event, News
+from service.ipc.survey import STEPS_KEPT, News
 
 STREAMS_MAX = 32
 EVENTS_SECONDS = 0.25
@@ -87,7 +87,7 @@ class _Streams:
         while not node.backend.node_state.quitting:
             lines: list[dict[str, Any]] = []
             if news.events:
-                lines.append({"type": "raft", "events": [_flat(one) for one in news.events]})
+                lines.append({"type": "raft", "events": [flat(one) for one in news.events]})
             if news.survey:
                 lines.append({"type": "overview", **_overview(node, news).document()})
                 due = time.monotonic() + OVERVIEW_SECONDS
@@ -109,9 +109,3 @@ def _overview(node: Node, news: News) -> Overview:
     if news.survey is None:
         raise ValueError("the request to the agent did not ask for a survey")
     return Overview(news.survey, node.settings)
-
-
-def _flat(event: Event) -> dict[str, Any]:
-    fields = msgspec.structs.asdict(event)
-    del fields["details"]
-    return fields | event.details

@@ -9,6 +9,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from itertools import chain
 
 import msgspec
 
@@ -19,6 +20,7 @@ from raft.transport.http_answer import PLAIN, Origin
 from raft.transport.http_client import Caller
 from raft.transport.security import Security
 from service.agent.report import Reporter
+from service.features.ui.journal import Journal, View, merge
 from service.features.ui.raft_events import EventLog, Recorder
 from service.ipc import protocol
 from service.ipc.survey import (
@@ -44,6 +46,7 @@ RESPONSE_SECONDS = 2.0
 FIRST_RESPONSE_SECONDS = 1.0
 """How long the first survey waits for the members."""
 LINGER_SECONDS = 5.0
+JOURNAL_SECONDS = 1.0
 
 
 class Request(msgspec.Struct, frozen=True):
@@ -62,13 +65,19 @@ class Request(msgspec.Struct, frozen=True):
 
 
 class Response(msgspec.Struct, frozen=True):
-    """The response to a :class:`Request`. ``id`` is the id of the responding node."""
+    """The response to a :class:`Request`.
+
+    :param id: the id of the responding node.
+    :param traffic: always empty. Version 1.0 requires this field, and sends sums in it.
+    """
 
     id: NodeId
     vitals: Vitals
     cursor: int
     events: list[Event]
-    traffic: dict[int, Traffic]
+    traffic: dict[int, object]
+    histograms: dict[int, Traffic] = {}
+    journal: list[Event] = []
 
 
 @dataclass
@@ -80,6 +89,7 @@ class _Peer:
     vitals: Vitals | None = None
     cursor: int = 0
     traffic: dict[int, Traffic] = field(default_factory=dict)
+    journal: list[Event] = field(default_factory=list)
 
 
 class _Linger:
@@ -108,6 +118,7 @@ class Surveyor:
         self._url = url
         self._security = security
         self._events = EventLog()
+        self._journal = Journal(reporter.identity.name, now_ms())
         self._traffic: dict[int, Traffic] = {}
         self._peers: dict[NodeId, _Peer] = {}
         self._polls: dict[Member, asyncio.Task[None]] = {}
@@ -120,6 +131,12 @@ class Surveyor:
     def numbers(self) -> dict[str, float]:
         """Values for ``/metrics``."""
         return {"ui_watched": float(self._recorder is not None or bool(self._polls))}
+
+    async def keep_journal(self) -> None:
+        """Note the changes of the cluster, until the task is cancelled."""
+        while True:
+            self._journal.note(self._view(), now_ms())
+            await asyncio.sleep(JOURNAL_SECONDS)
 
     def count(self, served: protocol.Served) -> None:
         """Add the requests that a web worker has served."""
@@ -157,8 +174,19 @@ class Surveyor:
         ]
         traffic = {step: one for step, one in self._traffic.items() if step >= request.first_step}
         vitals = self._reporter.vitals(self._url)
-        response = Response(own.incarnation, vitals, self._events.cursor, events, traffic)
+        cursor, journal = self._events.cursor, self._journal.events(vitals.at_ms)
+        response = Response(own.incarnation, vitals, cursor, events, {}, traffic, journal)
         return 200, msgspec.json.encode(response)
+
+    def _view(self) -> View:
+        server, locator = self._reporter.running, self._reporter.locator
+        if server is None:
+            return View()
+        node = server.driver.node
+        names = {one.id: one.name for one in node.configuration.members}
+        leader = names.get(server.leader) if server.leader else None
+        unreachable = frozenset(locator.unreachable if locator else ())
+        return View(leader, node.term, frozenset(names.values()), unreachable)
 
     def _record(self) -> None:
         self._recording.extend()
@@ -179,9 +207,11 @@ class Surveyor:
     def _survey(self, steps: int) -> Survey:
         reporter = self._reporter
         own, server = reporter.vitals(self._url), reporter.running
+        journal = self._journal.events(own.at_ms)
         if server is None:
             me = reporter.identity
-            return Survey(own, [Surveyed(me.incarnation, me.name, "", False, True, own.at_ms, own)])
+            alone = Surveyed(me.incarnation, me.name, "", False, True, own.at_ms, own)
+            return Survey(own, [alone], events=merge(journal))
         configuration = server.driver.node.configuration
         self._peers = {node: peer for node, peer in self._peers.items() if node in configuration}
         known = self._peers | {server.node_id: _Peer(True, own.at_ms, own, traffic=self._traffic)}
@@ -192,7 +222,8 @@ class Surveyor:
             members.append(Surveyed(one.id, one.name, one.address, voter, *seen))
         locator = reporter.locator
         warnings = (locator.address_warnings, locator.clock_warnings) if locator else ([], [])
-        return Survey(own, members, _total_traffic(list(known.values()), steps), *warnings)
+        events = merge(chain(journal, *(peer.journal for peer in self._peers.values())))
+        return Survey(own, members, _total_traffic(list(known.values()), steps), *warnings, events)
 
     def _poll_only(self, members: list[Member]) -> None:
         """Make sure that exactly these members are asked regularly."""
@@ -244,12 +275,13 @@ class Surveyor:
         if response.id != member.id:
             raise ValueError("another node runs at its address")
         peer.vitals, peer.cursor = response.vitals, response.cursor
-        peer.traffic |= response.traffic
+        peer.traffic |= response.histograms
         _drop_old(peer.traffic)
         # The member has read its clock during the call. Any other time shows that clocks differ.
         skew_ms = peer.vitals.at_ms - min(max(peer.vitals.at_ms, sent_at_ms), now_ms())
         for event in response.events:
-            self._events.add(msgspec.structs.replace(event, at_ms=event.at_ms - skew_ms))
+            self._events.add(_earlier(event, skew_ms))
+        peer.journal = [_earlier(event, skew_ms) for event in response.journal]
 
 
 def browser_url(settings: Settings) -> str:
@@ -263,6 +295,10 @@ def browser_url(settings: Settings) -> str:
         parse_address(settings.api_tls_bind).port,
     )
     return f"https://{Address(host, port)}"
+
+
+def _earlier(event: Event, by_ms: int) -> Event:
+    return msgspec.structs.replace(event, at_ms=event.at_ms - by_ms)
 
 
 def _drop_old(traffic: dict[int, Traffic]) -> None:

@@ -22,5 +22,5 @@ def report_traffic(requests: Requests, backend: AgentClient) -> None:
     while True:
         step, passed_ms = divmod(now_ms(), STEP_MS)
         gevent.sleep((STEP_MS - passed_ms) / 1000)
-        if any(traffic := requests.take_traffic()):
+        if (traffic := requests.take_traffic()).reads or traffic.writes:
             backend.send(Served(step, traffic))

@@ -9,7 +9,8 @@ import pytest
 
 from raft.core.messages import Heartbeat, ProposeRequest, VoteResponse
 from raft.core.model import Configuration, Member
-from service.features.ui import raft_events, survey
+from service.features.ui import journal, raft_events, survey
+from service.features.ui.journal import Journal, View
 from service.features.ui.raft_events import EventLog, Recorder
 from service.ipc.protocol import Served
 from service.ipc.survey import STEPS_KEPT, Event, Traffic, Vitals
@@ -65,10 +66,56 @@ def test_a_peer_gets_what_it_does_not_see_itself(server: MagicMock) -> None:
     asyncio.run(ask("c1"))
     server.driver.tap(tuple(VoteResponse(*pair, 1, granted=True) for pair in ("AB", "AC", "CA")))
     for twice in range(4 * STEPS_KEPT):
-        surveyor.count(Served(twice // 2, Traffic(reads=1)))
+        surveyor.count(Served(twice // 2, Traffic(reads={7: 1})))
     response = msgspec.json.decode(asyncio.run(ask("c1"))[1], type=survey.Response)
     assert [(event.node, event.details["to"]) for event in response.events] == [("a", "c")]
-    assert list(response.traffic.values()) == [Traffic(reads=2)] * (STEPS_KEPT + 1)
+    assert list(response.histograms.values()) == [Traffic(reads={7: 2})] * (STEPS_KEPT + 1)
+
+
+def test_a_response_of_version_1_is_understood() -> None:
+    """Version 1.0 sends sums instead of histograms, and no journal."""
+    sent = {"id": "A", "vitals": Vitals(0, 0, "1", "http://a", 0), "cursor": 1, "events": []}
+    body = msgspec.json.encode(sent | {"traffic": {7: [1, 0.1, 0, 0.0]}})
+    assert msgspec.json.decode(body, type=survey.Response).histograms == {}
+
+
+def test_journals_tell_of_an_outage_once() -> None:
+    """A short election is no outage. A change that two nodes have noticed appears once."""
+    a, b = Journal("a", 0), Journal("b", 1)
+    well = View("b", 1, frozenset("abc"))
+    for second, view, observers in [
+        (1, well, (a, b)),
+        (2, well._replace(leader=None), (a, b)),
+        (3, well._replace(term=2), (a, b)),
+        (4, well._replace(term=2, unreachable=frozenset("c")), (a, b)),
+        (5, View(None, 2, well.members, frozenset("c")), (a,)),
+        (9, View(), (a,)),
+        (65, View("a", 3, well.members), (a, b)),
+        (99, View("a", 3, frozenset("ab")), (a, b)),
+    ]:
+        for one in observers:
+            one.note(view, second * 1000)
+    merged = journal.merge(a.events(99_000) + b.events(99_000))
+    assert [(one.at_ms // 1000, one.kind, one.node, one.details) for one in merged] == [
+        (0, "started", "a", {}),
+        (0, "started", "b", {}),
+        (1, "elected", "b", {}),
+        (3, "elected", "b", {}),
+        (4, "down", "c", {"observer": "a"}),
+        (5, "outage", "a", {"duration_ms": 60_000, "over": True}),
+        (65, "back", "c", {}),
+        (65, "elected", "a", {}),
+        (99, "members", "a", {"members": "a, b"}),
+    ]
+
+
+def test_a_journal_is_bounded() -> None:
+    """A journal has only the newest events, and none that is older than a day."""
+    kept = Journal("a", 0)
+    for term in range(1, 1_001):
+        kept.note(View("a", term, frozenset("a")), term)
+    assert len(kept.events(1_000)) == journal.EVENTS_KEPT
+    assert [event.term for event in kept.events(journal.KEPT_MS + 999)] == [1_000]
 
 
 def test_the_address_for_browsers() -> None:

@@ -5,9 +5,11 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from service.api.monitoring.metrics import Requests
 from service.features.ui.overview import Overview
 from service.features.ui.preview import preview
-from service.ipc.survey import Survey, Surveyed, Vitals
+from service.ipc.report import Durations
+from service.ipc.survey import Survey, Surveyed, Traffic, Vitals
 from service.settings import load
 
 FOLLOWER = Vitals(9, 0, "1.0", "http://x", 10**10, "", "follower", 7, "a", last_index=5_000)
@@ -117,11 +119,24 @@ def test_previews(silent: str, change: str, spare: int | None, words: str) -> No
     assert words in " ".join([told["summary"], *told["warnings"]])
 
 
+def test_one_slow_request_changes_no_percentile() -> None:
+    """The chart has the median and the 99th percentile, and /metrics has the same requests."""
+    requests, expected = Requests(), Durations()
+    for seconds in [0.001] * 150 + [0.019] * 48 + [7.0, 500.0]:
+        requests.count("PUT", 200, seconds)
+        expected.add(seconds)
+    survey = Survey(FOLLOWER, seen_by_b().members, {1: requests.take_traffic()})
+    (point,) = Overview(survey, load({})).document()["traffic"]["points"]
+    assert (point["write_p50_ms"], point["write_p99_ms"], point["read_p50_ms"]) == (1, 20, None)
+    assert requests.durations == expected
+
+
 def test_only_requests_of_clients_are_traffic(worker: Any) -> None:
     """Health checks, blocking queries and the UI itself don't appear in the charts."""
     worker.put("a")
     for path in ("/v1/kv/a", "/v1/kv/%61", "/v1/kv/a?index=1", "/readyz", "/v1/ui/tree", "/ui/"):
         worker.call("GET", path)
     requests = worker.app.extensions["kvorum"].requests
-    assert requests.take_traffic()[::2] == (2, 1)
-    assert not any(requests.take_traffic())
+    traffic = requests.take_traffic()
+    assert (sum(traffic.reads.values()), sum(traffic.writes.values())) == (2, 1)
+    assert requests.take_traffic() == Traffic()

@@ -39,6 +39,7 @@ KEYS = {
     "shop/prod/banner": b"Free delivery until Friday",
     "shop/prod/currency": b"EUR",
     "shop/prod/database": DATABASE.encode(),
+    "shop/prod/db_password": b"correct horse",
     "shop/prod/features/gift_cards": b"true",
     "shop/prod/features/new_checkout": b"false",
     "shop/prod/limits.toml": b"[orders]\nper_minute = 600\nburst = 50\n",

@@ -10,6 +10,7 @@ import { codeView } from "../values/code-view.js";
 import { diffView } from "../values/diff-view.js";
 import { merge, withoutEnd } from "../values/diff.js";
 import { guessFormat, textOf } from "../values/formats.js";
+import { concealed, looksSecret } from "../values/secrets.js";
 import { TextField } from "../values/text-field.js";
 import { pathHead, reasonField, reasonInput } from "./parts.js";
 import { folderHref, keyHref, nameOf, pathOf } from "./paths.js";
@@ -185,9 +186,12 @@ class Edit {
     const title = this.#mayBeSaved
       ? "Your change may have been saved, but the key has another version now"
       : `Not saved: ${conflictOf(this.#base, theirs)}`;
+    const comparison = diffView(THEIRS, shownText(theirs), "Your version", mine);
+    // A user who creates a key has not asked to see the value of an existing one.
+    const hides = !this.#base.version && looksSecret(nameOf(theirs.path), shownText(theirs));
     this.#show(
       notice("warning", title, `Nothing is lost. ${advice} You review the result first.`),
-      merged === null ? diffView(THEIRS, shownText(theirs), "Your version", mine) : [
+      merged === null ? (hides ? concealed("Show both values", comparison) : comparison) : [
         diffView("Before", shownText(this.#base), "Their change, stored now", shownText(theirs)),
         diffView("Before", shownText(this.#base), "Your change", mine),
       ],

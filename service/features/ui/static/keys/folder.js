@@ -24,14 +24,14 @@ export async function folderPage(path, from) {
   const page = await listFolder(path, path + from, PAGE_ROWS);
   const isEmpty = page.entries.length === 0 && !from && !page.next;
   if (isEmpty && page.filtered && !page.writable && !token()) return signInPage();
-  const mayDelete = path && page.writable && !isEmpty;
+  const more = Boolean(path) && page.writable && h("details.more", h("summary", "More actions"),
+    linkButton("Delete this folder…", folderHref(path, { do: "delete" }), "bad"));
   return [
     pathHead(path, describe(page),
-      page.writable && linkButton("New key", folderHref(path, { do: "new" }), "primary"),
-      mayDelete && linkButton("Delete folder", folderHref(path, { do: "delete" }), "bad")),
+      page.writable && linkButton("New key", folderHref(path, { do: "new" }), "primary")),
     page.stale && staleNotice(),
     h("div.browser",
-      isEmpty ? emptyFolder(path, page) : listing(path, from, page),
+      isEmpty ? emptyFolder(path, page) : h("div", listing(path, from, page), more),
       tree(trail, [...above, page])),
   ];
 }

@@ -10,6 +10,7 @@ import { facts } from "../parts/layout.js";
 import { codeView, hexView } from "../values/code-view.js";
 import { withoutEnd } from "../values/diff.js";
 import { FORMATS, guessFormat, indentJson, textOf } from "../values/formats.js";
+import { concealed, looksSecret } from "../values/secrets.js";
 import { keyCount, pathHead, staleNotice } from "./parts.js";
 import { folderHref, keyHref, lastName, nameOf } from "./paths.js";
 import { snippets } from "./snippets.js";
@@ -72,7 +73,7 @@ export function valueView(entry) {
     fill(view, indent.checked ? codeView(indentJson(text), format) : asStored());
   const canIndent = format === "json" && indentJson(text) !== text.trimEnd();
   return h("div",
-    view,
+    looksSecret(nameOf(entry.path), text) ? concealed("Show the value", view) : view,
     actions(
       format && copyButton("Copy value", text),
       button("Download", () => download(entry), "plain"),

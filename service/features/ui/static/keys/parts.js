@@ -5,6 +5,7 @@ import { counted, number, size } from "../lib/words.js";
 import { field, input } from "../parts/form.js";
 import { pageHead, quiet, table } from "../parts/layout.js";
 import { notice } from "../parts/notice.js";
+import { concealed, looksSecret } from "../values/secrets.js";
 import { folderHref, keyHref, lastName, trailOf } from "./paths.js";
 
 /** The top of a page whose title is a path. Each folder in the path is a link. */
@@ -25,6 +26,11 @@ export const keyCount = ({ count, more }) =>
 const oneLine = (text) =>
   text.trimEnd().split("\n").map((line, place) => [place > 0 && quiet(" ↵ "), line]);
 
+function preview(row) {
+  const code = h("code", oneLine(row.preview));
+  return looksSecret(row.key, row.preview) ? concealed("Show", code) : code;
+}
+
 const folderIcon = () =>
   svg("svg", { viewBox: "0 0 16 14", "aria-hidden": "true" },
     svg("path", { d: "M1 1h5l2 2h7v10H1z" }));
@@ -38,7 +44,7 @@ export function keyTable(rows, label) {
   ];
   const ofKey = (row) => [
     [h("a", { href: keyHref(row.path) }, label(row.path)), row.session && h("small", " locked")],
-    row.preview ? h("code", oneLine(row.preview)) : quiet(row.size ? "binary" : "empty"),
+    row.preview ? preview(row) : quiet(row.size ? "binary" : "empty"),
     quiet(size(row.size)),
   ];
   const cells = (row) => (row.folder ? ofFolder(row) : ofKey(row));

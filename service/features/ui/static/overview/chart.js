@@ -1,4 +1,4 @@
-// A line chart of the last minutes. Its scale begins at zero.
+// A line chart of the last minutes.
 
 import { h, svg } from "../lib/dom.js";
 import { clock } from "../lib/words.js";
@@ -8,17 +8,36 @@ const SPAN_MS_MIN = 60_000;
 // In percent of the chart's width.
 const LABEL_WIDTH = 45;
 
+// The classes of the first and of the second line.
+const STYLES = ["dotted", "solid"];
+
+// A scale gives the three labels of the axis, and the height of a value from 0 to 1.
+export function linear(values) {
+  const top = roundUp(Math.max(1, ...values));
+  return { labels: [top, top / 2, 0], height: (value) => value / top };
+}
+
+export function logarithmic(values) {
+  const powers = values.filter(Boolean).map(Math.log10);
+  const low = Math.floor(Math.min(0, ...powers));
+  // An even number of powers of ten gives the middle label a round value.
+  const span = 2 * Math.max(1, Math.ceil((Math.max(0, ...powers) - low) / 2));
+  const labels = [low + span, low + span / 2, low].map((power) => 10 ** power);
+  return { labels, height: (value) => (Math.log10(value) - low) / span };
+}
+
 /**
  * @param lines For the name of each line, the field of a point that has its values.
  * @param show Turns a value into text.
- * @param showsLatest False in an outage, because the latest numbers can be from before it.
+ * @param data Its `showsLatest` is false in an outage, because the numbers can be from before it.
  */
-export function chart(title, lines, show, { points, stepMs, nowMs, milestones, showsLatest }) {
+export function chart(title, lines, show, scale, data) {
+  const { points, stepMs, nowMs, milestones, showsLatest } = data;
   const fields = Object.entries(lines);
-  const top = roundUp(Math.max(1, ...points.flatMap((one) => fields.map(([, key]) => one[key]))));
+  const { labels, height } = scale(points.flatMap((one) => fields.map(([, key]) => one[key])));
   const spanMs = Math.max(SPAN_MS_MIN, nowMs - (points[0]?.at_ms ?? nowMs));
   const x = (timeMs) => (100 - (100 * (nowMs - timeMs)) / spanMs).toFixed(2);
-  const y = (value) => (100 - (100 * value) / top).toFixed(2);
+  const y = (value) => (100 - 100 * height(value)).toFixed(2);
 
   // Where nothing was measured, the line has a gap. "h0" makes a single point visible.
   const path = (key) =>
@@ -28,9 +47,9 @@ export function chart(title, lines, show, { points, stepMs, nowMs, milestones, s
     }).join("");
   // An isolated point is a part of the path that begins and has no line after it.
   const dots = (key) => (path(key).match(/M[^ML]+(?=M|$)/g) ?? []).join("");
-  const latest = ([name, key]) => {
+  const latest = ([name, key], place) => {
     const value = points.at(-1)?.[key] ?? null;
-    return h(`span.${name}`, `${name} `,
+    return h(`span.${STYLES[place]}`, `${name} `,
       showsLatest && h("strong", value === null ? "none" : show(value)));
   };
   const isEmpty = fields.every(([, key]) => path(key) === "");
@@ -40,13 +59,13 @@ export function chart(title, lines, show, { points, stepMs, nowMs, milestones, s
 
   return section(title,
     h("p.latest", fields.map(latest), showsLatest && last && h("small", `at ${clock(last.at_ms)}`)),
-    h("div.chart", { role: "img", "aria-label": `${title}, on a scale up to ${show(top)}` },
-      h("div.scale", [top, top / 2, 0].map((value) => h("span", value && show(value)))),
+    h("div.chart", { role: "img", "aria-label": `${title}, on a scale up to ${show(labels[0])}` },
+      h("div.scale", labels.map((value) => h("span", value && show(value)))),
       svg("svg",
         svg("svg", { viewBox: "0 0 100 100", preserveAspectRatio: "none" },
           svg("path.grid", { d: "M0 0h100M0 50h100M0 100h100" }),
-          fields.map(([name, key]) => svg(`path.${name}`, { d: path(key) })),
-          fields.map(([name, key]) => svg(`path.dots.${name}`, { d: dots(key) }))),
+          fields.map(([, key], place) => svg(`path.${STYLES[place]}`, { d: path(key) })),
+          fields.map(([, key], place) => svg(`path.dots.${STYLES[place]}`, { d: dots(key) }))),
         isEmpty && svg("text.no-data", { x: "50%", y: "30%" }, emptyText),
         labelledLines(marks)),
       h("div.times", h("span", clock(nowMs - spanMs)), h("span", clock(nowMs)))));

@@ -1,0 +1,50 @@
+// The events of the last 24 hours, as the nodes remember them.
+
+import { h } from "../lib/dom.js";
+import { duration, moment } from "../lib/words.js";
+import { section } from "../parts/layout.js";
+
+const RECENT_MAX = 8;
+
+// For each kind of event: a sentence, and a short name for the charts.
+const TELLERS = {
+  started: ({ node }) => [`${node} starts.`, `${node} starts`],
+  down: ({ node, observer }) =>
+    [`${observer} notices that ${node} does not answer.`, `${node} stops`],
+  back: ({ node }) => [`${node} answers again.`, `${node} returns`],
+  elected: ({ node, term }) => [`${node} leads in term ${term}.`, `${node} elected`],
+  members: ({ members }) => [`The members are now ${members}.`, "Members change"],
+  outage: ({ node, duration_ms, over }) => [
+    `${node} can't save changes for ${duration(duration_ms)}${over ? "" : " so far"}:`
+      + " it has no leader.",
+    "No leader",
+  ],
+};
+
+/** The events of an overview, oldest first, each with its `text` and its `milestone`. */
+export const toldEvents = ({ events }) =>
+  events.filter(({ kind }) => Object.hasOwn(TELLERS, kind)).map((event) => {
+    const [text, milestone] = TELLERS[event.kind](event);
+    return { ...event, text, milestone };
+  });
+
+/** The events for the charts. An outage stands for everything that happened during it. */
+export const milestonesOf = (events) =>
+  events.filter(({ at_ms }) =>
+    !events.some((other) => other.at_ms < at_ms && at_ms <= other.at_ms + other.duration_ms));
+
+/** A sentence about the latest outage that is over. A healthy overview would not reveal it. */
+export function lastOutage(events) {
+  const outage = events.findLast(({ kind, over }) => kind === "outage" && over);
+  return outage && ` From ${moment(outage.at_ms)}, ${outage.node} could not save changes for`
+    + ` ${duration(outage.duration_ms)}.`;
+}
+
+export function eventList(events, showsAll) {
+  const shown = showsAll ? events : events.slice(-RECENT_MAX);
+  const row = ({ at_ms, text }) => h("li", h("div", h("time", moment(at_ms, "medium")), text));
+  return section("Events of the last 24 hours", h("a", { href: "live" }, "Watch it live"),
+    events.length > 0 ? h("ol.events", shown.toReversed().map(row)) : h("p.empty", "None."),
+    shown.length < events.length
+      && h("p.hint", h("a", { href: "?events=all" }, `Show all ${events.length} events`)));
+}
