@@ -26,14 +26,15 @@ from kvorum.errors import AddressInvalid, ClientError
 
 if TYPE_CHECKING:
     from kvorum.answers import Entry, Page
-    from kvorum.client import Client, Once
+    from kvorum.client import Client
+    from kvorum.once import Once
 
 __all__ = ["AddressInvalid", "Client", "ClientError", "Entry", "Once", "Page"]
 
 _LOADED_WHEN_USED = {
     "Client": "kvorum.client",
     "Entry": "kvorum.answers",
-    "Once": "kvorum.client",
+    "Once": "kvorum.once",
     "Page": "kvorum.answers",
 }
 

@@ -3,19 +3,21 @@
 import json
 from base64 import b64decode
 from binascii import Error as Base64Error
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
+from datetime import datetime
 from typing import Any, NamedTuple
 from urllib.parse import unquote_to_bytes
 
 import requests
 
-from kvorum.errors import ClientError
+from kvorum.errors import UNKNOWN, ClientError
 
 REASON_HEADER = "X-Kvorum-Reason"
 OUTCOME_HEADER = "X-Kvorum-Outcome"
 INDEX_HEADER = "X-Kvorum-Index"
 DENIED_HEADER = "X-Kvorum-Denied"
 SKIPPED_HEADER = "X-Kvorum-Skipped"
+EXPIRES_HEADER = "X-Kvorum-Expires"
 FILTERED_HEADER = "X-Consul-Results-Filtered-By-ACLs"
 PROBLEM_TYPE = "application/problem+json"
 CHUNK_BYTES = 64 * 1024
@@ -33,6 +35,8 @@ class Entry(NamedTuple):
     :ivar modify_index: the index of the last write to the key. Pass this index as ``cas`` to
         write only if the key has not changed in the meantime.
     :ivar lock_index: how many times sessions have locked the key.
+    :ivar expires: the time at which the cluster deletes the key; None if the key has no TTL. Only
+        :meth:`Client.get` reports this time; in listings, it is always None.
     """
 
     key: str
@@ -41,6 +45,7 @@ class Entry(NamedTuple):
     create_index: int = 0
     modify_index: int = 0
     lock_index: int = 0
+    expires: datetime | None = None
 
 
 class Page(NamedTuple):
@@ -57,6 +62,15 @@ def index(response: requests.Response) -> int:
     """Return the index of a write; 0 if the response does not contain an index."""
     told = response.headers.get(INDEX_HEADER, "")
     return int(told) if told.isdecimal() else 0
+
+
+def expires(headers: Mapping[str, str]) -> datetime | None:
+    """Return the deadline that a response names; None if it names none."""
+    told = headers.get(EXPIRES_HEADER)
+    try:
+        return None if told is None else datetime.fromisoformat(told)
+    except ValueError as error:
+        raise ClientError(f"the deadline {told!r} of the key can't be read", UNKNOWN) from error
 
 
 def entry(row: Any) -> Entry:

@@ -2,7 +2,8 @@
 
 import json
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, BinaryIO, NamedTuple, Self
+from datetime import datetime, timedelta
+from typing import Any, BinaryIO, Self
 from urllib.parse import quote
 
 import requests
@@ -11,58 +12,17 @@ from urllib3.exceptions import HTTPError as TransportError
 from kvorum import answers, transactions
 from kvorum.answers import CHUNK_BYTES, Entry, Page
 from kvorum.connection import Connection
-from kvorum.errors import ClientError
+from kvorum.errors import UNKNOWN, ClientError
+from kvorum.once import Once
 from kvorum.transactions import as_bytes, key_path, operation
 
 ANSWER_SECONDS = 30.0
 CONSISTENCIES = ("default", "consistent", "stale", "available")
 SCAN_PAGE = 1_000
-KEY_CHARACTERS_MAX = 255
 _MEMBERS = "/v1/cluster/members"
 _TRANSFER = "/v1/cluster/transfer"
 _EXACT = {"exact-keys": ""}
 _SNAPSHOT = "/v1/snapshot"
-
-
-class Once(NamedTuple):
-    """Makes a write repeatable: the write takes effect only once, even if the client sends it
-    several times.
-
-    Use this to repeat a write whose outcome is unknown. Use the same object for every attempt. Only
-    kvorum supports idempotency keys. Consul ignores these keys, and would write again. ::
-
-        once = Once(str(uuid4()), client.index)
-        client.put("app/counter", b"8", once=once)      # may be repeated after a ClientError
-
-    :param key: the idempotency key: 1 to 255 printable ASCII characters. Use a new one for each
-        write, for example a random UUID.
-    :param since: the value of :attr:`Client.index` before the first attempt. Nodes delete old
-        idempotency keys. With this index, a node can tell whether it may have deleted this key
-        since the first attempt. If so, the node reports an unknown outcome instead of writing
-        again. If ``since`` is 0, the node can't detect a deleted key, and would write again.
-    """
-
-    key: str
-    since: int = 0
-
-    @property
-    def headers(self) -> dict[str, str]:
-        """The HTTP headers of the write.
-
-        :raises ClientError: when the idempotency key is invalid.
-        """
-        if not (
-            self.key.isascii()
-            and self.key.isprintable()
-            and 0 < len(self.key) <= KEY_CHARACTERS_MAX
-        ):
-            raise ClientError(
-                f"{self.key!r} is not a valid Idempotency-Key; expected 1 to {KEY_CHARACTERS_MAX}"
-                " printable ASCII characters"
-            )
-        return {"Idempotency-Key": self.key} | (
-            {"X-Kvorum-Since": str(self.since)} if self.since else {}
-        )
 
 
 class Client:
@@ -129,6 +89,11 @@ class Client:
         """The parts of the latest archive or policy that the node ignored; empty for none."""
         return self._node.headers.get(answers.SKIPPED_HEADER, "")
 
+    @property
+    def expires(self) -> datetime | None:
+        """The deadline of the key in the latest :meth:`put` or :meth:`get`; None if it has none."""
+        return answers.expires(self._node.headers)
+
     def close(self) -> None:
         """Close the connection."""
         self._node.close()
@@ -163,7 +128,7 @@ class Client:
         rows = self._node.json(response, list)
         if len(rows) != 1:
             raise ClientError(f"{self.url} answered with {len(rows)} entries for one key")
-        return answers.entry(rows[0])._replace(key=key)
+        return answers.entry(rows[0])._replace(key=key, expires=self.expires)
 
     def put(
         self,
@@ -172,6 +137,7 @@ class Client:
         *,
         flags: int = 0,
         cas: int | None = None,
+        ttl: float | timedelta | str | None = None,
         once: Once | None = None,
     ) -> bool:
         """Write a key.
@@ -182,19 +148,33 @@ class Client:
         :param cas: a condition (compare and set): write only if the key's ``modify_index`` is this
             number. With 0, write only if the key does not exist. With None, write without a
             condition.
+        :param ttl: the time after which the cluster deletes the key, from 1 second to 365 days: a
+            number of seconds, a ``timedelta``, or text such as ``"90m"``. Write the key again with
+            ``ttl`` to renew it. With None, the key loses its deadline and stays.
         :param once: makes the write repeatable.
         :returns: True if the key was written. False if the condition was not met. In this case,
             nothing has changed.
         :raises TypeError: when the value is neither bytes nor text.
+        :raises ClientError: also when the server has ignored ``ttl``, as Consul and kvorum 1.0 do.
+            The key is then written, but does not expire.
         """
         value = as_bytes(value)
         if (path := key_path(key)) is None:
+            if ttl is not None:
+                raise ClientError(
+                    f"the key {key!r} does not fit into a URL, so it can't have a TTL"
+                )
             write = operation("set" if cas is None else "cas", key, value, flags, cas)
             return transactions.write(self._node, [write], _headers(once))
-        parameters = {"flags": flags} if flags else {}
-        return self._node.verdict(
-            self._node.request("PUT", path, parameters | _cas(cas), value, headers=_headers(once))
-        )
+        parameters = ({"flags": flags} if flags else {}) | _cas(cas) | _ttl(ttl)
+        response = self._node.request("PUT", path, parameters, value, headers=_headers(once))
+        written = self._node.verdict(response)
+        if written and ttl is not None and self.expires is None:
+            problem = (
+                f"{self.url} does not support TTLs: it wrote the key {key!r} without a deadline"
+            )
+            raise ClientError(problem, UNKNOWN, response.status_code)
+        return written
 
     def put_all(
         self, entries: Sequence[tuple[str, bytes | str, int]], *, once: Once | None = None
@@ -489,3 +469,9 @@ def _headers(once: Once | None) -> dict[str, str]:
 
 def _cas(cas: int | None) -> dict[str, str | int | bytes]:
     return {} if cas is None else {"cas": cas}
+
+
+def _ttl(ttl: float | timedelta | str | None) -> dict[str, str | int | bytes]:
+    if isinstance(ttl, timedelta):
+        ttl = ttl.total_seconds()
+    return {} if ttl is None else {"ttl": ttl if isinstance(ttl, str) else f"{ttl}s"}

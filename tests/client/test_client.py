@@ -1,6 +1,7 @@
 """The client library: what it sends, and what its errors say about the outcome."""
 
 import socket
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import pytest
@@ -306,3 +307,28 @@ def test_a_key_that_no_request_can_carry(node: Any, key: str) -> None:
     with Client() as client, pytest.raises(ClientError, match="the key"):
         client.put(key, b"")
     assert node.requests == []
+
+
+@pytest.mark.parametrize(
+    ("ttl", "sent"), [(30, "30s"), (1.5, "1.5s"), (timedelta(hours=1), "3600.0s"), ("7d", "7d")]
+)
+def test_a_key_with_a_ttl(node: Any, ttl: Any, sent: str) -> None:
+    """The write sends the TTL, and both the write and a read tell the deadline."""
+    node.extra["X_Kvorum_Expires"] = "2030-01-02T03:04:05.678Z"
+    deadline = datetime(2030, 1, 2, 3, 4, 5, 678_000, UTC)
+    with Client() as client:
+        assert client.put("k", b"v", ttl=ttl)
+        assert (node.requests, client.expires) == ([("PUT", f"/v1/kv/k?ttl={sent}")], deadline)
+        assert client.get("k") == Entry("k", b"v", 0, node.index, node.index, 0, deadline)
+
+
+def test_a_ttl_is_never_ignored_silently(node: Any) -> None:
+    """A server without TTLs writes the key and names no deadline. A transaction has no TTL."""
+    with Client() as client:
+        with pytest.raises(ClientError, match="can't have a TTL"):
+            client.put("a//b", b"v", ttl=5)
+        assert not node.requests
+        with pytest.raises(ClientError, match="without a deadline") as caught:
+            client.put("k", b"v", ttl=5)
+        assert not caught.value.retryable
+        assert not client.put("k", b"v", cas=0, ttl=5)

@@ -7,6 +7,7 @@ import os
 import sys
 from base64 import b64encode
 from collections.abc import Iterable
+from datetime import datetime
 from pathlib import Path
 
 import click
@@ -94,10 +95,19 @@ kv.add_command(scan_command)
 
 @kv.command(examples=["app/db/host", "app/db/host --stale -o json"])
 @click.argument("key")
+@click.option("--detailed", is_flag=True, help="Also print the flags, indexes and deadline.")
 @consistency_options
 @output_option
 @node_options
-def get(*, key: str, consistency: str, address: str | None, token: str | None, output: str) -> None:
+def get(
+    *,
+    key: str,
+    detailed: bool,
+    consistency: str,
+    address: str | None,
+    token: str | None,
+    output: str,
+) -> None:
     """Write the value of KEY to standard output, byte for byte. The exit code is 1 if the key does
     not exist.
     """
@@ -111,6 +121,8 @@ def get(*, key: str, consistency: str, address: str | None, token: str | None, o
     if output == "json":
         print_result(output, _as_json(entry))
         return
+    if detailed:
+        click.echo(_details(entry) + "\n")
     write_data(entry.value)
     if sys.stdout.isatty() and not entry.value.endswith(b"\n"):
         write_data(b"\n")
@@ -133,6 +145,11 @@ def get(*, key: str, consistency: str, address: str | None, token: str | None, o
     metavar="NUMBER",
     help="A number that is stored with the value.",
 )
+@click.option(
+    "--ttl",
+    metavar="DURATION",
+    help="Delete the key after this time, such as 30s, 90m or 7d. (Only kvorum.)",
+)
 @_once_option
 @output_option
 @node_options
@@ -143,6 +160,7 @@ def put(
     literal: bool,
     cas: int | None,
     flags: int,
+    ttl: str | None,
     once: Once | None,
     address: str | None,
     token: str | None,
@@ -156,10 +174,12 @@ def put(
     """
     data = os.fsencode(value) if literal else _value(value)
     with Client(address, token) as client:
-        done = client.put(_key(key), data, flags=flags, cas=cas, once=once)
-    print_result(output, {"key": key, "written": done, "bytes": len(data)})
+        done = client.put(_key(key), data, flags=flags, cas=cas, ttl=ttl, once=once)
+        expires = client.expires
+    print_result(output, {"key": key, "written": done, "bytes": len(data)} | _deadline(expires))
     if done:
-        say(f"written: {printable(key)} ({len(data)} bytes)")
+        until = f"; expires at {_local_time(expires)}" if expires else ""
+        say(f"written: {printable(key)} ({len(data)} bytes){until}")
     else:
         _condition_not_met(key, cas)
 
@@ -257,7 +277,31 @@ def _print_table(entries: Iterable[Entry]) -> None:
 
 
 def _as_json(entry: Entry) -> dict[str, object]:
-    return {**entry._asdict(), "value": b64encode(entry.value).decode("ascii")}
+    fields = {**entry._asdict(), "value": b64encode(entry.value).decode("ascii")}
+    del fields["expires"]
+    return fields | _deadline(entry.expires)
+
+
+def _deadline(expires: datetime | None) -> dict[str, object]:
+    return {"expires": expires.isoformat(timespec="milliseconds")} if expires else {}
+
+
+def _local_time(moment: datetime) -> str:
+    return moment.astimezone().isoformat(" ", "seconds")
+
+
+def _details(entry: Entry) -> str:
+    return columns(
+        [
+            ("key", printable(entry.key)),
+            ("bytes", len(entry.value)),
+            ("flags", entry.flags),
+            ("create index", entry.create_index),
+            ("modify index", entry.modify_index),
+            ("lock index", entry.lock_index),
+            ("expires", _local_time(entry.expires) if entry.expires else "never"),
+        ]
+    )
 
 
 def _delete_key(client: Client, key: str, cas: int | None, once: Once | None, output: str) -> None:

@@ -38,6 +38,19 @@ def test_get_of_a_missing_key_is_exit_code_1(node: Any, kvorum: Run) -> None:
     assert node.requests == [("GET", "/v1/kv/absent?consistent")]
 
 
+def test_a_key_with_a_ttl(node: Any, kvorum: Run) -> None:
+    """The write and the read tell the deadline. A server that names none is an error."""
+    ran = kvorum("kv", "put", "k", "v", "--ttl", "30s")
+    assert (ran.code, "does not support TTLs" in ran.err) == (9, True)
+    assert b"never\n\nv" in kvorum("kv", "get", "k", "--detailed").out
+    node.extra["X_Kvorum_Expires"] = "2030-01-15T03:04:05.678Z"
+    assert "; expires at 2030-01-1" in kvorum("kv", "put", "--ttl", "30s", "k", "v").err
+    assert node.requests[-1] == ("PUT", "/v1/kv/k?ttl=30s")
+    assert b"2030-01-1" in kvorum("kv", "get", "k", "--detailed").out
+    document = json.loads(kvorum("kv", "get", "k", "-o", "json").out)
+    assert document["expires"] == "2030-01-15T03:04:05.678+00:00"
+
+
 def test_a_write_under_a_key(node: Any, kvorum: Run) -> None:
     """--idempotency-key goes with a put and with both kinds of delete; one that can't be is refused
     before anything is sent.

@@ -1,0 +1,48 @@
+"""Idempotency keys for writes."""
+
+from typing import NamedTuple
+
+from kvorum.errors import ClientError
+
+KEY_CHARACTERS_MAX = 255
+
+
+class Once(NamedTuple):
+    """Makes a write repeatable: the write takes effect only once, even if the client sends it
+    several times.
+
+    Use this to repeat a write whose outcome is unknown. Use the same object for every attempt. Only
+    kvorum supports idempotency keys. Consul ignores these keys, and would write again. ::
+
+        once = Once(str(uuid4()), client.index)
+        client.put("app/counter", b"8", once=once)      # may be repeated after a ClientError
+
+    :param key: the idempotency key: 1 to 255 printable ASCII characters. Use a new one for each
+        write, for example a random UUID.
+    :param since: the value of :attr:`Client.index` before the first attempt. Nodes delete old
+        idempotency keys. With this index, a node can tell whether it may have deleted this key
+        since the first attempt. If so, the node reports an unknown outcome instead of writing
+        again. If ``since`` is 0, the node can't detect a deleted key, and would write again.
+    """
+
+    key: str
+    since: int = 0
+
+    @property
+    def headers(self) -> dict[str, str]:
+        """The HTTP headers of the write.
+
+        :raises ClientError: when the idempotency key is invalid.
+        """
+        if not (
+            self.key.isascii()
+            and self.key.isprintable()
+            and 0 < len(self.key) <= KEY_CHARACTERS_MAX
+        ):
+            raise ClientError(
+                f"{self.key!r} is not a valid Idempotency-Key; expected 1 to {KEY_CHARACTERS_MAX}"
+                " printable ASCII characters"
+            )
+        return {"Idempotency-Key": self.key} | (
+            {"X-Kvorum-Since": str(self.since)} if self.since else {}
+        )
