@@ -171,17 +171,17 @@ format: $(STAMP) ## bring the code into the house format
 	$(BIN)/ruff format .
 	$(BIN)/ruff check --fix-only .
 
-up: ## three nodes in containers on 127.0.0.1:8501-8503, healthy when it returns
+up: ## three nodes in containers on 127.0.0.1:8501-8503, ready when it returns
 	@docker/up.sh
 
 upgrade: ## rebuild the image, and replace the containers of `make up` one by one; the cluster stays available
 	@docker/up.sh --replace
 
 down: ## stop and remove the containers; their data stay
-	@docker/compose.sh down --remove-orphans
+	@docker/compose.sh --profile cache down --remove-orphans
 
 logs: ## follow the logs of the containers
-	@docker/compose.sh logs --follow --tail=100
+	@docker/compose.sh --profile cache logs --follow --tail=100
 
 chaos-quick: $(STAMP) up ## import /etc, stop the leader while a writer runs, stop and start everything: every byte must be there
 	@$(BIN)/python -m tests.tools.containers.chaos_quick
@@ -232,6 +232,7 @@ lock: $(STAMP) ## refresh the lock files (needs uv, which it installs into .venv
 
 docs: $(STAMP) ## the reference pages that are generated from the code
 	@$(BIN)/python -m service.settings.page > docs/settings.md
+	@$(BIN)/python -m service.settings.page --variables > docker/settings.env
 	@$(BIN)/python -m service.api.monitoring.metric_names > docs/metrics.md
 	@$(BIN)/python -m tests.tools.pages.library
 	@$(BIN)/python -m tests.tools.pages.testing docs/testing.md
@@ -243,5 +244,5 @@ clean: ## remove what was built and cached; data and .venv stay
 	@docker volume rm kvorum-test-environment >/dev/null 2>&1 || true
 
 clean-data: ## remove the DATA of `make run` and of the containers: every key is gone
-	@docker/compose.sh down --volumes --remove-orphans
+	@docker/compose.sh --profile cache down --volumes --remove-orphans
 	@rm -rf $(DATA)

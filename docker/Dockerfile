@@ -36,10 +36,11 @@ LABEL org.opencontainers.image.title="kvorum" \
       org.opencontainers.image.version="${VERSION}" \
       org.opencontainers.image.revision="${REVISION}"
 # The official Python image ships without bytecode of the standard library, and a read-only root cannot keep any:
-# every start would compile it again. /data belongs to the user, so that a new volume does too.
+# every start would compile it again. A new volume gets the owner and the mode of its directory. The group is 0,
+# because OpenShift and others run the image as an arbitrary user of this group.
 RUN groupadd --gid 10001 kvorum \
  && useradd --uid 10001 --gid 10001 --no-create-home --home-dir /data --shell /usr/sbin/nologin kvorum \
- && install --directory --owner=10001 --group=10001 --mode=0700 /data /authority /tls /tls/node1 /tls/node2 /tls/node3 \
+ && install --directory --owner=10001 --group=0 --mode=0770 /data /authority /tls /tls/node1 /tls/node2 /tls/node3 \
  && python3 -m compileall -q -x '/(site-packages|test|tests|idlelib|tkinter|turtledemo|lib2to3)/' \
     "$(python3 -c 'import sysconfig; print(sysconfig.get_path("stdlib"))')"
 COPY --from=build /opt/kvorum /opt/kvorum

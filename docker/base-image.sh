@@ -1,29 +1,46 @@
 #!/usr/bin/env bash
-# Make the base images from Debian's packages, for machines that reach no image registry.
+# Provide the base images, and print their names: docker/base-image.sh [--yes] [python] [redis]
 #
-#   docker/base-image.sh [--force] [python] [redis]
-#
-# Without a name both are made. Each gets exactly the name that docker/Dockerfile and docker-compose.yml
-# ask for (python:3.13-slim-trixie and redis:8.0, or BASE_IMAGE and REDIS_IMAGE), so that a plain
-# `docker compose up --build` finds it in the engine's own store. An image that is present is kept; --force
-# makes it anew. Needs root and debootstrap (installed by apt-get when missing), about 40 s an image.
+# A missing image is pulled. If no registry answers, this script offers to build the images kvorum-python:local and
+# kvorum-redis:local from Debian's packages; --yes accepts the offer. This needs root and debootstrap, and takes about
+# two minutes. The script then writes both names into .env, where Compose finds them.
 #
 # Only these local images hold the certificates that this machine trusts, and point pip at them: behind a
 # proxy with a certificate of its own, a build could not reach the package index otherwise.
 set -euo pipefail
+cd "$(dirname "$0")/.."
 
 readonly suite=trixie
-readonly python_image=${BASE_IMAGE:-python:3.13-slim-trixie}
-readonly redis_image=${REDIS_IMAGE:-redis:8.0}
 readonly public_mirror=http://deb.debian.org/debian
-work=
+readonly pull_seconds_max=300
 
 say() { printf 'base-image: %s\n' "$*" >&2; }
 fail() { say "$*"; exit 1; }
 
 usage() {
-  sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "$0"
+  sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' docker/base-image.sh
   exit "$1"
+}
+
+variable_of() { case $1 in python) echo BASE_IMAGE ;; redis) echo REDIS_IMAGE ;; esac; }
+official() { case $1 in python) echo python:3.13-slim-trixie ;; redis) echo redis:8.0 ;; esac; }
+own() { echo "kvorum-$1:local"; }
+present() { docker image inspect "$1" >/dev/null 2>&1; }
+
+# configured NAME: the image that Compose would use, from the environment or from .env.
+configured() {
+  local variable kept=
+  variable=$(variable_of "$1")
+  if [[ -f .env ]]; then kept=$(sed -n "s/^$variable=//p" .env | tail -n 1 | tr -d "\"'\r"); fi
+  printf '%s\n' "${!variable:-${kept:-$(official "$1")}}"
+}
+
+# obtain IMAGE NAME: succeed if IMAGE is present or can be pulled.
+obtain() {
+  present "$1" && return
+  [[ $1 != "$(own "$2")" ]] || return 1
+  say "pulling $1"
+  timeout "$pull_seconds_max" docker pull --quiet "$1" >&2
 }
 
 # The mirror that this machine's own apt uses, Debian's public one otherwise.
@@ -34,14 +51,18 @@ debian_mirror() {
   printf '%s\n' "${found:-$public_mirror}"
 }
 
-need_tools() {
-  docker version >/dev/null 2>&1 || fail "no Docker engine answers (docker version fails): start it, or add yourself to its group"
-  [[ $(id -u) -eq 0 ]] || fail "needs root, because debootstrap unpacks a system with its owners: run 'sudo $0'"
-  command -v debootstrap >/dev/null && return
-  command -v apt-get >/dev/null || fail "debootstrap is missing, and there is no apt-get to install it: install it by hand"
-  say "installing debootstrap"
-  { apt-get -qq update && DEBIAN_FRONTEND=noninteractive apt-get -qq install --yes --no-install-recommends debootstrap; } >&2 ||
-    fail "apt-get could not install debootstrap"
+# get_consent IMAGE...: end the script unless the images can and may be built.
+get_consent() {
+  local answer
+  say "no registry provides the base images; these can be built from Debian's packages instead: $*"
+  say "this needs root and the program debootstrap, takes about two minutes, and adds their names to .env"
+  if [[ -z $agreed ]]; then
+    [[ -t 0 ]] || fail "to build them, run this as root, and then repeat your command: docker/base-image.sh --yes"
+    read -r -p "Build them now? [y/N] " answer
+    [[ $answer == [yY]* ]] || fail "nothing was built"
+  fi
+  [[ $(id -u) -eq 0 ]] || fail "you are not root: run 'sudo docker/base-image.sh --yes', and then repeat your command"
+  command -v debootstrap >/dev/null || fail "debootstrap is missing: install it (apt-get install debootstrap), and repeat your command"
 }
 
 # What a slim image leaves out: manuals, translations, package lists and archives. Copyright files stay.
@@ -74,36 +95,67 @@ make_image() {
   say "made $image, $(docker image inspect --format '{{.Size}}' "$image" | awk '{printf "%.0f MB", $1 / 1e6}')"
 }
 
-present() { docker image inspect "$1" >/dev/null 2>&1; }
+# build_missing NAME...
+build_missing() {
+  local name image images=()
+  for name in "$@"; do present "$(own "$name")" || images+=("$(own "$name")"); done
+  [[ ${#images[@]} -gt 0 ]] || return 0
+  get_consent "${images[@]}"
+  mirror=$(debian_mirror)
+  host_certificates=${SSL_CERT_FILE:-/etc/ssl/certs/ca-certificates.crt}
+  work=$(mktemp -d)
+  trap 'rm -rf "$work"' EXIT
+  mkdir "$work/archives"
+  for image in "${images[@]}"; do
+    case $image in
+      *python*) make_image "$image" ca-certificates,python3,python3-venv 'CMD ["python3"]' ;;
+      *redis*) make_image "$image" redis-server 'WORKDIR /data' 'EXPOSE 6379' 'CMD ["redis-server", "--protected-mode", "no"]' ;;
+    esac
+  done
+}
 
-force=
+# remember NAME: tell Compose to use the local image.
+remember() {
+  local line
+  line="$(variable_of "$1")=$(own "$1")"
+  if grep -qsxF "$line" .env; then return; fi
+  if [[ ! -e .env ]]; then
+    touch .env
+    if [[ -n ${SUDO_UID:-} ]]; then chown "$SUDO_UID" .env; fi
+  fi
+  if [[ -n $(tail -c 1 .env) ]]; then echo >>.env; fi
+  echo "$line" >>.env
+  say "added $line to .env"
+}
+
+agreed=
 wanted=()
 for argument in "$@"; do
   case $argument in
-    --force) force=yes ;;
+    --yes) agreed=yes ;;
     -h | --help) usage 0 ;;
     python | redis) wanted+=("$argument") ;;
     *) say "unknown argument '$argument'"; usage 2 >&2 ;;
   esac
 done
 [[ ${#wanted[@]} -gt 0 ]] || wanted=(python redis)
+docker version >/dev/null 2>&1 || fail "no Docker engine answers (docker version fails): start it, or add yourself to its group"
 
-missing=()
 for name in "${wanted[@]}"; do
-  image_variable=${name}_image
-  if [[ -z $force ]] && present "${!image_variable}"; then say "${!image_variable} is present"; else missing+=("$name"); fi
+  image=$(configured "$name")
+  if obtain "$image" "$name"; then continue; fi
+  [[ $image == "$(official "$name")" || $image == "$(own "$name")" ]] ||
+    fail "the image $image is missing and can't be pulled; check $(variable_of "$name")"
+  # Replace every missing image now, so that a later `docker compose --profile cache up` needs no registry either.
+  replaced=()
+  for other in python redis; do
+    image=$(configured "$other")
+    if [[ $image == "$(official "$other")" || $image == "$(own "$other")" ]] && ! present "$image"; then replaced+=("$other"); fi
+  done
+  build_missing "${replaced[@]}"
+  for other in "${replaced[@]}"; do
+    remember "$other"
+    unset "$(variable_of "$other")"
+  done
 done
-[[ ${#missing[@]} -gt 0 ]] || exit 0
-
-need_tools
-mirror=$(debian_mirror)
-host_certificates=${SSL_CERT_FILE:-/etc/ssl/certs/ca-certificates.crt}
-work=$(mktemp -d)
-trap 'rm -rf "$work"' EXIT
-mkdir "$work/archives"
-for name in "${missing[@]}"; do
-  case $name in
-    python) make_image "$python_image" ca-certificates,python3,python3-venv 'CMD ["python3"]' ;;
-    redis) make_image "$redis_image" redis-server 'WORKDIR /data' 'EXPOSE 6379' 'CMD ["redis-server", "--protected-mode", "no"]' ;;
-  esac
-done
+for name in "${wanted[@]}"; do configured "$name"; done

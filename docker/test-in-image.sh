@@ -4,8 +4,7 @@
 # mirror answers, Redis and curl are installed for the tests that use them; otherwise those are skipped, and say so.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-readonly image=${BASE_IMAGE:-python:3.13-slim-trixie}
-docker image inspect "$image" >/dev/null 2>&1 || timeout 300 docker pull --quiet "$image" >/dev/null 2>&1 || docker/base-image.sh python
+image=$(docker/base-image.sh python)
 
 # The engine switches IPv6 off in a container, even on loopback, where some tests use it.
 docker run --rm --init --volume "$PWD:/checkout:ro" --volume kvorum-test-environment:/environment --tmpfs /tmp:exec,size=2g \

@@ -1,17 +1,16 @@
 #!/usr/bin/env bash
-# Start three nodes in containers and return when all of them are healthy: docker/up.sh [--replace]
+# Start three nodes in containers and return when all of them are ready: docker/up.sh [--replace]
 #
 # If the cluster already runs, containers with an outdated image or outdated settings are replaced one at a time, so
 # that the cluster stays available. With --replace, all three nodes are replaced.
 #
 # Each call of docker-compose 1.29 costs a second of CPU time, so this script asks the engine directly where it can.
 #
-# A base image that is missing is pulled; where no registry answers, docker/base-image.sh makes it. With the
-# profile `cache` (COMPOSE_PROFILES=cache, in the environment or in .env) Redis is started as well, and the nodes use it.
+# docker/base-image.sh provides the base images. With the profile `cache` (COMPOSE_PROFILES=cache, in the environment
+# or in .env), this script also starts Redis, and the nodes use it.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-readonly pull_seconds_max=300
 readonly election_seconds_max=10
 readonly nodes=(node1 node2 node3)
 readonly healthy_seconds_max=${HEALTHY_SECONDS_MAX:-120}
@@ -29,22 +28,6 @@ setting() {
   printf '%s\n' "${!1:-${kept:-$2}}"
 }
 
-# need_image IMAGE NAME: have IMAGE in the engine's store; NAME is what docker/base-image.sh calls it.
-need_image() {
-  docker image inspect "$1" >/dev/null 2>&1 && return
-  say "pulling $1"
-  if timeout "$pull_seconds_max" docker pull --quiet "$1" >/dev/null 2>&1; then return; fi
-  say "no image registry answers for $1"
-  docker/base-image.sh "$2"
-}
-
-# Names of the containers that are not healthy, each with what the engine says of it. An upgrade does not wait for the
-# engine's first health check of a new container, because this script has just made a stricter check.
-unhealthy() {
-  docker inspect --format '{{.Name}} {{.State.Status}}/{{if .State.Health}}{{.State.Health.Status}}{{end}}' "${containers[@]}" |
-    awk -v also="${replace_all:+running/starting}" '$2 != "running/healthy" && $2 != also { sub("^/", "", $1); print $1 " is " $2 }'
-}
-
 # The name that Compose has given to this project; empty if there are no containers.
 find_project() {
   local any
@@ -60,6 +43,8 @@ container_of() {
 
 # is_ready CONTAINER. The script comes from this checkout, because the image of an earlier version may lack it.
 is_ready() { docker exec "$1" bash -c "$(<docker/healthcheck.sh)" healthcheck --ready >/dev/null 2>&1; }
+
+is_healthy() { [[ $(docker inspect --format '{{.State.Health.Status}}' "$1") == healthy ]]; }
 
 # is_current SERVICE: whether the container of SERVICE has the present image and the present settings.
 is_current() {
@@ -82,10 +67,11 @@ remove_outdated() {
   fi
 }
 
+# await_ready SERVICE [CHECK]. Nodes are asked directly, because the engine checks their health only every 10 s.
 await_ready() {
   local container deadline=$((SECONDS + healthy_seconds_max))
   container=$(container_of "$1")
-  until is_ready "$container"; do
+  until "${2:-is_ready}" "$container"; do
     if ((SECONDS >= deadline)); then
       docker/compose.sh logs --tail=20 "$1" >&2 || true
       fail "$1 is not ready after $healthy_seconds_max s, so no further node is replaced"
@@ -140,14 +126,12 @@ roll() {
   done
 }
 
-docker version >/dev/null 2>&1 || fail "no Docker engine answers (docker version fails): start it, or add yourself to its group"
-BASE_IMAGE=$(setting BASE_IMAGE python:3.13-slim-trixie)
-REDIS_IMAGE=$(setting REDIS_IMAGE redis:8.0)
-export BASE_IMAGE REDIS_IMAGE
+BASE_IMAGE=$(docker/base-image.sh python)
+export BASE_IMAGE
 services=("${nodes[@]}")
-need_image "$BASE_IMAGE" python
 if [[ ,$(setting COMPOSE_PROFILES ''), == *,cache,* ]]; then
-  need_image "$REDIS_IMAGE" redis
+  REDIS_IMAGE=$(docker/base-image.sh redis)
+  export REDIS_IMAGE
   services+=(redis)
 fi
 
@@ -164,19 +148,10 @@ else
   project=${project:-$(find_project)}
 fi
 await_all
-containers=()
-for service in "${services[@]}"; do containers+=("$(container_of "$service")"); done
-deadline=$((SECONDS + healthy_seconds_max))
-while waiting=$(unhealthy) && [[ -n $waiting ]]; do
-  if ((SECONDS >= deadline)); then
-    docker/compose.sh logs --tail=20 >&2 || true
-    fail "not healthy after $healthy_seconds_max s: ${waiting//$'\n'/, }"
-  fi
-  sleep 0.5
-done
+if [[ ${services[*]} == *redis ]]; then await_ready redis is_healthy; fi
 
 port=$(docker port "$(container_of node1)" 8500)
-say "healthy: ${services[*]}"
+say "ready: ${services[*]}"
 cat <<END
 The cluster answers at
 END

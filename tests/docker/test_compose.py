@@ -14,7 +14,15 @@ from playwright.sync_api import expect
 from tests.support import peer_port
 from tests.support.cluster import free_ports
 from tests.support.consul_server import find_consul
-from tests.support.containers import TOP, Cluster, ClusterError, compose, run
+from tests.support.containers import (
+    PROJECT_LABEL,
+    TOP,
+    Cluster,
+    ClusterError,
+    compose,
+    run,
+    wait_until,
+)
 from tests.support.ui.tab import CHROMIUM, Tab, chromium
 from tests.tools.faults.patient_clients import Client
 
@@ -24,17 +32,13 @@ UP_SECONDS_MAX = 600
 CHAOS_SECONDS_MAX = 300
 
 
-def installed(command: str) -> bool:
-    """Whether this Compose answers."""
+def succeeds(argv: list[str]) -> bool:
+    """Whether a program exists and ends with the exit code 0."""
     try:
-        return (
-            subprocess.run(
-                [*command.split(), "version"], capture_output=True, timeout=30, check=False
-            ).returncode
-            == 0
-        )
-    except OSError:
+        run(argv)
+    except (OSError, ClusterError):
         return False
+    return True
 
 
 @pytest.fixture(scope="module", params=["docker compose", "docker-compose"])
@@ -43,7 +47,7 @@ def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
     builds with the classic builder.
     """
     command: str = request.param
-    if not installed(command):
+    if not succeeds([*command.split(), "version"]):
         pytest.skip(f"'{command}' is not installed")
     with pytest.MonkeyPatch.context() as environment:
         environment.setenv("COMPOSE", command)
@@ -84,11 +88,10 @@ def test_the_image_lists_its_contents(cluster: Cluster) -> None:
 
 def test_health_check(cluster: Cluster) -> None:
     """The engine calls a node healthy if it answers /livez, and the check can fail."""
+    health = ["docker", "inspect", "--format", "{{.State.Health.Status}}"]
+    health += [node.container for node in cluster.nodes.values()]
+    wait_until("the nodes are healthy", lambda: run(health).split() == ["healthy"] * 3, 120)
     for node in cluster.nodes.values():
-        health = json.loads(
-            run(["docker", "inspect", "--format", "{{json .State.Health}}", node.container])
-        )
-        assert health["Status"] == "healthy"
         assert (
             run(["docker", "exec", node.container, "/opt/kvorum/healthcheck.sh"]) == "/livez: 200"
         )
@@ -222,14 +225,49 @@ def test_changed_settings_restart_one_node_at_a_time(
         assert run(["docker", "exec", node.container, "printenv", "KVORUM_LOG_LEVEL"]) == "warning"
 
 
-def test_base_image_script_refuses_unknown_names() -> None:
-    """A name that it does not know ends the script with a usage error, before anything is made."""
-    done = subprocess.run(
-        [str(TOP / "docker" / "base-image.sh"), "ruby"],
-        capture_output=True,
-        text=True,
-        timeout=30,
-        check=False,
-    )
-    assert done.returncode == 2
-    assert "unknown argument 'ruby'" in done.stderr
+def test_another_user_can_run_the_image(cluster: Cluster) -> None:
+    """OpenShift runs an image as an arbitrary user of the group 0. This user can write each of the
+    image's volumes.
+    """
+    image = run(["docker", "inspect", "--format", "{{.Image}}", cluster.nodes["node1"].container])
+    options = ["--user", "1000680000:0", "--read-only", "--tmpfs", "/tmp", "--cap-drop", "ALL"]
+    folders = ["/authority", "/tls/node1", "/tls/node2", "/tls/node3"]
+    touch = [*(f"--volume={folder}" for folder in folders), "--entrypoint", "touch", image]
+    run(["docker", "run", "--rm", *options, *touch, *(f"{folder}/new" for folder in folders)])
+    alone = ["--name", "n1", "--initial-cluster", "n1=http://127.0.0.1:8300", "--peer-tls", "off"]
+    node = run(["docker", "run", "--detach", *options, image, "server", *alone])
+    try:
+        ready = ["docker", "exec", node, "/opt/kvorum/healthcheck.sh", "--ready"]
+        wait_until("the node is ready", lambda: succeeds(ready), timeout_seconds=120)
+        run(["docker", "exec", node, "kvorum", "kv", "put", "greeting", "hello"])
+    finally:
+        run(["docker", "rm", "--force", "--volumes", node])
+
+
+def test_the_start_of_the_readme(cluster: Cluster) -> None:
+    """The first block of commands works as printed, apart from the ports."""
+    if os.environ["COMPOSE"] != "docker compose":
+        pytest.skip("the README names `docker compose`")
+    block = (TOP / "README.md").read_text().split("```sh\n")[1].split("```")[0]
+    for port, node in enumerate(cluster.nodes.values(), start=8501):
+        block = block.replace(f"http://127.0.0.1:{port}", node.url)
+    compose("down")
+    printed = run(["bash", "-ec", block], UP_SECONDS_MAX)
+    cluster.nodes = Cluster().nodes
+    cluster.wait_ready(cluster.nodes.values())
+    assert printed == "truehellohello"
+
+
+def test_down_stops_redis_too(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    """`make down` removes Redis although the profile is not set, and the keys stay."""
+    url = f"{cluster.leader().url}/v1/kv/compose/kept"
+    assert requests.put(url, data=b"kept", timeout=15).text == "true"
+    label = f"label={PROJECT_LABEL}={os.environ['COMPOSE_PROJECT_NAME']}"
+    monkeypatch.delenv("COMPOSE_PROFILES")
+    run(["make", "down"])
+    assert run(["docker", "ps", "--all", "--quiet", "--filter", label]) == ""
+    compose("--profile", "cache", "up", "--detach")
+    cluster.nodes = Cluster().nodes
+    cluster.wait_ready(cluster.nodes.values())
+    assert len(run(["docker", "ps", "--quiet", "--filter", label]).split()) == 5
+    assert requests.get(f"{url}?raw", timeout=15).text == "kept"

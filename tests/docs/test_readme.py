@@ -37,44 +37,40 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
         made.stop_all()
 
 
-def test_the_first_commands(cluster: Cluster, tmp_path: Path) -> None:
-    """Each command of the second block succeeds and prints what the comment behind it says; the
-    imported files can be read.
+def follow(word: str, cluster: Cluster, prelude: str, **variables: str) -> None:
+    """Run the first block that contains a word, at the top of the repository. Each command must
+    succeed, and print what its comment says.
     """
     text = (TOP / "README.md").read_text(encoding="utf-8")
-    block = next(found for found in BLOCK.findall(text) if "curl" in found)
+    block = next(found for found in BLOCK.findall(text) if word in found)
     for number, node in enumerate(cluster.nodes):
         block = block.replace(f"127.0.0.1:{8501 + number}", node.url.removeprefix("http://"))
     block = block.replace(".venv/bin/kvorum", f"{sys.executable} -P -m kvorum")
-    folder = tmp_path / "here" / "my-configuration" / "db"
-    folder.mkdir(parents=True)
-    (folder / "host").write_bytes(b"\xff\x00 binary")
     environ = {
         key: value
         for key, value in os.environ.items()
         if not key.startswith(("KVORUM_", "CONSUL_"))
     }
-    lines = [line.partition("  #") for line in block.splitlines()]
-    script = "set -e\n" + "\n".join(f"{command}\necho {MARK}" for command, _, _ in lines)
+    lines = [line.partition("  # ") for line in block.splitlines()]
+    script = "\n".join(f"{command}\necho {MARK}" for command, _, _ in lines)
     done = subprocess.run(
-        ["bash", "-c", script],
-        cwd=tmp_path / "here",
-        env=environ,
+        ["bash", "-ec", f"{prelude}\n{script}"],
+        cwd=TOP,
+        env=environ | variables,
         capture_output=True,
         text=True,
-        timeout=60,
         check=False,
     )
     assert done.returncode == 0, done.stdout + done.stderr
-    answers = [
-        (answer.strip(), expected.strip())
-        for answer, (_, _, expected) in zip(done.stdout.split(MARK), lines, strict=False)
-    ]
-    curls = [
-        answers[number]
-        for number, (command, _, _) in enumerate(lines)
-        if command.startswith("curl")
-    ]
-    assert len(curls) >= 2
-    assert [answer for answer, _ in curls] == [expected for _, expected in curls]
-    assert cluster.nodes[2].get("app/db/host").content == b"\xff\x00 binary"
+    printed = zip(done.stdout.split(MARK), lines, strict=False)
+    pairs = [(output.strip(), comment) for output, (_, _, comment) in printed if comment]
+    assert pairs
+    assert [output for output, _ in pairs] == [comment for _, comment in pairs]
+
+
+def test_the_commands(cluster: Cluster) -> None:
+    """The requests work, and so does the import of the example. Processes take the place of the
+    containers here; ``tests/docker/test_compose.py`` runs the first block with containers.
+    """
+    follow("curl", cluster, "docker() { :; }")
+    follow("kv import", cluster, "", KVORUM_HTTP_ADDR=cluster.nodes[0].url)

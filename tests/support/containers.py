@@ -64,6 +64,11 @@ def compose(*arguments: str, timeout_seconds: float = 120) -> str:
     return run([str(TOP / "docker" / "compose.sh"), *arguments], timeout_seconds)
 
 
+def base_image() -> str:
+    """The name of the image on which the nodes are built. It is pulled if it is missing."""
+    return run([str(TOP / "docker" / "base-image.sh"), "python"], BUILD_SECONDS_MAX)
+
+
 @contextmanager
 def built_image(purpose: str, source: Path = TOP) -> Iterator[str]:
     """Build the image of a checkout under a name that no other process uses, and yield the name.
@@ -71,7 +76,8 @@ def built_image(purpose: str, source: Path = TOP) -> Iterator[str]:
     """
     name = f"kvorum-{purpose}-{os.getpid()}"
     file = str(source / "docker" / "Dockerfile")
-    run(["docker", "build", "--tag", name, "--file", file, str(source)], BUILD_SECONDS_MAX)
+    options = ["--tag", name, "--file", file, "--build-arg", f"BASE_IMAGE={base_image()}"]
+    run(["docker", "build", *options, str(source)], BUILD_SECONDS_MAX)
     try:
         yield name
     finally:

@@ -14,8 +14,10 @@ from typing import IO, Any, TypeVar, cast
 
 import click
 
+from kvorum.cli.quick_start import find_quick_start
 from kvorum.endpoint import read_token
 from kvorum.text import escaped
+from kvorum.variables import Variables
 
 CLEAN = 0
 FAILED = 1
@@ -59,12 +61,16 @@ def node_options(command: _Command) -> _Command:
     """
 
     @functools.wraps(command)
-    def with_token(*, token: str | None, token_file: Path | None, **rest: Any) -> Any:
+    def with_token(
+        *, address: str | None, token: str | None, token_file: Path | None, **rest: Any
+    ) -> Any:
         if token is not None and token_file is not None:
             raise click.UsageError("use either --token or --token-file, not both")
-        return command(
-            token=token if token_file is None else read_token(token_file, "--token-file"), **rest
-        )
+        if token_file is not None:
+            token = read_token(token_file, "--token-file")
+        if address is None and (address := find_quick_start(Variables(os.environ))):
+            say(f"using the node at {address}")
+        return command(address=address, token=token, **rest)
 
     file = click.option(
         "--token-file",
@@ -83,8 +89,8 @@ def node_options(command: _Command) -> _Command:
         "address",
         metavar="HOST:PORT",
         help=(
-            "The address of the node. Default: KVORUM_HTTP_ADDR, CONSUL_HTTP_ADDR, or"
-            " 127.0.0.1:8500."
+            "The address of the node. Default: KVORUM_HTTP_ADDR, CONSUL_HTTP_ADDR, or the first"
+            " node at 127.0.0.1:8500 to 8503."
         ),
     )
     return cast("_Command", address(token(file(with_token))))

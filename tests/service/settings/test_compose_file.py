@@ -6,6 +6,7 @@ from pathlib import Path
 import yaml
 
 from service.settings import SETTINGS
+from service.settings.page import variables
 
 COMPOSE_FILE = Path(__file__).parents[3] / "docker-compose.yml"
 REFUSED = "KVORUM_SETTING_THAT_COMPOSE_SETS_ITSELF"
@@ -13,13 +14,21 @@ REFUSED = "KVORUM_SETTING_THAT_COMPOSE_SETS_ITSELF"
 
 def test_no_setting_is_ignored() -> None:
     """A variable that has no effect would leave a door open, such as KVORUM_ACL_ENABLED."""
-    environment = yaml.safe_load(COMPOSE_FILE.read_text())["x-environment"]
-    refused = set(re.findall(r"\$\{(\w+):-\}", environment[REFUSED]))
-    passed = {name for name, value in environment.items() if str(value).startswith(f"${{{name}:-")}
-    variables = {row.variable for row in SETTINGS}
-    assert passed | refused >= variables
-    assert passed & refused == set()
-    assert {f"{row.variable}_FILE" for row in SETTINGS if row.secret} <= passed | refused
+    services = yaml.safe_load(COMPOSE_FILE.read_text())["services"]
+    for node in (services[name] for name in ("node1", "node2", "node3")):
+        listed = (COMPOSE_FILE.parent / node["env_file"]).read_text()
+        assert listed == variables(), "run `make docs`"
+        assert {row.variable for row in SETTINGS} <= set(listed.splitlines())
+        assert {f"{row.variable}_FILE" for row in SETTINGS if row.secret} <= set(listed.split())
+        environment = node["environment"]
+        refused = set(re.findall(r"\$\{(\w+):-\}", environment.pop(REFUSED)))
+        assert refused == {name for name, value in environment.items() if name not in value}
+
+
+def test_no_start_waits_for_a_health_check() -> None:
+    """The engine runs the first check only after a whole interval, which would delay the start."""
+    for service in yaml.safe_load(COMPOSE_FILE.read_text())["services"].values():
+        assert "service_healthy" not in str(service.get("depends_on"))
 
 
 def test_secrets_come_from_files() -> None:

@@ -16,7 +16,15 @@ from pathlib import Path
 
 import requests
 
-from tests.support.containers import PROJECT_LABEL, TOP, built_image, remove_all, run, wait_until
+from tests.support.containers import (
+    PROJECT_LABEL,
+    TOP,
+    base_image,
+    built_image,
+    remove_all,
+    run,
+    wait_until,
+)
 
 MACHINES = ("kv1", "kv2", "kv3", "kv4")
 BLOCK = re.compile(r"^```sh\n# on ([^\n]+)\n(.*?)^```", re.MULTILINE | re.DOTALL)
@@ -61,7 +69,7 @@ class Site:
         for machine in MACHINES:
             (homes / machine / "kvorum").mkdir(parents=True)
             run(["tar", "-xf", archive, "-C", str(homes / machine / "kvorum")])
-        os.environ.update(NETWORK=name, HOMES=str(homes))
+        os.environ.update(NETWORK=name, HOMES=str(homes), BASE_IMAGE=base_image())
 
     def follow(self, page: str) -> None:
         """Run each block of a page on the machines that its first line names."""

@@ -1,0 +1,69 @@
+"""A command without an address finds the cluster of the quick start."""
+
+import os
+import socket
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from typing import Any
+
+import pytest
+
+from kvorum.cli import quick_start
+from kvorum.variables import Variables
+
+Port = Callable[[bytes | None], int]
+
+
+@pytest.fixture
+def port(monkeypatch: pytest.MonkeyPatch) -> Iterator[Port]:
+    """Return a port that answers each GET with a body, or refuses connections (None)."""
+    for name in [name for name in os.environ if name.startswith(("KVORUM_", "CONSUL_"))]:
+        monkeypatch.delenv(name)
+
+    def bind(body: bytes | None) -> int:
+        if body is None:
+            closed = stack.enter_context(socket.socket())
+            closed.bind(("127.0.0.1", 0))
+            return int(closed.getsockname()[1])
+
+        class Handler(BaseHTTPRequestHandler):
+            def do_GET(self) -> None:
+                self.send_response(200)
+                self.end_headers()
+                self.wfile.write(body)
+
+        server = stack.enter_context(HTTPServer(("127.0.0.1", 0), Handler))
+        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
+        stack.callback(server.shutdown)
+        return server.server_port
+
+    with ExitStack() as stack:
+        monkeypatch.setattr(quick_start, "API_PORT", bind(None))
+        yield bind
+
+
+def test_the_first_running_node_is_used(
+    port: Port, kvorum: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A stopped node and another program are skipped. The command names the node that it uses."""
+    ports = (port(None), port(b"<html>"), port(b"ok\n"))
+    monkeypatch.setattr(quick_start, "PORTS", ports)
+    # The server can't answer this request, but the error shows that the request has reached it.
+    ran = kvorum("kv", "put", "key", "value")
+    assert f"using the node at 127.0.0.1:{ports[2]}\n" in ran.err
+    assert "Unsupported method" in ran.err
+
+
+def test_nothing_is_searched_if_an_address_applies(
+    port: Port, kvorum: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """An option, a variable, and a program at the default port all have priority."""
+    monkeypatch.setattr(quick_start, "PORTS", (port(b"ok\n"),))
+    assert quick_start.find_quick_start(Variables({})) is not None
+    assert "using the node" not in kvorum("status", "--addr", f"127.0.0.1:{port(None)}").err
+    for environ in ({"CONSUL_HTTP_ADDR": "kv:8500"}, {"KVORUM_HTTP_SSL": "true"}):
+        assert quick_start.find_quick_start(Variables(environ)) is None
+    monkeypatch.setattr(quick_start, "API_PORT", port(b""))
+    assert quick_start.find_quick_start(Variables({})) is None

@@ -1,0 +1,115 @@
+"""``docker/base-image.sh`` on a machine without a registry. Scripts replace its programs."""
+
+import os
+import pty
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+SCRIPT = Path(__file__).parents[2] / "docker" / "base-image.sh"
+OWN = ["kvorum-python:local", "kvorum-redis:local"]
+PROGRAMS = {
+    "docker": """
+        case $1 in
+          image) grep -qxF "${@: -1}" images ;;
+          pull) [[ -e registry ]] && echo "${@: -1}" >>images ;;
+          import) cat >/dev/null; echo "${@: -1}" >>images ;;
+        esac""",
+    "unshare": 'mkdir -p "${@: -2:1}"/{etc/apt,usr/share/doc}',
+    "debootstrap": "",
+    "apt-get": "touch installed",
+    "id": "echo 0",
+}
+
+
+class Machine:
+    """A checkout, and an engine whose images are the lines of the file ``images``."""
+
+    def __init__(self, top: Path) -> None:
+        self.top = top
+        self.env_file = top / ".env"
+        (top / "docker").mkdir()
+        (top / "images").touch()
+        shutil.copy(SCRIPT, top / "docker")
+        (top / "bin").mkdir()
+        for name, text in PROGRAMS.items():
+            (top / "bin" / name).write_text(f"#!/usr/bin/env bash\n{text}\n")
+            (top / "bin" / name).chmod(0o755)
+
+    def images(self) -> list[str]:
+        """The names of the engine's images."""
+        return (self.top / "images").read_text().split()
+
+    def run(self, *arguments: str, typed: bytes = b"") -> subprocess.CompletedProcess[str]:
+        """Run the script. It has a terminal only if something is typed."""
+        keyboard, terminal = pty.openpty()
+        try:
+            os.write(keyboard, typed)
+            return subprocess.run(
+                ["bash", str(self.top / "docker" / SCRIPT.name), *arguments],
+                env={"PATH": f"{self.top / 'bin'}:{os.environ['PATH']}"},
+                stdin=terminal if typed else subprocess.DEVNULL,
+                capture_output=True,
+                text=True,
+                check=False,
+            )
+        finally:
+            os.close(keyboard)
+            os.close(terminal)
+
+
+@pytest.fixture
+def machine(tmp_path: Path) -> Machine:
+    """A machine without images."""
+    return Machine(tmp_path)
+
+
+@pytest.mark.parametrize("typed", [b"", b"\n", b"n\n"])
+def test_nothing_changes_without_consent(machine: Machine, typed: bytes) -> None:
+    """The script says what it needs, and installs and builds nothing."""
+    done = machine.run("python", typed=typed)
+    assert done.returncode == 1
+    assert "needs root and the program debootstrap" in done.stderr
+    assert ("base-image.sh --yes" if not typed else "nothing was built") in done.stderr
+    assert machine.images() == []
+    assert not machine.env_file.exists()
+    assert not (machine.top / "installed").exists()
+
+
+@pytest.mark.parametrize(("options", "typed"), [(["--yes"], b""), ([], b"y\n")])
+def test_own_images_have_own_names(machine: Machine, options: list[str], typed: bytes) -> None:
+    """Redis is built too. Compose finds both names in .env, and a second run changes nothing."""
+    machine.env_file.write_text("NODE1_PORT=9001")
+    assert machine.run(*options, "python", typed=typed).stdout.split() == OWN[:1]
+    assert machine.run().stdout.split() == machine.images() == OWN
+    assert machine.env_file.read_text().split() == [
+        "NODE1_PORT=9001",
+        f"BASE_IMAGE={OWN[0]}",
+        f"REDIS_IMAGE={OWN[1]}",
+    ]
+
+
+def test_a_registry_comes_first(machine: Machine) -> None:
+    """With a registry, the official images are used, and no file is written."""
+    (machine.top / "registry").touch()
+    official = ["python:3.13-slim-trixie", "redis:8.0"]
+    assert machine.run("--yes").stdout.split() == machine.images() == official
+    assert not machine.env_file.exists()
+
+
+def test_a_chosen_image_is_not_replaced(machine: Machine) -> None:
+    """The script never builds an image in place of one that the user has named."""
+    machine.env_file.write_text("BASE_IMAGE=company/python\n")
+    done = machine.run("--yes")
+    assert done.returncode == 1
+    assert "company/python is missing" in done.stderr
+    assert machine.images() == []
+
+
+def test_unknown_names_are_refused(machine: Machine) -> None:
+    """An unknown name is a usage error."""
+    done = machine.run("ruby")
+    assert done.returncode == 2
+    assert "unknown argument 'ruby'" in done.stderr
