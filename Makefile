@@ -26,16 +26,14 @@ OPERATIONS = 20000
 SCHEDULES = 100000
 EXPLORED = 10000000
 KEYS = 1000000
-PAIRS = 1
-GROWTH =
-BENCH =
+BENCH = compare
 TEST_OPTIONS =
 LAST_RELEASE = $$(awk -F '`' '/^Commit `/ { print $$2; exit }' CHANGELOG.md)
 UPGRADED_FROM = 83f514ae66236c458c66711ad346e6dc9943f092 $(LAST_RELEASE)
 
 .POSIX:
 .SUFFIXES:
-.PHONY: help setup consul run test test-quick test-image ui-pictures readme-picture raft-wheel-test sim sim-twice scenarios coverage explore sim-record explore-record crash-images differential mutants mutants-service session-faults watch-faults fuzz-http fuzz-cluster write-faults leader-changes older-copies renewals greedy-client patroni patroni-quick upgrade-test rolling-changes address-changes three-machines healthcheck-cpu verify format up upgrade down logs chaos-quick bench bench-quick bench-redis bench-micro bench-cpu bench-million bench-ui bench-growth bench-failover bench-waiters bench-wiped build lock docs clean clean-data
+.PHONY: help setup consul run test test-quick test-image ui-pictures readme-picture raft-wheel-test sim sim-twice scenarios coverage explore sim-record explore-record crash-images differential mutants mutants-service session-faults watch-faults fuzz-http fuzz-cluster write-faults leader-changes older-copies renewals greedy-client patroni patroni-quick upgrade-test rolling-changes address-changes three-machines healthcheck-cpu verify format up upgrade down logs chaos-quick bench build lock docs clean clean-data
 
 help: ## list every target
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' Makefile
@@ -186,41 +184,11 @@ logs: ## follow the logs of the containers
 chaos-quick: $(STAMP) up ## import /etc, stop the leader while a writer runs, stop and start everything: every byte must be there
 	@$(BIN)/python -m tests.tools.containers.chaos_quick
 
-bench-failover: $(STAMP) ## kill -9 of the leader under load (KILLS=20): time to the next acknowledged write
-	@$(BIN)/python -m benchmarks.failover --kills $(KILLS)
-
-bench: $(STAMP) .pysyncobj ## with TLS and ACLs, beside Consul, etcd and PySyncObj: writes docs/performance (15 minutes; options: BENCH=--help)
-	@$(BIN)/python -m benchmarks.compare --out docs/performance $(BENCH)
+bench: $(STAMP) .pysyncobj ## compare the speed with Consul and etcd, 15 minutes; BENCH=--help lists the other benchmarks
+	@$(BIN)/python -m benchmarks $(BENCH)
 
 .pysyncobj: requirements/bench.lock
 	@$(BIN)/pip install --quiet --no-deps --require-hashes --target .pysyncobj --requirement requirements/bench.lock
-
-bench-quick: $(STAMP) ## a minute of it: a few rows beside Consul, nothing to quote
-	@$(BIN)/python -m benchmarks.compare --quick
-
-bench-redis: $(STAMP) ## ?cached reads through a Redis beside kvorum
-	@$(BIN)/python -m benchmarks.compare --redis
-
-bench-micro: $(STAMP) ## what the parts of a node cost, each by itself (half a minute)
-	@$(BIN)/python benchmarks/micro.py
-
-bench-cpu: $(STAMP) ## microseconds of processor time a request, by process
-	@$(BIN)/python -m benchmarks.cpu
-
-bench-million: $(STAMP) ## a million keys here and in Consul: load, memory, disk, listing, restart (KEYS=1000000 PAIRS=1)
-	@$(BIN)/python -m benchmarks.million --keys $(KEYS) --pairs $(PAIRS)
-
-bench-ui: $(STAMP) ## what the web UI costs: processor time when open and closed, the tree of a million keys
-	@$(BIN)/python -m benchmarks.ui --keys $(KEYS)
-
-bench-growth: $(STAMP) ## how cost grows with nodes, values, keys and connections (half an hour; GROWTH=--quick: two minutes)
-	@$(BIN)/python -m benchmarks.growth $(GROWTH)
-
-bench-waiters: $(STAMP) ## 10,000 idle blocking queries on one node, 2,000 woken at once: memory, times
-	@$(BIN)/python -m benchmarks.waiters
-
-bench-wiped: $(STAMP) ## a follower loses its disk among a million keys: times, memory, lost writes
-	@$(BIN)/python -m benchmarks.wiped_follower
 
 build: $(STAMP) ## the wheels of client/, raft/ and service/, in dist/
 	@rm -rf dist client/build raft/build service/build

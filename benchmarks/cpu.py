@@ -1,4 +1,4 @@
-"""What does a request cost each process? ``make bench-cpu``.
+"""What does a request cost each process?
 
 Three nodes on loopback, filled with keys; then some seconds of each workload from as many
 connections, at the leader or at a follower. From ``/proc/PID/stat`` and the threads' ``status``
@@ -83,7 +83,7 @@ def measure(cluster: Cluster, name: str, options: argparse.Namespace, seed: int)
 def main() -> int:
     """Run it."""
     arguments = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+        prog=sys.argv[0], description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     arguments.add_argument(
         "--workload",
@@ -118,7 +118,3 @@ def main() -> int:
         finally:
             cluster.stop_all()
     return 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -1,4 +1,4 @@
-"""How long does a cluster take no writes when its leader is killed? ``make bench-failover``.
+"""How long does a cluster take no writes when its leader is killed?
 
 Starts three nodes on loopback and a few writers that put a new value every time, round the nodes.
 Again and again the processes of the leader are killed (SIGKILL, all of them), the time from there
@@ -133,7 +133,7 @@ def check(cluster: Cluster, writers: list[Writer]) -> int:
 def main() -> int:
     """Run it; the exit code is 1 when anything acknowledged was lost."""
     arguments = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+        prog=sys.argv[0], description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     arguments.add_argument("--kills", type=int, default=20)
     arguments.add_argument("--writers", type=int, default=8)
@@ -165,7 +165,3 @@ def main() -> int:
         f" {max(gaps) * 1000:.0f} ms; {outcomes}; {lost} lost"
     )
     return 1 if lost else 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())

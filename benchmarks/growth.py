@@ -1,4 +1,4 @@
-"""How does the cost of a request grow? ``make bench-growth``.
+"""How does the cost of a request grow?
 
 One factor is varied at a time, from three nodes, values of 128 bytes, ten thousand keys and 64
 connections at the leader: the number of nodes (1 to 7), the size of values (128 bytes to 512 KiB),
@@ -12,15 +12,13 @@ fits into ``--minutes``: the medians stand beside the smallest and the largest o
 can be seen what the machine's own moods are. ``--quick`` is one round of fewer, shorter points.
 
 Writes ``growth.json``, ``growth.md`` and a plot a factor and measure (``growth-*.svg``) into
-``docs/performance``, with ``--quick`` into a new temporary directory unless ``--directory`` names
-one. Ends with 1 when a point could not be measured; the others are written all the same.
+``--directory``. Ends with 1 when a point could not be measured; the others are still written.
 """
 
 import argparse
 import itertools
 import os
 import resource
-import shlex
 import subprocess
 import sys
 import tempfile
@@ -214,7 +212,7 @@ def commit() -> str:
 def main() -> int:
     """Run it."""
     arguments = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+        prog=sys.argv[0], description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     arguments.add_argument(
         "--quick",
@@ -234,7 +232,9 @@ def main() -> int:
         default=0.0,
         help="for each workload of a point; by default 6, with --quick 1.5",
     )
-    arguments.add_argument("--directory", type=Path, help="where the results go")
+    arguments.add_argument(
+        "--directory", type=Path, default="build/bench", help="where the results go (%(default)s)"
+    )
     options = arguments.parse_args()
     end_on_sigterm()
     every = QUICK if options.quick else FACTORS
@@ -243,16 +243,11 @@ def main() -> int:
     }
     work = plan(factors, options.seconds or (1.5 if options.quick else 6.0))
     allow_connections(max(point.connections for points in work.shapes.values() for point in points))
-    directory = options.directory or (
-        Path(tempfile.mkdtemp(prefix="kvorum-growth-results-"))
-        if options.quick
-        else Path("docs/performance")
-    )
+    directory = options.directory
 
     facts = {
         **machine.described(Path(tempfile.gettempdir())),
         "commit": commit(),
-        "command": shlex.join(["python", "-m", "benchmarks.growth", *sys.argv[1:]]),
     }
 
     def keep(count: int) -> None:
@@ -277,7 +272,3 @@ def main() -> int:
         or "every point was measured"
     )
     return 1 if work.failures else 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -1,4 +1,4 @@
-"""What the parts of a node cost, each by itself: ``python benchmarks/micro.py``; half a minute.
+"""What the parts of a node cost, each by itself.
 
 Every row is called in a loop for some tens of milliseconds, several times over; the table has the
 median of these runs, in microseconds an operation, and the fastest and the slowest of them. How
@@ -22,11 +22,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
-sys.path.insert(0, str(Path(__file__).resolve().parent))
-
-import micro_raft
-import micro_service
-from micro_case import Case, Run
+from benchmarks import micro_raft, micro_service
+from benchmarks.micro_case import Case, Run
 
 RUNS = 7
 RUN_SECONDS = 0.06
@@ -83,7 +80,7 @@ def machine() -> str:
 
 def main() -> None:
     """Measure each case, and print its row."""
-    arguments = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
+    arguments = argparse.ArgumentParser(prog=sys.argv[0], description=__doc__.partition("\n")[0])
     arguments.add_argument("--runs", type=int, default=RUNS, help=f"of each row (default {RUNS})")
     arguments.add_argument(
         "--milliseconds",
@@ -112,7 +109,3 @@ def main() -> None:
             found = measure(run, case.operations, given.runs, given.milliseconds / 1000)
         spread = f"({found.fastest:.2f}..{found.slowest:.2f})"
         print(f"{case.name:<62}{found.median:>16.2f}{spread:>24}{found.calls:>13}", flush=True)
-
-
-if __name__ == "__main__":
-    main()

@@ -11,8 +11,8 @@ from itertools import count
 from pathlib import Path
 
 import uvloop
-from micro_case import Case, Run, over, plain, repeated
 
+from benchmarks.micro_case import Case, Run, over, plain, repeated
 from raft.config import RaftConfig
 from raft.core.messages import AppendRequest, Heartbeat, HeartbeatResponse, Message
 from raft.core.model import Boundary, Configuration, Entry, EntryKind, HardState, Member

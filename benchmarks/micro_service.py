@@ -14,8 +14,8 @@ from pathlib import Path
 from types import MappingProxyType
 
 import gevent
-from micro_case import Case, Run, over, plain, repeated
 
+from benchmarks.micro_case import Case, Run, over, plain, repeated
 from service.api.app import create_app
 from service.api.fast.application import FastPath
 from service.domain import commands

@@ -1,4 +1,4 @@
-"""What does a million keys cost, here and in Consul? ``make bench-million``.
+"""What does a million keys cost, here and in Consul?
 
 Three nodes on loopback, freshly started, get a million keys of 128 bytes by transactions of 64
 operations over HTTP, from several connections to the leader. Then: what the nodes' processes hold
@@ -271,7 +271,7 @@ def _middle(side: list[dict[str, float]], name: str) -> str:
 def main() -> int:
     """Run it."""
     arguments = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+        prog=sys.argv[0], description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     arguments.add_argument("--keys", type=int, default=1_000_000)
     arguments.add_argument(
@@ -315,7 +315,3 @@ def main() -> int:
     )
     print(f"The largest node of all runs had {peak:.0f} MB. It must stay below {PEAK_MB_MAX} MB.")
     return 0 if peak < PEAK_MB_MAX else 1
-
-
-if __name__ == "__main__":
-    sys.exit(main())

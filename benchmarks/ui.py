@@ -1,4 +1,4 @@
-"""Measures what the web UI costs the nodes: ``make bench-ui``.
+"""Measures what the web UI costs the nodes.
 
 Three nodes run on loopback with TLS. The program measures their processor time without and with an
 event stream, and how late a follower's stream shows an election. A single node with a million keys
@@ -123,7 +123,7 @@ def browsing(cluster: Cluster, keys: int) -> Iterator[Figure]:
 
 def main() -> int:
     """Measure, and print a table."""
-    parser = argparse.ArgumentParser(description=__doc__)
+    parser = argparse.ArgumentParser(prog=sys.argv[0], description=__doc__)
     parser.add_argument("--keys", type=int, default=1_000_000)
     parser.add_argument("--seconds", type=float, default=30, help="of each processor measurement")
     options = parser.parse_args()
@@ -139,7 +139,3 @@ def main() -> int:
     rows = [(one.name, f"{one.value:.1f}", str(one.target or "")) for one in figures]
     print(table(("figure", "measured", "target"), rows))
     return int(any(one.target and one.value >= one.target for one in figures))
-
-
-if __name__ == "__main__":
-    sys.exit(main())

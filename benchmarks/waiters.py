@@ -1,4 +1,4 @@
-"""What idle blocking queries cost, and how a change delays other requests. ``make bench-waiters``.
+"""What idle blocking queries cost, and how a change delays other requests.
 
 Three nodes run with TLS and ACLs on. All queries go to one follower. First, ``--idle`` queries wait
 for different keys. The growth of the node's memory (proportional set size) gives the cost of one
@@ -54,7 +54,7 @@ def measure(asker: Asker, system: Kvorum, idle: int, hot: int) -> bool:
 def main() -> int:
     """Run it."""
     arguments = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+        prog=sys.argv[0], description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     arguments.add_argument("--idle", type=int, default=10_000)
     arguments.add_argument("--hot", type=int, default=2_000)
@@ -68,7 +68,3 @@ def main() -> int:
     ):
         assert isinstance(system, Kvorum)
         return 0 if measure(asker, system, options.idle, options.hot) else 1
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -1,5 +1,5 @@
 """A follower loses its disk while a large cluster takes writes: how does it come back, and what
-does that cost? ``make bench-wiped``.
+does that cost?
 
 Three nodes on loopback get a million keys (of 128 random bytes), proposed in batches through the
 socket of the leader's agent: the fastest way in. Then a few writers put new values at a bounded
@@ -348,7 +348,7 @@ def measure(cluster: Cluster, options: argparse.Namespace) -> int:
 def main() -> int:
     """Run it."""
     arguments = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+        prog=sys.argv[0], description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     arguments.add_argument("--keys", type=int, default=1_000_000)
     arguments.add_argument("--value-bytes", type=int, default=128)
@@ -370,7 +370,3 @@ def main() -> int:
             return measure(cluster, options)
         finally:
             cluster.stop_all()
-
-
-if __name__ == "__main__":
-    sys.exit(main())

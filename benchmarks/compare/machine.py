@@ -44,5 +44,5 @@ def described(directory: Path) -> dict[str, Any]:
         "python": platform.python_version(),
         "file_system": system,
         "load_average_before": [round(value, 2) for value in os.getloadavg()],
-        "command": " ".join(["python -m benchmarks.compare", *sys.argv[1:]]),
+        "command": " ".join(sys.argv),
     }

@@ -15,7 +15,7 @@ def test_every_row_can_be_measured(tmp_path: Path) -> None:
     """Each case runs, has a row with a cost, and leaves nothing behind."""
     argv = [
         sys.executable,
-        "benchmarks/micro.py",
+        *("-m", "benchmarks", "micro"),
         "--runs",
         "1",
         "--milliseconds",

@@ -1,8 +1,8 @@
 """kvorum beside Consul, etcd and PySyncObj, all freshly started here: a table each, and plots.
 
-    python -m benchmarks.compare                     everything, within a quarter of an hour
-    python -m benchmarks.compare --quick             a minute: a few rows beside Consul
-    python -m benchmarks.compare --only put64,get64 --peers etcd --parts table --pairs 5
+    python -m benchmarks compare                     everything, within a quarter of an hour
+    python -m benchmarks compare --quick             a minute: a few rows beside Consul
+    python -m benchmarks compare --only put64,get64 --peers etcd --parts table --pairs 5
 
 Writes compare.md, compare.json and the plots into --out. Programs: CONSUL_BIN (or PATH, or make
 consul), ETCD_BIN (or PATH), PYSYNCOBJ_PATH (or .pysyncobj); what is not there is left out, which is
@@ -25,7 +25,7 @@ from benchmarks.compare.workloads import CACHED, WORKLOADS, Workload
 from benchmarks.processes import end_on_sigterm
 from service.process.open_files import raise_limit
 
-OUT = "docs/performance"
+OUT = "build/bench"
 CONNECTIONS = (1, 4, 16, 64, 256, 1024)
 QUICK_WORKLOADS = ("put1", "put64", "fput64", "get64")
 QUICK_CONNECTIONS = (1, 16, 256)
@@ -201,7 +201,7 @@ NOTES = (
 
 def _arguments() -> argparse.ArgumentParser:
     arguments = argparse.ArgumentParser(
-        prog="benchmarks.compare",
+        prog=sys.argv[0],
         description=__doc__,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
@@ -229,9 +229,7 @@ def _arguments() -> argparse.ArgumentParser:
     arguments.add_argument(
         "--open-seconds", type=float, default=None, help="a run of an open loop (10)"
     )
-    arguments.add_argument(
-        "--out", default=None, help=f"the folder for what is written ({OUT}, or one in build/)"
-    )
+    arguments.add_argument("--out", default=None, help=f"the folder for what is written ({OUT})")
     return arguments
 
 
@@ -257,7 +255,7 @@ def parsed() -> argparse.Namespace:
         "plot_seconds": 0.6 if quick else 2.0,
         "clients": [200] if quick else [2_000, 10_000],
         "changes": 2 if quick else 10,
-        "out": "build/bench-quick" if quick else "build/bench-redis" if options.redis else OUT,
+        "out": f"{OUT}-quick" if quick else f"{OUT}-redis" if options.redis else OUT,
     }
     for name, value in usual.items():
         if getattr(options, name) is None:
@@ -289,7 +287,3 @@ def main() -> int:
     void = [row.void for rows in run.rows.values() for row in rows]
     void += [one["void"] for some in run.wakeups.values() for one in some]
     return 1 if any(void) else 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())

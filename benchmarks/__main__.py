@@ -1,0 +1,33 @@
+"""The benchmarks behind docs/performance.md. ``COMMAND --help`` lists the options of a command."""
+
+import argparse
+import sys
+from importlib import import_module
+
+COMMANDS = {
+    "compare": ("compare.main", "speed beside Consul, etcd and PySyncObj (15 minutes)"),
+    "cpu": ("cpu", "processor time of a request, for each process"),
+    "failover": ("failover", "time from killing the leader to the next acknowledged write"),
+    "growth": ("growth", "cost of more nodes, bytes, keys and connections (30 minutes)"),
+    "micro": ("micro", "cost of each part of a node (half a minute)"),
+    "million": ("million", "a million keys, here and in Consul: load, memory, disk, restart"),
+    "ui": ("ui", "processor time and response times of the web UI"),
+    "waiters": ("waiters", "memory of idle blocking queries, and the time to wake them"),
+    "wiped": ("wiped_follower", "a follower loses its disk among a million keys"),
+}
+"""The module and the summary of each command. A module is imported only when its command runs."""
+
+
+def main() -> int:
+    """Run the function ``main`` of the chosen module, and return its exit code."""
+    parser = argparse.ArgumentParser(prog="python -m benchmarks", description=__doc__)
+    commands = parser.add_subparsers(dest="command", metavar="COMMAND", required=True)
+    for name, (_, summary) in COMMANDS.items():
+        commands.add_parser(name, help=summary)
+    command = parser.parse_args(sys.argv[1:2]).command
+    sys.argv[:2] = [f"{parser.prog} {command}"]
+    return import_module(f"benchmarks.{COMMANDS[command][0]}").main() or 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
