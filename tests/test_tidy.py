@@ -298,12 +298,11 @@ def test_package_lists_are_complete(project: str, folder: str) -> None:
 
 
 def test_distributions_go_together() -> None:
-    """The server depends on the client and the library of its own version. The library supports the
-    same Pythons as the server, and the client those and later ones.
+    """The server depends on the client and the library of its own version. All three support the
+    same Pythons.
     """
     client, library, server = (tomllib.loads(text(name))["project"] for name in DISTRIBUTIONS)
-    assert server["requires-python"] == library["requires-python"]
-    assert server["requires-python"].startswith(client["requires-python"] + ",")
+    assert server["requires-python"] == library["requires-python"] == client["requires-python"]
     assert {
         f"kvorum[cli]=={server['version']}",
         f"kvorum-raft[http,sqlite]=={server['version']}",
@@ -418,7 +417,7 @@ def test_locks_name_no_index() -> None:
 
 
 def test_supported_pythons() -> None:
-    """The tests run on a Python that the package says it supports."""
+    """The tests run on a Python that the package supports, and no later version is refused."""
     wanted = tomllib.loads(text("service/pyproject.toml"))["project"]["requires-python"]
-    low, high = (tuple(map(int, part.lstrip("<>=").split("."))) for part in wanted.split(","))
-    assert low <= sys.version_info[:2] < high
+    assert re.fullmatch(r">=3\.\d+", wanted)
+    assert sys.version_info.minor >= int(wanted.removeprefix(">=3."))

@@ -30,6 +30,7 @@ disk can block, and the agent's event loop must not block. Workers open the memo
 ``/proc/<pid>/fd/<number>``. The kernel frees the memory when no process uses it any more.
 """
 
+import ctypes
 import mmap
 import os
 import time
@@ -39,6 +40,19 @@ from zlib import crc32
 _LAST, _FLOOR, _HEAD_WORDS = 4, 5, 6
 PLACES = 4_096
 _BYTES = (_HEAD_WORDS + PLACES) * 8
+_MFD_CLOEXEC = 1
+
+
+def _memfd_create(name: bytes) -> int:
+    """Ask the C library, because some builds of Python, such as conda's, lack ``os.memfd_create``.
+
+    :raises OSError: when the kernel refuses.
+    """
+    fd: int = ctypes.CDLL(None, use_errno=True).memfd_create(name, _MFD_CLOEXEC)
+    if fd < 0:
+        code = ctypes.get_errno()
+        raise OSError(code, f"memfd_create: {os.strerror(code)}")
+    return fd
 
 
 def place_of(key: bytes) -> int:
@@ -50,7 +64,7 @@ class LeasePage:
     """The agent's side of the shared memory. Only one thread may use this object."""
 
     def __init__(self) -> None:
-        self._fd = os.memfd_create("kvorum-lease", os.MFD_CLOEXEC)
+        self._fd = _memfd_create(b"kvorum-lease")
         os.ftruncate(self._fd, _BYTES)
         self._memory = mmap.mmap(self._fd, _BYTES)
         self._words = memoryview(self._memory).cast("Q")

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Make the virtual environment with exactly the locked packages: tests/tools/setup-venv.sh DIRECTORY [LOCK_FILE]
-# PYTHON names the interpreter; otherwise the first that fits is taken of the distribution's python3, and python3, 3.13, 3.12 and 3.11 on PATH.
+# PYTHON names the interpreter; otherwise the first that fits is taken of the distribution's python3, and python3, 3.14, 3.13, 3.12 and 3.11 on PATH.
 # Distributions build theirs with optimization by profile, pyenv does not unless told to: everything here takes half as long again with such a one.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
@@ -8,7 +8,7 @@ readonly directory=${1:?usage: tests/tools/setup-venv.sh DIRECTORY [LOCK_FILE]}
 readonly lock_file=${2:-requirements/dev.lock}
 
 fits() {
-  "$1" -c 'import sys, venv, ensurepip; sys.exit(not (3, 11) <= sys.version_info[:2] < (3, 14))' >/dev/null 2>&1
+  "$1" -c 'import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1
 }
 
 # step TITLE COMMAND...: runs the command, and prints a line every few seconds while it is silent.
@@ -28,7 +28,7 @@ step() {
   done
 }
 
-readonly candidates=${PYTHON:-/usr/bin/python3 python3 python3.13 python3.12 python3.11}
+readonly candidates=${PYTHON:-/usr/bin/python3 python3 python3.14 python3.13 python3.12 python3.11}
 
 if [[ ! -x $directory/bin/python ]]; then
   found=
@@ -39,7 +39,7 @@ if [[ ! -x $directory/bin/python ]]; then
     fi
   done
   if [[ -z $found ]]; then
-    echo "setup: no Python 3.11 to 3.13 with venv and ensurepip (tried: $candidates)." >&2
+    echo "setup: no Python 3.11 or later with venv and ensurepip (tried: $candidates)." >&2
     echo "setup: on Debian and Ubuntu: apt-get install python3-venv; elsewhere name one: make setup PYTHON=/path/to/python3.13" >&2
     exit 1
   fi

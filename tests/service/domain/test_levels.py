@@ -1,5 +1,7 @@
 """Feature levels of commands: what an entry says of itself, and who may read it."""
 
+from contextlib import suppress
+
 import msgspec
 import pytest
 
@@ -63,8 +65,8 @@ def test_a_leader_appends_only_what_it_understands() -> None:
     """A field that this version does not know is left out: a later version might take it for
     something.
 
-    Bytes that are no command are refused, also those that a node could only read with a deeper
-    stack.
+    Bytes that are no command are refused. Deep nesting never reaches the log, where another node
+    might lack the stack to read it: the leader refuses it, or (from Python 3.14) leaves it out.
     """
     fields = [1, b"k", b"v", 7, None, ["", "", ""]]
     expected = stamp(encode(KvPut(b"k", b"v", 7)), 5)
@@ -73,6 +75,8 @@ def test_a_leader_appends_only_what_it_understands() -> None:
     with pytest.raises(CommandUnknown):
         admit(bytes([levels.FEATURE_LEVEL + 1]), 5)
     deep = b"\x01\x97" + msgspec.msgpack.encode(fields)[1:] + b"\x91" * 100_000 + b"\xc0"
-    for data in (b"", b"\x00", b"\x01\xff", b"\x01\x92\x09\xa1\xff", deep):
+    with suppress(CommandInvalid):
+        assert admit(deep, 5) == expected
+    for data in (b"", b"\x00", b"\x01\xff", b"\x01\x92\x09\xa1\xff"):
         with pytest.raises(CommandInvalid):
             admit(data, 5)

@@ -2,7 +2,7 @@
 
 Texts that differ only in comments, docstrings or layout have the same canonical form. The form is
 made from the syntax tree. ``ast.dump`` and ``ast.unparse`` write a tree differently in different
-versions of Python; this form is the same in 3.11, 3.12 and 3.13.
+versions of Python; this form is the same in 3.11 to 3.14.
 """
 
 import ast
