@@ -21,8 +21,8 @@ import requests
 
 from benchmarks.processes import end_on_sigterm, table
 from service.features.ui.files import FOLDER
+from service.features.ui.model import now_ms
 from service.features.ui.survey import LINGER_SECONDS
-from service.ipc.survey import now_ms
 from tests.support.cluster import Cluster, Node, processor_seconds
 from tests.support.many_keys import add_many_keys
 

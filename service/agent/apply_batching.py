@@ -55,16 +55,20 @@ class _Watched:
         return False
 
 
-class Gathering:
+class ApplyBatching:
     """See the module's docstring. All methods run on the event loop's thread.
 
     :param clock: returns the time in seconds.
-    :ivar feeds_cache: returns whether this node updates a cache in Redis. Such a node does not
-        gather, because the cache learns of a change only when the change is applied.
+    :param is_urgent: returns whether a feature needs each change at once, as a cache does. The node
+        then does not gather, because a feature learns of a change only when it is applied.
     """
 
-    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
-        self.feeds_cache: Callable[[], bool] = lambda: False
+    def __init__(
+        self,
+        clock: Callable[[], float] = time.monotonic,
+        is_urgent: Callable[[], bool] = lambda: False,
+    ) -> None:
+        self._is_urgent = is_urgent
         self._clock = clock
         self._backlog: Backlog | None = None
         self._subscribed: set[Hashable] = set()
@@ -109,6 +113,6 @@ class Gathering:
         for watched in self._watched.values():
             if watched.includes_any(keys):
                 return 0.0
-        if self._streamed <= STREAM_ENTRIES or self.feeds_cache():
+        if self._streamed <= STREAM_ENTRIES or self._is_urgent():
             return usual
         return GATHER_SECONDS

@@ -1,7 +1,7 @@
 """Loads this node's certificate, loads it again when the files have changed, and warns about it.
 
 Certificates are replaced before they expire, while the node runs. The node then finds the new files
-within :data:`LOOK_SECONDS`. If they don't work, it warns and keeps its present certificate. The web
+within :data:`POLL_SECONDS`. If they don't work, it warns and keeps its present certificate. The web
 workers load the certificate for HTTPS themselves, and this module only reports its problems.
 """
 
@@ -21,22 +21,24 @@ from service.settings.rules import https_files, needs_certificate, peer_files
 
 log = logging.getLogger(__name__)
 
-LOOK_SECONDS = 5.0
+POLL_SECONDS = 5.0
 
 
 class Certificates:
     """The certificate of this node.
 
-    :ivar server: returns the Raft server; None while the node does not take part in a cluster.
+    :param server: returns the Raft server; None while the node does not take part in a cluster.
     :ivar security: the TLS settings of the node; None if the setting ``peer_tls`` is ``off``.
     :ivar numbers: the values for ``/metrics``.
     :ivar warnings: one sentence for each problem of a certificate, as ``cause; remedy``.
     :raises SettingsInvalid: when a certificate can't work at any time. The error names the setting.
     """
 
-    def __init__(self, settings: Settings) -> None:
+    def __init__(
+        self, settings: Settings, server: Callable[[], RaftServer | None] = lambda: None
+    ) -> None:
         self._settings = settings
-        self.server: Callable[[], RaftServer | None] = lambda: None
+        self._server = server
         self._election_seconds = settings.raft_values["election_timeout_ms"] / 1000
         self.numbers: dict[str, float] = {}
         self.warnings: list[str] = []
@@ -54,12 +56,12 @@ class Certificates:
         self._report()
 
     async def watch(self) -> None:
-        """Call :meth:`look` regularly, until the task is cancelled."""
+        """Call :meth:`poll` regularly, until the task is cancelled."""
         while True:
-            await asyncio.sleep(LOOK_SECONDS)
-            self.look()
+            await asyncio.sleep(POLL_SECONDS)
+            self.poll()
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Use new files if they work, and update the warnings."""
         if self._reload():
             log.info("new connections to other nodes use the new certificate")
@@ -103,7 +105,7 @@ class Certificates:
         An unknown id may belong to a new member that has become the leader. So this node accepts
         unknown ids, unless it is a voter and in contact with a leader that it knows (decision 36).
         """
-        server = self.server()
+        server = self._server()
         if server is None:
             return True
         try:

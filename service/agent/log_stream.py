@@ -10,7 +10,7 @@ from service.ipc.worker_links import WorkerLink
 from service.process.logs import Listener
 
 
-class Monitors:
+class LogStream:
     """Stores which workers have subscribed to log lines, and sends the lines to them. All methods
     run on the event loop's thread, but the log lines can come from any thread.
     """

@@ -18,7 +18,7 @@ from raft.ports.machine import Capture, StateMachine
 from raft.storage.driver_failures import DRIVER_ERRORS, from_driver
 from raft.storage.failures import RESTORE_HINT
 from service.agent.integrity.digests import Digests
-from service.agent.integrity.failed_commands import Failures
+from service.agent.integrity.failed_commands import FailedCommands
 from service.domain.commands import STAMP_BYTES, is_check
 from service.errors import StateDamaged, StateUnreadable, UpgradeNeeded
 from service.store.changes import Changes
@@ -53,11 +53,11 @@ def translate_errors(
             raise StateCorrupt(operation, str(error), RESTORE_HINT) from error
         if not isinstance(cause, DRIVER_ERRORS):
             raise
-        told = from_driver(operation, cause, data_dir / "state", opening=opening)
-        if isinstance(told, StorageFull):
-            raise StorageFull(operation, str(error), told.hint) from error
-        if isinstance(told, StorageCorrupt) and not foreign:
-            raise StateCorrupt(operation, str(error), told.hint) from error
+        converted = from_driver(operation, cause, data_dir / "state", opening=opening)
+        if isinstance(converted, StorageFull):
+            raise StorageFull(operation, str(error), converted.hint) from error
+        if isinstance(converted, StorageCorrupt) and not foreign:
+            raise StateCorrupt(operation, str(error), converted.hint) from error
         raise
 
 
@@ -106,7 +106,7 @@ class ObservedMachine(StateMachine):
     """
 
     def __init__(self, machine: KvMachine, data_dir: Path) -> None:
-        self.failures = Failures()
+        self.failures = FailedCommands()
         self._use(machine)
         self._data_dir = data_dir
         self.changes: deque[Changes] = deque()
@@ -190,7 +190,7 @@ class ObservedMachine(StateMachine):
         """See the base class."""
         with translate_errors("install a snapshot", self._data_dir, foreign=True):
             self.store.restore(index, term, read)
-        self._tell([])
+        self._notify([])
 
     def _apply(
         self, entries: Sequence[tuple[int, int, bytes | None]], *, awaited: bool
@@ -199,13 +199,13 @@ class ObservedMachine(StateMachine):
             try:
                 return self.store.apply(entries, awaited=awaited)
             finally:
-                self._tell(entries)
+                self._notify(entries)
 
     def _use(self, machine: KvMachine) -> None:
         self.store = machine
         machine.on_failed = self.failures.note
 
-    def _tell(self, entries: Sequence[tuple[int, int, bytes | None]]) -> None:
+    def _notify(self, entries: Sequence[tuple[int, int, bytes | None]]) -> None:
         changes = self.store.take_changes()
         self.changes.append(changes)
         if self.listeners:

@@ -12,7 +12,7 @@ import logging
 import os
 import signal
 import sys
-from collections.abc import Coroutine
+from collections.abc import Coroutine, Sequence
 from contextlib import closing, suppress
 from dataclasses import replace
 from functools import partial
@@ -28,33 +28,34 @@ from raft.errors import (
     StorageError,
     StorageFull,
 )
+from raft.runtime.server import RaftServer
 from raft.storage.directory import DirectoryLock
 from raft.storage.sqlite import SqliteLog
 from raft.transport.http_server import HttpServer, not_attached
 from raft.transport.limits import HttpLimits
 from service.agent.certificates import Certificates
+from service.agent.feature_context import FeatureContext, Register, Registrations, start_tasks
 from service.agent.integrity import quarantine
 from service.agent.integrity.full_disk import MIB, ROOM_BYTES, Space
 from service.agent.integrity.repair import Repair, RepairRefused
+from service.agent.integrity.state_comparison import StateComparison
 from service.agent.machine import ObservedMachine
-from service.agent.membership import bootstrap as formation
-from service.agent.membership import changes as membership
-from service.agent.membership import discovery as locator
-from service.agent.membership import identity
+from service.agent.membership import bootstrap, discovery, identity, member_requests
 from service.agent.membership.identity import Cluster, Identity
 from service.agent.membership.joining import Joining
 from service.agent.membership.removal import MemberView, check_disk
 from service.agent.membership.shared_names import call_any
 from service.agent.membership.trust import Trust
-from service.agent.raft_lifecycle import DATA_DIRECTORY, LISTENER, Participation
+from service.agent.node_context import NodeContext
+from service.agent.raft_lifecycle import DATA_DIRECTORY, LISTENER, RaftLifecycle
 from service.agent.reloading import Reloading
-from service.agent.report import Reporter
+from service.agent.report import create_report
 from service.agent.stores import Stores, open_stores
 from service.agent.tasks.acl_switch import AclSwitch
 from service.agent.worker_requests import WorkerRequests
 from service.errors import SettingsInvalid
 from service.features.state import REGISTRY
-from service.features.ui import survey
+from service.features.tasks import FEATURES
 from service.ipc.worker_links import listen
 from service.process import logs
 from service.process.file_modes import keep_new_files_private, narrow
@@ -62,6 +63,7 @@ from service.process.gc_tuning import collect_less_often
 from service.process.open_files import connections_that_fit
 from service.settings import Settings, load
 from service.settings.reloadable import REPORT_VARIABLE, Sources
+from service.store.reader import Reader
 
 log = logging.getLogger(__name__)
 
@@ -99,7 +101,7 @@ def main() -> int:
     collect_less_often()
     try:
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-            return runner.run(Agent(settings, config, sources).run())
+            return runner.run(Agent(settings, config, sources, FEATURES).run())
     except KvorumError as error:
         log.error("the node can't start: %s", error)  # noqa: TRY400 - users need no traceback
         return error.exit_code
@@ -122,13 +124,19 @@ class Agent:
     """The agent of a node, from its start to its stop.
 
     :param sources: the sources from which a reload reads the settings.
+    :param features: the function ``register`` of each feature.
     """
 
-    def __init__(self, settings: Settings, config: RaftConfig, sources: Sources) -> None:
+    def __init__(
+        self, settings: Settings, config: RaftConfig, sources: Sources, features: Sequence[Register]
+    ) -> None:
         self._settings = settings
         self._config = config
+        self._features = features
+        self._registrations = Registrations()
+        self._state = Reader(settings.data_dir)  # for the features
         self._stop = asyncio.Event()
-        self._certificates = Certificates(settings)
+        self._certificates = Certificates(settings, self._server)
         self._trust = Trust(settings, self._certificates.security)
         self._call = self._trust.calling(self._trust.revocation)
         self._space = Space(settings.data_dir)
@@ -146,34 +154,13 @@ class Agent:
         with DirectoryLock(settings.data_dir):
             narrow(settings.data_dir)
             stores = await self._open()
-            me, machine = stores.identity, ObservedMachine(stores.state, settings.data_dir)
-            limits = HttpLimits.for_config(self._config)
-            http = HttpServer(
-                settings.peer_bind,
-                limits=replace(
-                    limits, connections_max=connections_that_fit(limits.connections_max)
-                ),
-                security=self._certificates.security,
-            )
-            reporter = Reporter(me, machine, self._formation(stores), self._config.tick_ms)
-            desk = WorkerRequests(
-                machine,
-                reporter.describe,
-                lambda: reporter.waits_for,
-                self._config.proposal_timeout_ms / 1000,
-            )
-            desk.configure(settings)
-            surveyor = self._connect_reports(reporter, desk, http)
-            self._acl = AclSwitch(settings, desk.switch_acl)
-            desk.acl_may_differ = self._acl.look
-            desk.reload = self._reloading.reload
-            self._reloading.listeners.append(desk.configure)
+            self._create_parts(stores)
             # Install the signal handlers before the socket opens, because the supervisor may send a
             # signal as soon as the socket exists.
-            self._handle_signals(desk)
+            self._handle_signals()
             try:
-                await http.start()
-                door = await listen(settings.socket_path, desk)
+                await self._http.start()
+                listener = await listen(settings.socket_path, self._workers)
             except OSError as error:
                 log.error(  # noqa: TRY400 - users need no traceback
                     "the node can't open its sockets %s and %s: %s",
@@ -182,44 +169,69 @@ class Agent:
                     error,
                 )
                 return LISTENER
-            desk.open()
+            self._workers.open()
             log.info(
                 "the node %s (id %s) listens for peers on %s",
-                me.name,
-                me.incarnation,
+                stores.identity.name,
+                stores.identity.incarnation,
                 settings.peer_bind,
             )
-            self._certificates.server = lambda: reporter.server
             watching = asyncio.create_task(self._certificates.watch())
-            noting = asyncio.create_task(surveyor.keep_journal())
+            of_features = start_tasks(self._registrations.permanent_tasks)
             try:
-                return await self._run_with_recovery(stores, http, reporter, desk)
+                return await self._run_with_recovery(stores)
             finally:
                 watching.cancel()
-                noting.cancel()
-                desk.close()
-                door.close()
-                await http.stop()
+                for task in of_features:
+                    task.cancel()
+                self._workers.close()
+                listener.close()
+                await self._http.stop()
                 self._acl.close()
                 self._trust.close()
-                machine.digests.stop()
-                machine.store.close()
+                self._state.close()
+                self._node.machine.digests.stop()
+                self._node.machine.store.close()
 
-    def _connect_reports(
-        self, reporter: Reporter, desk: WorkerRequests, http: HttpServer
-    ) -> survey.Surveyor:
-        """Make the state of this node available to its web workers and to the other members."""
-        surveyor = survey.Surveyor(
-            reporter, survey.browser_url(self._settings), self._certificates.security
+    def _create_parts(self, stores: Stores) -> None:
+        """Create the parts that need the open files and then live as long as the process."""
+        settings, registered, trust = self._settings, self._registrations, self._trust
+        node = self._node = NodeContext(
+            stores.identity,
+            ObservedMachine(stores.state, settings.data_dir),
+            self._bootstrap(stores),
+            self._certificates,
+            self._config.tick_ms,
         )
-        http.open_paths |= {formation.PATH, membership.PATH, locator.PATH}
-        http.add_sync_route(survey.PATH, surveyor.answer_peer)
-        desk.surveyor, desk.warnings = surveyor, reporter.warnings
-        reporter.certificate_warnings = lambda: self._certificates.warnings
-        reporter.numbers = lambda: (
-            self._reloading.numbers | self._certificates.numbers | surveyor.numbers
+        context = FeatureContext(node, self._reloading, self._state, registered)
+        for register in self._features:
+            register(context)
+        limits = HttpLimits.for_config(self._config)
+        self._http = HttpServer(
+            settings.peer_bind,
+            limits=replace(limits, connections_max=connections_that_fit(limits.connections_max)),
+            security=self._certificates.security,
         )
-        return surveyor
+        self._http.open_paths |= {bootstrap.PATH, member_requests.PATH, discovery.PATH}
+        for path, route in registered.peer_routes.items():
+            self._http.add_sync_route(path, route)
+        self._comparison = StateComparison(node, trust.calling(trust.objection))
+        self._workers = WorkerRequests(
+            node,
+            registered,
+            self._config.proposal_timeout_ms / 1000,
+            describe=lambda: create_report(node, self._reloading.numbers | registered.numbers()),
+            check=self._comparison.gather,
+            reload=self._reloading.reload,
+            acl_may_differ=lambda: self._acl.refresh(),  # noqa: PLW0108 - the switch is created below
+        )
+        self._workers.configure(settings)
+        self._reloading.listeners.append(self._workers.configure)
+        self._acl: AclSwitch = AclSwitch(settings, self._workers.switch_acl)
+
+    def _server(self) -> RaftServer | None:
+        """The Raft server. Only its messages cause a call, so the parts of the agent exist."""
+        return self._node.server
 
     async def _open(self) -> Stores:
         """Open the log and the state. Repair damaged files if this is safe.
@@ -235,27 +247,24 @@ class Agent:
             except StorageCorrupt as damage:
                 await self._repair.heal(damage)
 
-    async def _run_with_recovery(
-        self, stores: Stores, http: HttpServer, reporter: Reporter, desk: WorkerRequests
-    ) -> int:
+    async def _run_with_recovery(self, stores: Stores) -> int:
         """Take part in the cluster until the agent stops. If the disk is full or data are damaged,
         solve this problem, open the files again, and continue.
         """
         while True:
             trouble: StorageError
             try:
-                return await self._join_and_run(stores.log, http, reporter, desk)
+                return await self._join_and_run(stores.log)
             except (StorageFull, StorageCorrupt) as error:
                 trouble = error
             finally:
                 stores.log.close()
             log.error("the node pauses until its storage works again: %s", trouble)
-            reporter.server = None
-            reporter.machine.listeners.clear()
-            reporter.machine.store.close()
-            http.add_sync_route(membership.PATH, not_attached)
+            self._state.close()
+            self._node.machine.store.close()
+            self._http.add_sync_route(member_requests.PATH, not_attached)
             try:
-                reopened = await self._reopen(trouble, reporter, desk)
+                reopened = await self._reopen(trouble)
             except RepairRefused as error:
                 log.error("the node can't continue: %s", error)  # noqa: TRY400 - users need no traceback
                 return DATA_DIRECTORY
@@ -263,33 +272,29 @@ class Agent:
                 return 0
             stores = reopened
             try:
-                await http.start()
+                await self._http.start()
             except OSError as error:
                 log.error("the node can't listen on %s again: %s", self._settings.peer_bind, error)  # noqa: TRY400 - users need no traceback
                 return LISTENER
 
-    async def _reopen(
-        self, trouble: StorageError, reporter: Reporter, desk: WorkerRequests
-    ) -> Stores | None:
+    async def _reopen(self, trouble: StorageError) -> Stores | None:
         """If the disk is full, wait for free space. If data are damaged, repair them. Then open the
         log and the state again.
 
         :returns: the opened files; None if the agent stops first.
         :raises RepairRefused: when the damage can't be repaired safely.
         """
-        generation = reporter.machine.store.generation
+        generation = self._node.machine.store.generation
         while True:
             if isinstance(trouble, StorageCorrupt):
-                way_out = self._repair.heal(
-                    trouble, partial(setattr, reporter.formation, "waiting_for")
-                )
+                way_out = self._repair.heal(trouble, self._node.wait_for)
             else:
-                reporter.formation.waiting_for = (
+                self._node.wait_for(
                     f"disk full: {trouble}; the node continues as soon as {ROOM_BYTES // MIB} MiB"
                     " are free"
                 )
                 way_out = self._space.wait()
-            desk.retire()
+            self._workers.retire()
             try:
                 if not await self._unless_stopped(way_out):
                     return None
@@ -307,96 +312,86 @@ class Agent:
                 log.warning("the node still can't open its data, and will try again: %s", trouble)
                 continue
             log.info("the node starts again from the data on its disk")
-            reporter.machine.replace(stores.state)
-            reporter.identity, reporter.formation = stores.identity, self._formation(stores)
-            desk.publish(stores.state.applied_index)
+            self._node.reopen(stores.identity, stores.state, self._bootstrap(stores))
+            self._workers.publish(stores.state.applied_index)
             return stores
 
-    def _formation(self, stores: Stores) -> formation.Formation:
+    def _bootstrap(self, stores: Stores) -> bootstrap.Bootstrap:
         """Create the object that forms or finds the cluster. The object uses the settings and the
         stored record of the cluster.
         """
         members = () if self._settings.join else self._settings.members
-        found = formation.Formation(
-            stores.identity, members, identity.load_cluster(stores.log), self._call
+        cluster = identity.load_cluster(stores.log)
+        return bootstrap.Bootstrap(
+            stores.identity, members, cluster, self._call, lambda: self._acl.own
         )
-        found.acl = lambda: self._acl.own
-        return found
 
-    async def _join_and_run(
-        self, store: SqliteLog, http: HttpServer, reporter: Reporter, desk: WorkerRequests
-    ) -> int:
+    async def _join_and_run(self, store: SqliteLog) -> int:
         """Join or form a cluster if necessary. Then run the Raft server until it stops."""
-        http.add_route(formation.PATH, reporter.formation.answer)
-        if reporter.formation.cluster is None:
-            http.add_route(locator.PATH, locator.answer_without_data)
-        if not await self._join(store, reporter.formation):
+        self._http.add_route(bootstrap.PATH, self._node.bootstrap.answer)
+        if self._node.bootstrap.cluster is None:
+            self._http.add_route(discovery.PATH, discovery.answer_without_data)
+        if not await self._join(store, self._node.bootstrap):
             return 0
         if identity.was_removed(store):
-            return await self._stay_outside(reporter.formation)
+            return await self._stay_outside(self._node.bootstrap)
         if cause := identity.divergence(store):
-            return await self._keep_lost_writes(cause, reporter, desk, http)
-        part = Participation(
-            self._settings,
+            return await self._keep_lost_writes(cause)
+        lifecycle = RaftLifecycle(
+            self._node,
             self._reloading,
-            reporter=reporter,
-            desk=desk,
-            http=http,
+            workers=self._workers,
+            http=self._http,
             stop=self._stop,
             trust=self._trust,
-            check_members=self._certificates.check_members,
             acl=self._acl,
+            comparison=self._comparison,
+            features=self._registrations,
         )
         try:
-            code, others = await part.run(store)
+            code, others = await lifecycle.run(store)
         except LogDiverged as error:
             with closing(SqliteLog(self._settings.data_dir)) as reopened:
                 identity.keep_divergence(reopened, error.cause)
-            return await self._keep_lost_writes(error.cause, reporter, desk, http)
-        return code if others is None else await self._leave(reporter, desk, others)
+            return await self._keep_lost_writes(error.cause)
+        return code if others is None else await self._leave(others)
 
-    async def _keep_lost_writes(
-        self, cause: str, reporter: Reporter, desk: WorkerRequests, http: HttpServer
-    ) -> int:
+    async def _keep_lost_writes(self, cause: str) -> int:
         """Serve nothing, and keep the data until an operator has decided about them. The port for
         peers stays open, so that the other nodes can show the reason.
         """
-        reporter.server = None
-        reporter.formation.waiting_for = (
+        self._node.wait_for(
             "the other nodes have lost acknowledged writes, probably because one of them started"
             " from an older copy of its disk; this node still has these writes, keeps its data and"
             ' serves nothing; see "Lost writes" in docs/operations.md'
         )
-        log.error("%s (%s)", reporter.formation.waiting_for, cause)
-        desk.has_diverged = True
-        desk.retire()
-        http.add_sync_route(membership.PATH, not_attached)
-        http.add_sync_route(locator.PATH, lambda *_: (503, reporter.waits_for.encode()))
+        log.error("%s (%s)", self._node.bootstrap.waiting_for, cause)
+        self._node.has_diverged = True
+        self._workers.retire()
+        self._http.add_sync_route(member_requests.PATH, not_attached)
+        self._http.add_sync_route(discovery.PATH, lambda *_: (503, self._node.waits_for.encode()))
         with suppress(OSError):
-            await http.start()
+            await self._http.start()
         await self._stop.wait()
         return 0
 
-    async def _leave(
-        self, reporter: Reporter, desk: WorkerRequests, members: list[MemberView]
-    ) -> int:
+    async def _leave(self, members: list[MemberView]) -> int:
         """Handle the removal of this node from the cluster: record the removal on the disk, and
         from then on serve only stale reads.
 
         :raises StorageCorrupt: when the cluster has not removed this node, but the node's disk
             contains an older copy of its data.
         """
-        check_disk(reporter.identity, self._settings.peer_advertise, members)
-        reporter.server = None
-        desk.retire()
+        check_disk(self._node.identity, self._settings.peer_advertise, members)
+        self._workers.retire()
         store = SqliteLog(self._settings.data_dir)
         identity.keep_removal(store)
         store.close()
-        return await self._stay_outside(reporter.formation)
+        return await self._stay_outside(self._node.bootstrap)
 
-    async def _stay_outside(self, found: formation.Formation) -> int:
+    async def _stay_outside(self, found: bootstrap.Bootstrap) -> int:
         cluster_id = found.cluster.cluster_id if found.cluster else ""
-        found.waiting_for = (
+        self._node.wait_for(
             f"this node was removed from cluster {cluster_id}; it can only return with an empty"
             " data directory"
         )
@@ -404,7 +399,7 @@ class Agent:
         await self._stop.wait()
         return 0
 
-    async def _join(self, store: SqliteLog, found: formation.Formation) -> bool:
+    async def _join(self, store: SqliteLog, found: bootstrap.Bootstrap) -> bool:
         """Wait until this node belongs to a cluster.
 
         :returns: False if the agent stops first.
@@ -432,11 +427,11 @@ class Agent:
         task.result()
         return True
 
-    async def _find(self, store: SqliteLog, found: formation.Formation) -> Cluster:
+    async def _find(self, store: SqliteLog, found: bootstrap.Bootstrap) -> Cluster:
         """Form a cluster or join one, and store the record of the cluster."""
         settings, me = self._settings, found.hello()
         formed = (
-            formation.Outside("", settings.join_targets) if settings.join else await found.find()
+            bootstrap.Outside("", settings.join_targets) if settings.join else await found.find()
         )
         if isinstance(formed, Cluster):
             identity.join(store, formed)
@@ -456,20 +451,16 @@ class Agent:
             returning=not settings.join,
             ticket=settings.join_ticket,
         )
-
-        def tell(reason: str) -> None:
-            found.waiting_for = reason
-
-        cluster_id, addresses = await joining.run(tell, self._trust.begin)
+        cluster_id, addresses = await joining.run(self._node.wait_for, self._trust.begin)
         identity.join_later(store, cluster_id, addresses)
         log.info("this node was added to cluster %s", cluster_id)
         return Cluster(cluster_id, [])
 
-    def _handle_signals(self, desk: WorkerRequests) -> None:
+    def _handle_signals(self) -> None:
         loop = asyncio.get_running_loop()
         for number in (signal.SIGTERM, signal.SIGINT):
             loop.add_signal_handler(number, self._stop.set)
-        loop.add_signal_handler(signal.SIGUSR2, desk.quit)
+        loop.add_signal_handler(signal.SIGUSR2, self._workers.quit)
         loop.add_signal_handler(signal.SIGHUP, self._reloading.on_signal)
 
 

@@ -18,7 +18,7 @@ BYTES_A_SECOND = 2 * 1024 * 1024
 """The speed while the log is too long. It is not 0, because a node compacts its log only after it
 has applied further entries.
 """
-_LOOK_SECONDS = 0.02
+_POLL_SECONDS = 0.02
 _OVERTAKING = 30
 
 Send = Callable[[Callable[[], None]], None]
@@ -41,7 +41,7 @@ class Pacing:
         self._waiting: list[tuple[float, int, Send]] = []
         self._under_way = 0
         self._next_at = 0.0
-        self._look: asyncio.Handle | None = None
+        self._timer: asyncio.Handle | None = None
 
     def submit(self, size: int, send: Send) -> None:
         """Propose long commands with ``size`` bytes, now or later. Shorter ones overtake much
@@ -49,14 +49,14 @@ class Pacing:
         """
         rank = asyncio.get_running_loop().time() + _OVERTAKING * size / BYTES_A_SECOND
         insort(self._waiting, (rank, size, send), key=lambda one: one[0])
-        if self._look is None:
+        if self._timer is None:
             self._go_on()
 
     def _go_on(self) -> None:
-        loop, self._look = asyncio.get_running_loop(), None
+        loop, self._timer = asyncio.get_running_loop(), None
         while self._waiting and self._under_way < UNDER_WAY_BYTES_MAX:
             if loop.time() < self._next_at and self._log_is_long():
-                self._look = loop.call_later(_LOOK_SECONDS, self._go_on)
+                self._timer = loop.call_later(_POLL_SECONDS, self._go_on)
                 return
             _, size, send = self._waiting.pop(0)
             self._under_way += size
@@ -65,5 +65,5 @@ class Pacing:
 
     def _done(self, size: int) -> None:
         self._under_way -= size
-        if self._waiting and self._look is None:
-            self._look = asyncio.get_running_loop().call_soon(self._go_on)
+        if self._waiting and self._timer is None:
+            self._timer = asyncio.get_running_loop().call_soon(self._go_on)

@@ -2,14 +2,14 @@
 
 This module starts the Raft server and all tasks that must run while the server runs: the timers for
 sessions and lock delays, the verification of the state, the maintenance of the member list, and the
-updates of the cache.
+tasks of the features.
 """
 
 import asyncio
 import logging
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Coroutine, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from raft.core.model import NodeId
 from raft.errors import EntryUnknown, InvariantViolation, LogDiverged, StorageCorrupt, StorageFull
@@ -20,34 +20,29 @@ from raft.transport.http import HttpTransport
 from raft.transport.http_answer import Origin
 from raft.transport.http_server import HttpServer
 from service.agent.early_results import EarlyResults
+from service.agent.feature_context import Registrations, start_tasks
 from service.agent.integrity import state_comparison
 from service.agent.integrity.scrubber import Scrubber
-from service.agent.integrity.state_comparison import Checks
-from service.agent.membership import changes as membership
-from service.agent.membership import discovery, identity
-from service.agent.membership.changes import Membership
-from service.agent.membership.discovery import Locator
+from service.agent.integrity.state_comparison import StateComparison
+from service.agent.membership import discovery, identity, member_requests
+from service.agent.membership.changes import MemberChanges
+from service.agent.membership.discovery import Discovery
 from service.agent.membership.invitations import Invitations
 from service.agent.membership.other_cluster import OtherCluster
 from service.agent.membership.removal import MemberView, until_removed
 from service.agent.membership.shared_names import call_any
 from service.agent.membership.trust import Trust
+from service.agent.node_context import NodeContext
 from service.agent.reloading import Reloading
-from service.agent.report import Reporter
 from service.agent.tasks import tombstones
-from service.agent.tasks.acl_maintenance import AclKeeper
+from service.agent.tasks.acl_maintenance import AclMaintenance
 from service.agent.tasks.acl_switch import AclSwitch
-from service.agent.tasks.feature_level import LevelledServer, Levels
+from service.agent.tasks.feature_level import FeatureLevels, LevelledServer
 from service.agent.tasks.lock_delays import LockDelays
 from service.agent.tasks.session_expiry import SessionExpiry
 from service.agent.worker_requests import WorkerRequests
-from service.features.catalog.tasks import Autopilot
-from service.features.redis_cache import secret as cache_secret
+from service.ipc.membership import Health
 from service.process.gc_tuning import return_free_memory
-from service.settings import Settings
-
-if TYPE_CHECKING:
-    from service.features.redis_cache.writer import CacheWriter
 
 log = logging.getLogger(__name__)
 
@@ -69,43 +64,42 @@ class Ended(NamedTuple):
     others: list[MemberView] | None
 
 
-class Participation:
+class RaftLifecycle:
     """See the module's docstring. Each object can run only once.
 
     :param stop: set when the agent must stop.
     :param trust: decides which nodes are members.
-    :param check_members: see :meth:`service.agent.certificates.Certificates.check_members`.
     :param acl: knows whether access control is on.
     """
 
     def __init__(
         self,
-        settings: Settings,
+        node: NodeContext,
         reloading: Reloading,
         *,
-        reporter: Reporter,
-        desk: WorkerRequests,
+        workers: WorkerRequests,
         http: HttpServer,
         stop: asyncio.Event,
         trust: Trust,
-        check_members: Callable[[int], None],
         acl: AclSwitch,
+        comparison: StateComparison,
+        features: Registrations,
     ) -> None:
-        self._settings = settings
+        self._node = node
+        self._settings = reloading.settings
         self._reloading = reloading
-        self._reporter = reporter
-        self._desk = desk
+        self._workers = workers
         self._http = http
         self._stop = stop
         self._trust = trust
         self._call = trust.calling(trust.objection)  # only members get requests
-        self._check_members = check_members
         self._acl = acl
-        self._levels = Levels(reporter.machine, self._call)
-        self._delays = LockDelays(reporter.machine.store)
-        self._expiry = SessionExpiry(reporter.machine.store)
-        reporter.upgrade = ""
-        reporter.machine.listeners += [self._delays.publish, self._expiry.publish]
+        self._comparison = comparison
+        self._features = features
+        self._levels = FeatureLevels(node.machine, self._call)
+        self._delays = LockDelays(node.machine.store)
+        self._expiry = SessionExpiry(node.machine.store)
+        self._scrubber = Scrubber(node.machine, self._settings.scrub_mib_per_second)
 
     async def run(self, store: SqliteLog) -> Ended:
         """Take part in the cluster until a signal arrives, a failure occurs, or the cluster removes
@@ -115,24 +109,22 @@ class Participation:
         :raises StorageCorrupt: when data on the disk are damaged.
         :raises LogDiverged: when the cluster has lost writes that this node has.
         """
-        server, tasks = self._make_server(store), list[asyncio.Task[Any]]()
-        self._trust.attach(server, self._reporter.cluster_id, identity.load_addresses(store))
-        writer = self._start_cache()
-        keep_acl = AclKeeper(
-            server,
-            self._settings.data_dir,
-            self._settings,
-            self._acl,
-            partial(setattr, self._reporter.formation, "waiting_for"),
-        )
+        node, settings = self._node, self._settings
+        node.upgrade = ""
+        node.machine.listeners += [self._delays.publish, self._expiry.publish]
+        server = self._make_server(store)
+        self._trust.attach(server, node.cluster_id, identity.load_addresses(store))
+        acl = AclMaintenance(server, settings.data_dir, settings, self._acl, node.wait_for)
+        tasks: list[asyncio.Task[Any]] = []
+        of_features: list[asyncio.Task[None]] = []
         try:
             async with self._reloading.held_off():
                 await server.start()
-                self._check_members(len(server.status().configuration.members) - 1)
+                node.certificates.check_members(len(server.status().configuration.members) - 1)
                 self._reloading.attach(server)
-            autopilot = self._serve(server)
-            tasks = self._start_tasks(server, autopilot, keep_acl, _tell_addresses(server, store))
-            tasks.append(self._watch_for_other_cluster(server, store))
+            tasks = self._start_tasks(server, store, acl)
+            of_features = start_tasks(self._features.tasks)
+            self._serve(server)
             removal, scrubbing = tasks[:2]
             code = await self._until_stopped(server, removal, scrubbing)
         finally:
@@ -140,149 +132,132 @@ class Participation:
                 task.cancel()
             await server.stop()
             self._reloading.detach()
-            self._reporter.locator = self._reporter.other_cluster = None
-            if writer is not None:
-                self._reloading.listeners.remove(writer.configure)
-                await asyncio.to_thread(writer.stop)
+            node.detach()
+            # The features stop last, so that they see every change that the server has applied.
+            for task in of_features:
+                task.cancel()
+            await asyncio.gather(*of_features, return_exceptions=True)
+            node.machine.listeners.clear()
         was_removed = _is_over(removal) and not self._stop.is_set()
         return Ended(code, removal.result() if was_removed else None)
 
     def _make_server(self, store: SqliteLog) -> LevelledServer:
-        reporter, desk = self._reporter, self._desk
-        node_id = reporter.identity.incarnation
+        node, workers = self._node, self._workers
+        node_id = node.identity.incarnation
         ports = Ports(
             log_store=store,
             stable_store=store,
             snapshot_store=FileSnapshots(self._settings.data_dir / "snapshots"),
-            transport=HttpTransport(self._http, node_id, reporter.cluster_id),
-            machine=reporter.machine,
+            transport=HttpTransport(self._http, node_id, node.cluster_id),
+            machine=node.machine,
         )
         server = LevelledServer(
             node_id=node_id,
             config=self._reloading.config,
             ports=ports,
+            check=self._levels.check,
             stamp=self._levels.stamp,
             precede=self._delays.ends_before,
-            on_applied=desk.publish,
-            on_lease=desk.lease.publish,
+            on_applied=workers.publish,
+            on_lease=workers.lease.publish,
             foresee=EarlyResults(
-                desk.lease,
-                lambda: reporter.machine.store.acl_seen,
-                lambda: reporter.machine.store.offset_seen,
+                workers.lease,
+                lambda: node.machine.store.acl_seen,
+                lambda: node.machine.store.offset_seen,
             ),
-            measure=reporter.measure,
-            on_unknown=partial(_await_upgrade, reporter, desk),
+            measure=node.measure,
+            on_unknown=partial(_await_upgrade, node, workers),
         )
-        server.check = self._levels.check
-        server.observe(reporter.observe)
-        server.observe(lambda seen: reporter.raft_log.note(seen, server.status().configuration))
+        server.observe(node.observe)
+        server.observe(lambda seen: node.raft_log.note(seen, server.status().configuration))
         server.observe(lambda _: return_free_memory())  # above all after a compaction of the log
         return server
 
-    def _start_cache(self) -> "CacheWriter | None":
-        """Start to update the cache, if the settings contain the URL of a Redis server."""
-        if not self._settings.redis_url:
-            return None
-        from service.features.redis_cache.writer import CacheWriter  # noqa: PLC0415 - this import takes a twelfth of the start time, and only nodes with Redis need it
-
-        writer = CacheWriter(self._reloading.settings, self._reporter.cluster_id)
-        self._reloading.listeners.append(writer.configure)
-        self._reporter.machine.listeners.append(writer.publish)
-        self._desk.gathering.feeds_cache = lambda: writer.met
-        writer.start()
-        return writer
-
-    def _serve(self, server: RaftServer) -> Autopilot:
-        """Connect the running Raft server with the peers and the web workers.
-
-        :returns: the object that maintains the list of members while this node leads.
-        """
-        reporter, desk, config = self._reporter, self._desk, self._reloading.config
-        changes = Membership(
-            reporter.cluster_id, server, self._call, config.election_ticks, config.tick_ms
-        )
-        self._http.add_route(membership.PATH, changes.answer_peer)
-        changes.required_level = self._levels.required
-        changes.admission = Invitations(server, self._settings, self._acl, self._trust)
-        reporter.server, reporter.levels = server, self._levels
-        comparing = Checks(reporter, self._call)
-        self._http.add_route(state_comparison.PATH, comparing.answer_peer)
-        desk.gathering.attach(server.driver.backlog)
-        desk.check = comparing.gather
-        autopilot = Autopilot(
+    def _serve(self, server: RaftServer) -> None:
+        """Connect the running Raft server with the peers and the web workers."""
+        cluster_id, config = self._node.cluster_id, self._reloading.config
+        changes = MemberChanges(
+            cluster_id,
             server,
-            self._settings.data_dir,
-            config.tick_ms,
-            config.election_ticks * config.tick_ms,
+            self._call,
+            config=config,
+            required_level=self._levels.required,
+            admission=Invitations(server, self._settings, lambda: self._acl.enabled, self._trust),
         )
-        changes.health = autopilot.health
-        if not reporter.upgrade:  # the state machine may already have found an unknown entry
-            desk.serve(server, changes.answer)
-        return autopilot
+        members = member_requests.MemberRequests(
+            cluster_id,
+            server,
+            self._call,
+            changes=changes,
+            tick_ms=config.tick_ms,
+            health=self._health,
+        )
+        self._http.add_route(member_requests.PATH, members.answer_peer)
+        self._http.add_route(state_comparison.PATH, self._comparison.answer_peer)
+        self._workers.batching.attach(server.driver.backlog)
+        if not self._node.upgrade:  # the state machine may already have found an unknown entry
+            self._workers.serve(server, members.answer, self._scrubber.suspect)
+
+    async def _health(self) -> dict[str, Any]:
+        """The health of the servers; empty if no feature provides it."""
+        handler = self._features.handlers.find(Health)
+        return await handler(Health()) if handler else {}
 
     def _start_tasks(
-        self,
-        server: RaftServer,
-        autopilot: Autopilot,
-        keep_acl: AclKeeper,
-        addresses: Mapping[NodeId, str],
+        self, server: RaftServer, store: SqliteLog, acl: AclMaintenance
     ) -> list[asyncio.Task[Any]]:
-        """Start all tasks that run at the same time as the Raft server.
+        """Start the core's tasks that run at the same time as the Raft server.
 
         :returns: the tasks. The first task ends when the cluster has removed the node. The second
             task fails when the state is damaged.
         """
-        reporter, desk = self._reporter, self._desk
-        scrubber = Scrubber(reporter.machine, self._settings.scrub_mib_per_second)
-        desk.suspect = scrubber.suspect
-        finder = self._make_locator(server)
-        work: list[Coroutine[Any, Any, Any]] = [
-            until_removed(server, reporter.cluster_id, addresses, self._call),
-            scrubber.run(),
-            self._expiry.run(server),
-            self._delays.run(server),
-            autopilot.run(),
-            finder.run(),
-            self._trust.run(server, finder.located),
-            self._acl.run(server, self._call),
-            keep_acl.run(),
-            self._levels.run(server),
-            tombstones.run(server, lambda: reporter.machine.store.data_index),
-            reporter.machine.failures.run(server, desk.check, scrubber.suspect),
-        ]
-        if self._settings.redis_url:
-            work.append(cache_secret.provide(server, self._settings.data_dir))
-        return [asyncio.create_task(one) for one in work]
-
-    def _make_locator(self, server: RaftServer) -> Locator:
-        settings, reporter = self._settings, self._reporter
-        seeds = [str(member.address) for member in settings.members]
-        seeds += [target for target in settings.join_targets if "://" not in target]
-        reporter.locator = Locator(
-            server, reporter.cluster_id, settings.peer_advertise, seeds=seeds, call=self._call
-        )
-        self._http.add_route(discovery.PATH, reporter.locator.answer_peer)
-        return reporter.locator
-
-    def _watch_for_other_cluster(self, server: RaftServer, store: SqliteLog) -> asyncio.Task[None]:
-        """Notice a second cluster. The returned task checks the setting ``join``."""
-        reporter, trust = self._reporter, self._trust
+        node, trust = self._node, self._trust
         # After a recovery, the members that were left out list this node, too.
         is_recovered = store.get(identity.MARK_RECORD) is not None
-        other = reporter.other_cluster = OtherCluster(
+        other = OtherCluster(
             self._settings.name,
-            reporter.cluster_id,
+            node.cluster_id,
             lambda: not is_recovered and len(server.status().configuration.members) == 1,
         )
+        finder = self._make_discovery(server, other)
+        node.attach(server, self._levels, finder, other)
+        work: list[Coroutine[Any, Any, Any]] = [
+            until_removed(server, node.cluster_id, _restore_addresses(server, store), self._call),
+            self._scrubber.run(),
+            self._expiry.run(server),
+            self._delays.run(server),
+            finder.run(),
+            trust.run(server, finder.located),
+            self._acl.run(server, self._call),
+            acl.run(),
+            self._levels.run(server),
+            tombstones.run(server, lambda: node.machine.store.data_index),
+            node.machine.failures.run(server, self._comparison.gather, self._scrubber.suspect),
+            other.check_join(
+                self._settings.join_targets, partial(call_any, trust.calling(trust.revocation))
+            ),
+        ]
+        return [asyncio.create_task(one) for one in work]
+
+    def _make_discovery(self, server: RaftServer, other: OtherCluster) -> Discovery:
+        settings = self._settings
 
         def hear(received: discovery.Announcement, origin: Origin) -> None:
-            if origin.credential is None or not trust.revocation(origin.credential):
+            if origin.credential is None or not self._trust.revocation(origin.credential):
                 other.hear(received.cluster_id, received.address, received.members)
 
-        if reporter.locator is not None:
-            reporter.locator.on_other_cluster = hear
-        call = partial(call_any, trust.calling(trust.revocation))
-        return asyncio.create_task(other.check_join(self._settings.join_targets, call))
+        seeds = [str(member.address) for member in settings.members]
+        seeds += [target for target in settings.join_targets if "://" not in target]
+        made = Discovery(
+            server,
+            self._node.cluster_id,
+            settings.peer_advertise,
+            seeds=seeds,
+            call=self._call,
+            on_other_cluster=hear,
+        )
+        self._http.add_route(discovery.PATH, made.answer_peer)
+        return made
 
     async def _until_stopped(
         self,
@@ -327,7 +302,7 @@ class Participation:
         return code
 
 
-def _tell_addresses(server: RaftServer, store: SqliteLog) -> Mapping[NodeId, str]:
+def _restore_addresses(server: RaftServer, store: SqliteLog) -> Mapping[NodeId, str]:
     """Give the Raft server the addresses that the members had when this node joined the cluster.
     These addresses may be outdated. So an address is skipped if the server's configuration already
     contains the member.
@@ -350,10 +325,10 @@ async def _until_listener_closes(http: HttpServer) -> None:
         await asyncio.sleep(1.0)
 
 
-def _await_upgrade(reporter: Reporter, desk: WorkerRequests, unknown: EntryUnknown) -> None:
+def _await_upgrade(node: NodeContext, workers: WorkerRequests, unknown: EntryUnknown) -> None:
     """Handle a log entry with a command that this version does not support. The node reports the
     reason, and serves only ``?stale`` reads until it is restarted with a newer version.
     """
-    reporter.upgrade = f"{unknown}; the data are kept, and the node continues after its upgrade"
-    log.error("the node needs an upgrade: %s", reporter.upgrade)
-    desk.retire()
+    node.upgrade = f"{unknown}; the data are kept, and the node continues after its upgrade"
+    log.error("the node needs an upgrade: %s", node.upgrade)
+    workers.retire()

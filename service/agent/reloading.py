@@ -134,7 +134,7 @@ class Reloading:
             raise SettingsInvalid(("the node is stopping",))
         changed = changes(self.settings, new)
         config = self._checked(new)
-        self._tell_supervisor(new)
+        self._notify_supervisor(new)
         if self._server is not None:
             self._server.reconfigure(config)
         self._config = config
@@ -156,7 +156,7 @@ class Reloading:
             raise SettingsInvalid((f"{error}",)) from error
         return config
 
-    def _tell_supervisor(self, new: Settings) -> None:
+    def _notify_supervisor(self, new: Settings) -> None:
         if self._report is None:
             return
         line = json.dumps(reloadable_values(new)).encode() + b"\n"

@@ -5,32 +5,33 @@ keys and the status of the node to the workers.
 """
 
 import asyncio
+import logging
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from typing import Any
 
-import msgspec
-
 from raft.errors import DeadlinePassed, NotLeader, Outcome, RaftError
 from raft.runtime.server import RaftServer
-from service.agent.apply_batching import Gathering
-from service.agent.log_stream import Monitors
-from service.agent.machine import ObservedMachine
+from service.agent.apply_batching import ApplyBatching
+from service.agent.feature_context import Registrations
+from service.agent.log_stream import LogStream
+from service.agent.node_context import NodeContext
 from service.agent.pacing import SHORT_BYTES_MAX, Pacing, is_long_log
 from service.domain.results import failure
-from service.features.ui.survey import Surveyor
 from service.ipc import membership, protocol
+from service.ipc.feature_requests import NO_RESPONSE
 from service.ipc.shared_memory import LeasePage
 from service.ipc.worker_links import WorkerLink
 from service.settings import Settings
 from service.settings.reloadable import Plain, reloadable_values
 from service.store.rows import acl as acl_rows
 
+log = logging.getLogger(__name__)
+
 STATE_SECONDS = 0.1
 NO_LEADER, FAILED = "no-leader", "failed"
 NOT_HERE = 503
 AskMembers = Callable[[bytes], Awaitable[membership.Reply]]
-Reload = Callable[[], Awaitable[tuple[str, ...]]]
 
 
 async def _not_formed(_operation: bytes) -> membership.Reply:
@@ -41,68 +42,65 @@ async def _not_formed(_operation: bytes) -> membership.Reply:
 class WorkerRequests:
     """See the module's docstring. All methods run on the event loop's thread.
 
-    :param describe: returns the fields of :class:`service.ipc.report.NodeReport`.
-    :param reason: returns the reason why the node is not ready, or an empty text if it is ready.
     :param patience: the longest time, in seconds, that a request waits for this node to take part
         in a cluster.
-    :ivar suspect: called when a worker reports that it could not read the state.
-    :ivar check: asks every member for the digest of its state at an index; see
-        :class:`service.agent.integrity.state_comparison.Checks`.
+    :param describe: returns the fields of :class:`service.ipc.report.NodeReport`.
+    :param check: asks every member for the digest of its state at an index; see
+        :class:`service.agent.integrity.state_comparison.StateComparison`.
+    :param reload: reads the settings again; see :class:`service.agent.reloading.Reloading`.
+    :param acl_may_differ: called when access control may have been turned on or off.
     :ivar lease: the shared memory through which workers see the leader's lease. While the lease is
         valid, workers serve reads without asking the agent.
-    :ivar gathering: decides how long committed entries may wait before they are applied.
-    :ivar reload: reads the settings again; see :class:`service.agent.reloading.Reloading`.
-    :ivar acl_may_differ: called when access control may have been turned on or off.
-    :ivar surveyor: collects the state of all members for the web UI.
-    :ivar has_diverged: whether this node has writes that the cluster has lost.
-    :ivar warnings: returns one sentence for each member that has a problem.
+    :ivar batching: decides how long committed entries may wait before they are applied.
     """
 
     def __init__(
         self,
-        machine: ObservedMachine,
-        describe: Callable[[], dict[str, Any]],
-        reason: Callable[[], str],
+        node: NodeContext,
+        features: Registrations,
         patience: float,
+        *,
+        describe: Callable[[], dict[str, Any]],
+        check: Callable[[int], Awaitable[dict[str, Any]]],
+        reload: Callable[[], Awaitable[tuple[str, ...]]],
+        acl_may_differ: Callable[[], None],
     ) -> None:
-        self._machine = machine
-        self._describe = describe
-        self._reason = reason
+        self._node = node
+        self._machine = node.machine
+        self._handlers = features.handlers
         self._patience = patience
+        self._describe = describe
+        self._gather_digests = check
+        self._reload_settings = reload
+        self._acl_may_differ = acl_may_differ
         self._workers: set[WorkerLink] = set()
         self._server: RaftServer | None = None
         self._ask_members: AskMembers = _not_formed
-        self.check: Callable[[int], Awaitable[dict[str, Any]]] = _no_check
-        self.suspect: Callable[[], None] = lambda: None
-        self.reload: Reload = _no_reload
-        self.acl_may_differ: Callable[[], None] = lambda: None
-        self.warnings: Callable[[], list[str]] = list
-        self.surveyor: Surveyor | None = None
-        self.has_diverged = False
+        self._suspect: Callable[[], None] = lambda: None
         self._values: dict[str, Plain] = {}
         self._started = asyncio.Event()
         self._waiting: set[asyncio.Task[None]] = set()
         self._quitting = False
         self._contact = 0.0
         self._timer: asyncio.TimerHandle | None = None
-        self._monitors = Monitors()
+        self._log_stream = LogStream()
         self._pacing = Pacing(self._log_is_long)
         self.lease = LeasePage()
-        self.gathering = Gathering()
+        self.batching = ApplyBatching(is_urgent=features.is_urgent)
 
     def configure(self, settings: Settings) -> None:
         """Use new settings. Send them to all connected workers, and also to each worker that
         connects later.
         """
         self._patience = settings.raft_proposal_timeout_ms / 1000
-        self._tell_settings(reloadable_values(settings))
+        self._send_settings(reloadable_values(settings))
 
     def switch_acl(self, switch: acl_rows.Switch) -> None:
         """Tell all workers whether access control is on."""
         policy = "deny" if switch.denies else "allow"
-        self._tell_settings({"acl_enabled": switch.enabled, "acl_default_policy": policy})
+        self._send_settings({"acl_enabled": switch.enabled, "acl_default_policy": policy})
 
-    def _tell_settings(self, values: Mapping[str, Plain]) -> None:
+    def _send_settings(self, values: Mapping[str, Plain]) -> None:
         self._values = {**self._values, **values}
         for worker in self._workers:
             worker.send(protocol.Configured(self._values))
@@ -110,17 +108,21 @@ class WorkerRequests:
     def open(self) -> None:
         """Start sending the status of the node to the workers at regular intervals."""
         self._timer = asyncio.get_running_loop().call_later(STATE_SECONDS, self.open)
-        self.tell_state()
+        self.send_state()
 
-    def serve(self, server: RaftServer, ask_members: AskMembers = _not_formed) -> None:
+    def serve(
+        self, server: RaftServer, ask_members: AskMembers, suspect: Callable[[], None]
+    ) -> None:
         """Start passing requests to Raft, because the node now takes part in the cluster.
 
         :param ask_members: handles requests about the members of the cluster.
+        :param suspect: called when a worker reports that it could not read the state.
         """
         self._server = server
         self._ask_members = ask_members
+        self._suspect = suspect
         self._started.set()
-        server.observe(lambda _: self.tell_state())
+        server.observe(lambda _: self.send_state())
 
     def retire(self) -> None:
         """Stop passing requests to Raft, because the node no longer takes part in the cluster. The
@@ -130,18 +132,18 @@ class WorkerRequests:
         self._ask_members = _not_formed
         self._started.clear()
         self.lease.forget()
-        self.tell_state()
+        self.send_state()
 
     def quit(self) -> None:
         """Tell the workers that the node is stopping. The workers then respond immediately to all
         open blocking queries.
         """
         self._quitting = True
-        self.tell_state()
+        self.send_state()
 
     def close(self) -> None:
         """Stop sending to the workers, and cancel all pending work."""
-        self._monitors.close()
+        self._log_stream.close()
         self.lease.close()
         if self._timer is not None:
             self._timer.cancel()
@@ -159,8 +161,8 @@ class WorkerRequests:
     def leave(self, worker: WorkerLink) -> None:
         """See :class:`service.ipc.worker_links.Handler`."""
         self._workers.discard(worker)
-        self.gathering.forget(worker)
-        self._monitors.want(worker, 0)
+        self.batching.forget(worker)
+        self._log_stream.want(worker, 0)
 
     def handle(self, worker: WorkerLink, message: protocol.FromWorker) -> None:
         """See :class:`service.ipc.worker_links.Handler`."""
@@ -180,30 +182,32 @@ class WorkerRequests:
             case protocol.Monitor() | protocol.Logged():
                 self._monitor(worker, message)
             case protocol.Suspect():
-                self.suspect()
+                self._suspect()
             case protocol.AskReload(id_):
                 self._keep(self._reload(worker, id_))
             case protocol.Subscribe() | protocol.Interest():
                 self._watch(worker, message)
-            case _:
-                self._handle_survey(worker, message)
+            case protocol.AskFeature():
+                self._keep(self._answer_feature(worker, message))
 
     def _watch(self, worker: WorkerLink, message: protocol.Subscribe | protocol.Interest) -> None:
-        self.gathering.note(worker, message)
+        self.batching.note(worker, message)
         if isinstance(message, protocol.Subscribe):
             worker.watching = message.on
             store = self._machine.store
             worker.send(protocol.BarrierPassed(message.id, store.applied_index, store.generation))
 
-    def _handle_survey(self, worker: WorkerLink, message: protocol.FromWorker) -> None:
-        async def answer(surveyor: Surveyor, asked: protocol.AskNews) -> None:
-            news = await surveyor.news(asked)
-            worker.send(protocol.Status(asked.id, msgspec.structs.asdict(news)))
-
-        if self.surveyor and isinstance(message, protocol.AskNews):
-            self._keep(answer(self.surveyor, message))
-        elif self.surveyor and isinstance(message, protocol.Served):
-            self.surveyor.count(message)
+    async def _answer_feature(self, worker: WorkerLink, message: protocol.AskFeature) -> None:
+        response: protocol.FromAgent
+        try:
+            response = protocol.FeatureResponse(message.id, await self._handlers.answer(message))
+        except RaftError as error:
+            response = protocol.Failed([message.id], _kind(error), self._explain(str(error)))
+        except Exception:
+            log.exception("the agent could not handle the request %s", message.name)
+            response = protocol.Failed([message.id], "unknown", "see the log of this node")
+        if message.id != NO_RESPONSE:
+            worker.send(response)
 
     def publish(self, _index: int) -> None:
         """Tell the workers what the applied entries have changed. Called when readers can already
@@ -218,11 +222,11 @@ class WorkerRequests:
                 if worker.watching:
                     worker.send(protocol.Changed(*changed[:6]))
             if changed.everything:
-                self.tell_state()
+                self.send_state()
             if changed.everything or acl_rows.SWITCH in changed.tables:
-                self.acl_may_differ()
+                self._acl_may_differ()
 
-    def tell_state(self) -> None:
+    def send_state(self) -> None:
         """Send the status of the node to every worker."""
         state = self._state()
         for worker in self._workers:
@@ -230,10 +234,10 @@ class WorkerRequests:
 
     def _monitor(self, worker: WorkerLink, message: protocol.Monitor | protocol.Logged) -> None:
         if isinstance(message, protocol.Logged):
-            self._monitors.send(message)
+            self._log_stream.send(message)
         else:
-            self._monitors.want(worker, message.level)
-            self.tell_state()
+            self._log_stream.want(worker, message.level)
+            self.send_state()
 
     def _propose(self, worker: WorkerLink, ids: list[int], commands: list[bytes]) -> None:
         if max(map(len, commands), default=0) <= SHORT_BYTES_MAX:
@@ -308,7 +312,7 @@ class WorkerRequests:
     def _check(self, worker: WorkerLink, id_: int, index: int) -> None:
         async def ask() -> None:
             try:
-                worker.send(protocol.Status(id_, await self.check(index)))
+                worker.send(protocol.Status(id_, await self._gather_digests(index)))
             except RaftError as error:
                 worker.send(protocol.Failed([id_], _kind(error), self._explain(str(error))))
 
@@ -322,7 +326,7 @@ class WorkerRequests:
                 await asyncio.wait_for(self._started.wait(), self._patience)
             except TimeoutError:
                 ids = message.ids if isinstance(message, protocol.Propose) else [message.id]
-                worker.send(protocol.Failed(ids, NO_LEADER, self._reason()))
+                worker.send(protocol.Failed(ids, NO_LEADER, self._node.waits_for))
             else:
                 self.handle(worker, message)
 
@@ -331,17 +335,17 @@ class WorkerRequests:
     async def _answer_members(self, worker: WorkerLink, id_: int, operation: bytes) -> None:
         status, answer = await self._ask_members(operation)
         if status == NOT_HERE:
-            answer = answer | {"detail": self._explain(self._reason() or answer["detail"])}
+            answer = answer | {"detail": self._explain(self._node.waits_for or answer["detail"])}
         worker.send(protocol.Members(id_, status, membership.encode(answer)))
 
     async def _reload(self, worker: WorkerLink, id_: int) -> None:
-        worker.send(protocol.Reloaded(id_, list(await self.reload())))
+        worker.send(protocol.Reloaded(id_, list(await self._reload_settings())))
 
     def _explain(self, error: str) -> str:
         """If no leader is known, add the likely cause to an error: the unreachable members."""
         if self._server is not None and self._server.leader is not None:
             return error
-        return "; ".join([error, *self.warnings()])
+        return "; ".join([error, *self._node.warnings()])
 
     def _keep(self, work: Coroutine[Any, Any, None]) -> None:
         task = asyncio.get_running_loop().create_task(work)
@@ -359,7 +363,7 @@ class WorkerRequests:
         known = self._server is not None and self._server.leader is not None
         if known and self._server is not None:
             # ?max_stale relies on this time, so it must include the age of gathered entries.
-            age = max(self._server.silence_seconds, 0.0 if leading else self.gathering.age_seconds)
+            age = max(self._server.silence_seconds, 0.0 if leading else self.batching.age_seconds)
             self._contact = time.clock_gettime(time.CLOCK_BOOTTIME) - age
         store = self._machine.store
         return protocol.NodeState(
@@ -369,22 +373,12 @@ class WorkerRequests:
             store.applied_index,
             store.generation,
             self._quitting,
-            self._reason(),
+            self._node.waits_for,
             store.level,
-            self.warnings(),
-            self._monitors.debugging,
-            self.has_diverged,
+            self._node.warnings(),
+            self._log_stream.debugging,
+            self._node.has_diverged,
         )
-
-
-async def _no_check(_index: int) -> dict[str, Any]:
-    """The response of a node that does not take part in a cluster."""
-    raise NotLeader
-
-
-async def _no_reload() -> tuple[str, ...]:
-    """The response of a node that can't reload its settings."""
-    return ("this node can't read its settings again",)
 
 
 def _kind(error: RaftError) -> str:

@@ -19,7 +19,7 @@ import time
 from collections.abc import Callable
 from itertools import count
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 import gevent
 import gevent.event
@@ -33,13 +33,15 @@ from service.errors import (
     OutcomeUnknown,
     RequestRejected,
 )
-from service.ipc import protocol
+from service.ipc import feature_requests, protocol
 from service.ipc.connecting import connect, receive, send, take_frame
-from service.ipc.listeners import tell
+from service.ipc.listeners import notify
 from service.ipc.shared_memory import LeaseView
 from service.ipc.waiting import BROKEN, LATE, Barriers, Done, Proposal, Proposals, Question, Waiter
 
 log = logging.getLogger(__name__)
+
+Response = TypeVar("Response")
 
 REQUEST_SECONDS_MAX = 15.0
 # A request waits for a connection to the agent as long as it would wait for a leader.
@@ -252,6 +254,18 @@ class AgentClient:
             raise OutcomeUnknown(BROKEN) from error
         return answer.problems
 
+    def ask_feature(self, request: msgspec.Struct, response: type[Response]) -> Response:
+        """Send a request to a feature in the agent, and wait for a result of the type ``response``.
+
+        :raises BackendError: the agent can't be reached, or the feature's handler has failed.
+        """
+        answer = self.ask(lambda id_: feature_requests.wrap(request, id_), REQUEST_SECONDS_MAX)
+        return msgspec.msgpack.decode(answer.body, type=response)
+
+    def notify_feature(self, request: msgspec.Struct) -> None:
+        """Like :meth:`ask_feature`, but without a response; see :meth:`send`."""
+        self.send(feature_requests.wrap(request))
+
     def watch(self, on: bool, timeout: float = REQUEST_SECONDS_MAX) -> int:
         """Subscribe to :class:`~service.ipc.protocol.Changed` messages, or end the subscription.
         After a reconnection, the client renews the subscription.
@@ -383,29 +397,34 @@ class AgentClient:
             case protocol.BarrierPassed():
                 self._passed(message)
             case protocol.Changed():
-                tell(self.on_changed, message)
+                notify(self.on_changed, message)
             case protocol.NodeState() | protocol.Logged():
-                self._tell_of_node(message)
+                self._notify_of_node(message)
             case protocol.Failed():
                 for number in message.ids:
                     self._fail(number, protocol.to_error(message))
             case protocol.Configured():
-                tell(self.on_configured, message)
+                notify(self.on_configured, message)
                 self._configured.set()
             case protocol.Lease(path):
                 self._see_lease(path)
-            case protocol.Status() | protocol.Members() | protocol.Reloaded():
+            case (
+                protocol.Status()
+                | protocol.Members()
+                | protocol.Reloaded()
+                | protocol.FeatureResponse()
+            ):
                 if message.id in self._asked:
                     self._asked.pop(message.id).done(message)
             case protocol.Hello():
                 log.warning("the agent sent a second handshake")
 
-    def _tell_of_node(self, message: protocol.NodeState | protocol.Logged) -> None:
+    def _notify_of_node(self, message: protocol.NodeState | protocol.Logged) -> None:
         if isinstance(message, protocol.Logged):
-            tell(self.on_logged, message)
+            notify(self.on_logged, message)
         else:
             self._state = message
-            tell(self.on_state, message)
+            notify(self.on_state, message)
 
     def _see_lease(self, path: str) -> None:
         try:
@@ -424,7 +443,7 @@ class AgentClient:
             self._work.set()
         elif message.id == self._resuming:
             self._resuming = 0
-            tell(self.on_changed, protocol.Changed(message.index, [], [], everything=True))
+            notify(self.on_changed, protocol.Changed(message.index, [], [], everything=True))
         elif message.id in self._asked:
             self._asked.pop(message.id).done(message)
 
@@ -452,7 +471,7 @@ class AgentClient:
         self._state = msgspec.structs.replace(
             self._state, leader_known=False, leading=False, reason=UNREACHABLE.reason
         )
-        tell(self.on_state, self._state)
+        notify(self.on_state, self._state)
 
     # -- deadlines --
 

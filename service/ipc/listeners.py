@@ -7,7 +7,7 @@ from typing import Any
 log = logging.getLogger(__name__)
 
 
-def tell(listener: Callable[[Any], None], message: Any) -> None:
+def notify(listener: Callable[[Any], None], message: Any) -> None:
     """Call a listener. If the listener raises an error, only log this error, so that the connection
     to the agent stays open.
     """

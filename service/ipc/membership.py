@@ -126,9 +126,7 @@ class Members(msgspec.Struct, frozen=True, tag="members"):
 
 
 class Health(msgspec.Struct, frozen=True, tag="health"):
-    """Report the health of the servers, as the leader sees it; see
-    :meth:`service.features.catalog.tasks.Autopilot.health`.
-    """
+    """Report the health of the servers, as the leader sees it. A feature provides the result."""
 
 
 Operation = Add | Promote | Demote | Remove | Transfer | Members | Health

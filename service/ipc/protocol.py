@@ -23,7 +23,6 @@ from service.errors import (
     RequestFailed,
     RequestRejected,
 )
-from service.ipc.survey import Traffic
 from service.redaction import Redacted
 
 VERSION = 7
@@ -127,24 +126,21 @@ class Monitor(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=9):
     level: int
 
 
-class AskNews(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=30):
-    """Worker to agent: asks for the Raft events and the state of all members. The response is a
-    :class:`Status` with the fields of :class:`service.ipc.survey.News`.
-
-    :param cursor: the cursor of the previous response; 0 for the first request.
-    :param steps: the number of traffic steps in the survey; 0 if no survey is needed.
+class AskFeature(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=30):
+    """Worker to agent: a request to a feature; see :mod:`service.ipc.feature_requests`. The
+    response is a :class:`FeatureResponse`. If ``id`` is 0, there is no response.
     """
 
     id: int
-    cursor: int
-    steps: int
+    name: str
+    body: bytes
 
 
-class Served(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=31):
-    """Worker to agent: the requests that the worker has served in a step. There is no response."""
+class FeatureResponse(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=31):
+    """Agent to worker: the response to :class:`AskFeature`, in msgpack."""
 
-    step: int
-    traffic: Traffic
+    id: int
+    body: bytes
 
 
 class Results(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=10):
@@ -323,8 +319,7 @@ FromWorker = (
     | AskReload
     | Monitor
     | Logged
-    | AskNews
-    | Served
+    | AskFeature
 )
 FromAgent = (
     Hello
@@ -339,6 +334,7 @@ FromAgent = (
     | Configured
     | Reloaded
     | Lease
+    | FeatureResponse
 )
 
 _encoder = msgspec.msgpack.Encoder()

@@ -48,10 +48,10 @@ class WorkerLink(asyncio.Protocol):
         messages.
     """
 
-    def __init__(self, desk: Handler) -> None:
+    def __init__(self, handler: Handler) -> None:
         self.pid = 0
         self.watching = False
-        self._desk = desk
+        self._handler = handler
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
         self._buffer = bytearray()
@@ -68,7 +68,7 @@ class WorkerLink(asyncio.Protocol):
         """
         self._transport = None
         log.debug("worker %d has disconnected: %s", self.pid, exc)
-        self._desk.leave(self)
+        self._handler.leave(self)
 
     def data_received(self, data: bytes) -> None:
         """Split the data into frames and handle them."""
@@ -113,10 +113,10 @@ class WorkerLink(asyncio.Protocol):
             self._cut_off(f"a frame that can't be read: {error}")
             return
         if self.pid:
-            self._desk.handle(self, message)
+            self._handler.handle(self, message)
         elif isinstance(message, protocol.Hello) and message.version == protocol.VERSION:
             self.pid = message.pid
-            self._desk.greet(self)
+            self._handler.greet(self)
         else:
             self._cut_off(f"expected a Hello of version {protocol.VERSION}, got {message!r:.100}")
 
@@ -126,7 +126,7 @@ class WorkerLink(asyncio.Protocol):
             self._transport.abort()
 
 
-async def listen(path: Path, desk: Handler) -> asyncio.AbstractServer:
+async def listen(path: Path, handler: Handler) -> asyncio.AbstractServer:
     """Accept connections from workers. If the socket file already exists, it is replaced. This is
     safe: this agent holds the lock of the data directory, so the agent that created the old file
     has ended.
@@ -134,7 +134,9 @@ async def listen(path: Path, desk: Handler) -> asyncio.AbstractServer:
     :raises OSError: when the path can't be bound.
     """
     bound = _bind(path)
-    return await asyncio.get_running_loop().create_unix_server(lambda: WorkerLink(desk), sock=bound)
+    return await asyncio.get_running_loop().create_unix_server(
+        lambda: WorkerLink(handler), sock=bound
+    )
 
 
 def _bind(path: Path) -> socket.socket:

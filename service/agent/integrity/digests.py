@@ -95,7 +95,7 @@ class Digests:
         """
         self._keep(index, StateDigest(Stage.COMPUTING))
 
-    def look(self, index: int, applied: int) -> StateDigest:
+    def read(self, index: int, applied: int) -> StateDigest:
         """The digest at an index, or the reason why there is none.
 
         :param applied: the index of the last entry that was applied to the state. The caller must

@@ -11,8 +11,8 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from raft.errors import RaftError
 from raft.runtime.server import RaftServer
+from service.agent.tasks.leader_loop import repeat_on_leader
 from service.domain.commands import CheckState, encode
 from service.domain.results import CommandFailed, decode
 
@@ -27,7 +27,7 @@ COMPARISON_SECONDS_MAX = 600.0
 Gather = Callable[[int], Awaitable[dict[str, Any]]]
 
 
-class Failures:
+class FailedCommands:
     """Counts the commands that have failed since this node started, and starts checks of the state
     after such failures.
     """
@@ -35,7 +35,7 @@ class Failures:
     def __init__(self) -> None:
         self._count = 0
         self._last_index = 0
-        self._looked_at = 0
+        self._verified = 0
         self._compared = 0
         self._differences = 0
 
@@ -62,25 +62,28 @@ class Failures:
         """Check the state after new failures, until the task is cancelled.
 
         :param gather: asks all nodes for the digest of their state at an index; see
-            :meth:`service.agent.integrity.state_comparison.Checks.gather`.
+            :meth:`service.agent.integrity.state_comparison.StateComparison.gather`.
         :param suspect: starts a comparison of the state file with its checksums.
         """
-        while True:
-            await asyncio.sleep(POLL_SECONDS)
-            last = self._last_index
-            if last > self._looked_at:
-                self._looked_at = last
+
+        def verify_own_state() -> None:
+            if (last := self._last_index) > self._verified:
+                self._verified = last
                 suspect(f"the command at index {last} failed")
-            if last > self._compared and server.leads:
-                try:
-                    await self._compare(server, gather)
-                except RaftError as error:
-                    log.info(
-                        "the states could not be compared yet; this node tries again: %s", error
-                    )
-                    continue
+
+        async def compare() -> None:
+            if (last := self._last_index) > self._compared:
+                await self._compare(server, gather)
                 self._compared = last
                 await asyncio.sleep(BETWEEN_SECONDS)
+
+        await repeat_on_leader(
+            server,
+            compare,
+            purpose="compare the states",
+            pause_seconds=POLL_SECONDS,
+            prepare=verify_own_state,
+        )
 
     async def _compare(self, server: RaftServer, gather: Gather) -> None:
         (result,) = await server.propose([encode(CheckState())])

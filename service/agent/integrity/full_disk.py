@@ -14,7 +14,7 @@ ROOM_BYTES = 16 * MIB
 of the state, and the writes of the first seconds, fit into this space. With less free space, the
 disk would be full again immediately.
 """
-LOOK_SECONDS = 0.5
+POLL_SECONDS = 0.5
 PAUSE_SECONDS_MAX = 8.0
 LASTING_SECONDS = 60.0
 
@@ -46,9 +46,9 @@ class Space:
             else 0
         )
         if self._times:
-            await asyncio.sleep(min(LOOK_SECONDS * 2**self._times, PAUSE_SECONDS_MAX))
+            await asyncio.sleep(min(POLL_SECONDS * 2**self._times, PAUSE_SECONDS_MAX))
         while not await asyncio.to_thread(has_room, self._directory):  # noqa: ASYNC110 - there is no event for free disk space
-            await asyncio.sleep(LOOK_SECONDS)
+            await asyncio.sleep(POLL_SECONDS)
         self._went_on = loop.time()
 
 

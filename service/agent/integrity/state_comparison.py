@@ -17,7 +17,7 @@ from raft.errors import NotLeader
 from raft.transport.http_answer import PLAIN, Origin
 from service.agent.integrity.digests import Stage, StateDigest
 from service.agent.membership.bootstrap import Call
-from service.agent.report import Reporter
+from service.agent.node_context import NodeContext
 
 PATH = "/kvorum/v1/digest"
 ASK_SECONDS = 2.0
@@ -40,15 +40,15 @@ class NodeDigest(msgspec.Struct, frozen=True):
     digest: StateDigest
 
 
-class Checks:
+class StateComparison:
     """See the module's docstring. All methods run on the event loop's thread.
 
     :param call: sends one request to a peer; see
-        :class:`service.agent.membership.bootstrap.Formation`.
+        :class:`service.agent.membership.bootstrap.Bootstrap`.
     """
 
-    def __init__(self, reporter: Reporter, call: Call) -> None:
-        self._reporter = reporter
+    def __init__(self, node: NodeContext, call: Call) -> None:
+        self._node = node
         self._call = call
 
     async def answer_peer(self, body: bytes, _origin: Origin = PLAIN) -> tuple[int, bytes]:
@@ -57,9 +57,9 @@ class Checks:
             question = msgspec.json.decode(body, type=Question)
         except (ValueError, RecursionError) as error:
             return 400, str(error).encode()
-        if question.cluster_id != self._reporter.cluster_id:
-            return 409, f"this node belongs to cluster {self._reporter.cluster_id}".encode()
-        return 200, msgspec.json.encode(self._look(question.index))
+        if question.cluster_id != self._node.cluster_id:
+            return 409, f"this node belongs to cluster {self._node.cluster_id}".encode()
+        return 200, msgspec.json.encode(self._own_digest(question.index))
 
     async def gather(self, index: int) -> dict[str, Any]:
         """Request the digest of the state at an index from every member.
@@ -67,7 +67,7 @@ class Checks:
         :returns: ``index``, ``verdict`` and ``nodes``, as in the response of ``/v1/cluster/check``.
         :raises NotLeader: when this node does not take part in a cluster.
         """
-        server = self._reporter.server
+        server = self._node.server
         if server is None:
             raise NotLeader
         configuration = server.status().configuration
@@ -86,14 +86,14 @@ class Checks:
             "nodes": [_flat(node) for node in nodes],
         }
 
-    def _look(self, index: int) -> StateDigest:
-        machine = self._reporter.machine
-        return machine.digests.look(index, machine.store.applied_index)
+    def _own_digest(self, index: int) -> StateDigest:
+        machine = self._node.machine
+        return machine.digests.read(index, machine.store.applied_index)
 
     async def _ask(self, member: Member, index: int) -> StateDigest:
-        if member.id == self._reporter.identity.incarnation:
-            return self._look(index)
-        question = msgspec.json.encode(Question(self._reporter.cluster_id, index))
+        if member.id == self._node.identity.incarnation:
+            return self._own_digest(index)
+        question = msgspec.json.encode(Question(self._node.cluster_id, index))
         try:
             status, body = await self._call(member.address, PATH, question, ASK_SECONDS)
             if status == 200:

@@ -65,7 +65,7 @@ class Hello(msgspec.Struct, frozen=True):
 
 
 class Outside(NamedTuple):
-    """The result of :meth:`Formation.find` when a cluster exists but does not contain this node.
+    """The result of :meth:`Bootstrap.find` when a cluster exists but does not contain this node.
 
     :param addresses: the addresses of the initial members that belong to the cluster.
     """
@@ -74,7 +74,7 @@ class Outside(NamedTuple):
     addresses: tuple[str, ...]
 
 
-class Formation:
+class Bootstrap:
     """Forms a new cluster together with the other initial members, or finds the cluster that
     already exists.
 
@@ -83,15 +83,20 @@ class Formation:
     :param call: a function that sends one request to a peer. The function takes the peer's address,
         the path, the body and the timeout in seconds. It returns the status and the body of the
         response, and raises OSError if there is no response.
-    :ivar acl: returns :attr:`service.agent.tasks.acl_switch.AclSwitch.own`.
+    :param acl: returns :attr:`service.agent.tasks.acl_switch.AclSwitch.own`.
     """
 
     def __init__(
-        self, identity: Identity, members: Sequence[Member], cluster: Cluster | None, call: Call
+        self,
+        identity: Identity,
+        members: Sequence[Member],
+        cluster: Cluster | None,
+        call: Call,
+        acl: Callable[[], tuple[bool, bool]] = lambda: (False, False),
     ) -> None:
         self.cluster = cluster
         self.waiting_for = "" if cluster else "the cluster is not formed yet"
-        self.acl: Callable[[], tuple[bool, bool]] = lambda: (False, False)
+        self._acl = acl
         self._identity = identity
         self._members = {member.name: str(member.address) for member in members}
         self._initial = sorted(f"{name}={address}" for name, address in self._members.items())
@@ -108,7 +113,7 @@ class Formation:
             self._initial,
             self.cluster,
             FEATURE_LEVEL,
-            *self.acl(),
+            *self._acl(),
         )
 
     async def answer(self, _body: bytes, _origin: Origin = PLAIN) -> tuple[int, bytes]:

@@ -1,11 +1,8 @@
-"""Handles requests to list or change the members of the cluster. Any node accepts these requests,
-and the leader carries them out.
+"""Changes the members of the cluster, and transfers leadership. Only the leader does this, at the
+request of :mod:`service.agent.membership.member_requests`.
 
-A request comes from a web worker, from another node that forwards it, or from a server that wants
-to join. The leader first confirms with a quorum that it still leads. Before the leader adds a
-server, it asks the server for the server's id. The leader responds when the change is committed. If
-it is unknown whether a change has happened, the change is not repeated, and the response reports an
-unknown outcome.
+Before the leader adds a server, it asks the server for the server's id. Before the leader gives up
+its own vote, it transfers leadership.
 """
 
 import asyncio
@@ -13,9 +10,7 @@ import contextlib
 from collections.abc import Callable
 from typing import Any
 
-import msgspec
-
-from kvorum.errors import REJECTED, UNKNOWN
+from raft.config import RaftConfig
 from raft.core.membership import AddLearner, AddVoter, Change, Demote, Remove
 from raft.core.model import Member, NodeId
 from raft.core.status import Status
@@ -23,39 +18,26 @@ from raft.errors import (
     ChangePending,
     InsideJointChange,
     LearnerBehind,
-    NodeStopped,
     NotLeader,
-    Outcome,
     OutcomeUnknown,
-    RaftError,
     Rejected,
 )
 from raft.runtime.server import RaftServer
-from raft.transport.http_answer import PLAIN, Origin
 from raft.transport.security import Credential
 from service.agent.membership.bootstrap import Call, Hello, ask_hello
 from service.agent.membership.members import (
     Refused,
     addition,
     check_empty,
-    document,
     find,
-    for_stranger,
     predecessors,
     suffrage,
 )
-from service.agent.shared_response import SharedReply
-from service.domain.levels import FIRST
-from service.errors import FormationFailed, StateUnreadable
+from service.errors import FormationFailed
 from service.ipc import membership as ask
-from service.ipc.membership import Reply, problem
 
-PATH = "/kvorum/v1/members"
 PATIENCE_SECONDS = 7.0
-"""Seconds that a request waits for a leader, and that a change waits until earlier changes are
-complete.
-"""
-FORWARD_SECONDS = 12.0
+"""Seconds that a change waits until earlier changes are complete."""
 PAUSE_SECONDS = 0.05
 
 
@@ -92,190 +74,43 @@ class Admission:
         return ""
 
 
-class Envelope(msgspec.Struct, frozen=True):
-    """A request between nodes.
+class MemberChanges:
+    """See the module's docstring.
 
-    :param operation: the result of :func:`service.ipc.membership.encode`.
-    :param forwarded: whether another node has forwarded this request. No request is forwarded
-        twice.
-    :param applicant: in a forwarded request, the credential of the server that asks to join; None
-        if an operator has made the request.
-    """
-
-    operation: msgspec.Raw
-    forwarded: bool = False
-    applicant: Credential | None = None
-
-
-class Membership:
-    """Runs on each node, and handles requests to list or change the members.
-
-    :param call: a function that sends one request to a peer. The function takes the peer's address,
-        the path, the body and the timeout in seconds. It returns the status and the body of the
-        response, and raises OSError if there is no response.
-    :param election_ticks: a member that has sent no message for this number of ticks does not count
-        as alive.
-    :param tick_ms: the length of a Raft tick, in milliseconds.
-    :ivar health: a function that returns the health of the servers. It is called only while this
-        node leads.
-    :ivar required_level: a function that returns the feature level that a new server must support.
-    :ivar admission: decides which servers may join.
+    :param call: sends one request to a peer.
+    :param config: a member that has sent no message for the election timeout does not count as
+        alive.
+    :param required_level: returns the feature level that a new server must support.
+    :param admission: decides which servers may join.
     """
 
     def __init__(
-        self, cluster_id: str, server: RaftServer, call: Call, election_ticks: int, tick_ms: int
+        self,
+        cluster_id: str,
+        server: RaftServer,
+        call: Call,
+        *,
+        config: RaftConfig,
+        required_level: Callable[[], int],
+        admission: Admission,
     ) -> None:
+        self.admission = admission
         self._cluster_id = cluster_id
         self._server = server
         self._call = call
-        self._election_ticks = election_ticks
-        self._tick_ms = tick_ms
-        self.health: Callable[[], dict[str, Any]] = dict
-        self.required_level: Callable[[], int] = lambda: FIRST
-        self.admission = Admission()
-        self._for_strangers = SharedReply(lambda: self.answer(ask.encode(ask.Members())))
+        self._election_ticks = config.election_ticks
+        self._tick_ms = config.tick_ms
+        self._required_level = required_level
 
-    async def answer_peer(self, body: bytes, origin: Origin = PLAIN) -> tuple[int, bytes]:
-        """Handle a request from another node, or from a server that wants to join. A server that is
-        not a member can only list the members, and add itself under the name in its certificate.
-        """
-        try:
-            envelope = msgspec.json.decode(body, type=Envelope)
-            operation = ask.decode(bytes(envelope.operation))
-        except (ValueError, RecursionError) as error:
-            status, answer = problem(ask.MALFORMED, str(error))
-            return status, ask.encode(answer)
-        applicant = envelope.applicant if origin.names else None
-        if isinstance(operation, ask.Add) and origin.credential and not envelope.forwarded:
-            applicant = origin.credential
-        try:
-            if origin.is_stranger and origin.credential:
-                applicant = origin.credential
-                await self._check_stranger(operation, applicant)
-        except Refused as refused:
-            status, answer = refused.reply
-        except NodeStopped as error:
-            status, answer = problem(ask.NO_LEADER, str(error))
-        else:
-            asked, forwarded = bytes(envelope.operation), envelope.forwarded
-            if origin.is_stranger and operation == ask.Members():
-                status, answer = await self._for_strangers.get()
-            else:
-                status, answer = await self.answer(asked, forwarded=forwarded, applicant=applicant)
-        if status == 200 and origin.is_stranger:
-            answer = for_stranger(answer)
-        elif status == 200 and operation == ask.Members(stale=True):
-            answer |= self.admission.describe()
-        return status, ask.encode(answer)
-
-    async def _check_stranger(self, operation: ask.Operation, peer: Credential) -> None:
-        """Check whether a node that is not a member may request an operation.
-
-        :raises Refused: when it may not.
-        """
-        if isinstance(operation, ask.Members):
-            return
-        if (
-            isinstance(operation, ask.Add)
-            and operation.name in peer.names
-            and operation.replaces in {"", operation.name}
-        ):
-            await self.admission.check(operation, peer)
-            return
-        raise Refused(
-            ask.WRONG_CERTIFICATE,
-            f"{', '.join(peer.names)} is not a member, and can only add itself",
-        )
-
-    async def answer(
-        self, body: bytes, *, forwarded: bool = False, applicant: Credential | None = None
-    ) -> Reply:
-        """Carry out a request if this node leads. Otherwise forward the request to the leader.
-
-        :param forwarded: see :class:`Envelope`, also for ``applicant``.
-        """
-        try:
-            operation = ask.decode(body)
-        except (ValueError, RecursionError) as error:
-            return problem(ask.MALFORMED, str(error))
-        if isinstance(operation, ask.Members) and operation.stale:
-            return 200, document(self._server.status(), self._cluster_id, self._tick_ms)
-        loop = asyncio.get_running_loop()
-        deadline = loop.time() + PATIENCE_SECONDS
-        while True:
-            reply = (
-                await self._lead(operation, applicant)
-                if self._server.leads
-                else await self._pass_on(
-                    operation, Envelope(msgspec.Raw(body), forwarded, applicant)
-                )
-            )
-            if ask.kind_of(reply[1]) != ask.NO_LEADER or forwarded or loop.time() >= deadline:
-                return reply
-            await asyncio.sleep(PAUSE_SECONDS)
-
-    async def _pass_on(self, operation: ask.Operation, received: Envelope) -> Reply:
-        """Forward the request to the leader. If the leader does not respond to a requested change,
-        the outcome is reported as unknown, because the leader may have made the change. The change
-        is reported as rejected only if the leader refused the connection.
-        """
-        if self._server.leader is None:  # also true for a stopped server, which has no status
-            return problem(ask.NO_LEADER, "no leader is known")
-        leader = next(
-            (
-                member
-                for member in self._server.status().configuration.members
-                if member.id == self._server.leader
-            ),
-            None,
-        )
-        if leader is None or received.forwarded:
-            return problem(ask.NO_LEADER, "no leader is known")
-        envelope = msgspec.json.encode(msgspec.structs.replace(received, forwarded=True))
-        try:
-            status, data = await self._call(leader.address, PATH, envelope, FORWARD_SECONDS)
-            return status, msgspec.json.decode(data, type=dict[str, Any])
-        except (OSError, ValueError, RecursionError) as error:
-            detail = f"the leader {leader.name} at {leader.address} did not answer: {error}"
-            certain = isinstance(error, ConnectionRefusedError) or isinstance(
-                operation, ask.Members | ask.Health
-            )
-            return (
-                problem(ask.NO_LEADER, detail)
-                if certain
-                else problem(ask.OUTCOME_UNKNOWN, detail, UNKNOWN)
-            )
-
-    async def _lead(self, operation: ask.Operation, applicant: Credential | None) -> Reply:
-        try:
-            await self._server.barrier(within=PATIENCE_SECONDS)
-        except RaftError as error:
-            return problem(ask.NO_LEADER, str(error))
-        if isinstance(operation, ask.Health):
-            return 200, self.health()
-        try:
-            changed, notice = await self._execute(operation, applicant)
-        except Refused as refused:
-            return refused.reply
-        except (NotLeader, StateUnreadable) as error:
-            return problem(ask.NO_LEADER, str(error))
-        except RaftError as error:
-            unknown = error.outcome is Outcome.UNKNOWN
-            return problem(
-                ask.OUTCOME_UNKNOWN if unknown else ask.REFUSED,
-                str(error),
-                UNKNOWN if unknown else REJECTED,
-            )
-        more = {name: text for name, text in (("id", changed), ("notice", notice)) if text}
-        return 200, document(self._server.status(), self._cluster_id, self._tick_ms) | more
-
-    async def _execute(
+    async def execute(
         self, operation: ask.Operation, applicant: Credential | None
     ) -> tuple[NodeId, str]:
-        """Carry out an operation on the leader.
+        """Execute an operation on the leader.
 
         :returns: the id of the changed member or of the new leader, and the result of
             :meth:`Admission.revoke`. Each is empty if there is none.
+        :raises Refused: when the operation is not allowed.
+        :raises RaftError: when the change could not be replicated.
         """
         match operation:
             case ask.Add():
@@ -338,7 +173,7 @@ class Membership:
             """Build the change right before it is appended, because the cluster's feature level may
             have risen since the server reported its own level.
             """
-            if hello.level < (required := self.required_level()):
+            if hello.level < (required := self._required_level()):
                 detail = (
                     f"{wanted.name} at {wanted.address} knows feature level {hello.level}, the"
                     f" cluster uses level {required}: upgrade {wanted.name} first"

@@ -6,6 +6,7 @@ lasts, because the node logs every new text.
 
 import re
 import ssl
+import time
 
 from kvorum.errors import causes
 from raft.core.model import Member, NodeId
@@ -24,8 +25,8 @@ def of_error(error: Exception) -> str:
         if message := getattr(cause, "verify_message", ""):
             return f"this node refuses its certificate: {message}; check clocks and certificates"
         if isinstance(cause, ssl.SSLError) and (reason := getattr(cause, "reason", "")):
-            told = reason.rpartition("ALERT_")[2].replace("_", " ").lower()
-            return f"the TLS handshake fails: {told}; check certificates and the setting peer_tls"
+            alert = reason.rpartition("ALERT_")[2].replace("_", " ").lower()
+            return f"the TLS handshake fails: {alert}; check certificates and the setting peer_tls"
     if isinstance(error, PeerRefused):
         return str(error)
     if isinstance(error, ConnectionRefusedError):
@@ -45,6 +46,7 @@ class Clocks:
 
     def __init__(self) -> None:
         self._ahead_seconds: dict[NodeId, float] = {}
+        self._at_boot: dict[NodeId, float] = {}  # each member's time when this machine started
 
     def note(self, node: NodeId, reported: float, *, sent: float, received: float) -> None:
         """Compare the time in a response with this node's clock. All times are seconds since 1970.
@@ -53,10 +55,20 @@ class Clocks:
         interval counts, so a slow network or a paused process causes no warning.
         """
         ahead = reported - min(max(reported, sent), received)
+        self._at_boot[node] = received + ahead - _uptime_seconds()
         if abs(ahead) <= CLOCK_SECONDS_MAX:
             self._ahead_seconds.pop(node, None)
         elif abs(ahead - self._ahead_seconds.get(node, 0.0)) > CLOCK_SECONDS_MAX:
             self._ahead_seconds[node] = ahead
+
+    def agrees(self, node: NodeId, now: float) -> bool:
+        """Whether a member's clock is known to agree with this node's time ``now``.
+
+        The member's last reported time is advanced with a clock that can't be set. So the result
+        changes at once if this node's clock jumps.
+        """
+        at_boot = self._at_boot.get(node)
+        return at_boot is not None and abs(at_boot + _uptime_seconds() - now) <= CLOCK_SECONDS_MAX
 
     def warning(self, member: Member) -> str:
         """A sentence about the clock of a member; empty if the clocks agree."""
@@ -65,3 +77,7 @@ class Clocks:
             return ""
         side = "ahead of" if ahead > 0 else "behind"
         return f"the clock of {member.name} is {abs(ahead):,.0f} s {side} the clock of this node"
+
+
+def _uptime_seconds() -> float:
+    return time.clock_gettime(time.CLOCK_BOOTTIME)

@@ -76,19 +76,19 @@ earlier version, which has no announcements.
 """
 
 
-class Locator:
+class Discovery:
     """Sends this node's address to the other members, and learns their addresses.
 
     :param address: this node's setting ``peer_advertise``.
     :param seeds: further addresses at which members may run, as ``host:port``. If a host name has
         several IP addresses, all of them are tried.
     :param call: sends one request to a peer.
+    :param on_other_cluster: called with each announcement from another cluster, and its origin.
     :param clock: returns the time in seconds since 1970.
     :ivar warnings: one sentence for each member that has a problem.
     :ivar address_warnings: the warnings about the addresses of members that do respond.
     :ivar clock_warnings: the warnings about the clocks of these members.
     :ivar unreachable: the names of the members that don't respond.
-    :ivar on_other_cluster: called with each announcement from another cluster, and its origin.
     """
 
     def __init__(
@@ -99,13 +99,14 @@ class Locator:
         *,
         seeds: Sequence[str],
         call: Call,
+        on_other_cluster: Callable[[Announcement, Origin], None] = lambda _one, _origin: None,
         clock: Callable[[], float] = time.time,
     ) -> None:
         self.warnings: list[str] = []
         self.address_warnings: list[str] = []
         self.clock_warnings: list[str] = []
         self.unreachable: list[str] = []
-        self.on_other_cluster: Callable[[Announcement, Origin], None] = lambda _one, _origin: None
+        self._on_other_cluster = on_other_cluster
         self._server = server
         self._seeds = seeds
         self._call = call
@@ -132,7 +133,7 @@ class Locator:
         except RaftError as error:
             return 503, str(error).encode()
         if received.cluster_id != self._own.cluster_id:
-            self.on_other_cluster(received, origin)
+            self._on_other_cluster(received, origin)
             return 409, b"this node belongs to another cluster"
         if origin.is_stranger:
             return 403, b"it does not know this node as a member, or refuses its key"
@@ -149,7 +150,7 @@ class Locator:
         return 200, msgspec.json.encode(response)
 
     async def run(self) -> None:
-        """Call :meth:`look` regularly, until the task is cancelled.
+        """Call :meth:`poll` regularly, until the task is cancelled.
 
         A member that announces a new address starts a new round at once, because the present round
         may still wait for a response from the old address.
@@ -158,17 +159,17 @@ class Locator:
             while True:
                 self._member_moved.clear()
                 async with asyncio.TaskGroup() as group:
-                    looking = group.create_task(self._look_regularly())
+                    polling = group.create_task(self._poll_regularly())
                     await self._member_moved.wait()
-                    looking.cancel()
+                    polling.cancel()
         finally:
             await self._resolver.stop()
 
-    async def _look_regularly(self) -> None:
+    async def _poll_regularly(self) -> None:
         while True:
             self._is_urgent = False
             try:
-                await self.look()
+                await self.poll()
             except RaftError as error:
                 log.debug("updating the addresses failed; this node tries again: %s", error)
                 self._is_urgent = True
@@ -177,7 +178,7 @@ class Locator:
                 await asyncio.sleep(SHORT_PAUSE_SECONDS)
                 waited += SHORT_PAUSE_SECONDS
 
-    async def look(self) -> None:
+    async def poll(self) -> None:
         """Send one round of announcements, and update the addresses and the warnings.
 
         :raises RaftError: when this node leads, but could not change the configuration.
@@ -217,6 +218,14 @@ class Locator:
         return [
             one._replace(address=self._reached.get(one.id, one.address)) for one in self._others()
         ]
+
+    def clock_agrees(self) -> bool:
+        """Whether this node's clock is known to agree with the clocks of a majority of the voters.
+        A voter that has not responded since this node started does not count.
+        """
+        voters, now = self._server.status().configuration.voter_ids, self._clock()
+        agreeing = [one for one in voters if one == self._own.id or self._clocks.agrees(one, now)]
+        return 2 * len(agreeing) > len(voters)
 
     def _pause_seconds(self) -> float:
         # A change of the leader often has a cause that a round can name.

@@ -5,6 +5,7 @@ If access control is on, a new member needs an invitation, because it can read a
 remember which server has used an invitation, so that each can be used only once.
 """
 
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from ssl import PEM_cert_to_DER_cert
@@ -21,7 +22,6 @@ from service.agent.membership.changes import Admission
 from service.agent.membership.members import Refused
 from service.agent.membership.node_keys import LEVEL, History, Record, facts_of
 from service.agent.membership.trust import Trust
-from service.agent.tasks.acl_switch import AclSwitch
 from service.certificates.invitation import InvitationInvalid, ticket_id, verify
 from service.certificates.invited import SECRET_FILE
 from service.domain.commands import KeepNote, encode
@@ -38,15 +38,15 @@ _USED = "the invitation was already used by another server"
 class Invitations(Admission):
     """See the module's docstring.
 
-    :param acl: knows whether access control is on.
+    :param acl_enabled: returns whether access control is on.
     """
 
     def __init__(
-        self, server: RaftServer, settings: Settings, acl: AclSwitch, trust: Trust
+        self, server: RaftServer, settings: Settings, acl_enabled: Callable[[], bool], trust: Trust
     ) -> None:
         self._server = server
         self._settings = settings
-        self._acl = acl
+        self._acl_enabled = acl_enabled
         self._trust = trust
 
     def describe(self) -> dict[str, Any]:
@@ -71,7 +71,7 @@ class Invitations(Admission):
         try:
             await self._server.barrier()
             history = self._trust.history()
-            self._trust.look()
+            self._trust.refresh()
             if wanted.name in self._trust.accepted(peer):
                 return
             if wanted.ticket:
@@ -148,7 +148,7 @@ class Invitations(Admission):
 
     def _check_uninvited(self, name: str, peer: Credential, record: Record | None) -> None:
         is_revoked = record is not None and (record.removed or not record.fits(peer))
-        if self._acl.enabled or is_revoked or (not record and facts_of(peer.certificate).invited):
+        if self._acl_enabled() or is_revoked or (not record and facts_of(peer.certificate).invited):
             cause = f"{self._trust.revocation(peer)}; " if is_revoked else ""
             raise Refused(
                 ask.WRONG_CERTIFICATE,

@@ -15,8 +15,8 @@ import msgspec
 
 from kvorum.addresses import parse_address
 from service.agent.membership.bootstrap import Call
-from service.agent.membership.changes import PATH, Envelope
 from service.agent.membership.identity import Identity
+from service.agent.membership.member_requests import PATH, Envelope
 from service.errors import FormationFailed
 from service.ipc import membership as asking
 from service.ipc.membership import Reply
@@ -58,7 +58,7 @@ class Joining:
     :param returning: whether this server is an initial member that has lost its data. Such a server
         may join only by replacing the member with the same name.
     :param ticket: see :class:`service.ipc.membership.Add`.
-    :param call: see :class:`service.agent.membership.changes.Membership`.
+    :param call: see :class:`service.agent.membership.member_requests.MemberRequests`.
     """
 
     def __init__(
@@ -87,10 +87,10 @@ class Joining:
             ticket=ticket,
         )
 
-    async def run(self, tell: Callable[[str], None], begin: Begin | None = None) -> Joined:
+    async def run(self, notify: Callable[[str], None], begin: Begin | None = None) -> Joined:
         """Wait until this node is a member.
 
-        :param tell: called with the reason why this node is not a member yet. Each new reason is
+        :param notify: called with the reason why this node is not a member yet. Each new reason is
             also logged.
         :param begin: see :meth:`service.agent.membership.trust.Trust.begin`. If it fails, the
             server repeats its request, and so learns the present leader.
@@ -103,7 +103,7 @@ class Joining:
                 joined = self._judge(target, status, answer)
                 if joined and (begin is None or await self._meet_leader(answer, begin)):
                     return joined
-                tell(self.waiting_for)
+                notify(self.waiting_for)
                 if self.waiting_for != said:
                     said = self.waiting_for
                     log.info("%s", said)

@@ -19,8 +19,8 @@ import msgspec
 from raft.errors import StorageCorrupt
 from raft.runtime.server import RaftServer
 from service.agent.membership.bootstrap import Call
-from service.agent.membership.changes import PATH, Envelope
 from service.agent.membership.identity import Identity
+from service.agent.membership.member_requests import PATH, Envelope
 from service.ipc import membership as asking
 
 ASK_SECONDS = 10.0

@@ -31,7 +31,7 @@ from raft.storage.failures import from_os
 from raft.transport import http_client
 from raft.transport.security import Credential, Guard, Security
 from service.agent.integrity import quarantine
-from service.agent.membership import changes, node_keys
+from service.agent.membership import member_requests, node_keys
 from service.agent.membership.bootstrap import Call
 from service.agent.membership.node_keys import History, Record, Secret, facts_of
 from service.certificates import invited
@@ -47,7 +47,9 @@ log = logging.getLogger(__name__)
 PASS_SECONDS = 0.25
 ASK_SECONDS = 2.0
 _VERDICTS_MAX = 1_024
-_QUESTION = msgspec.json.encode(changes.Envelope(msgspec.Raw(asking.encode(asking.Members(True)))))
+_QUESTION = msgspec.json.encode(
+    member_requests.Envelope(msgspec.Raw(asking.encode(asking.Members(True))))
+)
 
 
 class View(msgspec.Struct, frozen=True):
@@ -146,7 +148,7 @@ class Trust(Guard):
         """See the base class."""
         node = self._node
         if node is None or node.configuration is not self._configuration:
-            self.look()
+            self.refresh()
         names = self._verdicts.get(peer)
         if names is None:
             if len(self._verdicts) >= _VERDICTS_MAX:
@@ -195,7 +197,7 @@ class Trust(Guard):
 
     def describe(self) -> dict[str, Any]:
         """The additional fields of a list of members for another member."""
-        self.look()
+        self.refresh()
         return {"view": self._own}
 
     def recall(self) -> None:
@@ -237,7 +239,7 @@ class Trust(Guard):
         if self._stored and self._stored.cluster_id != cluster_id:  # as after a recovery
             self._stored = None
 
-    def look(self) -> None:
+    def refresh(self) -> None:
         """Update the view from the configuration and the state of this node."""
         try:
             if self._server is None:
@@ -289,7 +291,7 @@ class Trust(Guard):
         while True:
             await server.barrier()
             history = self.history()
-            self.look()
+            self.refresh()
             if added is not None and history.newest().get(added.name) == added:
                 return
             if not history.is_kept or (added := make(history)) is None:
@@ -302,7 +304,7 @@ class Trust(Guard):
         :param others: returns the other members with their present addresses.
         """
         while self._security is not None:
-            self.look()
+            self.refresh()
             with suppress(RaftError, StateUnreadable, TimeoutError):
                 await self._tend(server, others)
             await asyncio.sleep(PASS_SECONDS)
@@ -397,7 +399,7 @@ class Trust(Guard):
             return
         peer, view, listed = max(answers, key=lambda one: (one[1].position, one[1].number))
         self._heard = peer, view
-        self.look()
+        self.refresh()
         # Without these addresses, this node could not respond to the new members.
         known = server.driver.node.configuration
         server.know({one.id: one.address for one in listed if one.id not in known})
@@ -415,7 +417,9 @@ class Trust(Guard):
             return "" if is_trusted(peer) else "it is not a member"
 
         try:
-            status, body = await self.calling(check)(address, changes.PATH, _QUESTION, ASK_SECONDS)
+            status, body = await self.calling(check)(
+                address, member_requests.PATH, _QUESTION, ASK_SECONDS
+            )
             response = msgspec.json.decode(body, type=_Response)
         except (OSError, ValueError, RecursionError):
             return None

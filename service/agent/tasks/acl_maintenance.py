@@ -2,8 +2,6 @@
 management token whose secret is in the settings. The leader also removes expired tokens.
 """
 
-import asyncio
-import logging
 import time
 import uuid
 from collections.abc import Callable
@@ -11,9 +9,9 @@ from functools import partial
 from pathlib import Path
 from sqlite3 import Connection
 
-from raft.errors import RaftError
 from raft.runtime.server import RaftServer
 from service.agent.tasks.acl_switch import AclSwitch
+from service.agent.tasks.leader_loop import repeat_on_leader
 from service.domain.acl.records import (
     ANONYMOUS_ID,
     MANAGEMENT_ID,
@@ -24,12 +22,9 @@ from service.domain.acl.records import (
     secret_hash,
 )
 from service.domain.commands import AclChange, Command, ReapTokens, encode
-from service.errors import StateUnreadable
 from service.settings import Settings
 from service.store.reader import Reader
 from service.store.rows import acl as acl_rows
-
-log = logging.getLogger(__name__)
 
 PASS_SECONDS = 1.0
 FIRST_PASS_SECONDS = 0.05
@@ -44,14 +39,14 @@ tokens.
 WAITING = "the ACL's builtin policy and tokens do not exist yet"
 
 
-class AclKeeper:
+class AclMaintenance:
     """Maintains the ACL while this node leads. See the module's docstring.
 
     :param settings: the node's settings. Settings whose names begin with ``acl_`` can't change
         while the node runs.
     :param switch: knows whether access control is on.
-    :param tell: called with the reason why the node is not ready, and later with an empty text when
-        the ACL's initial policy and tokens exist.
+    :param notify: called with the reason why the node is not ready, and later with an empty text
+        when the ACL's initial policy and tokens exist.
     """
 
     def __init__(
@@ -60,49 +55,49 @@ class AclKeeper:
         data_dir: Path,
         settings: Settings,
         switch: AclSwitch,
-        tell: Callable[[str], None],
+        notify: Callable[[str], None],
     ) -> None:
         self._server = server
         self._settings = settings
-        self._tell = tell
+        self._notify = notify
         self._state = Reader(data_dir)
         self._switch = switch
         self._is_whole = not switch.enabled
         self._passes = 0
         if not self._is_whole:
-            tell(WAITING)
+            notify(WAITING)
 
     async def run(self) -> None:
         """Maintain the ACL until the task is cancelled, while access control is on."""
+        switch = self._switch
+        repeat = partial(repeat_on_leader, self._server, self._maintain, purpose="update the ACL")
         try:
+            await repeat(
+                pause_seconds=FIRST_PASS_SECONDS,
+                prepare=self._check_ready,
+                until=lambda: self._is_whole or not switch.enabled,
+            )
+            self._stop_waiting()
             while True:
-                if not self._switch.enabled:
-                    self._stop_waiting()
-                    await self._switch.wait_until_on()
-                try:
-                    await self._pass()
-                except (RaftError, StateUnreadable, TimeoutError) as error:
-                    log.debug("updating the ACL failed; this node tries again soon: %s", error)
-                await asyncio.sleep(PASS_SECONDS if self._is_whole else FIRST_PASS_SECONDS)
+                await switch.wait_until_on()
+                await repeat(pause_seconds=PASS_SECONDS, until=lambda: not switch.enabled)
         finally:
             self._state.close()
 
-    async def _pass(self) -> None:
-        if self._is_whole and not self._server.leads:
-            return
+    async def _maintain(self) -> None:
+        if (due := self.due()) is not None:
+            await self._server.propose([encode(due)])
+
+    def _check_ready(self) -> None:
         due = self.due()
         self._passes += not self._server.leads and self._server.leader is not None
-        if not self._is_whole and (
-            not isinstance(due, AclChange) or self._passes > FIRST_PASSES_MAX
-        ):
+        if not isinstance(due, AclChange) or self._passes > FIRST_PASSES_MAX:
             self._stop_waiting()
-        if due is not None and self._server.leads:
-            await self._server.propose([encode(due)])
 
     def _stop_waiting(self) -> None:
         if not self._is_whole:
             self._is_whole = True
-            self._tell("")
+            self._notify("")
 
     def due(self) -> Command | None:
         """Read this node's state, and return the next command that is necessary to maintain the

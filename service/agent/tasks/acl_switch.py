@@ -31,21 +31,21 @@ PASS_SECONDS_MAX = 4.0
 class AclSwitch:
     """See the module's docstring. All methods run on the event loop's thread.
 
-    :param tell: called with the new value whenever :attr:`now` changes, and once at the start.
+    :param notify: called with the new value whenever :attr:`now` changes, and once at the start.
     :ivar now: the value for this node.
     """
 
-    def __init__(self, settings: Settings, tell: Callable[[Switch], None]) -> None:
+    def __init__(self, settings: Settings, notify: Callable[[Switch], None]) -> None:
         self._setting = Switch(settings.acl_enabled, settings.acl_default_policy == "deny")
         self.now = self._setting
-        self._tell = tell
+        self._notify = notify
         self._state = Reader(settings.data_dir)
         self._found: Switch | None = None  # the switch in the state of this node
         self._heard: Switch | None = None  # from a member where access control is on
         self._may_decide = False
         self._turned_on = asyncio.Event()
         self._update()
-        self.look()
+        self.refresh()
 
     @property
     def enabled(self) -> bool:
@@ -60,7 +60,7 @@ class AclSwitch:
         """
         return self._setting if self._found is None else self._found
 
-    def look(self) -> None:
+    def refresh(self) -> None:
         """Read the switch in this node's state. Called when the switch may have changed."""
         try:
             self._state.reopen()  # after a repair, the state is in another file
@@ -136,7 +136,7 @@ class AclSwitch:
         else:
             self._turned_on.clear()
         self.now = now
-        self._tell(now)
+        self._notify(now)
 
 
 async def _ask(call: Call, member: Member) -> Switch | None:

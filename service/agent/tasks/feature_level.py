@@ -11,13 +11,16 @@ import asyncio
 import logging
 import time
 from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any
 
 from raft.core.model import Member
 from raft.core.status import Status
-from raft.errors import ProposalInvalid, RaftError
+from raft.errors import ProposalInvalid
 from raft.runtime.server import RaftServer
 from service.agent.machine import ObservedMachine
 from service.agent.membership.bootstrap import Call, ask_hello
+from service.agent.tasks.leader_loop import repeat_on_leader
 from service.domain.commands import RaiseLevel, admit, encode
 from service.domain.levels import FEATURE_LEVEL, FIRST
 from service.errors import FormationFailed, LevelTooLow
@@ -27,12 +30,12 @@ log = logging.getLogger(__name__)
 PASS_SECONDS = 0.25
 
 
-class Levels:
+class FeatureLevels:
     """Manages the feature level on one node. All methods run on the event loop's thread.
 
     :param machine: the state machine. Its state contains the current level of the cluster.
     :param call: makes one request to a peer; see
-        :class:`service.agent.membership.bootstrap.Formation`.
+        :class:`service.agent.membership.bootstrap.Bootstrap`.
     :ivar held_by: a description of each member that prevents a higher level. The list is empty on
         all nodes except the leader.
     """
@@ -79,21 +82,22 @@ class Levels:
 
         This method returns when the cluster uses the highest level that this version supports.
         """
-        while self._machine.store.level < FEATURE_LEVEL:
-            if server.leads:
-                try:
-                    await self.look(server)
-                except RaftError as error:
-                    log.info(
-                        "the feature level could not be raised yet; the leader tries again: %s",
-                        error,
-                    )
-            else:
+
+        def forget_as_follower() -> None:
+            if not server.leads:
                 self.held_by = []
-            await asyncio.sleep(PASS_SECONDS)
+
+        await repeat_on_leader(
+            server,
+            partial(self.poll, server),
+            purpose="raise the feature level",
+            pause_seconds=PASS_SECONDS,
+            prepare=forget_as_follower,
+            until=lambda: self._machine.store.level >= FEATURE_LEVEL,
+        )
         self.held_by = []
 
-    async def look(self, server: RaftServer) -> None:
+    async def poll(self, server: RaftServer) -> None:
         """Ask each member once for its highest level, and raise the level of the cluster if
         possible.
 
@@ -147,10 +151,12 @@ class LevelledServer(RaftServer):
     The leader checks each command before it appends the command to the log. But some earlier
     versions lack this check. So each node also checks the commands that it proposes.
 
-    :ivar check: see :meth:`Levels.check`.
+    :param check: see :meth:`FeatureLevels.check`.
     """
 
-    check: Callable[[bytes], None]
+    def __init__(self, *, check: Callable[[bytes], None], **arguments: Any) -> None:
+        super().__init__(**arguments)
+        self._check_level = check
 
     async def propose(
         self, commands: Sequence[bytes], within: float | None = None
@@ -162,7 +168,7 @@ class LevelledServer(RaftServer):
         """
         try:
             for command in commands:
-                self.check(command)
+                self._check_level(command)
         except LevelTooLow as error:
             raise ProposalInvalid(str(error)) from error
         return await super().propose(commands, within)

@@ -12,16 +12,15 @@ Once a second, the leader also removes all other expired delays. Otherwise the s
 delay of a lock that no client ever tries to take again.
 """
 
-import asyncio
-import logging
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
 from typing import NamedTuple
 
 from kvorum.errors import KvorumError
-from raft.errors import RaftError
 from raft.runtime.server import RaftServer
+from service.agent.tasks.leader_loop import repeat_on_leader
 from service.domain.commands import (
     Command,
     EndLockDelay,
@@ -36,8 +35,6 @@ from service.domain.commands import (
 )
 from service.store.changes import Changes, Timer
 from service.store.machine import KvMachine
-
-log = logging.getLogger(__name__)
 
 _News = tuple[int, bool, Iterable[Timer]]
 """A batch of applied timers: the time when the batch was applied, whether it replaces all known
@@ -105,23 +102,18 @@ class LockDelays:
         """Once a second while this node leads, propose to remove all expired lock delays. Runs
         until the task is cancelled.
         """
-        while True:
-            await asyncio.sleep(SWEEP_SECONDS)
-            if server.leads:
-                await self._sweep(server)
+        await repeat_on_leader(
+            server,
+            partial(self._sweep, server),
+            purpose="remove expired lock delays",
+            pause_seconds=SWEEP_SECONDS,
+            prepare=self._take_news,  # otherwise the queue of a follower would grow forever
+        )
 
     async def _sweep(self, server: RaftServer) -> None:
         ends = self.over()
         for start in range(0, len(ends), COMMANDS_A_BATCH):
-            try:
-                await server.propose(ends[start : start + COMMANDS_A_BATCH])
-            except RaftError as error:
-                log.info(
-                    "%d expired lock delays could not be removed yet; the leader tries again: %s",
-                    len(ends) - start,
-                    error,
-                )
-                return
+            await server.propose(ends[start : start + COMMANDS_A_BATCH])
 
     def _ends(self, keys: Iterable[bytes]) -> list[bytes]:
         """The commands that remove the expired lock delays of the given keys."""

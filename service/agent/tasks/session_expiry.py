@@ -12,17 +12,17 @@ The command that ends a session contains the index of the renewal from which the
 the time. If the client renews the session before the command is applied, the command has no effect.
 """
 
-import asyncio
 import heapq
 import logging
 import math
 import time
 from collections import deque
 from collections.abc import Callable, Iterable
+from functools import partial
 from itertools import count, islice
 
-from raft.errors import RaftError
 from raft.runtime.server import RaftServer
+from service.agent.tasks.leader_loop import repeat_on_leader
 from service.domain.commands import SessionExpire, encode
 from service.store.changes import Changes, Timer
 from service.store.machine import KvMachine
@@ -133,11 +133,13 @@ class SessionExpiry:
         """While this node leads, propose to end expired sessions. Runs until the task is
         cancelled.
         """
-        while True:
-            self.tick(self._now(), has_leader=server.leader is not None)
-            if server.leads and (due := self.due()):
-                await self._end(server, due)
-            await asyncio.sleep(self.pause_seconds() if server.leads else TICK_SECONDS)
+        await repeat_on_leader(
+            server,
+            partial(self._end_expired, server),
+            purpose="end expired sessions",
+            pause_seconds=TICK_SECONDS,
+            prepare=lambda: self.tick(self._now(), has_leader=server.leader is not None),
+        )
 
     def pause_seconds(self) -> float:
         """The time until the leader's next tick. The leader wakes up at the next deadline, because
@@ -168,25 +170,21 @@ class SessionExpiry:
         """Remove and return the timers of expired sessions."""
         return self._deadlines.due(self._clock)
 
-    async def _end(self, server: RaftServer, due: list[Timer]) -> None:
-        """Propose to end the given sessions. If a session still exists after :data:`RETRY_SECONDS`,
-        it becomes due again.
+    async def _end_expired(self, server: RaftServer) -> float:
+        """Propose to end the expired sessions. If a session still exists after
+        :data:`RETRY_SECONDS`, it becomes due again.
+
+        :returns: see :meth:`pause_seconds`.
         """
+        due = self.due()
         for timer in due:
             self._deadlines.put_back(timer, self._clock + RETRY_SECONDS)
         remaining = iter(due)
         while batch := list(islice(remaining, COMMANDS_A_BATCH)):
-            try:
-                await server.propose(
-                    [encode(SessionExpire(str(timer.name), timer.index)) for timer in batch]
-                )
-            except RaftError as error:
-                log.info(
-                    "%d expired sessions could not be ended yet; the leader tries again: %s",
-                    len(batch),
-                    error,
-                )
-                return
+            await server.propose(
+                [encode(SessionExpire(str(timer.name), timer.index)) for timer in batch]
+            )
             log.info(
                 "these sessions have expired: %s", ", ".join(str(timer.name) for timer in batch)
             )
+        return self.pause_seconds()

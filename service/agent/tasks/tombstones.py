@@ -5,13 +5,11 @@ A tombstone is the record of a deleted key. It ensures that the index of a prefi
 after a deletion. Like Consul, kvorum keeps tombstones for about 15 minutes.
 """
 
-import asyncio
-import contextlib
 from collections import deque
 from collections.abc import Callable
 
-from raft.errors import RaftError
 from raft.runtime.server import RaftServer
+from service.agent.tasks.leader_loop import repeat_on_leader
 from service.domain.commands import ReapTombstones, encode
 
 INTERVAL_SECONDS = 60.0
@@ -24,13 +22,16 @@ async def run(server: RaftServer, data_index: Callable[[], int]) -> None:
 
     :param data_index: returns the data index of the last applied entry.
     """
-    notes: deque[int] = deque()
-    while True:
-        await asyncio.sleep(INTERVAL_SECONDS)
-        notes.append(data_index())
-        if len(notes) <= KEEP_INTERVALS:
-            continue
-        up_to = notes.popleft()
-        if server.leads:
-            with contextlib.suppress(RaftError):  # the next command removes these, too
-                await server.propose([encode(ReapTombstones(up_to))])
+    indexes: deque[int] = deque(maxlen=KEEP_INTERVALS + 1)
+
+    async def reap() -> None:
+        if len(indexes) > KEEP_INTERVALS:
+            await server.propose([encode(ReapTombstones(indexes[0]))])
+
+    await repeat_on_leader(
+        server,
+        reap,
+        purpose="remove old tombstones",
+        pause_seconds=INTERVAL_SECONDS,
+        prepare=lambda: indexes.append(data_index()),
+    )

@@ -19,7 +19,7 @@ from service.api.cluster.diagnosis import margin_of
 from service.api.http.errors import READ_METHODS
 from service.api.monitoring.metric_names import METRICS, PREFIX
 from service.ipc.report import BUCKETS_SECONDS, Durations, NodeReport
-from service.ipc.survey import BOUNDS_SECONDS, Histogram, Traffic
+from service.ipc.traffic import BOUNDS_SECONDS, Histogram, Traffic
 from service.process.logs import dropped_lines
 from service.settings.reloadable import WORKER_VARIABLE
 

@@ -7,28 +7,23 @@ or for the health checks. When the record changes, blocking queries for the node
 checks return. The leader writes a new record only if a member or its status has changed.
 """
 
-import asyncio
 import logging
 import time
-from pathlib import Path
 from typing import Any
 
+from raft.config import RaftConfig
 from raft.core.membership import Remove
 from raft.core.model import Member
 from raft.core.status import PeerStatus, Status
-from raft.errors import RaftError
-from raft.runtime.server import RaftServer
+from service.agent.feature_context import FeatureContext
 from service.domain.autopilot import DEFAULT, AutopilotConfiguration, removable
 from service.domain.commands import (
-    Command,
     RecordServers,
     SetAutopilot,
-    encode,
 )
 from service.domain.servers import Server, ServerRecord
-from service.errors import StateUnreadable
 from service.features.catalog import rows as catalog_rows
-from service.store.reader import Reader
+from service.ipc.membership import Health
 
 log = logging.getLogger(__name__)
 
@@ -39,42 +34,32 @@ DEAD_MS = 30_000
 """After this time without a message, a member may be removed from the cluster."""
 
 
+def register(context: FeatureContext) -> None:
+    """Check the members once per second, and answer questions about their health."""
+    autopilot = Autopilot(context)
+
+    async def health(_request: Health) -> dict[str, Any]:
+        return autopilot.health()
+
+    context.add_leader_task(autopilot.poll, purpose="check the members", pause_seconds=PASS_SECONDS)
+    context.answer_workers(Health, health)
+
+
 class Autopilot:
     """Maintains the list of members while this node leads. See the module's docstring.
 
-    :param tick_ms: the length of a Raft tick, in milliseconds.
-    :param election_ms: the election timeout. A member counts as healthy for at least this time
-        after its last message, even if the autopilot setting ``LastContactThreshold`` is shorter.
+    A member counts as healthy for at least the election timeout after its last message, even if the
+    autopilot setting ``LastContactThreshold`` is shorter.
     """
 
-    def __init__(self, server: RaftServer, data_dir: Path, tick_ms: int, election_ms: int) -> None:
-        self._server = server
-        self._state = Reader(data_dir)
-        self._tick_ms = tick_ms
-        self._election_ms = election_ms
+    def __init__(self, context: FeatureContext) -> None:
+        config = RaftConfig(**context.settings.raft_values)
+        self._context = context
+        self._tick_ms = config.tick_ms
+        self._election_ms = config.election_ticks * config.tick_ms
         self._stable_since: dict[str, tuple[bool, int]] = {}
 
-    async def run(self) -> None:
-        """Check the members once per second while this node leads. Runs until the task is
-        cancelled.
-        """
-        try:
-            while True:
-                try:
-                    if self._server.leads:
-                        await self.look()
-                except (RaftError, StateUnreadable, TimeoutError) as error:
-                    log.debug(
-                        "checking the members failed; this node tries again soon: %s",
-                        error,
-                    )
-                except Exception:
-                    log.exception("checking the members failed; this node tries again soon")
-                await asyncio.sleep(PASS_SECONDS)
-        finally:
-            self._state.close()
-
-    async def look(self) -> None:
+    async def poll(self) -> None:
         """Update the record of the members. If the autopilot settings allow it, also remove a dead
         member.
 
@@ -82,11 +67,11 @@ class Autopilot:
         """
         configuration, recorded = self._stored()
         if configuration is None:
-            await self._propose(SetAutopilot(DEFAULT, cas=0))
-        status = self._server.status()
+            await self._context.propose(SetAutopilot(DEFAULT, cas=0))
+        status = self._context.server.status()
         records = self.records(status, recorded)
         if records != [ServerRecord(*one[:5]) for one in recorded]:
-            await self._propose(RecordServers(records))
+            await self._context.propose(RecordServers(records))
         self.health()
         if configuration is not None and configuration.cleanup_dead_servers:
             await self._clean_up(status, configuration)
@@ -122,7 +107,7 @@ class Autopilot:
         milliseconds since 1970.
         """
         configuration, _ = self._stored()
-        status = self._server.status()
+        status = self._context.server.status()
         servers = [
             self._server_health(member, status, configuration or DEFAULT)
             for member in status.configuration.members
@@ -190,10 +175,10 @@ class Autopilot:
                 next(one.name for one in status.configuration.members if one.id == chosen[0].peer),
                 self._silent_ms(chosen[0]),
             )
-            await self._server.change(Remove(chosen[0].peer))
+            await self._context.server.change(Remove(chosen[0].peer))
 
     def _stored(self) -> tuple[AutopilotConfiguration | None, list[Server]]:
-        (stored, recorded), _ = self._state.tables(
+        stored, recorded = self._context.read(
             lambda connection: (
                 catalog_rows.read_autopilot(connection),
                 catalog_rows.read_servers(connection).servers,
@@ -203,6 +188,3 @@ class Autopilot:
 
     def _silent_ms(self, peer: PeerStatus) -> int:
         return peer.contact_ticks * self._tick_ms
-
-    async def _propose(self, command: Command) -> None:
-        await self._server.propose([encode(command)])

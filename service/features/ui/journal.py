@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from service.ipc.survey import Event
+from service.features.ui.model import Event
 
 EVENTS_KEPT = 100
 KEPT_MS = 24 * 3_600_000

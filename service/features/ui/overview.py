@@ -9,7 +9,8 @@ import msgspec
 
 from service.api.cluster import diagnosis
 from service.api.cluster.diagnosis import BEHIND, DOWN, Problem, listed, spell
-from service.ipc.survey import BOUNDS_SECONDS, STEP_MS, Event, Histogram, Survey, Surveyed, Traffic
+from service.features.ui.model import STEP_MS, Event, Survey, Surveyed
+from service.ipc.traffic import BOUNDS_SECONDS, Histogram, Traffic
 from service.settings import Settings
 
 HEALTHY = "healthy"

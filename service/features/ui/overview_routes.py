@@ -8,7 +8,6 @@ from contextlib import suppress
 from typing import Any
 
 import gevent
-import msgspec
 
 from service.api.cluster.node import Node
 from service.api.http.errors import RequestRefused
@@ -18,11 +17,9 @@ from service.api.http.responses import json
 from service.api.http.routing import Route, Stream
 from service.api.http.types import Environ
 from service.errors import BackendError
+from service.features.ui.model import STEPS_KEPT, AskNews, News
 from service.features.ui.overview import Overview, flat
 from service.features.ui.preview import EFFECTS, preview
-from service.ipc.client import REQUEST_SECONDS_MAX
-from service.ipc.protocol import AskNews
-from service.ipc.survey import STEPS_KEPT, News
 
 STREAMS_MAX = 32
 EVENTS_SECONDS = 0.25
@@ -101,8 +98,7 @@ class _Streams:
 
 
 def _news(node: Node, cursor: int, steps: int) -> News:
-    response = node.backend.ask(lambda number: AskNews(number, cursor, steps), REQUEST_SECONDS_MAX)
-    return msgspec.convert(response.fields, News)
+    return node.backend.ask_feature(AskNews(cursor, steps), News)
 
 
 def _overview(node: Node, news: News) -> Overview:

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from typing import Any
 
 from service.api.cluster.diagnosis import Margin, margin, spell
+from service.features.ui.model import Surveyed
 from service.features.ui.overview import HEALTHY, Overview
-from service.ipc.survey import Surveyed
 from service.settings.addresses import NAME, NAME_RULE
 
 EFFECTS = {

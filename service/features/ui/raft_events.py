@@ -15,7 +15,7 @@ from raft.core.ready import ConfigurationChanged, LeaderChanged, Observation, Ro
 from raft.runtime.driver import Driver
 from raft.runtime.server import RaftServer
 from service.agent.raft_logging import name_of
-from service.ipc.survey import Event, now_ms
+from service.features.ui.model import Event, now_ms
 
 EVENTS_KEPT = 1_000
 SAMPLE_SECONDS = 0.5

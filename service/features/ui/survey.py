@@ -18,22 +18,22 @@ from raft.core.model import Member, NodeId
 from raft.transport.dialer import Dialer
 from raft.transport.http_answer import PLAIN, Origin
 from raft.transport.http_client import Caller
-from raft.transport.security import Security
-from service.agent.report import Reporter
+from service.agent.node_context import NodeContext
 from service.features.ui.journal import Journal, View, merge
-from service.features.ui.raft_events import EventLog, Recorder
-from service.ipc import protocol
-from service.ipc.survey import (
+from service.features.ui.model import (
     STEP_MS,
     STEPS_KEPT,
+    AskNews,
     Event,
     News,
+    Served,
     Survey,
     Surveyed,
-    Traffic,
     Vitals,
     now_ms,
 )
+from service.features.ui.raft_events import EventLog, Recorder
+from service.ipc.traffic import Traffic
 from service.settings import Settings
 
 log = logging.getLogger(__name__)
@@ -82,7 +82,7 @@ class Response(msgspec.Struct, frozen=True):
 
 @dataclass
 class _Peer:
-    """What is known about another member; see :class:`service.ipc.survey.Surveyed`."""
+    """What is known about another member; see :class:`service.features.ui.model.Surveyed`."""
 
     responds: bool = False
     responded_at_ms: int | None = None
@@ -110,15 +110,13 @@ class Surveyor:
     """See the module's docstring. All methods run on the event loop's thread.
 
     :param url: the address at which a browser reaches this node.
-    :param security: the TLS settings; None for a cluster without TLS.
     """
 
-    def __init__(self, reporter: Reporter, url: str, security: Security | None) -> None:
-        self._reporter = reporter
+    def __init__(self, node: NodeContext, url: str) -> None:
+        self._node = node
         self._url = url
-        self._security = security
         self._events = EventLog()
-        self._journal = Journal(reporter.identity.name, now_ms())
+        self._journal = Journal(node.identity.name, now_ms())
         self._traffic: dict[int, Traffic] = {}
         self._peers: dict[NodeId, _Peer] = {}
         self._polls: dict[Member, asyncio.Task[None]] = {}
@@ -127,7 +125,6 @@ class Surveyor:
         self._recording = _Linger(self._stop_recording)
         self._polling = _Linger(lambda: self._poll_only([]))
 
-    @property
     def numbers(self) -> dict[str, float]:
         """Values for ``/metrics``."""
         return {"ui_watched": float(self._recorder is not None or bool(self._polls))}
@@ -138,12 +135,12 @@ class Surveyor:
             self._journal.note(self._view(), now_ms())
             await asyncio.sleep(JOURNAL_SECONDS)
 
-    def count(self, served: protocol.Served) -> None:
+    async def count(self, served: Served) -> None:
         """Add the requests that a web worker has served."""
         self._traffic[served.step] = served.traffic.plus(self._traffic.get(served.step, Traffic()))
         _drop_old(self._traffic)
 
-    async def news(self, asked: protocol.AskNews) -> News:
+    async def news(self, asked: AskNews) -> News:
         """Respond to a web worker, and continue to watch the cluster."""
         self._record()
         self._polling.extend()
@@ -163,34 +160,34 @@ class Surveyor:
             request = msgspec.json.decode(body, type=Request)
         except msgspec.DecodeError as error:
             return 400, f"the request is invalid: {error}".encode()
-        if request.cluster_id != self._reporter.cluster_id:
+        if request.cluster_id != self._node.cluster_id:
             return 409, b"this node belongs to another cluster"
         self._record()
-        own = self._reporter.identity
+        own = self._node.identity
         events = [
             event
             for event in self._events.after(request.cursor)
             if event.node == own.name and event.details.get("to") != request.name
         ]
         traffic = {step: one for step, one in self._traffic.items() if step >= request.first_step}
-        vitals = self._reporter.vitals(self._url)
+        vitals = vitals_of(self._node, self._url)
         cursor, journal = self._events.cursor, self._journal.events(vitals.at_ms)
         response = Response(own.incarnation, vitals, cursor, events, {}, traffic, journal)
         return 200, msgspec.json.encode(response)
 
     def _view(self) -> View:
-        server, locator = self._reporter.running, self._reporter.locator
+        server, discovery = self._node.running, self._node.discovery
         if server is None:
             return View()
         node = server.driver.node
         names = {one.id: one.name for one in node.configuration.members}
         leader = names.get(server.leader) if server.leader else None
-        unreachable = frozenset(locator.unreachable if locator else ())
+        unreachable = frozenset(discovery.unreachable if discovery else ())
         return View(leader, node.term, frozenset(names.values()), unreachable)
 
     def _record(self) -> None:
         self._recording.extend()
-        server = self._reporter.running
+        server = self._node.running
         if self._recorder is None or self._recorder.server is not server:
             self._stop_recording()
             self._recorder = Recorder(server, self._events.add) if server else None
@@ -201,27 +198,27 @@ class Surveyor:
             self._recorder = None
 
     def _others(self) -> list[Member]:
-        locator = self._reporter.locator
-        return locator.located() if locator and self._reporter.running else []
+        discovery = self._node.discovery
+        return discovery.located() if discovery and self._node.running else []
 
     def _survey(self, steps: int) -> Survey:
-        reporter = self._reporter
-        own, server = reporter.vitals(self._url), reporter.running
+        node = self._node
+        own, server = vitals_of(node, self._url), node.running
         journal = self._journal.events(own.at_ms)
         if server is None:
-            me = reporter.identity
+            me = node.identity
             alone = Surveyed(me.incarnation, me.name, "", False, True, own.at_ms, own)
             return Survey(own, [alone], events=merge(journal))
         configuration = server.driver.node.configuration
-        self._peers = {node: peer for node, peer in self._peers.items() if node in configuration}
+        self._peers = {id_: peer for id_, peer in self._peers.items() if id_ in configuration}
         known = self._peers | {server.node_id: _Peer(True, own.at_ms, own, traffic=self._traffic)}
         members = []
         for one in configuration.members:
             peer, voter = known.get(one.id, _Peer()), configuration.is_voter(one.id)
             seen = peer.responds, peer.responded_at_ms, peer.vitals
             members.append(Surveyed(one.id, one.name, one.address, voter, *seen))
-        locator = reporter.locator
-        warnings = (locator.address_warnings, locator.clock_warnings) if locator else ([], [])
+        discovery = node.discovery
+        warnings = (discovery.address_warnings, discovery.clock_warnings) if discovery else ([], [])
         events = merge(chain(journal, *(peer.journal for peer in self._peers.values())))
         return Survey(own, members, _total_traffic(list(known.values()), steps), *warnings, events)
 
@@ -243,7 +240,7 @@ class Surveyor:
         """
         peer = self._peers.setdefault(member.id, _Peer())
         peer.responds, peer.cursor = False, 0
-        dialer, own = Dialer(self._security), self._reporter.identity.incarnation
+        dialer, own = Dialer(self._node.certificates.security), self._node.identity.incarnation
         caller = Caller(member.address, RESPONSE_SECONDS, dialer, own, member.id)
         try:
             while True:
@@ -261,9 +258,9 @@ class Surveyor:
             await dialer.stop()
 
     async def _ask(self, caller: Caller, member: Member, peer: _Peer) -> None:
-        reporter, sent_at_ms = self._reporter, now_ms()
+        node, sent_at_ms = self._node, now_ms()
         request = Request(
-            reporter.cluster_id, reporter.identity.name, peer.cursor, max(peer.traffic, default=0)
+            node.cluster_id, node.identity.name, peer.cursor, max(peer.traffic, default=0)
         )
         status, body = await caller.call(PATH, msgspec.json.encode(request), RESPONSE_SECONDS)
         if status == 404:  # an earlier version
@@ -282,6 +279,42 @@ class Surveyor:
         for event in response.events:
             self._events.add(_earlier(event, skew_ms))
         peer.journal = [_earlier(event, skew_ms) for event in response.journal]
+
+
+def vitals_of(node: NodeContext, url: str) -> Vitals:
+    """What a node reports about itself.
+
+    :param url: the address at which a browser reaches this node.
+    """
+    now, server = now_ms(), node.running
+    base = Vitals(
+        now,
+        now - int(node.uptime_seconds * 1000),
+        node.version,
+        url,
+        node.machine.free_bytes(),
+        node.waits_for,
+        certificate_warnings=node.certificates.warnings,
+        raft_warnings=node.raft_log.warnings,
+    )
+    if server is None:
+        return base
+    status = server.status()
+    silence_ms = {peer.peer: peer.contact_ticks * node.tick_ms for peer in status.peers}
+    if status.leader is not None:
+        silence_ms[status.leader] = int(server.silence_seconds * 1000)
+    return msgspec.structs.replace(
+        base,
+        role=status.role.value,
+        term=status.term,
+        leader=status.leader,
+        leader_since_ms=node.leader_since_ms,
+        last_index=status.last_index,
+        commit_index=status.commit_index,
+        applied_index=status.applied_index,
+        silence_ms=silence_ms,
+        matched={peer.peer: peer.match_index for peer in status.peers},
+    )
 
 
 def browser_url(settings: Settings) -> str:

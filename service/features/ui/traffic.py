@@ -5,9 +5,8 @@ overview. The agent keeps them, so the charts also show the minutes before the p
 import gevent
 
 from service.api.monitoring.metrics import Requests
+from service.features.ui.model import STEP_MS, Served, now_ms
 from service.ipc.client import AgentClient
-from service.ipc.protocol import Served
-from service.ipc.survey import STEP_MS, now_ms
 
 _MONITORING = ("/v1/ui/", "/v1/cluster/", "/v1/status/", "/v1/agent/metrics")
 
@@ -23,4 +22,4 @@ def report_traffic(requests: Requests, backend: AgentClient) -> None:
         step, passed_ms = divmod(now_ms(), STEP_MS)
         gevent.sleep((STEP_MS - passed_ms) / 1000)
         if (traffic := requests.take_traffic()).reads or traffic.writes:
-            backend.send(Served(step, traffic))
+            backend.notify_feature(Served(step, traffic))

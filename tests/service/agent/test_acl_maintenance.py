@@ -13,7 +13,7 @@ import pytest
 
 from raft.errors import NotLeader
 from service.agent.tasks import acl_maintenance
-from service.agent.tasks.acl_maintenance import AclKeeper
+from service.agent.tasks.acl_maintenance import AclMaintenance
 from service.agent.tasks.acl_switch import AclSwitch
 from service.domain.acl.records import (
     ANONYMOUS_ID,
@@ -43,8 +43,8 @@ ACCESSOR = "22222222-bbbb-4bbb-8bbb-222222222222"
 
 
 class Node:
-    """A Raft server that applies what is proposed to a state of its own, with a keeper beside it
-    and a clock that is moved by hand.
+    """A Raft server that applies what is proposed to a state of its own, with a maintenance beside
+    it and a clock that is moved by hand.
 
     :ivar failing: how many proposals fail before one is taken.
     :ivar told: why the node is not ready, each time that changed.
@@ -67,9 +67,9 @@ class Node:
         self.proposed: list[Command] = []
 
     def restart(self) -> None:
-        """Have a new keeper over the same state."""
+        """Have a new maintenance over the same state."""
         self.told: list[str] = []
-        self.keeper = AclKeeper(
+        self.maintenance = AclMaintenance(
             self,
             self._directory,
             self._settings,
@@ -125,12 +125,12 @@ def make_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Calla
 
 
 def run(node: Node, until: Callable[[], bool]) -> None:
-    """Let the keeper go on until something holds."""
+    """Let the maintenance go on until something holds."""
 
     async def main() -> None:
-        task = asyncio.create_task(node.keeper.run())
+        task = asyncio.create_task(node.maintenance.run())
         while not until():
-            assert not task.done(), "the keeper has ended"
+            assert not task.done(), "the maintenance has ended"
             await asyncio.sleep(0)
         task.cancel()
         await asyncio.gather(task, return_exceptions=True)
@@ -140,7 +140,7 @@ def run(node: Node, until: Callable[[], bool]) -> None:
 
 def settle(node: Node) -> None:
     """Do everything that is due."""
-    run(node, lambda: node.keeper.due() is None)
+    run(node, lambda: node.maintenance.due() is None)
 
 
 def token(**fields: Any) -> Token:
@@ -149,11 +149,11 @@ def token(**fields: Any) -> Token:
 
 
 def test_nothing_without_an_acl(make_node: Callable[..., Node]) -> None:
-    """Where the ACL is off the keeper waits and writes nothing, builtin records neither."""
+    """Where the ACL is off the maintenance waits and writes nothing, builtin records neither."""
     node = make_node()
 
     async def wait() -> None:
-        task = asyncio.create_task(node.keeper.run())
+        task = asyncio.create_task(node.maintenance.run())
         for _ in range(20):
             await asyncio.sleep(0)
         assert not task.done()
@@ -206,9 +206,9 @@ def test_a_token_ends_in_its_time(make_node: Callable[..., Node], expiry: dict[s
     node.put(token(**expiry))
     node.put(msgspec.structs.replace(token(), accessor="1" * 36, secret_hash=secret_hash("other")))
     node.now_ns += 90 * SECOND_NS - 1
-    assert node.keeper.due() is None
+    assert node.maintenance.due() is None
     node.now_ns += 1
-    assert node.keeper.due() == ReapTokens()
+    assert node.maintenance.due() == ReapTokens()
     before = len(node.proposed)
     settle(node)
     assert node.proposed[before:] == [ReapTokens()]
@@ -253,7 +253,7 @@ def test_not_ready_before_the_acl_is_there(make_node: Callable[..., Node], leads
         passes = iter(range(5))
         run(node, lambda: next(passes, None) is None)
         assert (node.told, node.proposed) == ([acl_maintenance.WAITING], [])
-        node.apply(node.keeper.due())  # by the leader
+        node.apply(node.maintenance.due())  # by the leader
     run(node, lambda: len(node.told) > 1)
     assert node.told == [acl_maintenance.WAITING, ""]
     found, _ = node.reader.tables(

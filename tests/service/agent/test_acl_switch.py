@@ -56,7 +56,7 @@ class Node:
     def apply(self, command: SwitchAcl) -> None:
         """One entry; the node notices it."""
         self.machine.apply([(self.machine.applied_index + 1, 1, stamp(encode(command), 1))])
-        self.switch.look()
+        self.switch.refresh()
 
     async def call(self, address: str, *_: Any) -> tuple[int, bytes]:
         """One request to a member."""

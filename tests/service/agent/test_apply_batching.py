@@ -9,7 +9,7 @@ import pytest
 from raft import Entry, EntryKind
 from raft.runtime.backlog import ENTRIES_MAX, Backlog
 from service.agent import apply_batching as module
-from service.agent.apply_batching import RANGES_MAX, STREAM_ENTRIES, Gathering
+from service.agent.apply_batching import RANGES_MAX, STREAM_ENTRIES, ApplyBatching
 from service.domain import commands
 from service.domain.commands import Command, KvPut, Permitted
 from service.ipc.protocol import Interest, Subscribe
@@ -29,19 +29,19 @@ PUT = entry(KvPut(b"a/b", b"v"))
 
 
 @pytest.fixture
-def streaming(monkeypatch: pytest.MonkeyPatch) -> Gathering:
+def streaming(monkeypatch: pytest.MonkeyPatch) -> ApplyBatching:
     """The rules of a node in the middle of a stream of puts."""
     monkeypatch.setattr(module, "GATHER_SECONDS", NEVER)
-    gathering = Gathering(lambda: 0.0)
-    gathering.delay([PUT] * STREAM_ENTRIES, USUAL)
-    return gathering
+    batching = ApplyBatching(lambda: 0.0)
+    batching.delay([PUT] * STREAM_ENTRIES, USUAL)
+    return batching
 
 
 def test_only_a_stream_is_gathered() -> None:
     """The first writes, and the writes after a pause, have the usual delay."""
     times: Iterator[float] = iter([5.0, 5.01, 6.0])
-    gathering = Gathering(lambda: next(times))
-    delays = [gathering.delay([PUT] * count, USUAL) for count in (STREAM_ENTRIES, 1, 1)]
+    batching = ApplyBatching(lambda: next(times))
+    delays = [batching.delay([PUT] * count, USUAL) for count in (STREAM_ENTRIES, 1, 1)]
     assert delays == [USUAL, module.GATHER_SECONDS, USUAL]
 
 
@@ -59,7 +59,7 @@ def test_only_a_stream_is_gathered() -> None:
         PUT._replace(data=PUT.data[:-3]),
     ],
 )
-def test_only_plain_puts_are_gathered(streaming: Gathering, other: Entry) -> None:
+def test_only_plain_puts_are_gathered(streaming: ApplyBatching, other: Entry) -> None:
     """Other entries have the usual delay, and no delay while any blocking query waits."""
     assert streaming.delay([PUT, entry(Permitted(1, KvPut(b"k", b"v")))], USUAL) == NEVER
     assert streaming.delay([PUT, other, PUT], USUAL) == USUAL
@@ -83,7 +83,7 @@ def test_only_plain_puts_are_gathered(streaming: Gathering, other: Entry) -> Non
     ],
 )
 def test_watched_keys_do_not_wait(
-    streaming: Gathering, first: bytes, end: bytes | None, delay: float
+    streaming: ApplyBatching, first: bytes, end: bytes | None, delay: float
 ) -> None:
     """A key is urgent until the last worker stops watching it."""
     for worker in "xy":
@@ -94,7 +94,7 @@ def test_watched_keys_do_not_wait(
     assert streaming.delay([PUT], USUAL) == NEVER
 
 
-def test_a_transaction_of_puts_counts_as_puts(streaming: Gathering) -> None:
+def test_a_transaction_of_puts_counts_as_puts(streaming: ApplyBatching) -> None:
     """It is gathered unless one of its keys is watched."""
     puts = entry(Permitted(1, commands.Txn([commands.TxnOperation("set", b"s"), SET])))
     assert streaming.delay([puts], USUAL) == NEVER
@@ -102,27 +102,27 @@ def test_a_transaction_of_puts_counts_as_puts(streaming: Gathering) -> None:
     assert streaming.delay([puts], USUAL) == 0
 
 
-def test_redis_and_many_prefixes_end_gathering(streaming: Gathering) -> None:
+def test_redis_and_many_prefixes_end_gathering(streaming: ApplyBatching) -> None:
     """Neither the cache nor the queries get a change later than without gathering."""
-    streaming.feeds_cache = lambda: True
+    streaming._is_urgent = lambda: True
     assert streaming.delay([PUT], USUAL) == USUAL
     for number in range(RANGES_MAX + 1):
         streaming.note("worker", Interest(b"%d" % number, b"%d~" % number, on=True))
     assert streaming.delay([PUT], USUAL) == 0
 
 
-def gather(node: Node, gathering: Gathering, applied: list[Entry]) -> Backlog:
-    """Give a desk a backlog with one gathered put."""
+def gather(node: Node, batching: ApplyBatching, applied: list[Entry]) -> Backlog:
+    """Give a handler a backlog with one gathered put."""
     backlog = Backlog(asyncio.get_running_loop(), lambda found, **_: applied.extend(found))
-    node.desk.gathering = gathering
-    gathering.attach(backlog)
+    node.requests.batching = batching
+    batching.attach(backlog)
     backlog.add((PUT,), awaited=False, leads=True)
     assert applied == []
     return backlog
 
 
 @pytest.mark.parametrize("message", [Subscribe(1, on=True), Interest(b"a/b", b"a/c", on=True)])
-def test_a_new_query_gets_the_gathered_entries(streaming: Gathering, message: Any) -> None:
+def test_a_new_query_gets_the_gathered_entries(streaming: ApplyBatching, message: Any) -> None:
     """A ``?stale`` blocking query has no barrier that would apply them."""
 
     async def scenario(node: Node) -> None:
@@ -134,7 +134,7 @@ def test_a_new_query_gets_the_gathered_entries(streaming: Gathering, message: An
     run(scenario)
 
 
-def test_gathered_entries_count_for_max_stale(streaming: Gathering) -> None:
+def test_gathered_entries_count_for_max_stale(streaming: ApplyBatching) -> None:
     """A follower reports an earlier contact with the leader while entries wait."""
 
     async def scenario(node: Node) -> None:

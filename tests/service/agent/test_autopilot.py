@@ -18,10 +18,11 @@ from service.domain import commands
 from service.domain.autopilot import DEFAULT, AutopilotConfiguration, removable
 from service.domain.commands import SetAutopilot
 from service.features.catalog import rows as catalog_rows
-from service.features.catalog.tasks import DEAD_MS, FAILED_MS, Autopilot
+from service.features.catalog.tasks import DEAD_MS, FAILED_MS, Autopilot, register
 from service.features.state import REGISTRY
 from service.store.machine import KvMachine
 from service.store.reader import Reader
+from tests.support.agent.contexts import make_context
 
 TICK_MS = 50
 ELECTION_MS = 500
@@ -47,7 +48,18 @@ class Cluster:
         self.heard = set(self.silent_ms)
         self.changes: list[Any] = []
         self.entries = 0
-        self.care = Autopilot(self, directory, TICK_MS, ELECTION_MS)  # type: ignore[arg-type]  # as much of a server as it needs
+        self.context, self.registered = make_context(
+            self,
+            self.machine,
+            self.reader,
+            raft_tick_ms=str(TICK_MS),
+            raft_election_timeout_ms=str(ELECTION_MS),
+        )
+        self.autopilot = Autopilot(self.context)
+
+    def observe(self, _observer: Any) -> Any:
+        """Nothing happens that could be observed."""
+        return lambda: None
 
     def status(self) -> Status:
         """As the core describes itself."""
@@ -93,9 +105,9 @@ class Cluster:
         self.changes.append(wanted)
         self.members = tuple(member for member in self.members if member.id != wanted.node)
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """One pass."""
-        asyncio.run(self.care.look())
+        asyncio.run(self.autopilot.poll())
 
     def alive(self) -> dict[str, bool]:
         """What is recorded."""
@@ -121,21 +133,21 @@ def test_records_what_changes(cluster: Cluster) -> None:
     """The first pass records the members and the default configuration; the next ones write nothing
     until something is different.
     """
-    cluster.look()
+    cluster.poll()
     assert cluster.alive() == {"n1": True, "n2": True, "n3": True}
     assert cluster.reader.tables(catalog_rows.read_autopilot)[0].configuration == DEFAULT
     assert cluster.entries == 2
-    cluster.look()
+    cluster.poll()
     cluster.silent_ms["i3"] = FAILED_MS - TICK_MS
-    cluster.look()
+    cluster.poll()
     assert cluster.entries == 2
     cluster.silent_ms["i3"] = FAILED_MS
-    cluster.look()
-    cluster.look()
+    cluster.poll()
+    cluster.poll()
     assert cluster.alive() == {"n1": True, "n2": True, "n3": False}
     assert cluster.entries == 3
     cluster.silent_ms["i3"] = 0
-    cluster.look()
+    cluster.poll()
     assert cluster.alive()["n3"]
 
 
@@ -158,7 +170,8 @@ def test_a_pass_that_fails_is_not_the_last(
     monkeypatch.setattr(cluster, "status", fail_first)
 
     async def until_recorded() -> None:
-        caring = asyncio.create_task(cluster.care.run())
+        register(cluster.context)
+        caring = asyncio.create_task(cluster.registered.tasks[0]())
         while not cluster.alive():  # noqa: ASYNC110 - nothing tells when a pass has ended
             await asyncio.sleep(0)
         caring.cancel()
@@ -172,20 +185,20 @@ def test_new_leader_does_not_raise_the_dead(cluster: Cluster) -> None:
     from the election on.
     """
     cluster.silent_ms["i3"] = FAILED_MS
-    cluster.look()
+    cluster.poll()
     cluster.heard, cluster.silent_ms["i3"] = set(), 0
-    cluster.look()
+    cluster.poll()
     assert cluster.alive() == {"n1": True, "n2": True, "n3": False}
     cluster.heard = {"i3"}
-    cluster.look()
+    cluster.poll()
     assert cluster.alive()["n3"]
 
 
 def test_nobody_is_removed_by_default(cluster: Cluster) -> None:
     """A server that is removed comes back empty only, so that has to be asked for."""
     cluster.silent_ms["i3"] = 100 * DEAD_MS
-    cluster.look()
-    cluster.look()
+    cluster.poll()
+    cluster.poll()
     assert cluster.changes == []
 
 
@@ -193,15 +206,15 @@ def test_dead_server_is_removed(cluster: Cluster) -> None:
     """With the clean-up on, one that is dead for long is removed, and its record goes with it."""
     cluster.configure(cleanup_dead_servers=True)
     cluster.silent_ms["i3"] = DEAD_MS - TICK_MS
-    cluster.look()
+    cluster.poll()
     assert cluster.changes == []
     cluster.silent_ms["i3"] = DEAD_MS
-    cluster.look()
+    cluster.poll()
     assert cluster.changes == [Remove("i3")]
-    cluster.look()
+    cluster.poll()
     assert set(cluster.alive()) == {"n1", "n2"}
     cluster.silent_ms["i2"] = DEAD_MS
-    cluster.look()
+    cluster.poll()
     assert cluster.changes == [Remove("i3")]  # one of two is no minority
 
 
@@ -209,7 +222,7 @@ def test_a_minimum_is_kept(cluster: Cluster) -> None:
     """No fewer voters than MinQuorum are left."""
     cluster.configure(cleanup_dead_servers=True, min_quorum=3)
     cluster.silent_ms["i3"] = DEAD_MS
-    cluster.look()
+    cluster.poll()
     assert cluster.changes == []
 
 
@@ -238,24 +251,24 @@ def test_health(cluster: Cluster) -> None:
     """A server that is slow or behind is not healthy; one that has failed has no last contact.
     Since when is kept until it changes.
     """
-    told = cluster.care.health()
+    told = cluster.autopilot.health()
     assert (
         told["healthy"],
         told["failure_tolerance"],
         [one["leader"] for one in told["servers"]],
     ) == (True, 1, [True, False, False])
     since = told["servers"][2]["stable_since_ms"]
-    assert cluster.care.health()["servers"][2]["stable_since_ms"] == since > 0
+    assert cluster.autopilot.health()["servers"][2]["stable_since_ms"] == since > 0
     cluster.silent_ms["i3"] = ELECTION_MS + TICK_MS
-    told = cluster.care.health()
+    told = cluster.autopilot.health()
     assert (told["healthy"], told["failure_tolerance"], told["servers"][2]["last_contact_ms"]) == (
         False,
         0,
         ELECTION_MS + TICK_MS,
     )
     cluster.silent_ms["i3"] = FAILED_MS
-    assert cluster.care.health()["servers"][2]["last_contact_ms"] is None
+    assert cluster.autopilot.health()["servers"][2]["last_contact_ms"] is None
     cluster.silent_ms["i3"] = 0
     cluster.configure(last_contact_threshold_ns=10**9, max_trailing_logs=0)
     cluster.heard = {"i3"}
-    assert [one["healthy"] for one in cluster.care.health()["servers"]] == [True, False, True]
+    assert [one["healthy"] for one in cluster.autopilot.health()["servers"]] == [True, False, True]

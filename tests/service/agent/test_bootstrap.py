@@ -11,7 +11,7 @@ import pytest
 
 from kvorum.addresses import Address
 from service.agent.membership import bootstrap
-from service.agent.membership.bootstrap import PATH, VERSION, Formation, Hello, Outside
+from service.agent.membership.bootstrap import PATH, VERSION, Bootstrap, Hello, Outside
 from service.agent.membership.identity import FORMAT, Cluster, FormedMember, Identity
 from service.domain.levels import FEATURE_LEVEL
 from service.errors import FormationFailed
@@ -36,7 +36,7 @@ class Network:
         self.asked: list[str] = []
 
     async def call(self, address: str, path: str, body: bytes, seconds: float) -> tuple[int, bytes]:
-        """The ``call`` of a :class:`Formation`."""
+        """The ``call`` of a :class:`Bootstrap`."""
         assert (path, body, seconds) == (PATH, b"", bootstrap.ASK_SECONDS)
         self.asked.append(address)
         await asyncio.sleep(0)
@@ -51,10 +51,10 @@ class Network:
         incarnation: str = "",
         members: list[Member] | None = None,
         cluster: Cluster | None = None,
-    ) -> Formation:
+    ) -> Bootstrap:
         """A node with this name listens at its address."""
         identity = Identity(FORMAT, name, incarnation or f"{name}-a")
-        made = Formation(identity, members or MEMBERS, cluster, self.call)
+        made = Bootstrap(identity, members or MEMBERS, cluster, self.call)
         self.at[f"{name}:8300"] = lambda: made.answer(b"")
         return made
 
@@ -79,7 +79,7 @@ def run(scenario: Coroutine[Any, Any, Any], seconds: float = 10.0) -> Any:
     return asyncio.run(asyncio.wait_for(scenario, seconds))
 
 
-async def join(node: Formation) -> Cluster:
+async def join(node: Bootstrap) -> Cluster:
     """Find the cluster and tell others of it, as the agent does."""
     cluster = await node.find()
     assert isinstance(cluster, Cluster)

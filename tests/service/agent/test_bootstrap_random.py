@@ -9,7 +9,7 @@ import pytest
 
 from kvorum.addresses import Address
 from service.agent.membership import bootstrap
-from service.agent.membership.bootstrap import Formation, Outside
+from service.agent.membership.bootstrap import Bootstrap, Outside
 from service.agent.membership.identity import FORMAT, Cluster, Identity
 from service.settings.addresses import Member
 
@@ -33,7 +33,7 @@ class Process:
     name: str
     incarnation: str
     record: Cluster | None = None
-    node: Formation | None = None
+    node: Bootstrap | None = None
     task: asyncio.Task[None] | None = None
 
 
@@ -62,7 +62,7 @@ class World:
     def start(self, process: Process) -> None:
         """Start it with what its disk holds."""
         identity = Identity(FORMAT, process.name, process.incarnation)
-        process.node = Formation(identity, self._members, process.record, self.call)
+        process.node = Bootstrap(identity, self._members, process.record, self.call)
         process.task = (
             asyncio.create_task(self._run(process, process.node))
             if process.record is None
@@ -76,7 +76,7 @@ class World:
             await asyncio.gather(process.task, return_exceptions=True)
         process.node = process.task = None
 
-    async def _run(self, process: Process, node: Formation) -> None:
+    async def _run(self, process: Process, node: Bootstrap) -> None:
         cluster = await node.find()
         if isinstance(cluster, Outside):
             return  # it would have to be added

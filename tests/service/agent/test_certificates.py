@@ -42,7 +42,7 @@ def test_new_files_are_used(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     """Files that can't be used change nothing."""
-    monkeypatch.setattr(certificates, "LOOK_SECONDS", 0.01)
+    monkeypatch.setattr(certificates, "POLL_SECONDS", 0.01)
     caplog.set_level("INFO")
     found = Certificates(settings(directory))
     assert found.security is not None
@@ -81,8 +81,7 @@ def test_an_id_belongs_to_one_name(
     configuration = Configuration((Member("a", "n1", "a:1"), Member("b", "n2", "b:1")))
     driver = SimpleNamespace(node=SimpleNamespace(configuration=configuration))
     usual = {"driver": driver, "node_id": "a", "leader": "b", "silence_seconds": 0}
-    found = Certificates(settings(directory))
-    found.server = lambda: SimpleNamespace(**usual | situation)
+    found = Certificates(settings(directory), lambda: SimpleNamespace(**usual | situation))
     assert found.security is not None
     may_send = found.security.may_send
     assert may_send(("n2",), "b")

@@ -13,7 +13,12 @@ import pytest
 from raft import Configuration, Member, Relocate
 from raft.transport.http_answer import Origin
 from raft.transport.resolver import Resolver
-from service.agent.membership.discovery import BODY_BYTES_MAX, SILENT_SECONDS, Announcement, Locator
+from service.agent.membership.discovery import (
+    BODY_BYTES_MAX,
+    SILENT_SECONDS,
+    Announcement,
+    Discovery,
+)
 
 ALIAS = "cluster"
 """A host name that resolves to the hosts of all running nodes."""
@@ -24,7 +29,7 @@ class World:
 
     def __init__(self) -> None:
         self.configuration = Configuration(tuple(Member(one, one, f"{one}:1") for one in "abc"))
-        self.at: dict[str, Locator] = {}
+        self.at: dict[str, Discovery] = {}
         self.old_versions: set[str] = set()
         self.hanging: set[str] = set()
         self.called: asyncio.Queue[str] = asyncio.Queue()
@@ -53,7 +58,7 @@ class World:
             know=lambda addresses, **_: self.used.update({name: dict(addresses)}),
             change=self._change,
         )
-        self.at[address] = Locator(
+        self.at[address] = Discovery(
             server,
             "c1",
             advertised or address,
@@ -64,8 +69,8 @@ class World:
 
     def settle(self) -> list[str]:
         """Let every node send a few rounds of announcements. Return the configured addresses."""
-        for locator in [*self.at.values()] * 4:
-            asyncio.run(locator.look())
+        for discovery in [*self.at.values()] * 4:
+            asyncio.run(discovery.poll())
         return [member.address for member in self.configuration.members]
 
     async def resolve(self, host: str, port: int) -> list[tuple[str, int]]:
@@ -121,7 +126,7 @@ def test_old_addresses_do_not_delay_the_search(world: World) -> None:
     world.start("c", "new-c:1", leader=None, seed="new-b:1")
 
     async def scenario() -> None:
-        tasks = [asyncio.create_task(locator.run()) for locator in world.at.values()]
+        tasks = [asyncio.create_task(discovery.run()) for discovery in world.at.values()]
         async with asyncio.timeout(30):
             while await world.called.get() != "new-c:1":
                 pass
@@ -237,7 +242,29 @@ def test_refused_announcements(
     world: World, announcement: Announcement, sender: str, status: int
 ) -> None:
     """Only a member itself can announce its address."""
-    locator, body = world.at["a:1"], msgspec.json.encode(announcement)
-    assert asyncio.run(locator.answer_peer(body, Origin(names=(sender,))))[0] == status
-    asyncio.run(locator.look())
-    assert locator.warnings == []
+    discovery, body = world.at["a:1"], msgspec.json.encode(announcement)
+    assert asyncio.run(discovery.answer_peer(body, Origin(names=(sender,))))[0] == status
+    asyncio.run(discovery.poll())
+    assert discovery.warnings == []
+
+
+def test_a_clock_must_be_known_to_agree_with_a_majority(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """One wrong clock does not affect the others. A jump counts before the next announcement."""
+    monkeypatch.setattr("service.agent.membership.diagnosis._uptime_seconds", lambda: world.now)
+
+    def agreeing() -> str:
+        return "".join(name for name in "abc" if world.at[f"{name}:1"].clock_agrees())
+
+    for name in "abc":
+        world.start(name, f"{name}:1")
+    assert agreeing() == ""
+    world.ahead_seconds["c"] = 3600
+    world.settle()
+    world.now += 86_400
+    assert agreeing() == "ab"
+    world.ahead_seconds["a"] = -3600
+    assert agreeing() == "b"
+    world.settle()
+    assert agreeing() == ""

@@ -8,7 +8,7 @@ import pytest
 
 from raft.errors import NotLeader
 from service.agent.integrity import failed_commands as module
-from service.agent.integrity.failed_commands import Failures
+from service.agent.integrity.failed_commands import FailedCommands
 from service.domain.results import CommandFailed, WriteResult, encode
 
 Changes = Callable[["Node"], Coroutine[Any, Any, None]]
@@ -22,7 +22,7 @@ class Node:
 
     def __init__(self, *verdicts: str) -> None:
         self.leads = True
-        self.failures = Failures()
+        self.failures = FailedCommands()
         self.verdicts = list(verdicts)
         self.proposed = 0
         self.suspected: list[str] = []
@@ -35,7 +35,7 @@ class Node:
         return (encode(WriteResult(ok=True, index=40)),)
 
     async def gather(self, index: int) -> dict[str, Any]:
-        """See :class:`service.agent.integrity.state_comparison.Checks`."""
+        """See :class:`service.agent.integrity.state_comparison.StateComparison`."""
         assert index == 40
         nodes = [{"name": "n1", "sha256": "aa", "stage": "done"}]
         nodes += [{"name": "n2", "sha256": "", "stage": "missed"}]

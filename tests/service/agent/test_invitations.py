@@ -96,7 +96,7 @@ def test_a_node_that_was_added_by_hand_can_not_return_after_its_removal() -> Non
         assert (place / "node.secret").read_bytes() == secret
         b = await world.wipe(b)
         await until(lambda: "waiting to be added" in b.waits_for, "b waits")
-        _, problem = await a.desk._ask_members(ask.encode(ask.Add("b", b.address)))
+        _, problem = await a.requests._ask_members(ask.encode(ask.Add("b", b.address)))
         assert "has the secret of a removed" in problem["detail"]
         world.invite("b", a.address).settings(place)
         assert (place / "node.secret").read_bytes() != secret

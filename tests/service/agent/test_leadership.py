@@ -102,7 +102,7 @@ def test_nobody_could_take_over() -> None:
             with pytest.raises(
                 Refused, match="none has sent a message within the election timeout"
             ):
-                mine._successor("")
+                mine._changes._successor("")
 
     run(scenario)
 
@@ -123,13 +123,13 @@ def test_the_successor_is_that_of_a_stop() -> None:
         )
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(world.servers[leader], "successors", lambda: ranked)
-            assert world.members[leader]._successor("").id == behind
+            assert world.members[leader]._changes._successor("").id == behind
             patch.setattr(
                 world.servers[leader],
                 "successors",
                 lambda: (replace(ranked[0], contact_ticks=BRISK.election_ticks), ranked[1]),
             )
-            assert world.members[leader]._successor("").id == ahead
+            assert world.members[leader]._changes._successor("").id == ahead
 
     run(scenario)
 

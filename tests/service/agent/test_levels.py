@@ -16,7 +16,7 @@ from raft.testing.servers import BRISK, Servers
 from service.agent.machine import ObservedMachine
 from service.agent.membership import bootstrap
 from service.agent.membership.bootstrap import VERSION, Hello
-from service.agent.tasks.feature_level import LevelledServer, Levels
+from service.agent.tasks.feature_level import FeatureLevels, LevelledServer
 from service.domain.commands import KvPut, RaiseLevel, encode
 from service.domain.levels import FEATURE_LEVEL, FIRST
 from service.errors import LevelTooLow
@@ -38,7 +38,7 @@ class Leader:
 
     def __init__(self, directory: Path) -> None:
         self.machine = ObservedMachine(KvMachine(directory, REGISTRY), directory)
-        self.levels = Levels(self.machine, self.call)
+        self.levels = FeatureLevels(self.machine, self.call)
         self.known: dict[str, int | None] = {
             "n2": FEATURE_LEVEL,
             "n3": FEATURE_LEVEL,
@@ -95,9 +95,9 @@ class Leader:
             self.commands.append(command)
             self.machine.apply([(self.machine.store.applied_index + 1, 1, stamped)])
 
-    def look(self) -> int:
+    def poll(self) -> int:
         """One pass; the level behind it."""
-        asyncio.run(self.levels.look(self))  # type: ignore[arg-type]  # all that it needs
+        asyncio.run(self.levels.poll(self))  # type: ignore[arg-type]  # all that it needs
         return self.machine.store.level
 
 
@@ -122,12 +122,12 @@ def test_the_level_rises_once_all_members_know_it(leader: Leader) -> None:
         leader.known[name] = level
         if level == 0:
             del leader.known[name]
-        assert leader.look() == FIRST
+        assert leader.poll() == FIRST
         assert leader.levels.held_by == [told]
         leader.known = before
     assert leader.commands == []
     leader.known["n2"] = FEATURE_LEVEL + 1
-    assert leader.look() == FEATURE_LEVEL
+    assert leader.poll() == FEATURE_LEVEL
     assert leader.levels.held_by == []
     assert leader.commands == [encode(RaiseLevel(FEATURE_LEVEL))]
 
@@ -135,18 +135,18 @@ def test_the_level_rises_once_all_members_know_it(leader: Leader) -> None:
 def test_a_server_at_the_address_of_a_member_does_not_speak_for_it(leader: Leader) -> None:
     """Only the incarnation that the configuration names can tell what that member knows."""
     leader.members[1] = Member("old", "n2", "n2")
-    assert leader.look() == FIRST
+    assert leader.poll() == FIRST
     assert leader.levels.held_by == ["n2 does not answer: n2 is i2"]
 
 
 def test_a_member_that_joins_meanwhile_is_asked_first(leader: Leader) -> None:
     """The level does not rise on answers to an earlier configuration."""
     leader.joins = [Member("i5", "n5", "n5")]
-    assert leader.look() == FIRST
+    assert leader.poll() == FIRST
     leader.known["n5"] = FIRST
-    assert leader.look() == FIRST
+    assert leader.poll() == FIRST
     leader.known["n5"] = FEATURE_LEVEL
-    assert leader.look() == FEATURE_LEVEL
+    assert leader.poll() == FEATURE_LEVEL
 
 
 def test_a_joining_server_must_know_what_is_being_raised(leader: Leader) -> None:
@@ -159,7 +159,7 @@ def test_a_joining_server_must_know_what_is_being_raised(leader: Leader) -> None
         """Nothing comes back from the others."""
 
     leader.propose = propose  # type: ignore[method-assign]  # as if no quorum answered
-    assert leader.look() == FIRST
+    assert leader.poll() == FIRST
     assert leader.levels.required() == FEATURE_LEVEL
     leader.term += 1
     assert leader.levels.required() == FIRST
@@ -171,7 +171,7 @@ def test_a_command_of_a_later_level_never_enters_the_log(tmp_path: Path) -> None
     """
     machine = KvMachine(tmp_path, REGISTRY)
     observed = ObservedMachine(machine, tmp_path)
-    check = Levels(observed, None)  # type: ignore[arg-type]  # no member is asked
+    check = FeatureLevels(observed, None)  # type: ignore[arg-type]  # no member is asked
 
     async def scenario() -> None:
         async with Servers("abc") as servers:
@@ -195,8 +195,7 @@ def test_a_command_of_a_later_level_never_enters_the_log(tmp_path: Path) -> None
     ):
         check.check(FUTURE)
     ports: Any = None  # it is never started
-    server = LevelledServer(node_id="a", config=BRISK, ports=ports)
-    server.check = check.check
+    server = LevelledServer(node_id="a", config=BRISK, ports=ports, check=check.check)
     with pytest.raises(ProposalInvalid, match="needs feature level"):
         asyncio.run(server.propose([FUTURE]))
     machine.close()

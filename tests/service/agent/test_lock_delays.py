@@ -231,6 +231,7 @@ def test_other_delays_end_too(leader: Leader, monkeypatch: pytest.MonkeyPatch) -
     async def scenario() -> None:
         task = asyncio.create_task(leader.delays.run(cast("RaftServer", server)))
         await resting.get()
+        assert not leader.delays._news, "a follower must empty its queue, too"
         server.leads = True
         await one_round()
         assert server.batches == []
@@ -248,5 +249,5 @@ def test_other_delays_end_too(leader: Leader, monkeypatch: pytest.MonkeyPatch) -
         assert leader.machine.timers() == []
         task.cancel()
 
-    monkeypatch.setattr(lock_delays.asyncio, "sleep", rest)
+    monkeypatch.setattr(asyncio, "sleep", rest)
     asyncio.run(scenario())

@@ -5,7 +5,7 @@ import io
 import logging
 from typing import Any
 
-from service.agent.log_stream import Monitors
+from service.agent.log_stream import LogStream
 from service.ipc import protocol
 from service.process import logs
 
@@ -31,7 +31,7 @@ async def _spread(*lines: tuple[int, str]) -> None:
 
 
 async def _follow(stream: io.StringIO) -> tuple[list[str], list[str]]:
-    monitors = Monitors()
+    monitors = LogStream()
     errors, everything = Worker(), Worker()
     everybody: list[Any] = [errors, everything]
     await _spread((40, "before"))

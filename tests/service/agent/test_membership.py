@@ -12,11 +12,11 @@ from raft.core.membership import AddLearner, JointChange, Remove
 from raft.core.model import Configuration, Member, Promotion
 from raft.errors import StorageCorrupt
 from raft.testing.servers import until
-from service.agent.membership import bootstrap, changes
+from service.agent.membership import bootstrap, member_requests
 from service.agent.membership.bootstrap import VERSION, Hello
-from service.agent.membership.changes import Envelope
 from service.agent.membership.identity import FORMAT, Cluster, Identity
 from service.agent.membership.joining import Joined, Joining
+from service.agent.membership.member_requests import Envelope
 from service.agent.membership.members import Refused, addition, find
 from service.agent.membership.removal import MemberView, check_disk, until_removed
 from service.errors import FormationFailed
@@ -150,7 +150,7 @@ def test_servers_that_are_not_added() -> None:
             (empty, ask.REFUSED, {"replaces": "a", "voter": False}),
         ):
             if hello is not None:
-                world.tell(hello, "d")
+                world.introduce(hello, "d")
             assert (
                 kind(await world.ask(others(world)[0], ask.Add("d", "d:8300", **more))) == expected
             )
@@ -169,10 +169,9 @@ def test_a_server_of_an_earlier_version_is_not_added() -> None:
 
     async def scenario(world: World) -> None:
         await world.empty("d", "d:8300")
-        for members in world.members.values():
-            members.required_level = lambda: 3
+        world.required_level = 3
         old = Hello(VERSION, "d", "d:8300", [], None, level=2)
-        world.tell(old, "d")
+        world.introduce(old, "d")
         status, answer = await world.ask(others(world)[0], ask.Add("d", "d"))
         assert (status, ask.kind_of(answer)) == (409, ask.SERVER_TOO_OLD)
         assert (
@@ -181,7 +180,7 @@ def test_a_server_of_an_earlier_version_is_not_added() -> None:
         )
         [leader] = world.servers.leaders()
         assert world.servers[leader].status().configuration_index == 1
-        world.tell(msgspec.structs.replace(old, level=3), "d")
+        world.introduce(msgspec.structs.replace(old, level=3), "d")
         assert (await world.ask(leader, ask.Add("d", "d")))[0] == 200
 
     run(scenario)
@@ -249,7 +248,7 @@ def test_a_leader_that_does_not_answer(
             asked.append(body)
             raise failure
 
-        world.at[leader, changes.PATH] = broken
+        world.at[leader, member_requests.PATH] = broken
         assert kind(await world.ask(others(world)[0], operation)) == expected
         assert (len(asked) == 1) is (expected == ask.OUTCOME_UNKNOWN)
 

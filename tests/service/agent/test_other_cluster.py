@@ -19,7 +19,7 @@ def test_a_node_that_formed_a_second_cluster_says_what_to_do() -> None:
         await a.stop()
         a = world.start(a.flags, join=b.address)
         await until(
-            lambda: a.reporter and "join leads to cluster" in "".join(a.reporter.warnings()),
+            lambda: a.context and "join leads to cluster" in "".join(a.context.warnings()),
             "a warns",
         )
         await settled(await world.wipe(a))

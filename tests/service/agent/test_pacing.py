@@ -26,7 +26,7 @@ def test_long_commands_wait_for_earlier_ones(patience: float) -> None:
         node.serve()
         node.ask(protocol.Propose([1], [LONG]))
         node.ask(protocol.Propose([2], [LONG]))
-        node.desk._patience = patience
+        node.requests._patience = patience
         node.ask(protocol.Propose([3, 4], [LONG, b"a"]))
         assert sizes(node) == [HALF, HALF, 1]
         node.server.proposed[0][1]((b"1",))

@@ -16,13 +16,17 @@ from raft.core.status import PeerStatus, Status
 from raft.runtime.server import Ports, RaftServer
 from raft.storage.memory import MemoryLog, MemorySnapshots
 from raft.transport.memory import MemoryNetwork, MemoryTransport
+from service.agent.certificates import Certificates
 from service.agent.machine import ObservedMachine
-from service.agent.membership.bootstrap import Formation
+from service.agent.membership.bootstrap import Bootstrap
 from service.agent.membership.identity import Cluster, FormedMember, Identity
-from service.agent.report import Reporter
+from service.agent.node_context import NodeContext
+from service.agent.report import create_report
 from service.domain.commands import KvPut, encode, stamp
 from service.features.state import REGISTRY
+from service.features.ui.survey import vitals_of
 from service.ipc import protocol, report
+from service.settings import load
 from service.store.machine import KvMachine
 
 ME = Identity(1, "n1", "i1")
@@ -58,23 +62,24 @@ LEADING = Status(
 """What a leader says of itself, with a peer that keeps up and one that gets a snapshot."""
 
 
-def reporter(directory: Path, *, cluster: Cluster | None = None) -> Reporter:
-    """The reporter of a node with an empty state."""
+def context(directory: Path, *, cluster: Cluster | None = None) -> NodeContext:
+    """The context of a node with an empty state."""
 
     async def call(*_: Any) -> tuple[int, bytes]:
         raise ConnectionRefusedError
 
-    return Reporter(
+    return NodeContext(
         ME,
         ObservedMachine(KvMachine(directory, REGISTRY), directory),
-        Formation(ME, [], cluster, call),
+        Bootstrap(ME, [], cluster, call),
+        Certificates(load({})),
         tick_ms=20,
     )
 
 
-def received(made: Reporter) -> report.NodeReport:
+def received(made: NodeContext) -> report.NodeReport:
     """The report as it arrives behind the socket."""
-    frame = protocol.frame(protocol.Status(1, made.describe()))
+    frame = protocol.frame(protocol.Status(1, create_report(made, {})))
     message = protocol.from_agent.decode(frame[protocol.HEADER_BYTES :])
     assert isinstance(message, protocol.Status)
     made.machine.store.close()
@@ -83,7 +88,7 @@ def received(made: Reporter) -> report.NodeReport:
 
 def test_before_the_cluster_is_formed(tmp_path: Path) -> None:
     """A node that belongs to no cluster tells who it is, and nothing of a role."""
-    told = received(reporter(tmp_path))
+    told = received(context(tmp_path))
     assert (told.name, told.id, told.cluster_id, told.version) == (
         "n1",
         "i1",
@@ -99,7 +104,7 @@ def test_a_leader_and_its_peers(tmp_path: Path) -> None:
     """A leader tells indexes, members with their parts, and of each peer how far it is, with times
     in milliseconds.
     """
-    made = reporter(tmp_path, cluster=Cluster("c1", [FormedMember("n1", "i1", "h1:8300")]))
+    made = context(tmp_path, cluster=Cluster("c1", [FormedMember("n1", "i1", "h1:8300")]))
     made.server = SimpleNamespace(  # type: ignore[assignment]  # all that is asked of it
         status=lambda: LEADING,
         holds_lease=True,
@@ -162,7 +167,7 @@ def test_a_real_server(tmp_path: Path) -> None:
 
     async def scenario() -> report.NodeReport:
         member = FormedMember("n1", "i1", "h1:8300")
-        made = reporter(tmp_path, cluster=Cluster("c1", [member]))
+        made = context(tmp_path, cluster=Cluster("c1", [member]))
         log = MemoryLog()
         log.reset(Boundary(0, 0, Cluster("c1", [member]).configuration()), HardState())
         transport = MemoryTransport(MemoryNetwork(), "i1", "h1:8300")
@@ -205,8 +210,8 @@ def test_older_and_newer_agents() -> None:
 
 def test_warnings_about_certificates_are_reported(tmp_path: Path) -> None:
     """They reach ``/readyz``, ``kvorum status`` and the overview of the other nodes."""
-    found = reporter(tmp_path)
-    found.certificate_warnings = lambda: ["it expires; renew it"]
-    assert found.describe()["warnings"] == ["it expires; renew it"]
-    assert found.vitals("http://n1").certificate_warnings == ["it expires; renew it"]
+    found = context(tmp_path)
+    found.certificates.warnings = ["it expires; renew it"]
+    assert create_report(found, {})["warnings"] == ["it expires; renew it"]
+    assert vitals_of(found, "http://n1").certificate_warnings == ["it expires; renew it"]
     found.machine.store.close()

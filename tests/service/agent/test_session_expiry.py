@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from raft.errors import NotLeader
-from service.agent.tasks import session_expiry
 from service.agent.tasks.session_expiry import (
     TICK_SECONDS_MAX,
     TTL_FACTOR,
@@ -251,7 +250,7 @@ def run(node: Node, server: Server, monkeypatch: pytest.MonkeyPatch, steps: Any)
     async def round_of_the_loop(_seconds: float) -> None:
         await real_sleep(0)
 
-    monkeypatch.setattr(session_expiry.asyncio, "sleep", round_of_the_loop)
+    monkeypatch.setattr(asyncio, "sleep", round_of_the_loop)
     asyncio.run(drive())
 
 

@@ -14,9 +14,9 @@ import pytest
 from raft.core.model import Configuration, Member
 from raft.errors import NotLeader
 from service.agent.integrity.digests import KEPT, Digests, Stage, StateDigest
-from service.agent.integrity.state_comparison import PATH, Checks, Question, verdict
+from service.agent.integrity.state_comparison import PATH, Question, StateComparison, verdict
 from service.agent.machine import ObservedMachine
-from service.agent.report import Reporter
+from service.agent.node_context import NodeContext
 from service.domain.commands import (
     CheckState,
     Command,
@@ -61,7 +61,7 @@ class Node:
             thread.join(PATIENCE_SECONDS)
             if thread is self.machine.digests._thread:
                 break
-        return self.machine.digests.look(index, self.machine.store.applied_index)
+        return self.machine.digests.read(index, self.machine.store.applied_index)
 
     def close(self) -> None:
         """Release the files."""
@@ -179,7 +179,7 @@ def test_slow_digest_holds_up_nothing(node: Node) -> None:
     assert slow.reading.wait(PATIENCE_SECONDS)
     assert node.apply(KvPut(b"a", b"1")) == 1
     node.machine.digests.expect(1)
-    assert node.machine.digests.look(1, 1).stage is Stage.COMPUTING
+    assert node.machine.digests.read(1, 1).stage is Stage.COMPUTING
     node.apply(CheckState())
     assert slow.closed.wait(PATIENCE_SECONDS)
     assert node.digest(2).stage is Stage.DONE
@@ -187,7 +187,7 @@ def test_slow_digest_holds_up_nothing(node: Node) -> None:
     node.machine.digests.begin(9, lambda: cast("Held", again))
     node.machine.digests.stop()
     assert again.closed.is_set()
-    assert node.machine.digests.look(9, 9).stage is Stage.SUPERSEDED
+    assert node.machine.digests.read(9, 9).stage is Stage.SUPERSEDED
     late = SlowState()
     node.machine.digests.begin(10, lambda: cast("Held", late))
     assert late.closed.is_set()
@@ -201,7 +201,7 @@ def test_state_that_cannot_be_read() -> None:
 
     digests = Digests()
     digests.begin(1, broken)
-    assert digests.look(1, 1) == StateDigest(Stage.FAILED, problem="the disk is gone")
+    assert digests.read(1, 1) == StateDigest(Stage.FAILED, problem="the disk is gone")
 
 
 @pytest.mark.parametrize(
@@ -241,7 +241,7 @@ class FakeServer:
         return self
 
 
-class FakeReporter:
+class FakeContext:
     """What the comparison asks of the agent."""
 
     def __init__(self, node: Node, server: FakeServer | None, cluster_id: str = CLUSTER) -> None:
@@ -253,9 +253,9 @@ class FakeReporter:
 
 def checks(
     node: Node, server: FakeServer | None, call: Any = None, cluster_id: str = CLUSTER
-) -> Checks:
+) -> StateComparison:
     """The comparison at one node."""
-    return Checks(cast("Reporter", FakeReporter(node, server, cluster_id)), call)
+    return StateComparison(cast("NodeContext", FakeContext(node, server, cluster_id)), call)
 
 
 def test_everybody_is_asked(make_node: Callable[[str], Node]) -> None:

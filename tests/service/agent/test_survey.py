@@ -11,9 +11,9 @@ from raft.core.messages import Heartbeat, ProposeRequest, VoteResponse
 from raft.core.model import Configuration, Member
 from service.features.ui import journal, raft_events, survey
 from service.features.ui.journal import Journal, View
+from service.features.ui.model import STEPS_KEPT, Event, Served, Vitals
 from service.features.ui.raft_events import EventLog, Recorder
-from service.ipc.protocol import Served
-from service.ipc.survey import STEPS_KEPT, Event, Traffic, Vitals
+from service.ipc.traffic import Traffic
 from service.settings import load
 
 
@@ -52,12 +52,14 @@ def test_the_log_accepts_any_cursor() -> None:
     assert log.after(0) == log.after(log.cursor) == log.after(2**80) == []
 
 
-def test_a_peer_gets_what_it_does_not_see_itself(server: MagicMock) -> None:
+def test_a_peer_gets_what_it_does_not_see_itself(
+    server: MagicMock, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Each message reaches a stream once. The traffic of all workers is added up, and limited."""
-    reporter = MagicMock(running=server, cluster_id="c1")
-    reporter.identity = SimpleNamespace(name="a", incarnation="A")
-    reporter.vitals.return_value = Vitals(0, 0, "1", "http://a", 0)
-    surveyor = survey.Surveyor(reporter, "http://a", None)
+    node = MagicMock(running=server, cluster_id="c1")
+    node.identity = SimpleNamespace(name="a", incarnation="A")
+    monkeypatch.setattr(survey, "vitals_of", lambda *_: Vitals(0, 0, "1", "http://a", 0))
+    surveyor = survey.Surveyor(node, "http://a")
 
     async def ask(cluster_id: str) -> tuple[int, bytes]:
         return surveyor.answer_peer(msgspec.json.encode(survey.Request(cluster_id, "b", 1, 0)))
@@ -65,8 +67,12 @@ def test_a_peer_gets_what_it_does_not_see_itself(server: MagicMock) -> None:
     assert asyncio.run(ask("another"))[0] == 409
     asyncio.run(ask("c1"))
     server.driver.tap(tuple(VoteResponse(*pair, 1, granted=True) for pair in ("AB", "AC", "CA")))
-    for twice in range(4 * STEPS_KEPT):
-        surveyor.count(Served(twice // 2, Traffic(reads={7: 1})))
+
+    async def count() -> None:
+        for twice in range(4 * STEPS_KEPT):
+            await surveyor.count(Served(twice // 2, Traffic(reads={7: 1})))
+
+    asyncio.run(count())
     response = msgspec.json.decode(asyncio.run(ask("c1"))[1], type=survey.Response)
     assert [(event.node, event.details["to"]) for event in response.events] == [("a", "c")]
     assert list(response.histograms.values()) == [Traffic(reads={7: 2})] * (STEPS_KEPT + 1)

@@ -20,13 +20,14 @@ from raft.transport.http_client import Caller
 from raft.transport.http_server import HttpServer
 from raft.transport.security import Credential
 from service.agent.integrity import repair, state_comparison
-from service.agent.membership import changes as membership
 from service.agent.membership import discovery, trust
+from service.agent.membership import member_requests as membership
 from service.certificates import authority
 from service.features.ui import survey
 from service.ipc import membership as ask
 from service.store.machine import KvMachine
 from tests.support.agent.agents_world import SECONDS, Holder, Node, World, run, settled
+from tests.support.agent.membership_world import member_requests_of
 
 MESSAGES, SNAPSHOT = "/raft/v1/messages", "/raft/v1/snapshot"
 FORGED_TERM = 1_000_000
@@ -34,16 +35,16 @@ FORGED_TERM = 1_000_000
 
 def forged(node: Node) -> bytes:
     """A heartbeat from an unknown leader."""
-    assert node.reporter is not None
+    assert node.context is not None
     heartbeat = Heartbeat("unknown", node.server.node_id, FORGED_TERM, 0, 1)
-    return encode(node.reporter.cluster_id, [heartbeat])
+    return encode(node.context.cluster_id, [heartbeat])
 
 
 async def lead(node: Node) -> None:
     """Make a node the leader."""
     async with asyncio.timeout(SECONDS):
         while not node.server.leads:
-            await node.desk._ask_members(ask.encode(ask.Transfer(node.flags["name"])))
+            await node.requests._ask_members(ask.encode(ask.Transfer(node.flags["name"])))
 
 
 async def liar(node: Node, response: dict[str, Any]) -> HttpServer:
@@ -81,8 +82,8 @@ def test_a_removed_member_has_no_power() -> None:
         await dialer.stop()
         for path in (MESSAGES, SNAPSHOT, survey.PATH, state_comparison.PATH):
             assert (await former.call(a.address, path, forged(a)))[0] == 403
-        assert a.reporter is not None
-        announcement = discovery.Announcement(a.reporter.cluster_id, "x", "x", "x:1")
+        assert a.context is not None
+        announcement = discovery.Announcement(a.context.cluster_id, "x", "x", "x:1")
         assert (await former.call(a.address, discovery.PATH, ask.encode(announcement)))[0] == 403
         assert (await former.call(a.address, "/kvorum/v1/hello", b"x" * 20_000))[0] == 403
         for stale in (False, True):
@@ -97,7 +98,7 @@ def test_a_removed_member_has_no_power() -> None:
 
         await asyncio.gather(again.stop(), a.stop(), b.stop())
         a = world.start(a.flags)
-        await until(lambda: a.reporter and a.reporter.running, "a runs")
+        await until(lambda: a.context and a.context.running, "a runs")
         for holder in (former, *(Holder(world.certificate(name, "new")) for name in "cx")):
             assert (await holder.call(a.address, MESSAGES, forged(a)))[0] == 403
         assert a.server.status().term < FORGED_TERM
@@ -254,7 +255,7 @@ def test_a_node_knows_revoked_keys_while_it_rebuilds_its_state(
         monkeypatch.setattr(KvMachine, "apply", apply)
         a = world.start(a.flags)
         try:
-            await until(lambda: a.reporter and a.reporter.running, "a runs")
+            await until(lambda: a.context and a.context.running, "a runs")
             assert not await Holder(c.flags).is_member_at(a)
             assert await Holder(new.flags).is_member_at(a)
         finally:
@@ -268,7 +269,7 @@ def test_strangers_share_a_list_of_members() -> None:
 
     async def scenario(world: World) -> None:
         [a] = await world.form("a")
-        changes = membership.Membership("id", a.server, a._call, 10, 50)
+        changes = member_requests_of(a.server, a._call)
         body = msgspec.json.encode(membership.Envelope(msgspec.Raw(ask.encode(ask.Members()))))
         origin = Origin(False, (), Credential(("x",)))
         with mock.patch.object(changes, "answer", wraps=changes.answer) as answer:

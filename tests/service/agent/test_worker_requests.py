@@ -1,4 +1,4 @@
-"""What the desk does with what workers ask, with a Raft server and workers that only take note."""
+"""The requests of workers: what goes to Raft, what comes back, and what all workers learn."""
 
 import asyncio
 import logging
@@ -117,7 +117,7 @@ def test_requests_wait_for_the_cluster() -> None:
         await asyncio.sleep(0.01)
         assert node.worker.sent == []
         node.serve()
-        while not (node.server.proposed and node.server.reads):  # noqa: ASYNC110 - the desk's own tasks run meanwhile
+        while not (node.server.proposed and node.server.reads):  # noqa: ASYNC110 - the handler's own tasks run meanwhile
             await asyncio.sleep(0)
         node.server.reads[0](1)
         assert node.worker.sent == [protocol.BarrierPassed(2, 1, 4)]
@@ -131,14 +131,14 @@ def test_patience_ends() -> None:
     """
 
     async def scenario(node: Node) -> None:
-        node.reason = "waiting for n3 to form the cluster"
+        node.waits_for = "waiting for n3 to form the cluster"
         node.ask(protocol.Propose([1, 2], [b"a", b"b"]))
         node.ask(protocol.Barrier(3))
-        while len(node.worker.sent) < 2:  # noqa: ASYNC110 - the desk's own tasks run meanwhile
+        while len(node.worker.sent) < 2:  # noqa: ASYNC110 - the handler's own tasks run meanwhile
             await asyncio.sleep(0.001)
         assert node.worker.sent == [
-            protocol.Failed([1, 2], "no-leader", node.reason),
-            protocol.Failed([3], "no-leader", node.reason),
+            protocol.Failed([1, 2], "no-leader", node.waits_for),
+            protocol.Failed([3], "no-leader", node.waits_for),
         ]
         node.serve()
         await asyncio.sleep(0.01)
@@ -148,15 +148,15 @@ def test_patience_ends() -> None:
 
 
 def test_closing_ends_the_waiting() -> None:
-    """Nothing is left behind when the desk closes while requests wait."""
+    """Nothing is left behind when the handler closes while requests wait."""
 
     async def scenario(node: Node) -> None:
         before = asyncio.all_tasks()
-        node.desk.open()
+        node.requests.open()
         node.ask(protocol.Barrier(3))
         await asyncio.sleep(0)
         assert asyncio.all_tasks() > before
-        node.desk.close()
+        node.requests.close()
         await asyncio.sleep(0.01)
         assert asyncio.all_tasks() == before
 
@@ -181,7 +181,7 @@ def test_watching() -> None:
             ]
         )
         before = len(other.sent)
-        node.desk.publish(12)
+        node.requests.publish(12)
         assert node.worker.sent[-2:] == [
             protocol.Changed(10, [b"a"], []),
             protocol.Changed(12, [], [b"p/"]),
@@ -190,7 +190,7 @@ def test_watching() -> None:
         assert not node.machine.changes
         node.ask(protocol.Subscribe(7, on=False))
         node.machine.changes.append(Changes(13, [b"a"], [], everything=False))
-        node.desk.publish(13)
+        node.requests.publish(13)
         assert node.worker.last() == protocol.BarrierPassed(7, 9, 4)
 
     run(scenario)
@@ -202,15 +202,19 @@ def test_following_the_log() -> None:
     """
 
     async def scenario(node: Node) -> None:
-        log = logging.getLogger("kvorum.desk")
+        log = logging.getLogger("kvorum.requests")
         node.greet()
         node.ask(protocol.Monitor(logging.WARNING))
         log.warning("heard")
         await asyncio.sleep(0)
         line = node.worker.last()
-        assert (line.level, line.logger, line.message) == (logging.WARNING, "kvorum.desk", "heard")
+        assert (line.level, line.logger, line.message) == (
+            logging.WARNING,
+            "kvorum.requests",
+            "heard",
+        )
         assert any(isinstance(handler, Listener) for handler in logging.getLogger().handlers)
-        node.desk.leave(node.worker)  # type: ignore[arg-type]  # stands in for it
+        node.requests.leave(node.worker)  # type: ignore[arg-type]  # stands in for it
         assert not any(isinstance(handler, Listener) for handler in logging.getLogger().handlers)
         log.warning("not heard")
         await asyncio.sleep(0)
@@ -228,7 +232,7 @@ def test_a_new_state_is_told_to_all() -> None:
         node.greet()
         node.machine.changes.append(Changes(13, [], [], everything=True))
         before = len(node.worker.sent)
-        node.desk.publish(13)
+        node.requests.publish(13)
         [state] = node.worker.sent[before:]
         assert (type(state), state.generation) == (protocol.NodeState, 4)
 
@@ -251,30 +255,30 @@ def test_the_state_of_the_node() -> None:
         assert (state.leader_known, state.leading, state.reason) == (True, True, "")
         assert abs(state.contact - time.clock_gettime(time.CLOCK_BOOTTIME)) < 5
         node.server.leads, node.server.leader = False, None
-        node.desk.tell_state()
+        node.requests.send_state()
         assert (node.worker.last().leader_known, node.worker.last().contact) == (
             False,
             state.contact,
         )
-        node.desk.quit()
+        node.requests.quit()
         assert node.worker.last().quitting
         gone = len(node.worker.sent)
-        node.desk.leave(node.worker)  # type: ignore[arg-type]  # stands in for it
-        node.desk.tell_state()
+        node.requests.leave(node.worker)  # type: ignore[arg-type]  # stands in for it
+        node.requests.send_state()
         assert len(node.worker.sent) == gone
 
     run(scenario)
 
 
 def test_the_state_is_told_again_and_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Once open, the desk tells the state by itself, so that a worker notices an agent that
+    """Once open, the handler tells the state by itself, so that a worker notices an agent that
     hangs.
     """
     monkeypatch.setattr(module, "STATE_SECONDS", 0.001)
 
     async def scenario(node: Node) -> None:
         node.greet()
-        node.desk.open()
+        node.requests.open()
         while len(node.worker.sent) < 5:  # noqa: ASYNC110 - the loop's timers run meanwhile
             await asyncio.sleep(0.001)
 
@@ -282,19 +286,19 @@ def test_the_state_is_told_again_and_again(monkeypatch: pytest.MonkeyPatch) -> N
 
 
 def test_the_state_is_told_while_the_node_stops() -> None:
-    """Between the stop of the node and that of the desk, workers are told that no leader is known;
-    nothing fails.
+    """Between the stop of the node and that of the handler, workers are told that no leader is
+    known; nothing fails.
     """
 
     async def scenario() -> None:
         async with Servers("a") as servers:
             await servers.led()
             node = Node()
-            node.desk.serve(servers["a"])
+            node.serve(servers["a"])
             node.greet()
             assert node.worker.last().leader_known
             await servers.stop("a")
-            node.desk.tell_state()
+            node.requests.send_state()
             assert (node.worker.last().leader_known, node.worker.last().leading) == (False, False)
 
     asyncio.run(asyncio.wait_for(scenario(), 30))
@@ -311,7 +315,7 @@ def test_the_membership() -> None:
     async def answered(node: Node) -> tuple[int, dict[str, Any]]:
         before = len(node.worker.sent)
         node.ask(protocol.AskMembers(5, b"x"))
-        while not any(isinstance(sent, protocol.Members) for sent in node.worker.sent[before:]):  # noqa: ASYNC110 - the desk's task runs meanwhile
+        while not any(isinstance(sent, protocol.Members) for sent in node.worker.sent[before:]):  # noqa: ASYNC110 - the handler's task runs meanwhile
             await asyncio.sleep(0)
         told = next(
             sent for sent in node.worker.sent[before:] if isinstance(sent, protocol.Members)
@@ -326,11 +330,11 @@ def test_the_membership() -> None:
             "the cluster is not formed yet",
             "rejected",
         )
-        node.reason = ""
-        node.desk.serve(node.server, answer)  # type: ignore[arg-type]  # stands in for it
+        node.waits_for = ""
+        node.serve(node.server, answer)
         assert await answered(node) == (200, {"asked": "x"})
-        node.desk.retire()
-        node.reason = "this node was removed"
+        node.requests.retire()
+        node.waits_for = "this node was removed"
         status, refused = await answered(node)
         assert (status, refused["detail"]) == (503, "this node was removed")
         node.greet()
@@ -350,15 +354,15 @@ def test_settings_are_told_first_of_all_and_at_every_change() -> None:
     second = load({"KVORUM_NAME": "n1", "KVORUM_LOG_LEVEL": "debug"})
 
     async def scenario(node: Node) -> None:
-        node.desk.configure(first)
+        node.requests.configure(first)
         node.greet()
         told, lease, state = node.worker.sent
         assert (told, type(state)) == (
             protocol.Configured(reloadable_values(first)),
             protocol.NodeState,
         )
-        assert lease == protocol.Lease(str(node.desk.lease.path))
-        node.desk.configure(second)
+        assert lease == protocol.Lease(str(node.requests.lease.path))
+        node.requests.configure(second)
         assert node.worker.last() == protocol.Configured(reloadable_values(second))
         assert node.worker.last().values["log_level"] == "debug"
         assert node.greet(Worker()).sent[0] == node.worker.last()
@@ -370,7 +374,7 @@ def test_a_request_waits_as_long_as_the_settings_say() -> None:
     """The patience of who waits for a cluster is that of the settings in force."""
 
     async def scenario(node: Node) -> None:
-        node.desk.configure(
+        node.requests.configure(
             load(
                 {
                     "KVORUM_NAME": "n1",
@@ -380,9 +384,9 @@ def test_a_request_waits_as_long_as_the_settings_say() -> None:
             )
         )
         node.ask(protocol.Barrier(3))
-        while not node.worker.sent:  # noqa: ASYNC110 - the desk's task runs meanwhile
+        while not node.worker.sent:  # noqa: ASYNC110 - the handler's task runs meanwhile
             await asyncio.sleep(0.001)
-        assert node.worker.last() == protocol.Failed([3], "no-leader", node.reason)
+        assert node.worker.last() == protocol.Failed([3], "no-leader", node.waits_for)
 
     run(scenario, patience=3_600.0)
 
@@ -398,14 +402,14 @@ def test_a_reload_is_answered_after_it_was_told(problems: tuple[str, ...]) -> No
         async def reload() -> tuple[str, ...]:
             await asyncio.sleep(0)
             if not problems:
-                node.desk.configure(settings)
+                node.requests.configure(settings)
             return problems
 
-        node.desk.reload = reload
+        node.reload = reload
         node.greet()
         other = node.greet(Worker())
         node.ask(protocol.AskReload(6))
-        while not isinstance(node.worker.last(), protocol.Reloaded):  # noqa: ASYNC110 - the desk's task runs meanwhile
+        while not isinstance(node.worker.last(), protocol.Reloaded):  # noqa: ASYNC110 - the handler's task runs meanwhile
             await asyncio.sleep(0)
         assert node.worker.last() == protocol.Reloaded(6, list(problems))
         configured = [
@@ -466,7 +470,7 @@ def test_requests_of_all_workers_reach_a_monitor() -> None:
             node.ask(protocol.Monitor(level))
             assert other.last().log_requests is wanted
         line = protocol.Logged(10, 0, "http", "GET /")
-        node.desk.handle(other, line)
+        node.requests.handle(other, line)
         assert (node.worker.last(), line in other.sent) == (line, False)
 
     run(scenario)

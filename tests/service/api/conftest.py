@@ -21,11 +21,11 @@ from service.api.app import create_app
 from service.api.fast.application import FastPath
 from service.domain import commands
 from service.features.state import REGISTRY
+from service.features.ui.model import News, Survey, Surveyed, Vitals
 from service.ipc import protocol
 from service.ipc.client import AgentClient
 from service.ipc.report import MemberReport, NodeReport
 from service.ipc.shared_memory import LeasePage
-from service.ipc.survey import News, Survey, Surveyed, Vitals
 from service.settings import load
 from service.store.machine import KvMachine
 from service.store.reader import Reader
@@ -199,20 +199,24 @@ class FakeAgent:
                 sock.sendall(protocol.frame(protocol.Members(message.id, *self.members)))
             case protocol.AskReload():
                 sock.sendall(protocol.frame(protocol.Reloaded(message.id, self.problems)))
-            case protocol.AskStatus() | protocol.AskNews():
-                told = self.report() if isinstance(message, protocol.AskStatus) else NEWS
-                sock.sendall(protocol.frame(protocol.Status(message.id, msgspec.to_builtins(told))))
+            case protocol.AskStatus() | protocol.AskFeature() if message.id:
+                sock.sendall(protocol.frame(self._response(message)))
             case (
                 protocol.Monitor()
                 | protocol.Logged()
                 | protocol.Suspect()
-                | protocol.Served()
+                | protocol.AskFeature()
                 | protocol.Interest()
             ):
                 pass
             case _:
                 raise AssertionError(message)
         return True
+
+    def _response(self, message: protocol.AskStatus | protocol.AskFeature) -> protocol.FromAgent:
+        if isinstance(message, protocol.AskFeature):
+            return protocol.FeatureResponse(message.id, msgspec.msgpack.encode(NEWS))
+        return protocol.Status(message.id, msgspec.to_builtins(self.report()))
 
     def _apply(self, data: bytes) -> bytes:
         entry = commands.stamp(data, int(time.time() * 1000))

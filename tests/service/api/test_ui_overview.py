@@ -6,10 +6,11 @@ import pytest
 from msgspec.structs import replace
 
 from service.api.monitoring.metrics import Requests
+from service.features.ui.model import Survey, Surveyed, Vitals
 from service.features.ui.overview import Overview
 from service.features.ui.preview import preview
 from service.ipc.report import Durations
-from service.ipc.survey import Survey, Surveyed, Traffic, Vitals
+from service.ipc.traffic import Traffic
 from service.settings import load
 
 FOLLOWER = Vitals(9, 0, "1.0", "http://x", 10**10, "", "follower", 7, "a", last_index=5_000)

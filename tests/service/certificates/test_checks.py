@@ -131,7 +131,7 @@ def test_a_node_waits_for_a_renewal(place: Path, spoil: Spoil, reason: str) -> N
     found = Certificates(settings(place))
     assert [reason in text for text in found.warnings] == [True]
     issue(place)
-    found.look()
+    found.poll()
     assert found.warnings == []
 
 
@@ -142,7 +142,7 @@ def test_a_bad_file_never_replaces_a_good_one(place: Path, spoil: Spoil, reason:
     agent, worker = Certificates(settings(place)), Certificate(https_files(settings(place)))
 
     def in_use() -> tuple[ssl.SSLContext, ssl.SSLContext]:
-        agent.look()
+        agent.poll()
         worker.look()
         return agent.security.client, worker._context
 

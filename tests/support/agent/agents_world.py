@@ -18,12 +18,13 @@ from raft.testing.servers import until
 from raft.transport.http_client import call
 from raft.transport.security import Security, load_contexts
 from service.agent.main import Agent
-from service.agent.membership import changes, node_keys, removal, trust
-from service.agent.report import Reporter
+from service.agent.membership import member_requests, node_keys, removal, trust
+from service.agent.node_context import NodeContext
 from service.agent.worker_requests import WorkerRequests
 from service.certificates import folder
 from service.certificates.authority import Authority
 from service.certificates.invitation import Invitation, invite, read
+from service.features.tasks import FEATURES
 from service.ipc import membership as ask
 from service.settings import load
 from service.settings.reloadable import Sources
@@ -35,46 +36,51 @@ SECONDS = 60.0
 class Node(Agent):
     """An agent whose parts a test can reach."""
 
-    reporter: Reporter | None = None
-    desk: WorkerRequests
-
     def __init__(self, flags: dict[str, str]) -> None:
         settings = load({}, flags=flags)
-        super().__init__(settings, RaftConfig(**settings.raft_values), Sources(flags, {}, None))
+        super().__init__(
+            settings, RaftConfig(**settings.raft_values), Sources(flags, {}, None), FEATURES
+        )
         self.flags, self.address = flags, settings.peer_advertise
         self.task = asyncio.create_task(self.run())
 
-    def _connect_reports(self, reporter: Reporter, desk: WorkerRequests, http: Any) -> None:
-        self.reporter, self.desk = reporter, desk
-        super()._connect_reports(reporter, desk, http)
+    @property
+    def context(self) -> NodeContext | None:
+        """The agent's knowledge of the node; None until it has opened its files."""
+        return getattr(self, "_node", None)
 
-    def _handle_signals(self, _desk: WorkerRequests) -> None:
+    @property
+    def requests(self) -> WorkerRequests:
+        """The handler of the requests of web workers."""
+        return self._workers
+
+    def _handle_signals(self) -> None:
         """Signals belong to pytest."""
 
     @property
     def server(self) -> RaftServer:
         """The running Raft server."""
-        assert self.reporter is not None
-        assert self.reporter.server is not None
-        return self.reporter.server
+        assert self.context is not None
+        assert self.context.server is not None
+        return self.context.server
 
     @property
     def waits_for(self) -> str:
         """The reason why the node is not ready."""
         if self.task.done():
             self.task.result()
-        return self.reporter.waits_for if self.reporter else "starting"
+        return self.context.waits_for if self.context else "starting"
 
     def is_settled(self) -> bool:
         """Whether the node votes, knows a leader, and keeps records of keys."""
-        if self.waits_for or not self.reporter or not self.reporter.running:
+        if self.waits_for or not self.context or not self.context.running:
             return False
         configuration = self.server.status().configuration
         return (
             self.server.leader is not None
             and self.server.node_id in configuration.voter_ids
             and not configuration.is_joint
-            and self.reporter.machine.store.level >= node_keys.LEVEL
+            and self.context.machine.store.level >= node_keys.LEVEL
         )
 
     async def stop(self) -> None:
@@ -86,7 +92,7 @@ class Node(Agent):
         """Make a request as an operator does, and repeat it until it succeeds."""
         async with asyncio.timeout(SECONDS):
             while True:
-                status, answer = await self.desk._ask_members(ask.encode(operation))
+                status, answer = await self.requests._ask_members(ask.encode(operation))
                 if status == 200:
                     return answer
                 await asyncio.sleep(0.05)
@@ -94,7 +100,7 @@ class Node(Agent):
     async def knows(self) -> None:
         """Wait until the node has applied everything that the cluster has committed."""
         await self.server.barrier(SECONDS)
-        self._trust.look()
+        self._trust.refresh()
 
 
 class World:
@@ -164,8 +170,8 @@ class Holder:
 
     async def ask(self, node: Node, operation: ask.Operation) -> ask.Reply:
         """Send a request about members."""
-        envelope = msgspec.json.encode(changes.Envelope(msgspec.Raw(ask.encode(operation))))
-        status, body = await self.call(node.address, changes.PATH, envelope)
+        envelope = msgspec.json.encode(member_requests.Envelope(msgspec.Raw(ask.encode(operation))))
+        status, body = await self.call(node.address, member_requests.PATH, envelope)
         return status, msgspec.json.decode(body)
 
     async def is_member_at(self, node: Node) -> bool:

@@ -1,13 +1,15 @@
-"""A desk with its surroundings: a Raft server and workers that only take note."""
+"""A handler with its surroundings: a Raft server and workers that only take note."""
 
 import asyncio
 from collections.abc import Callable, Coroutine
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, cast
 
-from raft.errors import RaftError
+from raft.errors import NotLeader, RaftError
+from service.agent.feature_context import Registrations
 from service.agent.machine import ObservedMachine
+from service.agent.node_context import NodeContext
 from service.agent.worker_requests import WorkerRequests
 from service.ipc import protocol
 
@@ -62,31 +64,47 @@ class Server:
 
 
 class Node:
-    """A desk with its surroundings."""
+    """A handler with its surroundings."""
 
     def __init__(self, patience: float = 5.0) -> None:
         self.machine = ObservedMachine(
             SimpleNamespace(applied_index=9, generation=4, level=2), Path()
         )  # type: ignore[arg-type]  # all that is asked of it
-        self.reason = "the cluster is not formed yet"
-        self.desk = WorkerRequests(
-            self.machine, lambda: {"name": "n1"}, lambda: self.reason, patience
+        self.has_diverged = False
+        self.waits_for = "the cluster is not formed yet"
+        self.features = Registrations()
+        self.reload: Any = None
+        self.requests = WorkerRequests(
+            cast("NodeContext", self),
+            self.features,
+            patience,
+            describe=lambda: {"name": "n1"},
+            check=self._check,
+            reload=lambda: self.reload(),  # noqa: PLW0108 - a test replaces it
+            acl_may_differ=lambda: None,
         )
         self.server = Server()
         self.worker = Worker()
 
-    def serve(self) -> None:
+    def warnings(self) -> list[str]:
+        """See :class:`service.agent.node_context.NodeContext`."""
+        return []
+
+    async def _check(self, _index: int) -> dict[str, Any]:
+        raise NotLeader
+
+    def serve(self, server: Any = None, ask_members: Any = None) -> None:
         """The cluster is formed."""
-        self.reason = ""
-        self.desk.serve(self.server)  # type: ignore[arg-type]  # stands in for it
+        self.waits_for = ""
+        self.requests.serve(server or self.server, ask_members, lambda: None)
 
     def ask(self, message: protocol.FromWorker) -> None:
         """The worker asks."""
-        self.desk.handle(self.worker, message)  # type: ignore[arg-type]  # stands in for it
+        self.requests.handle(self.worker, message)  # type: ignore[arg-type]  # stands in for it
 
     def greet(self, worker: Worker | None = None) -> Worker:
         """A worker connects."""
-        self.desk.greet(worker or self.worker)  # type: ignore[arg-type]  # stands in for it
+        self.requests.greet(worker or self.worker)  # type: ignore[arg-type]  # stands in for it
         return worker or self.worker
 
 
@@ -98,6 +116,6 @@ def run(scenario: Callable[[Node], Coroutine[Any, Any, None]], patience: float =
         try:
             await scenario(node)
         finally:
-            node.desk.close()
+            node.requests.close()
 
     asyncio.run(asyncio.wait_for(main(), 30))

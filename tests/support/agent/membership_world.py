@@ -12,10 +12,12 @@ import pytest
 from raft.core.model import Boundary, HardState
 from raft.storage.memory import MemorySnapshots
 from raft.testing.servers import BRISK, ListMachine, Servers, SlowLog
-from service.agent.membership import bootstrap, changes, joining, removal
+from service.agent.membership import bootstrap, changes, joining, member_requests, removal
 from service.agent.membership.bootstrap import VERSION, Hello
-from service.agent.membership.changes import Membership
+from service.agent.membership.changes import Admission, MemberChanges
 from service.agent.membership.identity import Cluster
+from service.agent.membership.member_requests import MemberRequests
+from service.domain.levels import FIRST
 from service.ipc import membership as ask
 
 OURS = "c1"
@@ -23,10 +25,25 @@ OURS = "c1"
 
 def be_impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let nothing wait for long."""
-    monkeypatch.setattr(changes, "PATIENCE_SECONDS", 1.0)
-    monkeypatch.setattr(changes, "PAUSE_SECONDS", 0.01)
+    for module in (changes, member_requests):
+        monkeypatch.setattr(module, "PATIENCE_SECONDS", 1.0)
+        monkeypatch.setattr(module, "PAUSE_SECONDS", 0.01)
     monkeypatch.setattr(joining, "PAUSE_SECONDS", 0.01)
     monkeypatch.setattr(removal, "PAUSE_SECONDS", 0.01)
+
+
+def member_requests_of(
+    server: Any, call: Any, level: Callable[[], int] = lambda: FIRST
+) -> MemberRequests:
+    """The handler of a server's requests about members. It admits every server."""
+
+    async def health() -> dict[str, Any]:
+        return {}
+
+    made = MemberChanges(
+        OURS, server, call, config=BRISK, required_level=level, admission=Admission()
+    )
+    return MemberRequests(OURS, server, call, changes=made, tick_ms=BRISK.tick_ms, health=health)
 
 
 class World:
@@ -34,13 +51,14 @@ class World:
 
     def __init__(self, servers: Servers) -> None:
         self.servers = servers
+        self.required_level = FIRST
         self.at: dict[tuple[str, str], Callable[[bytes], Awaitable[tuple[int, bytes]]]] = {}
         self.members = {name: self._serve(name) for name in servers.running}
 
-    def _serve(self, name: str) -> Membership:
-        made = Membership(OURS, self.servers[name], self.call, BRISK.election_ticks, BRISK.tick_ms)
-        self.at[name, changes.PATH] = made.answer_peer
-        self.tell(Hello(VERSION, name, name, [], Cluster(OURS, [])), name)
+    def _serve(self, name: str) -> MemberRequests:
+        made = member_requests_of(self.servers[name], self.call, lambda: self.required_level)
+        self.at[name, member_requests.PATH] = made.answer_peer
+        self.introduce(Hello(VERSION, name, name, [], Cluster(OURS, [])), name)
         return made
 
     async def call(
@@ -52,7 +70,7 @@ class World:
             raise ConnectionRefusedError(f"nobody at {address}")
         return await self.at[address, path](body)
 
-    def tell(self, hello: Hello, address: str) -> None:
+    def introduce(self, hello: Hello, address: str) -> None:
         """A server at an address tells who it is."""
 
         async def answer(_: bytes) -> tuple[int, bytes]:
@@ -73,7 +91,7 @@ class World:
         )
         server = await servers.start(id_)
         server.know({other: other for other in servers.names})
-        self.tell(Hello(VERSION, name, id_, [], None), id_)
+        self.introduce(Hello(VERSION, name, id_, [], None), id_)
 
     async def ask(self, name: str, operation: ask.Operation) -> ask.Reply:
         """Ask the membership of a server."""

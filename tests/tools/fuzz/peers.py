@@ -29,7 +29,7 @@ from raft.transport import codec
 from raft.transport.http_server import MESSAGES_PATH, SNAPSHOT_PATH
 from raft.transport.security import PROOF_PATH
 from service.agent.integrity import state_comparison
-from service.agent.membership import bootstrap, changes, discovery
+from service.agent.membership import bootstrap, discovery, member_requests
 from service.features.ui import survey
 from tests.tools.fuzz.by_type import maker_of
 from tests.tools.fuzz.inputs import (
@@ -179,9 +179,9 @@ def _question(dice: Random) -> Input:
             (discovery.PATH, _announcement(dice)),
             (survey.PATH, _survey(dice)),
             (state_comparison.PATH, {"cluster_id": CLUSTER_ID, "index": dice.choice(NUMBERS)}),
-            (changes.PATH, {"operation": {"type": "members", "stale": chance(dice, 0.5)}}),
-            (changes.PATH, {"operation": {"type": "health"}}),
-            (changes.PATH, {"operation": _change(dice), "forwarded": chance(dice, 0.5)}),
+            (member_requests.PATH, {"operation": {"type": "members", "stale": chance(dice, 0.5)}}),
+            (member_requests.PATH, {"operation": {"type": "health"}}),
+            (member_requests.PATH, {"operation": _change(dice), "forwarded": chance(dice, 0.5)}),
         )
     )
     if chance(dice, 0.5):
@@ -219,7 +219,9 @@ def _change(dice: Random) -> dict[str, Any]:
 
 def _no_request(dice: Random) -> Input:
     """What is no request for peers, or not a whole one."""
-    path = dice.choice((MESSAGES_PATH, SNAPSHOT_PATH, changes.PATH, PROOF_PATH, "/", "/raft/v1/"))
+    path = dice.choice(
+        (MESSAGES_PATH, SNAPSHOT_PATH, member_requests.PATH, PROOF_PATH, "/", "/raft/v1/")
+    )
     whole = _request(dice.randrange(NODES), path, b"{}", dice.choice(("GET", "POST", "PUT")))
     head = b"POST " + path.encode() + b" HTTP/1.1\r\nHost: x\r\n"
     data = dice.choice(

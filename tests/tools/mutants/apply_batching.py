@@ -84,7 +84,7 @@ GATHERING = (
         "gather: too stale",
         "?max_stale ignores gathered entries",
         "service/agent/worker_requests.py",
-        "self.gathering.age_seconds",
+        "self.batching.age_seconds",
         "0.0",
         (f"{TESTS}::test_gathered_entries_count_for_max_stale",),
     ),

@@ -208,9 +208,9 @@ MUTANTS = (
     Mutant(
         "M32 any node",
         "every node proposes the end of sessions, not the leader alone",
-        "service/agent/tasks/session_expiry.py",
-        "if server.leads and (due := self.due()):",
-        "if due := self.due():",
+        "service/agent/tasks/leader_loop.py",
+        "if server.leads and is_allowed():",
+        "if is_allowed():",
         (f"{EXPIRY}::test_only_a_leader_proposes",),
     ),
     Mutant(

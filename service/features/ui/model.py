@@ -5,41 +5,20 @@ A field that ends with ``at_ms`` or ``since_ms`` is a time in milliseconds since
 """
 
 import time
-from collections import Counter
 from typing import Annotated
 
 import msgspec
 
+from service.ipc.traffic import Traffic
+
 STEP_MS = 5_000
 """Requests are counted in steps of this length. The steps are numbered since 1970."""
 STEPS_KEPT = 180
-BOUNDS_SECONDS = tuple(
-    float(f"{digits}e{power}")
-    for power in range(-5, 2)
-    for digits in (1, 1.25, 1.5, 2, 2.5, 3, 4, 5, 6, 8)
-)
-"""The upper limits of the buckets for the durations of requests. One more bucket has no limit."""
-Histogram = dict[Annotated[int, msgspec.Meta(ge=0, le=len(BOUNDS_SECONDS))], int]
-"""The number of requests in each bucket that is not empty, by the number of the bucket."""
 
 
 def now_ms() -> int:
     """The time in milliseconds since 1970."""
     return time.time_ns() // 1_000_000
-
-
-class Traffic(msgspec.Struct, array_like=True, frozen=True):
-    """The durations of the requests in one step."""
-
-    reads: Histogram = {}
-    writes: Histogram = {}
-
-    def plus(self, other: "Traffic") -> "Traffic":
-        """The sum of both."""
-        return Traffic(
-            dict(Counter(self.reads) + Counter(other.reads)),
-            dict(Counter(self.writes) + Counter(other.writes)),
-        )
 
 
 class Event(msgspec.Struct, frozen=True):
@@ -125,8 +104,26 @@ class Survey(msgspec.Struct, frozen=True):
     events: list[Event] = []
 
 
+class Served(msgspec.Struct, frozen=True):
+    """Tells the agent which requests a web worker has served in a step. There is no response."""
+
+    step: int
+    traffic: Traffic
+
+
+class AskNews(msgspec.Struct, frozen=True):
+    """Asks the agent for the Raft events and the state of all members.
+
+    :param cursor: the cursor of the previous response; 0 for the first request.
+    :param steps: the number of traffic steps in the survey; 0 if no survey is needed.
+    """
+
+    cursor: int
+    steps: int
+
+
 class News(msgspec.Struct, frozen=True):
-    """The response to :class:`service.ipc.protocol.AskNews`.
+    """The response to :class:`AskNews`.
 
     :param cursor: send this number with the next request to get only newer events.
     """

@@ -1,0 +1,221 @@
+"""What a feature can do in the agent.
+
+The file ``tasks.py`` of a feature has a function ``register(context)``, which is listed in
+``service/features/tasks.py``. The agent calls this function once, before the node takes part in a
+cluster. All functions of a feature run on the event loop's thread, and must not block.
+"""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass, field
+from sqlite3 import Connection
+from typing import Any, TypeVar
+
+import msgspec
+
+from raft.errors import NodeStopped
+from raft.runtime.server import RaftServer
+from raft.transport.http_answer import SyncRoute
+from service.agent.node_context import NodeContext
+from service.agent.reloading import Reloading
+from service.agent.tasks.leader_loop import Step, repeat_on_leader
+from service.domain.commands import Command, encode
+from service.domain.levels import FIRST
+from service.ipc.feature_requests import Handlers
+from service.settings import Settings
+from service.store.changes import Changes
+from service.store.reader import Reader
+
+log = logging.getLogger(__name__)
+
+Found = TypeVar("Found")
+Request = TypeVar("Request", bound=msgspec.Struct)
+Task = Callable[[], Coroutine[Any, Any, None]]
+
+
+@dataclass
+class Registrations:
+    """What the features have registered. Only the agent reads this object."""
+
+    tasks: list[Task] = field(default_factory=list)
+    permanent_tasks: list[Task] = field(default_factory=list)
+    handlers: Handlers = field(default_factory=Handlers)
+    peer_routes: dict[str, SyncRoute] = field(default_factory=dict)
+    metrics: list[Callable[[], dict[str, float]]] = field(default_factory=list)
+    urgent: list[Callable[[], bool]] = field(default_factory=list)
+
+    def numbers(self) -> dict[str, float]:
+        """The values of all features for ``/metrics``."""
+        return {name: value for read in self.metrics for name, value in read().items()}
+
+    def is_urgent(self) -> bool:
+        """Whether a feature needs each change at once."""
+        return any(needs() for needs in self.urgent)
+
+
+class FeatureContext:
+    """The argument of each feature's ``register``.
+
+    :param state: reads this node's state. The caller closes it.
+    :ivar node: the identity and the condition of this node.
+    """
+
+    def __init__(
+        self, node: NodeContext, reloading: Reloading, state: Reader, registrations: Registrations
+    ) -> None:
+        self.node = node
+        self._reloading = reloading
+        self._state = state
+        self._registrations = registrations
+
+    # --- for ``register``
+
+    def add_leader_task(
+        self,
+        step: Step,
+        *,
+        purpose: str,
+        pause_seconds: float,
+        level: int = FIRST,
+        tables: Collection[str] = (),
+    ) -> None:
+        """Repeat a step while this node leads. The first step runs as soon as the node leads. If a
+        step fails, the error is logged, and the step runs again after the pause.
+
+        :param step: see :data:`service.agent.tasks.leader_loop.Step`.
+        :param purpose: completes the log line "the leader could not ...".
+        :param pause_seconds: the longest pause between two steps.
+        :param level: the step runs only if the cluster has at least this feature level.
+        :param tables: a change of one of these tables ends the pause (``Changes.tables``).
+        """
+
+        async def run() -> None:
+            if (server := self.node.running) is None:
+                return
+            loop, wakeup, names = asyncio.get_running_loop(), asyncio.Event(), frozenset(tables)
+
+            def notice(changes: Changes, _stamp_ms: int) -> None:
+                if not wakeup.is_set() and (
+                    changes.everything or not names.isdisjoint(changes.tables)
+                ):
+                    loop.call_soon_threadsafe(wakeup.set)
+
+            with ExitStack() as stack:
+                stack.callback(server.observe(lambda _: wakeup.set()))
+                if names:
+                    stack.enter_context(self.subscribe(notice))
+                await repeat_on_leader(
+                    server,
+                    step,
+                    purpose=purpose,
+                    pause_seconds=pause_seconds,
+                    is_allowed=lambda: self.node.machine.store.level >= level,
+                    wakeup=wakeup,
+                )
+
+        self.add_task(run)
+
+    def add_task(self, run: Task, *, permanent: bool = False) -> None:
+        """Run a task on this node, whether or not the node leads. The task starts after each start
+        of the Raft server, and is cancelled after the server has stopped.
+
+        :param permanent: run the task as long as the process instead.
+        """
+        registered = self._registrations
+        (registered.permanent_tasks if permanent else registered.tasks).append(run)
+
+    def answer_workers(
+        self, kind: type[Request], handler: Callable[[Request], Awaitable[Any]]
+    ) -> None:
+        """Handle a kind of request from this node's web workers, even before the cluster has
+        formed. See :mod:`service.ipc.feature_requests`.
+        """
+        self._registrations.handlers.add(kind, handler)
+
+    def answer_peers(self, path: str, route: SyncRoute) -> None:
+        """Handle a path of the port for nodes. With TLS, only members can use the path."""
+        self._registrations.peer_routes[path] = route
+
+    def add_metrics(self, read: Callable[[], dict[str, float]]) -> None:
+        """Add values to ``/metrics``. ``service/api/monitoring/metric_names.py`` describes them."""
+        self._registrations.metrics.append(read)
+
+    # --- for tasks and handlers
+
+    @property
+    def settings(self) -> Settings:
+        """The current settings."""
+        return self._reloading.settings
+
+    @property
+    def server(self) -> RaftServer:
+        """The Raft server.
+
+        :raises NodeStopped: while the node does not take part in a cluster.
+        """
+        if self.node.server is None:
+            raise NodeStopped("the node does not take part in a cluster")
+        return self.node.server
+
+    def read(self, query: Callable[[Connection], Found]) -> Found:
+        """Run a short query on this node's state, in one transaction.
+
+        :raises StateUnreadable: when the state can't be read.
+        """
+        return self._state.tables(query)[0]
+
+    async def propose(self, *commands: Command) -> tuple[bytes, ...]:
+        """Replicate commands, and return their results (:mod:`service.domain.results`).
+
+        :raises RaftError: when the commands were rejected, or when their outcome is unknown.
+        """
+        return await self.server.propose([encode(command) for command in commands])
+
+    def clock_agrees(self) -> bool:
+        """Whether this node's clock is known to agree with a majority of the voters (decision 40).
+        A task that compares stored times with the clock must do nothing while this is False.
+        """
+        return self.node.discovery is not None and self.node.discovery.clock_agrees()
+
+    @contextmanager
+    def subscribe(
+        self,
+        on_changes: Callable[[Changes, int], None],
+        *,
+        on_reload: Callable[[Settings], None] = lambda _: None,
+        is_urgent: Callable[[], bool] = lambda: False,
+    ) -> Iterator[None]:
+        """Follow the changes of the state during a ``with`` block in a task.
+
+        :param on_changes: called **on the apply thread** after each batch; see
+            :attr:`service.agent.machine.ObservedMachine.listeners`.
+        :param on_reload: called with the new settings after each reload.
+        :param is_urgent: while this function returns True, the node does not gather puts before it
+            applies them (decision 44).
+        """
+        self.node.machine.listeners.append(on_changes)
+        self._reloading.listeners.append(on_reload)
+        self._registrations.urgent.append(is_urgent)
+        try:
+            yield
+        finally:
+            self.node.machine.listeners.remove(on_changes)
+            self._reloading.listeners.remove(on_reload)
+            self._registrations.urgent.remove(is_urgent)
+
+
+Register = Callable[[FeatureContext], None]
+
+
+def start_tasks(tasks: list[Task]) -> list[asyncio.Task[None]]:
+    """Start tasks of features. The failure of such a task does not stop the node."""
+
+    async def run(task: Task) -> None:
+        try:
+            await task()
+        except Exception:
+            log.exception("a task has failed, and runs again only after a restart of the node")
+
+    return [asyncio.create_task(run(task)) for task in tasks]

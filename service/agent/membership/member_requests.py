@@ -1,0 +1,221 @@
+"""Handles requests to list or change the members of the cluster. Any node accepts these requests,
+and the leader executes them (:mod:`service.agent.membership.changes`).
+
+A request comes from a web worker, from another node that forwards it, or from a server that wants
+to join. The leader first confirms with a quorum that it still leads. It responds when the change is
+committed. If it is unknown whether a change has happened, the change is not repeated, and the
+response reports an unknown outcome.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+import msgspec
+
+from kvorum.errors import REJECTED, UNKNOWN
+from raft.errors import (
+    NodeStopped,
+    NotLeader,
+    Outcome,
+    RaftError,
+)
+from raft.runtime.server import RaftServer
+from raft.transport.http_answer import PLAIN, Origin
+from raft.transport.security import Credential
+from service.agent.membership.bootstrap import Call
+from service.agent.membership.changes import MemberChanges
+from service.agent.membership.members import (
+    Refused,
+    document,
+    for_stranger,
+)
+from service.agent.membership.shared_response import SharedReply
+from service.errors import StateUnreadable
+from service.ipc import membership as ask
+from service.ipc.membership import Reply, problem
+
+PATH = "/kvorum/v1/members"
+PATIENCE_SECONDS = 7.0
+"""Seconds that a request waits for a leader."""
+FORWARD_SECONDS = 12.0
+PAUSE_SECONDS = 0.05
+
+
+class Envelope(msgspec.Struct, frozen=True):
+    """A request between nodes.
+
+    :param operation: the result of :func:`service.ipc.membership.encode`.
+    :param forwarded: whether another node has forwarded this request. No request is forwarded
+        twice.
+    :param applicant: in a forwarded request, the credential of the server that asks to join; None
+        if an operator has made the request.
+    """
+
+    operation: msgspec.Raw
+    forwarded: bool = False
+    applicant: Credential | None = None
+
+
+class MemberRequests:
+    """Runs on each node, and handles requests to list or change the members.
+
+    :param call: a function that sends one request to a peer. The function takes the peer's address,
+        the path, the body and the timeout in seconds. It returns the status and the body of the
+        response, and raises OSError if there is no response.
+    :param tick_ms: the length of a Raft tick, in milliseconds.
+    :param health: returns the health of the servers. It is called only while this node leads.
+    """
+
+    def __init__(
+        self,
+        cluster_id: str,
+        server: RaftServer,
+        call: Call,
+        *,
+        changes: MemberChanges,
+        tick_ms: int,
+        health: Callable[[], Awaitable[dict[str, Any]]],
+    ) -> None:
+        self._cluster_id = cluster_id
+        self._server = server
+        self._call = call
+        self._changes = changes
+        self._admission = changes.admission
+        self._tick_ms = tick_ms
+        self._health = health
+        self._for_strangers = SharedReply(lambda: self.answer(ask.encode(ask.Members())))
+
+    async def answer_peer(self, body: bytes, origin: Origin = PLAIN) -> tuple[int, bytes]:
+        """Handle a request from another node, or from a server that wants to join. A server that is
+        not a member can only list the members, and add itself under the name in its certificate.
+        """
+        try:
+            envelope = msgspec.json.decode(body, type=Envelope)
+            operation = ask.decode(bytes(envelope.operation))
+        except (ValueError, RecursionError) as error:
+            status, answer = problem(ask.MALFORMED, str(error))
+            return status, ask.encode(answer)
+        applicant = envelope.applicant if origin.names else None
+        if isinstance(operation, ask.Add) and origin.credential and not envelope.forwarded:
+            applicant = origin.credential
+        try:
+            if origin.is_stranger and origin.credential:
+                applicant = origin.credential
+                await self._check_stranger(operation, applicant)
+        except Refused as refused:
+            status, answer = refused.reply
+        except NodeStopped as error:
+            status, answer = problem(ask.NO_LEADER, str(error))
+        else:
+            asked, forwarded = bytes(envelope.operation), envelope.forwarded
+            if origin.is_stranger and operation == ask.Members():
+                status, answer = await self._for_strangers.get()
+            else:
+                status, answer = await self.answer(asked, forwarded=forwarded, applicant=applicant)
+        if status == 200 and origin.is_stranger:
+            answer = for_stranger(answer)
+        elif status == 200 and operation == ask.Members(stale=True):
+            answer |= self._admission.describe()
+        return status, ask.encode(answer)
+
+    async def _check_stranger(self, operation: ask.Operation, peer: Credential) -> None:
+        """Check whether a node that is not a member may request an operation.
+
+        :raises Refused: when it may not.
+        """
+        if isinstance(operation, ask.Members):
+            return
+        if (
+            isinstance(operation, ask.Add)
+            and operation.name in peer.names
+            and operation.replaces in {"", operation.name}
+        ):
+            await self._admission.check(operation, peer)
+            return
+        raise Refused(
+            ask.WRONG_CERTIFICATE,
+            f"{', '.join(peer.names)} is not a member, and can only add itself",
+        )
+
+    async def answer(
+        self, body: bytes, *, forwarded: bool = False, applicant: Credential | None = None
+    ) -> Reply:
+        """Execute a request if this node leads. Otherwise forward the request to the leader.
+
+        :param forwarded: see :class:`Envelope`, also for ``applicant``.
+        """
+        try:
+            operation = ask.decode(body)
+        except (ValueError, RecursionError) as error:
+            return problem(ask.MALFORMED, str(error))
+        if isinstance(operation, ask.Members) and operation.stale:
+            return 200, document(self._server.status(), self._cluster_id, self._tick_ms)
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + PATIENCE_SECONDS
+        while True:
+            reply = (
+                await self._lead(operation, applicant)
+                if self._server.leads
+                else await self._pass_on(
+                    operation, Envelope(msgspec.Raw(body), forwarded, applicant)
+                )
+            )
+            if ask.kind_of(reply[1]) != ask.NO_LEADER or forwarded or loop.time() >= deadline:
+                return reply
+            await asyncio.sleep(PAUSE_SECONDS)
+
+    async def _pass_on(self, operation: ask.Operation, received: Envelope) -> Reply:
+        """Forward the request to the leader. If the leader does not respond to a requested change,
+        the outcome is reported as unknown, because the leader may have made the change. The change
+        is reported as rejected only if the leader refused the connection.
+        """
+        if self._server.leader is None:  # also true for a stopped server, which has no status
+            return problem(ask.NO_LEADER, "no leader is known")
+        leader = next(
+            (
+                member
+                for member in self._server.status().configuration.members
+                if member.id == self._server.leader
+            ),
+            None,
+        )
+        if leader is None or received.forwarded:
+            return problem(ask.NO_LEADER, "no leader is known")
+        envelope = msgspec.json.encode(msgspec.structs.replace(received, forwarded=True))
+        try:
+            status, data = await self._call(leader.address, PATH, envelope, FORWARD_SECONDS)
+            return status, msgspec.json.decode(data, type=dict[str, Any])
+        except (OSError, ValueError, RecursionError) as error:
+            detail = f"the leader {leader.name} at {leader.address} did not answer: {error}"
+            certain = isinstance(error, ConnectionRefusedError) or isinstance(
+                operation, ask.Members | ask.Health
+            )
+            return (
+                problem(ask.NO_LEADER, detail)
+                if certain
+                else problem(ask.OUTCOME_UNKNOWN, detail, UNKNOWN)
+            )
+
+    async def _lead(self, operation: ask.Operation, applicant: Credential | None) -> Reply:
+        try:
+            await self._server.barrier(within=PATIENCE_SECONDS)
+        except RaftError as error:
+            return problem(ask.NO_LEADER, str(error))
+        if isinstance(operation, ask.Health):
+            return 200, await self._health()
+        try:
+            changed, notice = await self._changes.execute(operation, applicant)
+        except Refused as refused:
+            return refused.reply
+        except (NotLeader, StateUnreadable) as error:
+            return problem(ask.NO_LEADER, str(error))
+        except RaftError as error:
+            unknown = error.outcome is Outcome.UNKNOWN
+            return problem(
+                ask.OUTCOME_UNKNOWN if unknown else ask.REFUSED,
+                str(error),
+                UNKNOWN if unknown else REJECTED,
+            )
+        more = {name: text for name, text in (("id", changed), ("notice", notice)) if text}
+        return 200, document(self._server.status(), self._cluster_id, self._tick_ms) | more

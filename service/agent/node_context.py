@@ -1,0 +1,117 @@
+"""What the parts of the agent know about their node."""
+
+import time
+from importlib.metadata import version
+
+from raft.core.ready import LeaderChanged, Observation
+from raft.errors import NodeStopped
+from raft.runtime.measures import Measured
+from raft.runtime.server import RaftServer
+from service.agent.certificates import Certificates
+from service.agent.machine import ObservedMachine
+from service.agent.membership.bootstrap import Bootstrap
+from service.agent.membership.discovery import Discovery
+from service.agent.membership.identity import Identity
+from service.agent.membership.other_cluster import OtherCluster
+from service.agent.raft_logging import RaftEventLog
+from service.agent.tasks.feature_level import FeatureLevels
+from service.ipc.report import Durations
+from service.store.machine import KvMachine
+
+
+class NodeContext:
+    """The present parts and the condition of the node. This object lives as long as the process,
+    but a recovery from a storage failure replaces its parts. So don't keep them in variables.
+
+    :param tick_ms: the length of a Raft tick, in milliseconds.
+    :ivar server: the Raft server; None while the node does not take part in a cluster. The same
+        applies to ``levels``, ``discovery`` and ``other_cluster``.
+    :ivar upgrade: the reason why only a newer version can apply the next log entry; empty if this
+        version can apply the entry.
+    :ivar has_diverged: whether this node has writes that the cluster has lost.
+    :ivar leader_since_ms: the time of the last change of the leader, in milliseconds since 1970.
+    """
+
+    def __init__(
+        self,
+        identity: Identity,
+        machine: ObservedMachine,
+        bootstrap: Bootstrap,
+        certificates: Certificates,
+        tick_ms: int,
+    ) -> None:
+        self.identity = identity
+        self.machine = machine
+        self.bootstrap = bootstrap
+        self.certificates = certificates
+        self.tick_ms = tick_ms
+        self.version = version("kvorum-server")
+        self.server: RaftServer | None = None
+        self.levels: FeatureLevels | None = None
+        self.discovery: Discovery | None = None
+        self.other_cluster: OtherCluster | None = None
+        self.upgrade = ""
+        self.has_diverged = False
+        self.leader_since_ms: int | None = None
+        self.raft_log = RaftEventLog()
+        self.durations = {kind.value: Durations() for kind in Measured}
+        self._started = time.monotonic()
+
+    @property
+    def cluster_id(self) -> str:
+        """The id of the node's cluster; empty before the cluster has formed."""
+        return self.bootstrap.cluster.cluster_id if self.bootstrap.cluster else ""
+
+    @property
+    def waits_for(self) -> str:
+        """The reason why the node is not ready; empty if the node is ready."""
+        other = self.other_cluster.waits_for if self.other_cluster else ""
+        return self.upgrade or self.bootstrap.waiting_for or other
+
+    @property
+    def running(self) -> RaftServer | None:
+        """The Raft server; None before it has started, and from the moment it begins to stop."""
+        try:
+            return self.server if self.server and self.server.driver else None
+        except NodeStopped:
+            return None
+
+    @property
+    def uptime_seconds(self) -> float:
+        """The time since the agent started."""
+        return time.monotonic() - self._started
+
+    def warnings(self) -> list[str]:
+        """One sentence for each problem of this node or of another member."""
+        own = self.certificates.warnings + self.raft_log.warnings
+        other = self.other_cluster.warnings if self.other_cluster else []
+        return own + other + (self.discovery.warnings if self.discovery else [])
+
+    def wait_for(self, reason: str) -> None:
+        """Record why the node is not ready. An empty text removes the reason."""
+        self.bootstrap.waiting_for = reason
+
+    def attach(
+        self, server: RaftServer, levels: FeatureLevels, discovery: Discovery, other: OtherCluster
+    ) -> None:
+        """Record that the Raft server has started."""
+        self.server, self.levels = server, levels
+        self.discovery, self.other_cluster = discovery, other
+
+    def detach(self) -> None:
+        """Record that the Raft server has stopped."""
+        self.server = self.levels = self.discovery = self.other_cluster = None
+
+    def reopen(self, identity: Identity, state: KvMachine, bootstrap: Bootstrap) -> None:
+        """Use the files that the agent has opened again after a storage failure."""
+        self.machine.replace(state)
+        self.identity, self.bootstrap = identity, bootstrap
+
+    def observe(self, observation: Observation) -> None:
+        """Note the time of each change of the leader."""
+        if isinstance(observation, LeaderChanged):
+            self.leader_since_ms = time.time_ns() // 1_000_000
+
+    def measure(self, kind: Measured, seconds: float) -> None:
+        """Count a duration. Each kind is reported by only one thread, so no lock is needed."""
+        self.durations[kind].add(seconds)

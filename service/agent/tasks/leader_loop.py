@@ -1,0 +1,74 @@
+"""The loop in which the leader repeats a task."""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+
+from raft.errors import RaftError
+from raft.runtime.server import RaftServer
+from service.errors import StateUnreadable
+
+log = logging.getLogger(__name__)
+
+WAKEUP_GAP_SECONDS = 0.02
+"""The shortest pause before a wakeup. So a stream of changes causes only a few steps."""
+
+Step = Callable[[], Awaitable[float | None]]
+"""Does the work that is due. It may return the seconds until more work is due, which shortens the
+next pause.
+
+A step reads this node's state, which can be outdated, and a failed step is repeated. So a proposed
+command must be harmless if it is applied late or twice.
+"""
+
+
+async def repeat_on_leader(
+    server: RaftServer,
+    step: Step,
+    *,
+    purpose: str,
+    pause_seconds: float,
+    prepare: Callable[[], None] = lambda: None,
+    is_allowed: Callable[[], bool] = lambda: True,
+    until: Callable[[], bool] = lambda: False,
+    wakeup: asyncio.Event | None = None,
+) -> None:
+    """Repeat a step while this node leads. If a step fails, log the error and try again later.
+
+    :param purpose: completes the log line "the leader could not ...".
+    :param pause_seconds: the longest pause between two passes.
+    :param prepare: called at the start of each pass, also while this node does not lead.
+    :param is_allowed: returns whether the cluster's feature level allows the step.
+    :param until: the loop ends when this function returns True, or when its task is cancelled.
+    :param wakeup: setting this event ends a pause.
+    """
+    has_failed = False
+    while not until():
+        due_seconds = None
+        if wakeup is not None:
+            wakeup.clear()
+        try:
+            prepare()
+            if server.leads and is_allowed():
+                due_seconds = await step()
+            has_failed = False
+        except (RaftError, StateUnreadable, TimeoutError) as error:
+            level = logging.DEBUG if has_failed else logging.INFO
+            log.log(level, "the leader could not %s yet, and tries again: %s", purpose, error)
+            has_failed = True
+        except Exception:
+            log.exception("the leader could not %s, and tries again", purpose)
+        await _pause(
+            pause_seconds if due_seconds is None else min(due_seconds, pause_seconds), wakeup
+        )
+
+
+async def _pause(seconds: float, wakeup: asyncio.Event | None) -> None:
+    if wakeup is None or seconds <= WAKEUP_GAP_SECONDS:
+        await asyncio.sleep(seconds)
+        return
+    await asyncio.sleep(WAKEUP_GAP_SECONDS)
+    with suppress(TimeoutError):
+        async with asyncio.timeout(seconds - WAKEUP_GAP_SECONDS):
+            await wakeup.wait()

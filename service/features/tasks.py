@@ -1,0 +1,12 @@
+"""The features that run in the agent. Only ``service/agent/main.py`` imports this list."""
+
+from service.agent.feature_context import Register
+from service.features.catalog import tasks as catalog
+from service.features.redis_cache import tasks as redis_cache
+from service.features.ui import tasks as ui
+
+FEATURES: tuple[Register, ...] = (
+    catalog.register,
+    redis_cache.register,
+    ui.register,
+)

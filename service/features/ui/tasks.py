@@ -1,0 +1,15 @@
+"""The agent's side of the web UI: the survey of all members, with their Raft events."""
+
+from service.agent.feature_context import FeatureContext
+from service.features.ui import survey
+from service.features.ui.model import AskNews, Served
+
+
+def register(context: FeatureContext) -> None:
+    """Answer the questions of web workers and of other members about this node."""
+    surveyor = survey.Surveyor(context.node, survey.browser_url(context.settings))
+    context.answer_workers(AskNews, surveyor.news)
+    context.answer_workers(Served, surveyor.count)
+    context.answer_peers(survey.PATH, surveyor.answer_peer)
+    context.add_task(surveyor.keep_journal, permanent=True)
+    context.add_metrics(surveyor.numbers)

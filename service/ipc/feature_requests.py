@@ -1,0 +1,54 @@
+"""Requests from the web side of a feature to its side in the agent.
+
+A request is a ``msgspec.Struct``, and the name of its class selects the handler. A worker calls
+:meth:`service.ipc.client.AgentClient.ask_feature`. The feature registers its handler with
+:meth:`service.agent.feature_context.FeatureContext.answer_workers`.
+"""
+
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+import msgspec
+
+from service.ipc.protocol import AskFeature
+
+NO_RESPONSE = 0
+"""The id of a request that needs no response."""
+Handler = Callable[[Any], Awaitable[Any]]
+
+
+def wrap(request: msgspec.Struct, id_: int = NO_RESPONSE) -> AskFeature:
+    """The message that carries a request."""
+    return AskFeature(id_, _name(type(request)), msgspec.msgpack.encode(request))
+
+
+class Handlers:
+    """The handler of each kind of request."""
+
+    def __init__(self) -> None:
+        self._known: dict[str, tuple[type[msgspec.Struct], Handler]] = {}
+
+    def add(self, kind: type[msgspec.Struct], handler: Handler) -> None:
+        """Set the handler of a kind of request."""
+        self._known[_name(kind)] = kind, handler
+
+    def find(self, kind: type[msgspec.Struct]) -> Handler | None:
+        """The handler of a kind of request; None if no feature handles it."""
+        found = self._known.get(_name(kind))
+        return None if found is None else found[1]
+
+    async def answer(self, message: AskFeature) -> bytes:
+        """Call the handler of a request, and return its encoded result.
+
+        :raises LookupError: when no feature handles the request.
+        """
+        if message.name not in self._known:
+            raise LookupError(f"no feature handles {message.name}")
+        kind, handler = self._known[message.name]
+        return msgspec.msgpack.encode(
+            await handler(msgspec.msgpack.decode(message.body, type=kind))
+        )
+
+
+def _name(kind: type) -> str:
+    return f"{kind.__module__}.{kind.__qualname__}"

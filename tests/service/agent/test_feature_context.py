@@ -1,0 +1,174 @@
+"""When the leader task of a feature runs, and how a web worker's request reaches a feature."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+
+from raft.errors import NotLeader
+from raft.testing.servers import until
+from service.agent.tasks import leader_loop
+from service.domain.commands import KvPut, RaiseLevel, SwitchAcl, encode, stamp
+from service.domain.levels import FEATURE_LEVEL
+from service.features.state import REGISTRY
+from service.ipc import protocol
+from service.ipc.feature_requests import wrap
+from service.store.machine import KvMachine
+from service.store.reader import Reader
+from service.store.rows import acl as acl_rows
+from tests.support.agent import desk_world
+from tests.support.agent.contexts import make_context
+
+NEVER_SECONDS = 1e6
+
+
+class Leader:
+    """A server that applies each proposal at once, and a leader task that counts its steps.
+
+    :ivar outcomes: what the next steps return or raise.
+    """
+
+    def __init__(self, directory: Path) -> None:
+        self.leads = True
+        self.observers: list[Callable[[Any], None]] = []
+        self.steps = 0
+        self.outcomes: list[float | Exception] = []
+        self.state, self.reader = KvMachine(directory, REGISTRY), Reader(directory)
+        self.context, self.registered = make_context(self, self.state, self.reader)
+
+    def observe(self, observer: Callable[[Any], None]) -> Callable[[], None]:
+        """See :class:`raft.runtime.server.RaftServer`."""
+        self.observers.append(observer)
+        return lambda: self.observers.remove(observer)
+
+    async def propose(self, commands: list[bytes]) -> None:
+        """See :class:`raft.runtime.server.RaftServer`."""
+        for one in commands:
+            self.context.node.machine.apply([(self.state.applied_index + 1, 1, stamp(one, 1))])
+
+    async def step(self) -> float | None:
+        """The step of the task."""
+        self.steps += 1
+        outcome = self.outcomes.pop(0) if self.outcomes else None
+        if isinstance(outcome, Exception):
+            raise outcome
+        return outcome
+
+    async def has_made(self, steps: int) -> None:
+        """Wait for this number of steps, and check that no further step follows."""
+        await until(lambda: self.steps >= steps, f"{steps} steps")
+        for _ in range(50):
+            await asyncio.sleep(0)
+        assert self.steps == steps
+
+    def run(self, scenario: Callable[[], Awaitable[None]], **options: Any) -> None:
+        """Run the task during a scenario. Afterwards, the task must have removed its listeners."""
+        options = {"pause_seconds": NEVER_SECONDS} | options
+        self.context.add_leader_task(self.step, purpose="count", **options)
+
+        async def main() -> None:
+            task = asyncio.create_task(self.registered.tasks[0]())
+            await scenario()
+            task.cancel()
+            await asyncio.wait((task,))
+
+        asyncio.run(main())
+        assert self.observers == self.context.node.machine.listeners == []
+
+
+@pytest.fixture
+def leader(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Leader]:
+    """A leader at the first feature level."""
+    monkeypatch.setattr(leader_loop, "WAKEUP_GAP_SECONDS", 0)
+    made = Leader(tmp_path)
+    yield made
+    made.reader.close()
+    made.state.close()
+
+
+def test_a_task_starts_when_the_node_begins_to_lead(leader: Leader) -> None:
+    """A follower makes no step, and a new leader does not wait for the end of the pause."""
+
+    async def scenario() -> None:
+        await leader.has_made(0)
+        leader.leads = True
+        leader.observers[0](None)
+        await leader.has_made(1)
+
+    leader.leads = False
+    leader.run(scenario)
+
+
+def test_a_task_waits_for_its_level(leader: Leader) -> None:
+    """Its tables may not exist before."""
+
+    async def scenario() -> None:
+        await leader.has_made(0)
+        await leader.context.propose(RaiseLevel(FEATURE_LEVEL))
+        await until(lambda: leader.steps, "a step")
+
+    leader.run(scenario, level=FEATURE_LEVEL, pause_seconds=0)
+
+
+def test_a_task_wakes_when_its_table_changes(leader: Leader) -> None:
+    """Other changes don't wake it."""
+    leader.state.apply([(1, 1, stamp(encode(RaiseLevel(FEATURE_LEVEL)), 1))])
+    leader.state.take_changes()
+
+    async def scenario() -> None:
+        await leader.has_made(1)
+        await leader.context.propose(KvPut(b"k", b"v"))
+        await leader.has_made(1)
+        await leader.context.propose(SwitchAcl(enabled=False, denies=True, initial=True))
+        await leader.has_made(2)
+        assert leader.context.read(acl_rows.switch) == (False, True)
+
+    leader.run(scenario, tables=[acl_rows.SWITCH])
+
+
+def test_a_step_can_shorten_the_pause(leader: Leader) -> None:
+    """It returns the time until its next deadline, which may have passed already."""
+    leader.outcomes = [0.001, 0, -5]
+    leader.run(lambda: leader.has_made(4))
+
+
+def test_a_failed_step_is_repeated(leader: Leader, caplog: pytest.LogCaptureFixture) -> None:
+    """A lasting problem is logged once, and an unexpected error with its traceback."""
+    caplog.set_level("INFO", leader_loop.__name__)
+    leader.outcomes = [NotLeader(), NotLeader(), KeyError("a bug")]
+    leader.run(lambda: until(lambda: leader.steps > 3, "four steps"), pause_seconds=0)
+    assert [record.levelname for record in caplog.records] == ["INFO", "ERROR"]
+    assert "a bug" in caplog.text
+
+
+class Divide(msgspec.Struct):
+    """A request to a feature."""
+
+    by: int
+
+
+def test_a_feature_answers_workers() -> None:
+    """A request without an id gets no response. A failure ends only its own request."""
+    handled: list[int] = []
+
+    async def divide(request: Divide) -> list[int]:
+        handled.append(request.by)
+        return [6 // request.by]
+
+    async def scenario(node: desk_world.Node) -> None:
+        node.features.handlers.add(Divide, divide)
+        for message in (wrap(Divide(1)), wrap(Divide(0), 1), wrap(Divide(2), 2)):
+            node.ask(message)
+        node.ask(protocol.AskFeature(3, "Unknown", b""))
+        await until(lambda: len(node.worker.sent) >= 3, "three responses")
+        assert handled == [1, 0, 2]
+        assert node.worker.sent == [
+            protocol.Failed([1], "unknown", "see the log of this node"),
+            protocol.FeatureResponse(2, msgspec.msgpack.encode([3])),
+            protocol.Failed([3], "unknown", "see the log of this node"),
+        ]
+
+    desk_world.run(scenario)
