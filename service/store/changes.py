@@ -1,6 +1,7 @@
 """Collects the changes of a batch of log entries, so that blocking queries notice them."""
 
 from collections.abc import Iterable
+from enum import Enum, auto
 from typing import NamedTuple
 
 REPLACED = "*"
@@ -17,17 +18,25 @@ BYTES_MAX = 16 * 1024 * 1024
 """The same limit for the total length of the keys, which must fit into one message to a worker."""
 
 
+class TimerKind(Enum):
+    """What ends when a timer expires."""
+
+    SESSION = auto()
+    LOCK_DELAY = auto()
+
+
 class Timer(NamedTuple):
     """The start or the end of a timer. Each lock delay and each session with a TTL has a timer.
     When a timer expires, the leader must propose the command that ends the session or the lock
     delay.
 
-    :param name: the id of a session, or the key of a lock delay.
+    :param name: the id of a session in UTF-8, or the key of a lock delay.
     :param index: the index of the log entry that started or ended the timer.
     :param duration_ns: the duration of the timer; 0 if this is the end of a timer.
     """
 
-    name: str | bytes
+    kind: TimerKind
+    name: bytes
     index: int  # type: ignore[assignment]  # hides tuple.index, which is not needed
     duration_ns: int
 

@@ -22,7 +22,7 @@ from service.domain.commands import TxnOperation
 from service.domain.entries import Row, Session
 from service.domain.keys import upper_bound
 from service.store import index_offset, statements
-from service.store.changes import Timer
+from service.store.changes import Timer, TimerKind
 from service.store.disk import engine
 from service.store.rows import acl as acl_rows
 from service.store.rows import idempotency
@@ -272,7 +272,7 @@ class Transaction:
         self._begin()
         session_rows.insert(self._connection, index, session)
         self.sessions.append(session.id)
-        self._time(session.id, index, session.ttl_ns)
+        self._time(TimerKind.SESSION, session.id.encode(), index, session.ttl_ns)
 
     def renew_session(self, index: int, session: Session) -> None:
         """Renew a session."""
@@ -280,7 +280,7 @@ class Transaction:
             self._flush_inside()
             self._begin()
             session_rows.renew(self._connection, index, session.id)
-            self._time(session.id, index, session.ttl_ns)
+            self._time(TimerKind.SESSION, session.id.encode(), index, session.ttl_ns)
 
     def renewed_index(self, id_: str) -> int:
         """The index at which a session was created or last renewed; 0 if the session does not
@@ -293,13 +293,13 @@ class Transaction:
         self._begin()
         session_rows.delete(self._connection, index, id_)
         self.sessions.append(id_)
-        self.timers.append(Timer(id_, index, 0))
+        self.timers.append(Timer(TimerKind.SESSION, id_.encode(), index, 0))
 
     def delay_lock(self, index: int, key: bytes, duration_ns: int) -> None:
         """Begin a key's lock delay."""
         self._begin()
         session_rows.delay(self._connection, index, key, duration_ns)
-        self._time(key, index, duration_ns)
+        self._time(TimerKind.LOCK_DELAY, key, index, duration_ns)
 
     def end_delay(self, index: int, key: bytes, since_index: int) -> None:
         """End the lock delay that began at ``since_index``. If another lock delay of the key has
@@ -308,7 +308,7 @@ class Transaction:
         self._flush_inside()
         self._begin()
         if session_rows.end_delay(self._connection, key, since_index):
-            self.timers.append(Timer(key, index, 0))
+            self.timers.append(Timer(TimerKind.LOCK_DELAY, key, index, 0))
 
     def reap(self, up_to: int) -> None:
         """Remove the tombstones up to and including the index ``up_to``."""
@@ -377,9 +377,9 @@ class Transaction:
         if self._connection.in_transaction:
             self._connection.execute("ROLLBACK")
 
-    def _time(self, name: str | bytes, index: int, duration_ns: int) -> None:
+    def _time(self, kind: TimerKind, name: bytes, index: int, duration_ns: int) -> None:
         if duration_ns:
-            self.timers.append(Timer(name, index, duration_ns))
+            self.timers.append(Timer(kind, name, index, duration_ns))
 
     def _begin(self) -> None:
         if not self._begun:

@@ -33,7 +33,7 @@ from service.domain.commands import (
     encode,
     stamp,
 )
-from service.store.changes import Changes, Timer
+from service.store.changes import Changes, Timer, TimerKind
 from service.store.machine import KvMachine
 
 _News = tuple[int, bool, Iterable[Timer]]
@@ -128,9 +128,9 @@ class LockDelays:
             known = self._delays
             if complete:
                 self._delays = {}
-            for key, index, duration_ns in timers:
-                if isinstance(key, str):
-                    continue  # a session
+            for kind, key, index, duration_ns in timers:
+                if kind is not TimerKind.LOCK_DELAY:
+                    continue
                 if duration_ns == 0:
                     self._delays.pop(key, None)
                 elif key in known and known[key].since_index == index:

@@ -24,7 +24,7 @@ from itertools import count, islice
 from raft.runtime.server import RaftServer
 from service.agent.tasks.leader_loop import repeat_on_leader
 from service.domain.commands import SessionExpire, encode
-from service.store.changes import Changes, Timer
+from service.store.changes import Changes, Timer, TimerKind
 from service.store.machine import KvMachine
 
 log = logging.getLogger(__name__)
@@ -52,7 +52,7 @@ class Deadlines:
     """
 
     def __init__(self) -> None:
-        self._current: dict[str | bytes, int] = {}
+        self._current: dict[bytes, int] = {}
         self._heap: list[tuple[float, int, Timer]] = []
         self._numbers = count()
 
@@ -159,7 +159,7 @@ class SessionExpiry:
         while self._news:
             complete, timers, applied = self._news.popleft()
             start = max(before, self._clock - (now - applied))
-            sessions = [timer for timer in timers if isinstance(timer.name, str)]
+            sessions = [timer for timer in timers if timer.kind is TimerKind.SESSION]
             if complete:
                 self._deadlines.replace(sessions, start)
             else:
@@ -182,9 +182,9 @@ class SessionExpiry:
         remaining = iter(due)
         while batch := list(islice(remaining, COMMANDS_A_BATCH)):
             await server.propose(
-                [encode(SessionExpire(str(timer.name), timer.index)) for timer in batch]
+                [encode(SessionExpire(timer.name.decode(), timer.index)) for timer in batch]
             )
             log.info(
-                "these sessions have expired: %s", ", ".join(str(timer.name) for timer in batch)
+                "these sessions have expired: %s", ", ".join(timer.name.decode() for timer in batch)
             )
         return self.pause_seconds()

@@ -66,7 +66,7 @@ def commit(
     if (skipped := min(command.last_index, JUMP_INDEX_MAX) + 1 - index) > 0:
         transaction.skip_indexes(skipped)
         index += skipped
-    ended = [Timer(timer.name, index, 0) for timer in session_rows.timers(connection)]
+    ended = [Timer(timer.kind, timer.name, index, 0) for timer in session_rows.timers(connection)]
     rows.swap_in(
         connection,
         transaction.existing_tables(),

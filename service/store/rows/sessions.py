@@ -18,7 +18,7 @@ from sqlalchemy import (
 )
 
 from service.domain.entries import ServiceCheck, Session
-from service.store.changes import Timer
+from service.store.changes import Timer, TimerKind
 from service.store.tables import Now, OnRestore, RecordKind, StateTable
 
 TABLE = "sessions"
@@ -136,11 +136,10 @@ def is_delayed(connection: Connection, key: bytes) -> bool:
 
 def timers(connection: Connection) -> list[Timer]:
     """Return all running timers: those of sessions and of lock delays."""
-    timed = connection.execute(
-        "SELECT id, renewed_index, ttl_ns FROM sessions WHERE ttl_ns > 0"
-    ).fetchall()
-    timed += connection.execute("SELECT key, since_index, duration_ns FROM lock_delays").fetchall()
-    return [Timer(*row) for row in timed]
+    timed = connection.execute("SELECT id, renewed_index, ttl_ns FROM sessions WHERE ttl_ns > 0")
+    found = [Timer(TimerKind.SESSION, id_.encode(), index, ttl_ns) for id_, index, ttl_ns in timed]
+    delays = connection.execute("SELECT key, since_index, duration_ns FROM lock_delays")
+    return found + [Timer(TimerKind.LOCK_DELAY, *row) for row in delays]
 
 
 def set_table_index(connection: Connection, index: int) -> None:

@@ -29,7 +29,7 @@ from service.domain.commands import (
 )
 from service.domain.entries import Session
 from service.features.state import REGISTRY
-from service.store.changes import Timer
+from service.store.changes import Timer, TimerKind
 from service.store.machine import KvMachine
 
 if TYPE_CHECKING:
@@ -96,7 +96,7 @@ def test_a_session_ends_after_twice_its_ttl(node: Node) -> None:
     node.pass_time(2 * TTL - 0.2)
     assert node.due() == []
     node.pass_time(0.4)
-    assert node.due() == [Timer(ONE, 1, int(TTL * SECOND))]
+    assert node.due() == [Timer(TimerKind.SESSION, ONE.encode(), 1, int(TTL * SECOND))]
 
 
 @pytest.mark.parametrize("phase_seconds", [0.01, 0.05, 0.09])
@@ -119,7 +119,7 @@ def test_a_renewal_begins_anew(node: Node) -> None:
         assert node.due() == []
         node.apply(SessionRenew(ONE))
     node.pass_time(2 * TTL + 0.2)
-    assert node.due() == [Timer(ONE, 6, int(TTL * SECOND))]
+    assert node.due() == [Timer(TimerKind.SESSION, ONE.encode(), 6, int(TTL * SECOND))]
 
 
 def test_what_has_ended_is_not_due(node: Node) -> None:
@@ -181,7 +181,7 @@ def test_a_snapshot_replaces_what_was_known(node: Node, tmp_path: Path) -> None:
     node.pass_time(1.5 * TTL)
     assert node.due() == []
     node.pass_time(0.6 * TTL)
-    assert sorted(timer.name for timer in node.due()) == [TWO, "3" * 8 + TWO[8:]]
+    assert sorted(timer.name.decode() for timer in node.due()) == [TWO, "3" * 8 + TWO[8:]]
     giver.machine.close()
 
 
@@ -190,7 +190,7 @@ def test_a_timer_put_back_comes_again() -> None:
     own time.
     """
     deadlines = Deadlines()
-    timer = Timer(ONE, 1, SECOND // TTL_FACTOR)
+    timer = Timer(TimerKind.SESSION, ONE.encode(), 1, SECOND // TTL_FACTOR)
     deadlines.note(timer, 0.0)
     assert deadlines.due(1.0) == [timer]
     deadlines.put_back(timer, 2.0)
@@ -200,7 +200,7 @@ def test_a_timer_put_back_comes_again() -> None:
     deadlines.note(timer._replace(index=2), 2.5)
     assert deadlines.due(3.0) == []
     assert deadlines.due(3.5) == [timer._replace(index=2)]
-    deadlines.note(Timer(ONE, 3, 0), 3.5)
+    deadlines.note(Timer(TimerKind.SESSION, ONE.encode(), 3, 0), 3.5)
     deadlines.put_back(timer, 4.0)
     assert deadlines.due(9.0) == []
 
@@ -208,7 +208,7 @@ def test_a_timer_put_back_comes_again() -> None:
 def test_what_is_known_goes_on() -> None:
     """A timer that is told again with the same entry keeps its time, and comes up once."""
     deadlines = Deadlines()
-    timer = Timer(ONE, 1, SECOND // TTL_FACTOR)
+    timer = Timer(TimerKind.SESSION, ONE.encode(), 1, SECOND // TTL_FACTOR)
     deadlines.note(timer, 0.0)
     deadlines.replace([timer], 0.5)
     assert deadlines.due(1.0) == [timer]

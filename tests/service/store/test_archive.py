@@ -31,7 +31,7 @@ from service.domain.results import decode
 from service.features.backup import record_kinds
 from service.features.backup.apply import ABANDONED_AFTER_MS, OVERTAKEN
 from service.features.catalog import rows as catalog_rows
-from service.store.changes import REPLACED, Timer
+from service.store.changes import REPLACED, Timer, TimerKind
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -138,8 +138,11 @@ def test_who_waits_is_told(node: Node) -> None:
     changes = node.machine.take_changes()
     assert changes.everything
     assert changes.tables == [REPLACED]
-    assert changes.timers == (Timer(OLD, 12, 0), Timer(NEW, 12, TTL_NS))
-    assert node.machine.timers() == [Timer(NEW, 12, TTL_NS)]
+    assert changes.timers == (
+        Timer(TimerKind.SESSION, OLD.encode(), 12, 0),
+        Timer(TimerKind.SESSION, NEW.encode(), 12, TTL_NS),
+    )
+    assert node.machine.timers() == [Timer(TimerKind.SESSION, NEW.encode(), 12, TTL_NS)]
     node.apply(KvPut(b"a", b"2"))
     assert not node.machine.take_changes().everything
 
@@ -183,8 +186,11 @@ def test_delays_of_lost_locks_end(node: Node) -> None:
     assert [timer.name for timer in node.machine.timers()] == [b"a"]
     node.machine.take_changes()
     node.apply(COMMIT)
-    assert node.machine.timers() == [Timer(NEW, 7, TTL_NS)]
-    assert node.machine.take_changes().timers == (Timer(b"a", 7, 0), Timer(NEW, 7, TTL_NS))
+    assert node.machine.timers() == [Timer(TimerKind.SESSION, NEW.encode(), 7, TTL_NS)]
+    assert node.machine.take_changes().timers == (
+        Timer(TimerKind.LOCK_DELAY, b"a", 7, 0),
+        Timer(TimerKind.SESSION, NEW.encode(), 7, TTL_NS),
+    )
 
 
 def test_asked_twice(node: Node) -> None:

@@ -22,7 +22,7 @@ from service.domain.commands import (
 )
 from service.domain.entries import Row, ServiceCheck, Session
 from service.domain.results import SessionResult, WriteResult
-from service.store.changes import Timer
+from service.store.changes import Timer, TimerKind
 from service.store.reader import Sessions
 
 if TYPE_CHECKING:
@@ -210,7 +210,7 @@ def test_keys_go_with_their_session(node: Node, apply: Applying, ending: Command
     assert (changes.keys, changes.sessions, changes.timers) == (
         [b"a", b"b"],
         (ONE,),
-        (Timer(ONE, 8, 0),),
+        (Timer(TimerKind.SESSION, ONE.encode(), 8, 0),),
     )
     assert node.reader.get(b"nope").index == 8
 
@@ -236,8 +236,8 @@ def test_lock_delays(node: Node, apply: Applying, behavior: str) -> None:
     apply(lock(b"k"))
     node.machine.take_changes()
     apply(SessionDestroy(ONE))
-    assert Timer(b"k", 4, DELAY_NS) in node.machine.take_changes().timers
-    assert node.machine.timers() == [Timer(b"k", 4, DELAY_NS)]
+    assert Timer(TimerKind.LOCK_DELAY, b"k", 4, DELAY_NS) in node.machine.take_changes().timers
+    assert node.machine.timers() == [Timer(TimerKind.LOCK_DELAY, b"k", 4, DELAY_NS)]
     assert apply(lock(b"k", TWO)) == WriteResult(ok=False, index=5)
     assert apply(lock(b"k", "x")) == WriteResult(ok=False, index=6)
     txn = Txn([TxnOperation("lock", b"k", session=TWO), TxnOperation("get", b"nope")])
@@ -253,7 +253,7 @@ def test_lock_delays(node: Node, apply: Applying, behavior: str) -> None:
     apply(EndLockDelay(b"k", 4))
     assert apply(lock(b"k", TWO)).ok
     assert node.machine.timers() == []
-    assert node.machine.take_changes().timers[-1] == Timer(b"k", 14, 0)
+    assert node.machine.take_changes().timers[-1] == Timer(TimerKind.LOCK_DELAY, b"k", 14, 0)
 
 
 def test_no_delay_without_a_loss(apply: Applying) -> None:
@@ -278,11 +278,20 @@ def test_renewals(node: Node, apply: Applying) -> None:
     does nothing.
     """
     apply(SessionCreate(session(ttl_ns=TTL_NS)))
-    assert node.machine.take_changes().timers == (Timer(ONE, 1, TTL_NS),)
+    assert node.machine.take_changes().timers == (
+        Timer(TimerKind.SESSION, ONE.encode(), 1, TTL_NS),
+    )
     kept = session(ttl_ns=TTL_NS, create_index=1, modify_index=1)
     assert results.decode_session(apply.raw(SessionRenew(ONE))) == SessionResult(2, kept)
-    assert node.machine.take_changes()[1:] == ([], [], False, [], (), (Timer(ONE, 2, TTL_NS),))
-    assert node.machine.timers() == [Timer(ONE, 2, TTL_NS)]
+    assert node.machine.take_changes()[1:] == (
+        [],
+        [],
+        False,
+        [],
+        (),
+        (Timer(TimerKind.SESSION, ONE.encode(), 2, TTL_NS),),
+    )
+    assert node.machine.timers() == [Timer(TimerKind.SESSION, ONE.encode(), 2, TTL_NS)]
     assert not apply(SessionExpire(ONE, 1)).ok
     assert node.reader.sessions() == Sessions([kept], 1, 3)
     assert apply(SessionExpire(ONE, 2)).ok
@@ -367,7 +376,7 @@ def test_one_batch_is_like_many(make_node: Callable[[str], Node], entry_of: Entr
             ]
         )
         digests.append(node.machine.digest())
-        assert node.machine.timers() == [Timer(b"k", 9, DELAY_NS)]
+        assert node.machine.timers() == [Timer(TimerKind.LOCK_DELAY, b"k", 9, DELAY_NS)]
         assert node.reader.get(b"k").row == Row(b"k", b"3", 0, 0, None, 2, 10)
     assert answers[0] == answers[1] == answers[2]
     assert digests[0] == digests[1] == digests[2]
@@ -416,8 +425,8 @@ def test_snapshots_carry_sessions(make_node: Callable[[str], Node], entry_of: En
     picture.seek(0)
     taker.machine.restore(6, 1, picture.read)
     assert sorted(taker.machine.timers(), key=lambda timer: timer.index) == [
-        Timer(b"k", 3, DELAY_NS),
-        Timer(TWO, 6, TTL_NS),
+        Timer(TimerKind.LOCK_DELAY, b"k", 3, DELAY_NS),
+        Timer(TimerKind.SESSION, TWO.encode(), 6, TTL_NS),
     ]
     assert taker.reader.sessions(TWO).sessions == giver.reader.sessions(TWO).sessions
     answer = taker.machine.apply([(7, 1, entry_of(lock(b"k", TWO)))])[0]
