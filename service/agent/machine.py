@@ -17,11 +17,11 @@ from raft.errors import EntryUnknown, StorageCorrupt, StorageFull
 from raft.ports.machine import Capture, StateMachine
 from raft.storage.driver_failures import DRIVER_ERRORS, from_driver
 from raft.storage.failures import RESTORE_HINT
-from service.agent.integrity.digests import Digests
-from service.agent.integrity.failed_commands import FailedCommands
 from service.domain.commands import STAMP_BYTES, is_check
+from service.domain.results import CommandFailed
 from service.errors import StateDamaged, StateUnreadable, UpgradeNeeded
 from service.store.changes import Changes
+from service.store.digests import Digests
 from service.store.machine import KvMachine
 
 _OF_THE_DISK: tuple[type[Exception], ...] = (StateUnreadable, *DRIVER_ERRORS)
@@ -94,19 +94,24 @@ class ObservedMachine(StateMachine):
     """The state machine that the Raft library uses. It forwards every call to the state machine of
     the store.
 
+    :param on_failed: called on the apply thread when a command has failed.
     :ivar store: the state machine of the store. It is replaced when the agent opens the files
         again.
     :ivar changes: the queue through which the event loop receives the changes. The thread that
         applies log entries adds the changes to this queue.
     :ivar digests: computes a digest of the state for each check in the log.
-    :ivar failures: the commands that failed while they were applied.
     :ivar listeners: functions that are called after each applied batch of log entries. Their
         arguments are the changes and the leader's timestamp of the last command (0 if the batch has
         no command).
     """
 
-    def __init__(self, machine: KvMachine, data_dir: Path) -> None:
-        self.failures = FailedCommands()
+    def __init__(
+        self,
+        machine: KvMachine,
+        data_dir: Path,
+        on_failed: Callable[[CommandFailed], None] = lambda _: None,
+    ) -> None:
+        self._on_failed = on_failed
         self._use(machine)
         self._data_dir = data_dir
         self.changes: deque[Changes] = deque()
@@ -203,7 +208,7 @@ class ObservedMachine(StateMachine):
 
     def _use(self, machine: KvMachine) -> None:
         self.store = machine
-        machine.on_failed = self.failures.note
+        machine.on_failed = self._on_failed
 
     def _notify(self, entries: Sequence[tuple[int, int, bytes | None]]) -> None:
         changes = self.store.take_changes()

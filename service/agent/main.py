@@ -36,7 +36,8 @@ from raft.transport.limits import HttpLimits
 from service.agent.certificates import Certificates
 from service.agent.feature_context import FeatureContext, Register, Registrations, start_tasks
 from service.agent.integrity import quarantine
-from service.agent.integrity.full_disk import MIB, ROOM_BYTES, Space
+from service.agent.integrity.failed_commands import FailedCommands
+from service.agent.integrity.full_disk import MIB, ROOM_BYTES, DiskSpace
 from service.agent.integrity.repair import Repair, RepairRefused
 from service.agent.integrity.state_comparison import StateComparison
 from service.agent.machine import ObservedMachine
@@ -139,7 +140,8 @@ class Agent:
         self._certificates = Certificates(settings, self._server)
         self._trust = Trust(settings, self._certificates.security)
         self._call = self._trust.calling(self._trust.revocation)
-        self._space = Space(settings.data_dir)
+        self._failures = FailedCommands()
+        self._space = DiskSpace(settings.data_dir)
         self._repair = Repair(settings, partial(call_any, self._call))
         self._reloading = Reloading(
             sources, settings, config, _report_descriptor(), self._stop.is_set
@@ -198,7 +200,7 @@ class Agent:
         settings, registered, trust = self._settings, self._registrations, self._trust
         node = self._node = NodeContext(
             stores.identity,
-            ObservedMachine(stores.state, settings.data_dir),
+            ObservedMachine(stores.state, settings.data_dir, self._failures.note),
             self._bootstrap(stores),
             self._certificates,
             self._config.tick_ms,
@@ -220,7 +222,7 @@ class Agent:
             node,
             registered,
             self._config.proposal_timeout_ms / 1000,
-            describe=lambda: create_report(node, self._reloading.numbers | registered.numbers()),
+            describe=lambda: create_report(node, self._numbers()),
             check=self._comparison.gather,
             reload=self._reloading.reload,
             acl_may_differ=lambda: self._acl.refresh(),  # noqa: PLW0108 - the switch is created below
@@ -228,6 +230,9 @@ class Agent:
         self._workers.configure(settings)
         self._reloading.listeners.append(self._workers.configure)
         self._acl: AclSwitch = AclSwitch(settings, self._workers.switch_acl)
+
+    def _numbers(self) -> dict[str, float]:
+        return self._failures.numbers | self._reloading.numbers | self._registrations.numbers()
 
     def _server(self) -> RaftServer | None:
         """The Raft server. Only its messages cause a call, so the parts of the agent exist."""
@@ -240,7 +245,7 @@ class Agent:
         """
         data_dir = self._settings.data_dir
         quarantine.finish(data_dir)
-        self._trust.recall()
+        self._trust.recall(lambda: bool(quarantine.files_of(data_dir)))
         while True:
             try:
                 return open_stores(data_dir, self._settings.name, REGISTRY)
@@ -346,6 +351,7 @@ class Agent:
             trust=self._trust,
             acl=self._acl,
             comparison=self._comparison,
+            failures=self._failures,
             features=self._registrations,
         )
         try:

@@ -22,6 +22,7 @@ from raft.transport.http_server import HttpServer
 from service.agent.early_results import EarlyResults
 from service.agent.feature_context import Registrations, start_tasks
 from service.agent.integrity import state_comparison
+from service.agent.integrity.failed_commands import FailedCommands
 from service.agent.integrity.scrubber import Scrubber
 from service.agent.integrity.state_comparison import StateComparison
 from service.agent.membership import discovery, identity, member_requests
@@ -83,6 +84,7 @@ class RaftLifecycle:
         trust: Trust,
         acl: AclSwitch,
         comparison: StateComparison,
+        failures: FailedCommands,
         features: Registrations,
     ) -> None:
         self._node = node
@@ -95,6 +97,7 @@ class RaftLifecycle:
         self._call = trust.calling(trust.objection)  # only members get requests
         self._acl = acl
         self._comparison = comparison
+        self._failures = failures
         self._features = features
         self._levels = FeatureLevels(node.machine, self._call)
         self._delays = LockDelays(node.machine.store)
@@ -232,7 +235,7 @@ class RaftLifecycle:
             acl.run(),
             self._levels.run(server),
             tombstones.run(server, lambda: node.machine.store.data_index),
-            node.machine.failures.run(server, self._comparison.gather, self._scrubber.suspect),
+            self._failures.run(server, self._comparison.gather, self._scrubber.suspect),
             other.check_join(
                 self._settings.join_targets, partial(call_any, trust.calling(trust.revocation))
             ),

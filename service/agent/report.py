@@ -43,7 +43,6 @@ def create_report(node: NodeContext, numbers: Mapping[str, float]) -> dict[str, 
         "data_free_bytes": float(node.machine.free_bytes()),
         "agent_log_lines_dropped_total": float(dropped_lines()),
         "feature_level": float(store.level),
-        **node.machine.failures.numbers,
         **node.certificates.numbers,
         **numbers,
     }

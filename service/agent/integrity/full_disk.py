@@ -19,7 +19,7 @@ PAUSE_SECONDS_MAX = 8.0
 LASTING_SECONDS = 60.0
 
 
-class Space:
+class DiskSpace:
     """Waits for free space in one file system, and counts how often the disk was full.
 
     :param directory: the data directory.

@@ -15,9 +15,9 @@ import msgspec
 from raft.core.model import Member
 from raft.errors import NotLeader
 from raft.transport.http_answer import PLAIN, Origin
-from service.agent.integrity.digests import Stage, StateDigest
 from service.agent.membership.bootstrap import Call
 from service.agent.node_context import NodeContext
+from service.store.digests import Stage, StateDigest
 
 PATH = "/kvorum/v1/digest"
 ASK_SECONDS = 2.0

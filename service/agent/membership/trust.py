@@ -30,7 +30,6 @@ from raft.storage.directory import sync_directory
 from raft.storage.failures import from_os
 from raft.transport import http_client
 from raft.transport.security import Credential, Guard, Security
-from service.agent.integrity import quarantine
 from service.agent.membership import member_requests, node_keys
 from service.agent.membership.bootstrap import Call
 from service.agent.membership.node_keys import History, Record, Secret, facts_of
@@ -200,10 +199,13 @@ class Trust(Guard):
         self.refresh()
         return {"view": self._own}
 
-    def recall(self) -> None:
-        """Use the stored view. Call this method before the log and the state are opened."""
+    def recall(self, has_data: Callable[[], bool]) -> None:
+        """Use the stored view. Call this method before the log and the state are opened.
+
+        :param has_data: returns whether the data directory contains a log or a state.
+        """
         with suppress(OSError, ValueError, RecursionError):
-            if not quarantine.files_of(self._settings.data_dir):  # an operator has removed the data
+            if not has_data():  # an operator has removed the data
                 self._path.unlink()
             self._stored = msgspec.json.decode(self._path.read_bytes(), type=_Stored)
             self._use(self._stored.view)

@@ -14,7 +14,7 @@ from service.domain import commands
 from service.domain.commands import Command, KvPut, Permitted
 from service.ipc.protocol import Interest, Subscribe
 from service.store.changes import BYTES_MAX, ChangeLog
-from tests.support.agent.desk_world import Node, run
+from tests.support.agent.fake_workers import Node, run
 
 NEVER, USUAL = 1e9, 0.02
 

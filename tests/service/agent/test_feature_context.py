@@ -19,7 +19,7 @@ from service.ipc.feature_requests import wrap
 from service.store.machine import KvMachine
 from service.store.reader import Reader
 from service.store.rows import acl as acl_rows
-from tests.support.agent import desk_world
+from tests.support.agent import fake_workers
 from tests.support.agent.contexts import make_context
 
 NEVER_SECONDS = 1e6
@@ -158,7 +158,7 @@ def test_a_feature_answers_workers() -> None:
         handled.append(request.by)
         return [6 // request.by]
 
-    async def scenario(node: desk_world.Node) -> None:
+    async def scenario(node: fake_workers.Node) -> None:
         node.features.handlers.add(Divide, divide)
         for message in (wrap(Divide(1)), wrap(Divide(0), 1), wrap(Divide(2), 2)):
             node.ask(message)
@@ -171,4 +171,4 @@ def test_a_feature_answers_workers() -> None:
             protocol.Failed([3], "unknown", "see the log of this node"),
         ]
 
-    desk_world.run(scenario)
+    fake_workers.run(scenario)

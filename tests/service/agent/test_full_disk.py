@@ -13,7 +13,7 @@ from pysqlite3 import dbapi2
 
 from raft.errors import StorageFailed, StorageFull
 from service.agent.integrity import full_disk
-from service.agent.integrity.full_disk import Space, has_room
+from service.agent.integrity.full_disk import DiskSpace, has_room
 from service.agent.machine import ObservedMachine, StateCorrupt, translate_errors
 from service.agent.stores import open_stores
 from service.domain.commands import KvPut, encode, stamp
@@ -207,7 +207,7 @@ def test_waiting_for_room(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> No
     monkeypatch.setattr(full_disk.asyncio, "sleep", sleep)
 
     async def scenario() -> None:
-        room = Space(tmp_path)
+        room = DiskSpace(tmp_path)
         for _ in range(7):
             await room.wait()
 

@@ -10,7 +10,7 @@ from raft.transport.http_server import HttpServer
 from service.agent.membership import bootstrap, node_keys
 from service.certificates.invitation import invite, read
 from service.ipc import membership as ask
-from tests.support.agent.agents_world import Holder, World, run, settled
+from tests.support.agent.agent_cluster import AgentCluster, Holder, run, settled
 
 
 def test_a_used_or_expired_invitation_is_worthless() -> None:
@@ -18,24 +18,24 @@ def test_a_used_or_expired_invitation_is_worthless() -> None:
     The member that has used its invitation still returns after it has lost its data.
     """
 
-    async def scenario(world: World) -> None:
-        first = world.invite("a", "")
-        a = await settled(world.start(world.unpack(first)))
+    async def scenario(cluster: AgentCluster) -> None:
+        first = cluster.invite("a", "")
+        a = await settled(cluster.start(cluster.unpack(first)))
         await until(lambda: a._trust.history().records, "a has recorded its secret")
-        used = world.invite("b", a.address)
-        b = await settled(world.start(world.unpack(used)))
-        c = await world.join("c", a)
+        used = cluster.invite("b", a.address)
+        b = await settled(cluster.start(cluster.unpack(used)))
+        c = await cluster.join("c", a)
         expired = [
-            read(invite(world.authority, name, world.place / "unused", "", timedelta(hours=-1)))
+            read(invite(cluster.authority, name, cluster.place / "unused", "", timedelta(hours=-1)))
             for name in "cx"
         ]
         for invitation in (first, used, *expired):
-            holder = Holder(world.unpack(invitation))
+            holder = Holder(cluster.unpack(invitation))
             assert not any([await holder.is_member_at(node) for node in (a, b, c)])
             for ticket in (invitation.ticket, ""):
                 wanted = ask.Add(invitation.name, "x:1", id=b.server.node_id, ticket=ticket)
                 assert (await holder.ask(c, wanted))[0] == 403
-        await settled(await world.wipe(b))
+        await settled(await cluster.wipe(b))
 
     run(scenario)
 
@@ -43,13 +43,13 @@ def test_a_used_or_expired_invitation_is_worthless() -> None:
 def test_the_key_of_a_replaced_machine_is_refused() -> None:
     """The new invitation has another key. A node also sends nothing to the old machine."""
 
-    async def scenario(world: World) -> None:
-        a, b, c = await world.form("a", "b", "c")
+    async def scenario(cluster: AgentCluster) -> None:
+        a, b, c = await cluster.form("a", "b", "c")
         old = Holder(c.flags)
         await c.stop()
-        invitation = world.invite("c", a.address)
-        assert invitation.key != world.invite("c", a.address).key
-        new = await settled(world.start(world.unpack(invitation)))
+        invitation = cluster.invite("c", a.address)
+        assert invitation.key != cluster.invite("c", a.address).key
+        new = await settled(cluster.start(cluster.unpack(invitation)))
         await a.knows()
         await b.knows()
         assert not any([await old.is_member_at(node) for node in (a, b)])
@@ -80,25 +80,25 @@ def test_a_proof_is_valid_for_one_connection() -> None:
 def test_a_node_that_was_added_by_hand_can_not_return_after_its_removal() -> None:
     """Its invitation counts as used, and a new invitation does not revive its secret."""
 
-    async def scenario(world: World) -> None:
-        [a] = await world.form("a")
-        invitation = world.invite("b", a.address)
-        b = world.start(world.unpack(invitation), join_as="by-hand")
+    async def scenario(cluster: AgentCluster) -> None:
+        [a] = await cluster.form("a")
+        invitation = cluster.invite("b", a.address)
+        b = cluster.start(cluster.unpack(invitation), join_as="by-hand")
         await a.operate(ask.Add("b", b.address, voter=False))
         await a.operate(ask.Remove("b"))
         wanted = ask.Add("b", "x:1", id="x", ticket=invitation.ticket)
-        _, problem = await Holder(world.unpack(invitation)).ask(a, wanted)
+        _, problem = await Holder(cluster.unpack(invitation)).ask(a, wanted)
         assert ask.kind_of(problem) == ask.INVITATION_REFUSED
 
         place = Path(b.flags["peer_tls_key"]).parent
         secret = (place / "node.secret").read_bytes()
-        world.invite("b", a.address).settings(place, is_member=True)
+        cluster.invite("b", a.address).settings(place, is_member=True)
         assert (place / "node.secret").read_bytes() == secret
-        b = await world.wipe(b)
+        b = await cluster.wipe(b)
         await until(lambda: "waiting to be added" in b.waits_for, "b waits")
         _, problem = await a.requests._ask_members(ask.encode(ask.Add("b", b.address)))
         assert "has the secret of a removed" in problem["detail"]
-        world.invite("b", a.address).settings(place)
+        cluster.invite("b", a.address).settings(place)
         assert (place / "node.secret").read_bytes() != secret
 
     run(scenario)
@@ -107,11 +107,11 @@ def test_a_node_that_was_added_by_hand_can_not_return_after_its_removal() -> Non
 def test_a_replacement_with_the_same_key_warns() -> None:
     """The old machine can still use this key."""
 
-    async def scenario(world: World) -> None:
-        [a] = await world.form("a")
-        b = world.start(world.certificate("b"), name="b", join=a.address, join_as="by-hand")
+    async def scenario(cluster: AgentCluster) -> None:
+        [a] = await cluster.form("a")
+        b = cluster.start(cluster.certificate("b"), name="b", join=a.address, join_as="by-hand")
         await a.operate(ask.Add("b", b.address, voter=False))
-        b = await world.wipe(b)
+        b = await cluster.wipe(b)
         done = await a.operate(ask.Add("b", b.address, replaces="b"))
         assert "the key of the old b is not revoked" in done["notice"]
 

@@ -11,7 +11,14 @@ from raft.core.messages import TimeoutNow
 from raft.testing.servers import BRISK, until
 from service.agent.membership.members import Refused
 from service.ipc import membership as ask
-from tests.support.agent.membership_world import World, be_impatient, kind, others, others_than, run
+from tests.support.agent.membership_cluster import (
+    MembershipCluster,
+    be_impatient,
+    kind,
+    others,
+    others_than,
+    run,
+)
 
 
 @pytest.fixture(autouse=True)
@@ -24,11 +31,11 @@ def test_leadership_is_handed_over_at_any_node() -> None:
     any voter; the answer says who leads then.
     """
 
-    async def scenario(world: World) -> None:
+    async def scenario(cluster: MembershipCluster) -> None:
         for wanted_one in ("named", "any", "named", "any"):
-            [leader] = world.servers.leaders()
-            target, asked = others(world)
-            status, answer = await world.ask(
+            [leader] = cluster.servers.leaders()
+            target, asked = others(cluster)
+            status, answer = await cluster.ask(
                 asked, ask.Transfer(target if wanted_one == "named" else "")
             )
             assert status == 200, answer
@@ -37,7 +44,7 @@ def test_leadership_is_handed_over_at_any_node() -> None:
             assert [member["id"] for member in answer["members"] if member["leader"]] == [
                 answer["id"]
             ]
-            assert await world.servers.led() == answer["id"]
+            assert await cluster.servers.led() == answer["id"]
 
     run(scenario)
 
@@ -47,17 +54,17 @@ def test_leadership_is_not_handed_over_to_just_anybody() -> None:
     before leads on in its term.
     """
 
-    async def scenario(world: World) -> None:
-        [leader] = world.servers.leaders()
-        term = world.servers[leader].status().term
-        silent, asked = others(world)
-        await world.empty("d", "d:8300")
-        assert (await world.ask(asked, ask.Add("d", "d:8300", voter=False)))[0] == 200
-        await world.servers.stop(silent)
+    async def scenario(cluster: MembershipCluster) -> None:
+        [leader] = cluster.servers.leaders()
+        term = cluster.servers[leader].status().term
+        silent, asked = others(cluster)
+        await cluster.empty("d", "d:8300")
+        assert (await cluster.ask(asked, ask.Add("d", "d:8300", voter=False)))[0] == 200
+        await cluster.servers.stop(silent)
         await until(
             lambda: any(
                 peer.contact_ticks >= BRISK.election_ticks
-                for peer in world.servers[leader].status().peers
+                for peer in cluster.servers[leader].status().peers
             ),
             f"{silent} counts as silent",
         )
@@ -75,11 +82,11 @@ def test_leadership_is_not_handed_over_to_just_anybody() -> None:
             ),
             (silent, ask.MEMBER_SILENT, f"{silent} at {silent} has been silent for"),
         ):
-            reply = await world.ask(asked, ask.Transfer(name))
+            reply = await cluster.ask(asked, ask.Transfer(name))
             assert kind(reply) == expected
             assert text in reply[1]["detail"]
-        assert world.servers[leader].status().term == term
-        assert (await world.ask(asked, ask.Transfer()))[1]["id"] == asked, (
+        assert cluster.servers[leader].status().term == term
+        assert (await cluster.ask(asked, ask.Transfer()))[1]["id"] == asked, (
             "the silent one is not chosen"
         )
 
@@ -89,16 +96,16 @@ def test_leadership_is_not_handed_over_to_just_anybody() -> None:
 def test_nobody_could_take_over() -> None:
     """A leader whose followers are all silent hands over to nobody."""
 
-    async def scenario(world: World) -> None:
-        [leader] = world.servers.leaders()
-        mine = world.members[leader]
+    async def scenario(cluster: MembershipCluster) -> None:
+        [leader] = cluster.servers.leaders()
+        mine = cluster.members[leader]
         peers = tuple(
             replace(peer, contact_ticks=BRISK.election_ticks)
-            for peer in world.servers[leader].status().peers
+            for peer in cluster.servers[leader].status().peers
         )
-        frozen = replace(world.servers[leader].status(), peers=peers)
+        frozen = replace(cluster.servers[leader].status(), peers=peers)
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(world.servers[leader], "status", lambda: frozen)
+            patch.setattr(cluster.servers[leader], "status", lambda: frozen)
             with pytest.raises(
                 Refused, match="none has sent a message within the election timeout"
             ):
@@ -112,24 +119,24 @@ def test_the_successor_is_that_of_a_stop() -> None:
     not to the longest log.
     """
 
-    async def scenario(world: World) -> None:
-        [leader] = world.servers.leaders()
-        behind, ahead = others(world)
-        status = world.servers[leader].status()
+    async def scenario(cluster: MembershipCluster) -> None:
+        [leader] = cluster.servers.leaders()
+        behind, ahead = others(cluster)
+        status = cluster.servers[leader].status()
         found = {peer.peer: peer for peer in status.peers}
         ranked = (
             replace(found[behind], match_index=1, contact_ticks=0),
             replace(found[ahead], match_index=9, contact_ticks=0),
         )
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(world.servers[leader], "successors", lambda: ranked)
-            assert world.members[leader]._changes._successor("").id == behind
+            patch.setattr(cluster.servers[leader], "successors", lambda: ranked)
+            assert cluster.members[leader]._changes._successor("").id == behind
             patch.setattr(
-                world.servers[leader],
+                cluster.servers[leader],
                 "successors",
                 lambda: (replace(ranked[0], contact_ticks=BRISK.election_ticks), ranked[1]),
             )
-            assert world.members[leader]._changes._successor("").id == ahead
+            assert cluster.members[leader]._changes._successor("").id == ahead
 
     run(scenario)
 
@@ -143,24 +150,24 @@ def test_a_leader_that_loses_its_vote_hands_over_first(
     answer, wherever it asked.
     """
 
-    async def scenario(world: World) -> None:
-        [leader] = world.servers.leaders()
-        asked = leader if at_the_leader else others(world)[0]
-        term = world.servers[leader].status().term
+    async def scenario(cluster: MembershipCluster) -> None:
+        [leader] = cluster.servers.leaders()
+        asked = leader if at_the_leader else others(cluster)[0]
+        term = cluster.servers[leader].status().term
 
         async def refuse(_: object) -> None:
             raise AssertionError("the leader changed its own membership")
 
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(world.servers[leader], "change", refuse)
-            status, answer = await world.ask(asked, operation(leader))
+            patch.setattr(cluster.servers[leader], "change", refuse)
+            status, answer = await cluster.ask(asked, operation(leader))
         assert status == 200, answer
         assert answer["id"] == leader
         suffrages = {member["id"]: member["suffrage"] for member in answer["members"]}
         assert suffrages.get(leader, "removed") != "voter"
-        [successor] = world.servers.leaders()
+        [successor] = cluster.servers.leaders()
         assert successor in others_than(leader)
-        assert world.servers[successor].status().term == term + 1
+        assert cluster.servers[successor].status().term == term + 1
 
     run(scenario)
 
@@ -171,21 +178,21 @@ def test_a_leader_that_is_replaced_hands_over_first(at_the_leader: bool) -> None
     of the term, and no election.
     """
 
-    async def scenario(world: World) -> None:
-        [leader] = world.servers.leaders()
-        asked = leader if at_the_leader else others(world)[0]
-        term = world.servers[leader].status().term
-        await world.empty("d", "d:8300")
-        status, answer = await world.ask(asked, ask.Add("d", "d:8300", replaces=leader))
+    async def scenario(cluster: MembershipCluster) -> None:
+        [leader] = cluster.servers.leaders()
+        asked = leader if at_the_leader else others(cluster)[0]
+        term = cluster.servers[leader].status().term
+        await cluster.empty("d", "d:8300")
+        status, answer = await cluster.ask(asked, ask.Add("d", "d:8300", replaces=leader))
         assert (status, answer["id"]) == (200, "d:8300")
-        [successor] = world.servers.leaders()
+        [successor] = cluster.servers.leaders()
         assert successor in others_than(leader)
-        assert world.servers[successor].status().term == term + 1
+        assert cluster.servers[successor].status().term == term + 1
         await until(
-            lambda: leader not in world.servers[successor].status().configuration,
+            lambda: leader not in cluster.servers[successor].status().configuration,
             "the old one is out",
         )
-        assert (world.servers[successor].leads, world.servers[successor].status().term) == (
+        assert (cluster.servers[successor].leads, cluster.servers[successor].status().term) == (
             True,
             term + 1,
         )
@@ -196,16 +203,19 @@ def test_a_leader_that_is_replaced_hands_over_first(at_the_leader: bool) -> None
 def test_a_replacement_that_is_refused_moves_nobody() -> None:
     """A name that another member has is no reason to hand over: the leader leads on in its term."""
 
-    async def scenario(world: World) -> None:
-        [leader] = world.servers.leaders()
-        term = world.servers[leader].status().term
-        taken = others(world)[0]
-        await world.empty(taken, "d:8300")
+    async def scenario(cluster: MembershipCluster) -> None:
+        [leader] = cluster.servers.leaders()
+        term = cluster.servers[leader].status().term
+        taken = others(cluster)[0]
+        await cluster.empty(taken, "d:8300")
         assert (
-            kind(await world.ask(leader, ask.Add(taken, "d:8300", replaces=leader)))
+            kind(await cluster.ask(leader, ask.Add(taken, "d:8300", replaces=leader)))
             == ask.NAME_IN_USE
         )
-        assert (world.servers[leader].leads, world.servers[leader].status().term) == (True, term)
+        assert (cluster.servers[leader].leads, cluster.servers[leader].status().term) == (
+            True,
+            term,
+        )
 
     run(scenario)
 
@@ -215,14 +225,14 @@ def test_a_leader_that_nobody_replaces_removes_itself() -> None:
     not refused for it.
     """
 
-    async def scenario(world: World) -> None:
-        [leader] = world.servers.leaders()
-        world.servers.network.drop = lambda message: isinstance(message, TimeoutNow)
-        status, answer = await world.ask(leader, ask.Remove(leader))
+    async def scenario(cluster: MembershipCluster) -> None:
+        [leader] = cluster.servers.leaders()
+        cluster.servers.network.drop = lambda message: isinstance(message, TimeoutNow)
+        status, answer = await cluster.ask(leader, ask.Remove(leader))
         assert status == 200, answer
         assert leader not in [member["id"] for member in answer["members"]]
-        world.servers.network.drop = lambda _: False
-        await world.servers.led(*others_than(leader))
+        cluster.servers.network.drop = lambda _: False
+        await cluster.servers.led(*others_than(leader))
 
     run(scenario)
 
@@ -232,13 +242,13 @@ def test_a_successor_that_does_not_take_over() -> None:
     have been told, and the answer says who leads.
     """
 
-    async def scenario(world: World) -> None:
-        [leader] = world.servers.leaders()
-        target, _asked = others(world)
-        world.servers.network.cut(leader, target)
-        reply = await world.ask(leader, ask.Transfer(target))
+    async def scenario(cluster: MembershipCluster) -> None:
+        [leader] = cluster.servers.leaders()
+        target, _asked = others(cluster)
+        cluster.servers.network.cut(leader, target)
+        reply = await cluster.ask(leader, ask.Transfer(target))
         assert kind(reply) == ask.OUTCOME_UNKNOWN
-        term = world.servers[leader].status().term
+        term = cluster.servers[leader].status().term
         assert (
             reply[1]["detail"]
             == f"{target} did not become the leader in time, but may still do so; {leader} is still"

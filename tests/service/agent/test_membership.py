@@ -21,9 +21,9 @@ from service.agent.membership.members import Refused, addition, find
 from service.agent.membership.removal import MemberView, check_disk, until_removed
 from service.errors import FormationFailed
 from service.ipc import membership as ask
-from tests.support.agent.membership_world import (
+from tests.support.agent.membership_cluster import (
     OURS,
-    World,
+    MembershipCluster,
     be_impatient,
     kind,
     others,
@@ -101,7 +101,7 @@ def test_a_server_is_added_at_any_node() -> None:
     itself; asked again, nothing changes.
     """
 
-    async def scenario(world: World) -> None:
+    async def scenario(world: MembershipCluster) -> None:
         await world.empty("d", "d:8300")
         for name in [*others(world), *"abc"]:
             status, answer = await world.ask(name, ask.Add("d", "d"))
@@ -136,7 +136,7 @@ def test_servers_that_are_not_added() -> None:
     form a cluster: refused, nothing is changed.
     """
 
-    async def scenario(world: World) -> None:
+    async def scenario(world: MembershipCluster) -> None:
         empty = Hello(VERSION, "d", "d1", [], None)
         for hello, expected, more in (
             (None, ask.UNREACHABLE, {}),
@@ -167,7 +167,7 @@ def test_a_server_of_an_earlier_version_is_not_added() -> None:
     anything is changed; one that does is added.
     """
 
-    async def scenario(world: World) -> None:
+    async def scenario(world: MembershipCluster) -> None:
         await world.empty("d", "d:8300")
         world.required_level = 3
         old = Hello(VERSION, "d", "d:8300", [], None, level=2)
@@ -191,7 +191,7 @@ def test_a_name_is_not_taken_from_the_living() -> None:
     lately; once it is silent, it is replaced.
     """
 
-    async def scenario(world: World) -> None:
+    async def scenario(world: MembershipCluster) -> None:
         old = others(world)[0]
         await world.empty(old, "again:8300")
         assert (
@@ -240,7 +240,7 @@ def test_a_leader_that_does_not_answer(
     certainly did not is rejected.
     """
 
-    async def scenario(world: World) -> None:
+    async def scenario(world: MembershipCluster) -> None:
         [leader] = world.servers.leaders()
         asked = []
 
@@ -260,7 +260,7 @@ def test_nonsense_between_nodes() -> None:
     passed on again.
     """
 
-    async def scenario(world: World) -> None:
+    async def scenario(world: MembershipCluster) -> None:
         follower = others(world)[0]
         for body in (
             b"",
@@ -284,7 +284,7 @@ def test_nonsense_between_nodes() -> None:
 
 
 def joins(
-    world: World,
+    world: MembershipCluster,
     name: str,
     id_: str,
     role: str = "voter",
@@ -301,7 +301,7 @@ def test_a_server_asks_until_it_is_a_member() -> None:
     addresses of all members.
     """
 
-    async def scenario(world: World) -> None:
+    async def scenario(world: MembershipCluster) -> None:
         await world.empty("d", "d:8300")
         told: list[str] = []
         joined = await joins(world, "d", "d:8300").run(told.append)
@@ -330,7 +330,7 @@ def test_servers_that_wait() -> None:
     add nothing and say what they wait for.
     """
 
-    async def scenario(world: World) -> None:
+    async def scenario(world: MembershipCluster) -> None:
         await world.empty("d", "d:8300")
         for waiting, text in (
             (joins(world, "d", "d:8300", "by-hand"), "kvorum member add d d:8300"),
@@ -359,7 +359,7 @@ def test_servers_that_wait() -> None:
 def test_a_second_node_gives_up() -> None:
     """A server whose name a living member has ends with an error that names both."""
 
-    async def scenario(world: World) -> None:
+    async def scenario(world: MembershipCluster) -> None:
         name = others(world)[0]
         await world.empty(name, "twin:8300")
         with pytest.raises(
@@ -376,7 +376,7 @@ def test_a_removed_server_learns_it() -> None:
     says so.
     """
 
-    async def scenario(world: World) -> None:
+    async def scenario(world: MembershipCluster) -> None:
         gone = others(world)[0]
         watch = asyncio.create_task(
             until_removed(world.servers[gone], OURS, {"nobody": "nobody"}, world.call)
@@ -453,7 +453,7 @@ def test_a_later_self_shows_an_older_copy() -> None:
 def test_a_stopped_server_rejects_requests() -> None:
     """A request can arrive while the server stops for a repair. The route must not raise."""
 
-    async def scenario(world: World) -> None:
+    async def scenario(world: MembershipCluster) -> None:
         await world.servers["a"].stop()
         members = world.members["a"]
         status, body = await members.answer_peer(b'{"operation": {"type": "members"}}')

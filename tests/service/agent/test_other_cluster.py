@@ -2,27 +2,27 @@
 
 from raft.testing.servers import until
 from service.agent.membership.other_cluster import REMEMBER_SECONDS, OtherCluster
-from tests.support.agent.agents_world import World, run, settled
+from tests.support.agent.agent_cluster import AgentCluster, run, settled
 
 
 def test_a_node_that_formed_a_second_cluster_says_what_to_do() -> None:
     """It stops being ready. The setting ``join`` alone causes a warning, and the advice works."""
 
-    async def scenario(world: World) -> None:
-        a = await settled(world.start(world.certificate("a"), name="a"))
-        b = await world.join("b", a)
-        await world.join("c", a)
-        a = await world.wipe(a)
+    async def scenario(cluster: AgentCluster) -> None:
+        a = await settled(cluster.start(cluster.certificate("a"), name="a"))
+        b = await cluster.join("b", a)
+        await cluster.join("c", a)
+        a = await cluster.wipe(a)
         await until(lambda: "formed a second cluster" in a.waits_for, "a is not ready")
         assert "start it with --join 127.0.0.1:" in a.waits_for
         assert not b.waits_for
         await a.stop()
-        a = world.start(a.flags, join=b.address)
+        a = cluster.start(a.flags, join=b.address)
         await until(
             lambda: a.context and "join leads to cluster" in "".join(a.context.warnings()),
             "a warns",
         )
-        await settled(await world.wipe(a))
+        await settled(await cluster.wipe(a))
 
     run(scenario)
 
@@ -45,9 +45,9 @@ def test_only_a_node_that_is_alone_and_listed_stops() -> None:
 def test_a_node_returns_after_all_members_have_moved() -> None:
     """No address in its list of initial members is in the configuration."""
 
-    async def scenario(world: World) -> None:
-        *_, c = await world.form("a", "b", "c")
+    async def scenario(cluster: AgentCluster) -> None:
+        *_, c = await cluster.form("a", "b", "c")
         initial = c.flags["initial_cluster"].replace("127.0.0.1", "localhost")
-        await settled(await world.wipe(c, initial_cluster=initial))
+        await settled(await cluster.wipe(c, initial_cluster=initial))
 
     run(scenario)

@@ -6,7 +6,7 @@ import pytest
 
 from service.agent import pacing
 from service.ipc import protocol
-from tests.support.agent.desk_world import Node, run
+from tests.support.agent.fake_workers import Node, run
 
 MIB = 1024 * 1024
 HALF = MIB // 2

@@ -13,7 +13,6 @@ import pytest
 
 from raft.core.model import Configuration, Member
 from raft.errors import NotLeader
-from service.agent.integrity.digests import KEPT, Digests, Stage, StateDigest
 from service.agent.integrity.state_comparison import PATH, Question, StateComparison, verdict
 from service.agent.machine import ObservedMachine
 from service.agent.node_context import NodeContext
@@ -29,6 +28,7 @@ from service.domain.commands import (
 )
 from service.errors import StateUnreadable
 from service.features.state import REGISTRY
+from service.store.digests import KEPT, Digests, Stage, StateDigest
 from service.store.disk.digest import Held
 from service.store.machine import KvMachine
 

@@ -42,7 +42,7 @@ def run(server: Server, looks: int) -> None:
 
     async def main() -> None:
         task = asyncio.create_task(tombstones.run(server, server.data_index))  # type: ignore[arg-type]  # stands in for it
-        while server.looks < looks:  # noqa: ASYNC110 - the reaper runs meanwhile
+        while server.looks < looks:  # noqa: ASYNC110 - the task runs meanwhile
             await asyncio.sleep(0)
         task.cancel()
         await asyncio.gather(task, return_exceptions=True)

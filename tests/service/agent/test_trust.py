@@ -26,8 +26,8 @@ from service.certificates import authority
 from service.features.ui import survey
 from service.ipc import membership as ask
 from service.store.machine import KvMachine
-from tests.support.agent.agents_world import SECONDS, Holder, Node, World, run, settled
-from tests.support.agent.membership_world import member_requests_of
+from tests.support.agent.agent_cluster import SECONDS, AgentCluster, Holder, Node, run, settled
+from tests.support.agent.membership_cluster import member_requests_of
 
 MESSAGES, SNAPSHOT = "/raft/v1/messages", "/raft/v1/snapshot"
 FORGED_TERM = 1_000_000
@@ -66,8 +66,8 @@ def test_a_removed_member_has_no_power() -> None:
     renewed certificate, nor a node that has restarted and reaches no other member, changes this.
     """
 
-    async def scenario(world: World) -> None:
-        a, b, c = await world.form("a", "b", "c")
+    async def scenario(cluster: AgentCluster) -> None:
+        a, b, c = await cluster.form("a", "b", "c")
         former, dialer = Holder(c.flags), Dialer(Holder(c.flags).security)
         still_open = Caller(a.address, SECONDS, dialer)
         assert (await still_open.call(MESSAGES, b"", SECONDS))[0] == 400
@@ -93,13 +93,13 @@ def test_a_removed_member_has_no_power() -> None:
         for operation in (ask.Remove("b"), ask.Health(), ask.Add("c", c.address, replaces="b")):
             assert (await former.ask(a, operation))[0] == 403
         await until(lambda: "was removed" in c.waits_for, "c notices its removal")
-        again = await world.wipe(c, initial_cluster="", join=a.address)
+        again = await cluster.wipe(c, initial_cluster="", join=a.address)
         await until(lambda: "its key is revoked" in again.waits_for, "c is refused")
 
         await asyncio.gather(again.stop(), a.stop(), b.stop())
-        a = world.start(a.flags)
+        a = cluster.start(a.flags)
         await until(lambda: a.context and a.context.running, "a runs")
-        for holder in (former, *(Holder(world.certificate(name, "new")) for name in "cx")):
+        for holder in (former, *(Holder(cluster.certificate(name, "new")) for name in "cx")):
             assert (await holder.call(a.address, MESSAGES, forged(a)))[0] == 403
         assert a.server.status().term < FORGED_TERM
 
@@ -109,18 +109,18 @@ def test_a_removed_member_has_no_power() -> None:
 def test_an_operator_admits_a_name_again(monkeypatch: pytest.MonkeyPatch) -> None:
     """The new key and its renewals count. The key of the removed machine stays revoked."""
 
-    async def scenario(world: World) -> None:
-        a, b = await world.form("a", "b")
+    async def scenario(cluster: AgentCluster) -> None:
+        a, b = await cluster.form("a", "b")
         await lead(b)
         await a.operate(ask.Remove("b"))
-        new = world.start(world.certificate("b", "new"), name="b", join=a.address)
+        new = cluster.start(cluster.certificate("b", "new"), name="b", join=a.address)
         await until(lambda: "revoked" in new.waits_for, "the new machine is refused")
         await a.operate(ask.Add("b", new.address))
         await settled(new)
         assert not await Holder(b.flags).is_member_at(a)
         later = authority.now() + timedelta(minutes=1)
         monkeypatch.setattr(authority, "now", lambda: later)
-        assert await Holder(world.certificate("b", "renewed")).is_member_at(a)
+        assert await Holder(cluster.certificate("b", "renewed")).is_member_at(a)
 
     run(scenario)
 
@@ -130,19 +130,19 @@ def test_a_replaced_member_loses_its_key_and_a_learner_refuses_strangers() -> No
     learner, its key stays valid.
     """
 
-    async def scenario(world: World) -> None:
-        [a] = await world.form("a")
-        b = await world.join("b", a)
-        c = world.start(world.certificate("c"), name="c", join=a.address, join_as="by-hand")
+    async def scenario(cluster: AgentCluster) -> None:
+        [a] = await cluster.form("a")
+        b = await cluster.join("b", a)
+        c = cluster.start(cluster.certificate("c"), name="c", join=a.address, join_as="by-hand")
         done = await a.operate(ask.Add("c", c.address, replaces="b"))
         assert "the key of b is revoked" in done["notice"]
         await settled(c)
         await a.operate(ask.Demote("c"))
         await c.knows()
-        for holder in (Holder(b.flags), Holder(world.certificate("spare"))):
+        for holder in (Holder(b.flags), Holder(cluster.certificate("spare"))):
             assert (await holder.call(c.address, MESSAGES, forged(c)))[0] == 403
-        await a.server.change(Remove(c.server.node_id), SECONDS)  # as the caretaker does
-        await settled(await world.wipe(c, join_as="voter"))
+        await a.server.change(Remove(c.server.node_id), SECONDS)  # as autopilot does
+        await settled(await cluster.wipe(c, join_as="voter"))
 
     run(scenario)
 
@@ -150,19 +150,19 @@ def test_a_replaced_member_loses_its_key_and_a_learner_refuses_strangers() -> No
 def test_a_shared_key_is_not_revoked() -> None:
     """The response says so, and the node can return by itself."""
 
-    async def scenario(world: World) -> None:
+    async def scenario(cluster: AgentCluster) -> None:
         usual = authority._named
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(authority, "_named", lambda _name: usual("all nodes"))
-            issued = world.authority.for_node("a", hosts=["b"])
-        shared = world.certificate("a")
-        (world.place / "a/node.pem").write_bytes(issued.certificate)
-        (world.place / "a/node.key").write_bytes(issued.key)
-        a = await settled(world.start(shared, name="a"))
-        b = await settled(world.start(shared, name="b", join=a.address))
+            issued = cluster.authority.for_node("a", hosts=["b"])
+        shared = cluster.certificate("a")
+        (cluster.place / "a/node.pem").write_bytes(issued.certificate)
+        (cluster.place / "a/node.key").write_bytes(issued.key)
+        a = await settled(cluster.start(shared, name="a"))
+        b = await settled(cluster.start(shared, name="b", join=a.address))
         done = await a.operate(ask.Remove("b"))
         assert done["notice"] == "the key of b is not revoked, because the member a uses it, too"
-        await settled(await world.wipe(b))
+        await settled(await cluster.wipe(b))
 
     run(scenario)
 
@@ -170,12 +170,12 @@ def test_a_shared_key_is_not_revoked() -> None:
 def test_a_lagging_node_finds_a_leader_that_it_does_not_know() -> None:
     """A member that it knows confirms the leader, and names the leader's address."""
 
-    async def scenario(world: World) -> None:
-        a, _, c = await world.form("a", "b", "c")
+    async def scenario(cluster: AgentCluster) -> None:
+        a, _, c = await cluster.form("a", "b", "c")
         await c.stop()
-        d = await settled(world.start(world.unpack(world.invite("d", a.address))))
+        d = await settled(cluster.start(cluster.unpack(cluster.invite("d", a.address))))
         await lead(d)
-        c = await settled(world.start(c.flags))
+        c = await settled(cluster.start(c.flags))
         await c.knows()
         assert d.server.node_id in c.server.status().configuration
 
@@ -185,12 +185,12 @@ def test_a_lagging_node_finds_a_leader_that_it_does_not_know() -> None:
 def test_a_new_node_does_not_believe_the_machine_that_it_replaces() -> None:
     """The old machine is still in the list of members, and claims to have the newest view."""
 
-    async def scenario(world: World) -> None:
-        a, _, c = await world.form("a", "b", "c")
+    async def scenario(cluster: AgentCluster) -> None:
+        a, _, c = await cluster.form("a", "b", "c")
         await c.stop()
         view = trust.View({"c": "c"}, (10**9, 10**9), number=10**9)
         old = await liar(c, {"members": [], "view": view})
-        new = world.start(world.unpack(world.invite("c", a.address)))
+        new = cluster.start(cluster.unpack(cluster.invite("c", a.address)))
         try:
             await until(lambda: new._trust._view and new._trust._view.members, "c has a view")
             assert (await Holder(c.flags).call(new.address, survey.PATH, b""))[0] == 403
@@ -213,20 +213,20 @@ def test_a_node_knows_revoked_keys_without_its_log(monkeypatch: pytest.MonkeyPat
 
     monkeypatch.setattr(repair.Repair, "_judge", judge)
 
-    async def scenario(world: World) -> None:
-        a, b = await world.form("a", "b")
+    async def scenario(cluster: AgentCluster) -> None:
+        a, b = await cluster.form("a", "b")
         await a.operate(ask.Remove("b"))
         await a.knows()
         await until(lambda: "was removed" in b.waits_for, "b notices its removal")
         await asyncio.gather(a.stop(), b.stop())
-        b = world.start(b.flags)
+        b = cluster.start(b.flags)
         await until(lambda: "was removed" in b.waits_for, "b has started")
-        assert (await Holder(world.certificate("x")).call(b.address, survey.PATH, b""))[0] == 403
+        assert (await Holder(cluster.certificate("x")).call(b.address, survey.PATH, b""))[0] == 403
         await b.stop()
 
         damage(a, "log.db")
         old = await liar(b, {"cluster_id": "x", "committed": True, "members": [{"name": "a"}]})
-        a = world.start(a.flags)
+        a = cluster.start(a.flags)
         await until(lambda: responses, "a has asked")
         a.task.cancel()
         await old.stop()
@@ -245,15 +245,15 @@ def test_a_node_knows_revoked_keys_while_it_rebuilds_its_state(
         may_apply.wait(SECONDS)
         return usual(*arguments, **more)
 
-    async def scenario(world: World) -> None:
-        a, b, c = await world.form("a", "b", "c")
+    async def scenario(cluster: AgentCluster) -> None:
+        a, b, c = await cluster.form("a", "b", "c")
         await c.stop()
-        new = await settled(world.start(world.unpack(world.invite("c", a.address))))
+        new = await settled(cluster.start(cluster.unpack(cluster.invite("c", a.address))))
         await a.knows()
         await asyncio.gather(a.stop(), b.stop(), new.stop())
         damage(a, "state-*.db")
         monkeypatch.setattr(KvMachine, "apply", apply)
-        a = world.start(a.flags)
+        a = cluster.start(a.flags)
         try:
             await until(lambda: a.context and a.context.running, "a runs")
             assert not await Holder(c.flags).is_member_at(a)
@@ -267,8 +267,8 @@ def test_a_node_knows_revoked_keys_while_it_rebuilds_its_state(
 def test_strangers_share_a_list_of_members() -> None:
     """Many requests at once cause one question to the leader."""
 
-    async def scenario(world: World) -> None:
-        [a] = await world.form("a")
+    async def scenario(cluster: AgentCluster) -> None:
+        [a] = await cluster.form("a")
         changes = member_requests_of(a.server, a._call)
         body = msgspec.json.encode(membership.Envelope(msgspec.Raw(ask.encode(ask.Members()))))
         origin = Origin(False, (), Credential(("x",)))

@@ -21,7 +21,7 @@ from service.process.logs import Listener
 from service.settings import load
 from service.settings.reloadable import reloadable_values
 from service.store.changes import Changes
-from tests.support.agent.desk_world import Node, Worker, run
+from tests.support.agent.fake_workers import Node, Worker, run
 
 
 def test_results_go_to_those_who_asked() -> None:

@@ -15,7 +15,7 @@ from service.ipc.worker_links import WorkerLink, listen
 HELLO = protocol.frame(protocol.Hello(protocol.VERSION, 77))
 
 
-class WorkerRequests:
+class Handler:
     """Remembers what it was told; answers a barrier at once."""
 
     def __init__(self) -> None:
@@ -62,7 +62,7 @@ class Client:
 
 
 Scenario = Callable[
-    [WorkerRequests, Callable[[], Coroutine[Any, Any, Client]]], Coroutine[Any, Any, None]
+    [Handler, Callable[[], Coroutine[Any, Any, Client]]], Coroutine[Any, Any, None]
 ]
 
 
@@ -70,8 +70,8 @@ def run(directory: Path, scenario: Scenario) -> None:
     """Run a scenario against a listening agent; clients have read the agent's hello already."""
 
     async def main() -> None:
-        desk, path, clients = WorkerRequests(), directory / "agent.sock", []
-        door = await listen(path, desk)
+        handler, path, clients = Handler(), directory / "agent.sock", []
+        listener = await listen(path, handler)
 
         async def connect() -> Client:
             client = Client(*await asyncio.open_unix_connection(str(path)))
@@ -80,28 +80,28 @@ def run(directory: Path, scenario: Scenario) -> None:
             return client
 
         try:
-            await scenario(desk, connect)
+            await scenario(handler, connect)
         finally:
-            door.close()
+            listener.close()
             for client in clients:
                 client.writer.transport.abort()
-            await until(lambda: len(desk.left) >= len(clients))
+            await until(lambda: len(handler.left) >= len(clients))
 
     asyncio.run(asyncio.wait_for(main(), 30))
 
 
 async def until(condition: Callable[[], Any]) -> None:
     """Wait until it is so."""
-    while not condition():  # noqa: ASYNC110 - the desk has no event to wait for
+    while not condition():  # noqa: ASYNC110 - the handler has no event to wait for
         await asyncio.sleep(0.001)
 
 
 def test_handshake_and_answers(tmp_path: Path) -> None:
-    """After both have said hello frames reach the desk, answers come back, and the desk hears of
+    """After both have said hello frames reach the handler, answers come back, and the handler hears of
     the end.
     """
 
-    async def scenario(desk: WorkerRequests, connect: Any) -> None:
+    async def scenario(handler: Handler, connect: Any) -> None:
         client = await connect()
         await client.send(
             HELLO
@@ -109,12 +109,12 @@ def test_handshake_and_answers(tmp_path: Path) -> None:
             + protocol.frame(protocol.Propose([2], [b"x"]))
         )
         assert await client.receive() == protocol.BarrierPassed(1, 5, 1)
-        await until(lambda: len(desk.messages) == 2)
-        assert desk.messages == [protocol.Barrier(1), protocol.Propose([2], [b"x"])]
-        assert [worker.pid for worker in desk.greeted] == [77]
+        await until(lambda: len(handler.messages) == 2)
+        assert handler.messages == [protocol.Barrier(1), protocol.Propose([2], [b"x"])]
+        assert [worker.pid for worker in handler.greeted] == [77]
         client.writer.close()
-        await until(lambda: desk.left == desk.greeted)
-        desk.greeted[0].send(protocol.BarrierPassed(9, 9, 9))
+        await until(lambda: handler.left == handler.greeted)
+        handler.greeted[0].send(protocol.BarrierPassed(9, 9, 9))
 
     run(tmp_path, scenario)
 
@@ -122,7 +122,7 @@ def test_handshake_and_answers(tmp_path: Path) -> None:
 def test_split_frames(tmp_path: Path) -> None:
     """Frames may arrive byte by byte, and many in one piece."""
 
-    async def scenario(desk: WorkerRequests, connect: Any) -> None:
+    async def scenario(handler: Handler, connect: Any) -> None:
         client = await connect()
         proposals = [protocol.Propose([number], [b"%d" % number * number]) for number in range(30)]
         data = HELLO + b"".join(map(protocol.frame, proposals))
@@ -130,8 +130,8 @@ def test_split_frames(tmp_path: Path) -> None:
             await client.send(data[position : position + 1])
             await asyncio.sleep(0)
         await client.send(data[200:])
-        await until(lambda: len(desk.messages) == len(proposals))
-        assert desk.messages == proposals
+        await until(lambda: len(handler.messages) == len(proposals))
+        assert handler.messages == proposals
 
     run(tmp_path, scenario)
 
@@ -139,15 +139,15 @@ def test_split_frames(tmp_path: Path) -> None:
 def test_answers_gather(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Answers of one turn of the loop leave in one write, in order."""
 
-    async def scenario(desk: WorkerRequests, connect: Any) -> None:
+    async def scenario(handler: Handler, connect: Any) -> None:
         client = await connect()
         await client.send(HELLO)
-        await until(lambda: desk.greeted)
-        transport = desk.greeted[0]._transport
+        await until(lambda: handler.greeted)
+        transport = handler.greeted[0]._transport
         writes: list[bytes] = []
-        monkeypatch.setattr(desk.greeted[0], "_transport", Counting(transport, writes))
+        monkeypatch.setattr(handler.greeted[0], "_transport", Counting(transport, writes))
         for number in range(50):
-            desk.greeted[0].send(protocol.Results([number], [b""]))
+            handler.greeted[0].send(protocol.Results([number], [b""]))
         assert [(await client.receive()).ids for _ in range(50)] == [
             [number] for number in range(50)
         ]
@@ -194,13 +194,13 @@ def test_bad_frames_end_the_connection(
     line that says why; others are served.
     """
 
-    async def scenario(desk: WorkerRequests, connect: Any) -> None:
+    async def scenario(handler: Handler, connect: Any) -> None:
         good, bad = await connect(), await connect()
         await good.send(HELLO)
         await bad.send(data)
         assert await bad.receive() is None
-        await until(lambda: desk.left)
-        assert not desk.messages
+        await until(lambda: handler.left)
+        assert not handler.messages
         await good.send(protocol.frame(protocol.Barrier(3)))
         assert await good.receive() == protocol.BarrierPassed(3, 5, 1)
 
@@ -211,14 +211,14 @@ def test_bad_frames_end_the_connection(
 def test_nothing_after_a_bad_frame(tmp_path: Path) -> None:
     """What follows a frame that can't be read, in the same piece, is not carried out."""
 
-    async def scenario(desk: WorkerRequests, connect: Any) -> None:
+    async def scenario(handler: Handler, connect: Any) -> None:
         client = await connect()
         await client.send(
             HELLO + b"\x00\x00\x00\x01\xc1" + protocol.frame(protocol.Propose([1], [b"x"]))
         )
         assert await client.receive() is None
-        await until(lambda: desk.left)
-        assert desk.messages == []
+        await until(lambda: handler.left)
+        assert handler.messages == []
 
     run(tmp_path, scenario)
 
@@ -229,17 +229,17 @@ def test_a_worker_that_does_not_read_is_cut_off(
     """Answers that nobody reads don't gather without limit."""
     monkeypatch.setattr(worker_links, "WRITE_BUFFER_BYTES_MAX", 1_000_000)
 
-    async def scenario(desk: WorkerRequests, connect: Any) -> None:
+    async def scenario(handler: Handler, connect: Any) -> None:
         client = await connect()
         client.writer.transport.pause_reading()
         await client.send(HELLO)
-        await until(lambda: desk.greeted)
+        await until(lambda: handler.greeted)
         for _ in range(200):
-            desk.greeted[0].send(protocol.Results([1], [bytes(100_000)]))
+            handler.greeted[0].send(protocol.Results([1], [bytes(100_000)]))
             await asyncio.sleep(0)
-            if desk.left:
+            if handler.left:
                 break
-        assert desk.left == desk.greeted
+        assert handler.left == handler.greeted
 
     run(tmp_path, scenario)
     assert "it does not read its responses" in caplog.text
@@ -254,10 +254,10 @@ def test_the_socket_file(tmp_path: Path) -> None:
     dead.bind(str(path))
     dead.close()
 
-    async def scenario(_: WorkerRequests, connect: Any) -> None:
+    async def scenario(_: Handler, connect: Any) -> None:
         await (await connect()).send(HELLO)
         assert path.stat().st_mode & 0o777 == 0o600
 
     run(tmp_path, scenario)
     with pytest.raises(OSError, match="No such file or directory"):
-        asyncio.run(listen(tmp_path / "missing" / "agent.sock", WorkerRequests()))
+        asyncio.run(listen(tmp_path / "missing" / "agent.sock", Handler()))

@@ -133,7 +133,7 @@ def test_nothing_is_told_of_what_was_undone(node: Node) -> None:
     assert (changes.keys, changes.sessions, [timer.name for timer in changes.timers]) == (
         [],
         (SESSION,),
-        [SESSION],
+        [SESSION.encode()],
     )
     assert [row.value for row in node.reader.list(b"").rows] == [b"0"]
 

@@ -46,7 +46,7 @@ def member_requests_of(
     return MemberRequests(OURS, server, call, changes=made, tick_ms=BRISK.tick_ms, health=health)
 
 
-class World:
+class MembershipCluster:
     """Servers over memory, each with its membership, and whatever else answers at an address."""
 
     def __init__(self, servers: Servers) -> None:
@@ -98,13 +98,13 @@ class World:
         return await self.members[name].answer(ask.encode(operation))
 
 
-def run(scenario: Callable[[World], Coroutine[Any, Any, None]]) -> None:
+def run(scenario: Callable[[MembershipCluster], Coroutine[Any, Any, None]]) -> None:
     """Run a scenario with three servers, of which one leads."""
 
     async def whole() -> None:
         async with Servers("abc") as servers:
             await servers.led()
-            await scenario(World(servers))
+            await scenario(MembershipCluster(servers))
 
     asyncio.run(asyncio.wait_for(whole(), 60))
 
@@ -119,9 +119,9 @@ def kind(reply: ask.Reply) -> str:
     return ask.kind_of(answer)
 
 
-def others(world: World) -> list[str]:
+def others(cluster: MembershipCluster) -> list[str]:
     """Everybody but the leader."""
-    [leader] = world.servers.leaders()
+    [leader] = cluster.servers.leaders()
     return [name for name in "abc" if name != leader]
 
 

@@ -103,7 +103,7 @@ class Node(Agent):
         self._trust.refresh()
 
 
-class World:
+class AgentCluster:
     """An authority, and the nodes that a test has started."""
 
     def __init__(self, place: Path) -> None:
@@ -192,14 +192,14 @@ async def settled(node: Node) -> Node:
     return node
 
 
-def run(scenario: Callable[[World], Awaitable[None]]) -> None:
+def run(scenario: Callable[[AgentCluster], Awaitable[None]]) -> None:
     """Run a scenario. The directory is short, because it contains Unix sockets."""
 
-    async def whole(world: World) -> None:
+    async def whole(cluster: AgentCluster) -> None:
         try:
-            await scenario(world)
+            await scenario(cluster)
         finally:
-            await asyncio.gather(*(node.stop() for node in world.nodes))
+            await asyncio.gather(*(node.stop() for node in cluster.nodes))
             # An agent does not wait for the tasks that it cancels, and they still close sockets.
             if rest := asyncio.all_tasks() - {asyncio.current_task()}:
                 await asyncio.wait(rest, timeout=SECONDS)
@@ -208,4 +208,4 @@ def run(scenario: Callable[[World], Awaitable[None]]) -> None:
         patch.setattr(trust, "PASS_SECONDS", 0.05)
         patch.setattr(removal, "PAUSE_SECONDS", 0.1)
         patch.setattr("service.agent.raft_lifecycle.RETIRE_SECONDS", 0.1)
-        uvloop.run(whole(World(Path(place))))
+        uvloop.run(whole(AgentCluster(Path(place))))
