@@ -5,15 +5,12 @@ import ssl
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING
 
 from raft.core.model import NodeId
 from raft.transport.address import parse_address
+from raft.transport.client_connection import ClientConnection
 from raft.transport.resolver import Endpoint, Resolver
 from raft.transport.security import Credential, Security
-
-if TYPE_CHECKING:
-    from raft.transport.http_client import ClientConnection
 
 Check = Callable[[Credential], str]
 """Returns the reason why a node must not get a request; empty if it may get the request."""
@@ -41,7 +38,7 @@ class Dialer:
     async def dial(
         self,
         address: str,
-        connection: "ClientConnection",
+        connection: ClientConnection,
         seconds: float,
         peer: NodeId | None = None,
     ) -> None:
@@ -88,7 +85,7 @@ class Dialer:
         await self._resolver.stop()
 
     async def _connect(
-        self, endpoints: list[Endpoint], connection: "ClientConnection", seconds: float
+        self, endpoints: list[Endpoint], connection: ClientConnection, seconds: float
     ) -> None:
         """Try the addresses of a host one after the other, until a connection succeeds. An address
         that does not respond may use only half of the time, unless it is the last one.
@@ -101,7 +98,7 @@ class Dialer:
                 return
         await self._open(last, connection)
 
-    async def _open(self, endpoint: Endpoint, connection: "ClientConnection") -> None:
+    async def _open(self, endpoint: Endpoint, connection: ClientConnection) -> None:
         loop = asyncio.get_running_loop()
         if self._security is not None:
             try:

@@ -24,6 +24,7 @@ from http import HTTPStatus
 from raft.core.messages import CONTROL, AppendRequest, Message, PositionRequest, PositionResponse
 from raft.core.model import NodeId
 from raft.errors import MessageRefused
+from raft.transport.client_connection import ClientConnection, frame_request, request_head
 from raft.transport.codec import (
     BATCH_MESSAGES_MAX,
     decode,
@@ -34,7 +35,6 @@ from raft.transport.codec import (
 )
 from raft.transport.dialer import Dialer
 from raft.transport.http_answer import OK, Pending
-from raft.transport.http_client import ClientConnection, frame_request, request_head
 from raft.transport.http_connection import MESSAGES_TYPE
 from raft.transport.http_replies import REPLIES, Replies
 from raft.transport.http_server import MESSAGES_PATH

@@ -97,8 +97,8 @@ async def until(condition: Callable[[], Any]) -> None:
 
 
 def test_handshake_and_answers(tmp_path: Path) -> None:
-    """After both have said hello frames reach the handler, answers come back, and the handler hears of
-    the end.
+    """After both have said hello frames reach the handler, answers come back, and the handler hears
+    of the end.
     """
 
     async def scenario(handler: Handler, connect: Any) -> None:
