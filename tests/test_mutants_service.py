@@ -9,6 +9,8 @@ import pytest
 from tests.tools.mutants.fixes import FIXES
 from tests.tools.mutants.service import MUTANTS, TOP, Mutant, hunt
 
+pytestmark = pytest.mark.slow
+
 PATHS = ("tests/service/settings/test_reloading.py",)
 HARMLESS = Mutant(
     "harmless",
@@ -41,7 +43,6 @@ def test_the_catalogue_of_faults_is_whole() -> None:
     assert len({mutant.name for mutant in MUTANTS}) == len(MUTANTS)
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(400)
 def test_the_hunt_tells_them_apart() -> None:
     """A change that means the same survives; a text that is not there, and tests that can't run,
@@ -65,7 +66,6 @@ def test_the_hunt_tells_them_apart() -> None:
     )
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(400)
 def test_a_fault_is_noticed() -> None:
     """One of the table is killed by the test that stands beside it."""

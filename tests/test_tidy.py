@@ -15,6 +15,7 @@ import click
 import pytest
 
 from kvorum.cli.main import cli
+from tests.tools.__main__ import PROGRAMS
 
 TOP = Path(__file__).resolve().parent.parent
 FUNCTION_LINES_MAX = 70
@@ -366,6 +367,11 @@ def test_told_commands_exist() -> None:
             for words in TOLD_COMMAND.findall(text(page))
             if not _is_command(words.split())
         ]
+        found += [
+            f"{page}: tests.tools {name}"
+            for name in re.findall(r"-m\stests\.tools\s([a-z][a-z-]*)", text(page))
+            if name not in PROGRAMS
+        ]
     assert found == []
 
 
@@ -391,6 +397,7 @@ def test_make_lists_every_target() -> None:
     )
     targets = dict(re.findall(r"^([a-z][a-z-]*):(.*)$", makefile, re.MULTILINE))
     assert phony == set(targets)
+    assert len(targets) <= 20
     assert [name for name, rest in targets.items() if "## " not in rest] == []
 
 

@@ -41,14 +41,20 @@ def succeeds(argv: list[str]) -> bool:
     return True
 
 
-@pytest.fixture(scope="module", params=["docker compose", "docker-compose"])
+with_one_compose = pytest.mark.parametrize("cluster", [0], ids=["first"], indirect=True)
+"""For long tests of the nodes, whose result does not depend on the version of Compose."""
+
+
+@pytest.fixture(scope="module", params=[0, 1], ids=["first", "second"])
 def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
     """Three nodes and Redis, started by docker/up.sh as a project of their own; docker-compose 1.29
     builds with the classic builder.
     """
-    command: str = request.param
-    if not succeeds([*command.split(), "version"]):
-        pytest.skip(f"'{command}' is not installed")
+    known = ("docker compose", "docker-compose")
+    installed = [command for command in known if succeeds([*command.split(), "version"])]
+    if request.param >= len(installed):
+        pytest.skip(f"of {known}, only these are installed: {installed}")
+    command = installed[request.param]
     with pytest.MonkeyPatch.context() as environment:
         environment.setenv("COMPOSE", command)
         environment.setenv("COMPOSE_PROJECT_NAME", f"kvorum-test-{os.getpid()}")
@@ -100,6 +106,7 @@ def test_health_check(cluster: Cluster) -> None:
         run(["docker", "exec", *elsewhere, "/opt/kvorum/healthcheck.sh"])
 
 
+@with_one_compose
 def test_the_port_for_nodes_refuses_strangers(cluster: Cluster) -> None:
     """Each route of each node refuses six kinds of strangers before it reads a body.
 
@@ -145,6 +152,7 @@ def test_settings_reach_the_nodes(cluster: Cluster, monkeypatch: pytest.MonkeyPa
     assert len(cluster.nodes) == 3
 
 
+@with_one_compose
 def test_consul_command_line(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     """The real Consul command line works at the leader and at a follower."""
     consul = find_consul()
@@ -162,6 +170,7 @@ def test_consul_command_line(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) 
 
 
 @pytest.mark.skipif(not CHROMIUM, reason="chromium is not installed")
+@with_one_compose
 def test_the_web_ui_of_a_killed_container(cluster: Cluster) -> None:
     """The page links to the published ports of the other nodes, and reconnects by itself."""
     own = cluster.leader()
@@ -185,13 +194,14 @@ def test_the_web_ui_of_a_killed_container(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("options", [[], ["--kill"]], ids=["stop", "kill"])
+@with_one_compose
 def test_chaos(cluster: Cluster, options: list[str]) -> None:
     """Every acknowledged byte survives the leader's container, and then all three, being stopped or
     killed.
     """
     assert len(cluster.nodes) == 3
     done = subprocess.run(
-        [sys.executable, "-m", "tests.tools.containers.chaos_quick", *options],
+        [sys.executable, "-m", "tests.tools", "chaos", *options],
         capture_output=True,
         text=True,
         timeout=CHAOS_SECONDS_MAX,

@@ -9,6 +9,8 @@ from raft import RaftServer
 from raft.testing.servers import Servers
 from tests.support.walk import followed, unnamed
 
+pytestmark = pytest.mark.slow
+
 NOT_IN_A_NODE = "raft/transport/memory.py"
 
 

@@ -22,7 +22,7 @@ def test_the_page_is_up_to_date() -> None:
     it.
     """
     assert compatibility.PAGE.read_text(encoding="utf-8") == compatibility.render(), (
-        "out of date: python -m tests.tools.pages.compatibility"
+        "out of date: python -m tests.tools compatibility-page"
     )
 
 

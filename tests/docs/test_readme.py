@@ -34,7 +34,7 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
         made.start_all()
         yield made
     finally:
-        made.stop_all()
+        made.kill_all()
 
 
 def follow(word: str, cluster: Cluster, prelude: str, **variables: str) -> None:

@@ -56,7 +56,7 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
         made.stop_all()
         yield made
     finally:
-        made.stop_all()
+        made.kill_all()
 
 
 def append(

@@ -46,7 +46,7 @@ def test_the_page_is_what_the_records_say() -> None:
     """docs/testing.md is up to date with the files in docs/testing."""
     text = PAGE.read_text(encoding="utf-8")
     assert render(text, PAGE.parent / "testing") == text, (
-        "out of date: python -m tests.tools.pages.testing docs/testing.md"
+        "out of date: python -m tests.tools testing-page docs/testing.md"
     )
 
 

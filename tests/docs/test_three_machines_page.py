@@ -1,6 +1,6 @@
 """The systemd unit and the settings file of ``docs/three-machines.md`` are valid.
 
-``make three-machines`` runs the page's commands for containers.
+``python -m tests.tools three-machines`` runs the page's commands for containers.
 """
 
 import os

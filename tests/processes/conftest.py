@@ -16,4 +16,4 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
         made.start_all()
         yield made
     finally:
-        made.stop_all()
+        made.kill_all()

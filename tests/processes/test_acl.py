@@ -106,7 +106,7 @@ def acl(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Acl]:
         made.start_all()
         yield Acl(made, secret)
     finally:
-        made.stop_all()
+        made.kill_all()
 
 
 def leader_of(acl: Acl) -> Node:

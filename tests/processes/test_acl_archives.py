@@ -111,7 +111,7 @@ def kvorum(tmp_path: Path) -> Iterator[Api]:
         )
         yield api
     finally:
-        made.stop_all()
+        made.kill_all()
 
 
 def fill(api: Api, name: str) -> list[str]:

@@ -80,7 +80,7 @@ def test_the_switch_belongs_to_the_cluster(tmp_path: Path) -> None:
         for node in cluster.nodes:
             wait_until(lambda node=node: status(node) == 200, f"{node.name} needs no token")
     finally:
-        cluster.stop_all()
+        cluster.kill_all()
 
 
 def test_one_node_with_the_setting_is_enough(tmp_path: Path) -> None:
@@ -93,4 +93,4 @@ def test_one_node_with_the_setting_is_enough(tmp_path: Path) -> None:
         for node in cluster.nodes:
             wait_until(lambda node=node: status(node) == 403, f"{node.name} needs a token")
     finally:
-        cluster.stop_all()
+        cluster.kill_all()

@@ -70,7 +70,7 @@ def test_a_node_keeps_its_name_on_a_new_host(tmp_path: Path) -> None:
         cluster.start_all()
         assert node.status()["node"]["name"] == "n1"
     finally:
-        cluster.stop_all()
+        cluster.kill_all()
 
 
 @pytest.mark.slow

@@ -1,7 +1,7 @@
 """HAProxy with the configuration of the guide does what the guide says.
 
 The servers here are scripted, because a real node can't be killed exactly between a request and its
-response. ``make patroni`` runs the same configuration with real nodes.
+response. ``python -m tests.tools patroni`` runs the same configuration with real nodes.
 """
 
 from collections.abc import Iterator

@@ -15,6 +15,7 @@ from tests.support.cluster import Cluster, Node, alive, wait_until
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(180)]
 
 
+@pytest.mark.smoke
 def test_any_node_takes_any_request(cluster: Cluster) -> None:
     """What is put at one node is read at once at every other, by default and consistent reads."""
     for number, node in enumerate(cluster.nodes):
@@ -24,6 +25,7 @@ def test_any_node_takes_any_request(cluster: Cluster) -> None:
             assert other.get(f"from/{node.name}", "raw&consistent").content == b"value %d" % number
 
 
+@pytest.mark.smoke
 def test_acknowledged_writes_survive_the_kill_of_everything(cluster: Cluster) -> None:
     """Kill -9 of all processes of all nodes at once, amid writes: every acknowledged value, or a
     later attempt of its writer, is there afterwards.
@@ -63,6 +65,7 @@ def test_acknowledged_writes_survive_the_kill_of_everything(cluster: Cluster) ->
             )
 
 
+@pytest.mark.smoke
 def test_minority_says_no_leader_and_serves_stale_reads(cluster: Cluster) -> None:
     """A node without a quorum refuses writes and default reads within about seven seconds, says why
     at /readyz, and still answers ?stale.
@@ -97,6 +100,7 @@ def test_minority_says_no_leader_and_serves_stale_reads(cluster: Cluster) -> Non
     assert node.get("kept", "raw&stale").content == b"before"
 
 
+@pytest.mark.smoke
 def test_stop_answers_waiting_queries_and_hands_over(cluster: Cluster) -> None:
     """SIGTERM at the leader: a blocking query is answered, the exit code is 0, and the others have
     a leader of a later term.
@@ -201,7 +205,7 @@ def test_follower_far_behind_catches_up(tmp_path: Path) -> None:
         assert away.get("gone", "raw&stale").status_code == 404
         assert away.status()["node"]["generation"] > 1
     finally:
-        cluster.stop_all()
+        cluster.kill_all()
 
 
 def _reason(node: Node, text: str) -> str:
@@ -227,7 +231,7 @@ def test_cluster_forms_only_when_all_are_there(tmp_path: Path) -> None:
         assert len(ids) == 1
         assert ids != {""}
     finally:
-        cluster.stop_all()
+        cluster.kill_all()
 
 
 def test_no_elections_under_load(cluster: Cluster) -> None:

@@ -42,7 +42,7 @@ def test_the_acl_commands(tmp_path: Path) -> None:
         nodes.start_all()
         run("consul-cli-acl.sh", nodes, CONSUL_HTTP_TOKEN=token)
     finally:
-        nodes.stop_all()
+        nodes.kill_all()
 
 
 def run(script: str, cluster: Cluster, **environ: str) -> None:

@@ -38,7 +38,7 @@ def cluster(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Cluster]
             assert put(made, f"key/{number}", b"%d" % number * 200)
         yield made
     finally:
-        made.stop_all()
+        made.kill_all()
 
 
 def flip(path: Path, share: float) -> None:
@@ -242,7 +242,7 @@ def test_a_node_keeps_the_writes_that_the_others_have_lost(tmp_path: Path) -> No
         keeper.start()
         wait_until(lambda: keeper.get("lost").content == b"1", "the write is back")
     finally:
-        cluster.stop_all()
+        cluster.kill_all()
 
 
 def test_a_damaged_state_is_built_anew_from_the_log(cluster: Cluster) -> None:
@@ -273,7 +273,7 @@ def test_a_lone_node_builds_its_state_anew(tmp_path: Path) -> None:
         wait_until(node.ready, "it is ready")
         assert node.get("a").content == b"1"
     finally:
-        cluster.stop_all()
+        cluster.kill_all()
 
 
 @pytest.mark.parametrize("cluster", [SHORT_LOG], indirect=True)
@@ -381,7 +381,7 @@ def test_a_lone_node_refuses(tmp_path: Path) -> None:
         assert "may be the last copy" in node.log()
         assert not list(node.data_dir.glob("damaged-*"))
     finally:
-        cluster.stop_all()
+        cluster.kill_all()
 
 
 def test_repair_can_be_switched_off(cluster: Cluster) -> None:

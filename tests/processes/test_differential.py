@@ -25,6 +25,8 @@ from tests.tools.differential.servers import (
 )
 from tests.tools.differential.wire import Reply
 
+pytestmark = pytest.mark.slow
+
 CONSUL = find_consul()
 RECORD = Path(__file__).parents[2] / "docs" / "differential.json"
 with_consul = pytest.mark.skipif(
@@ -36,7 +38,6 @@ OK: dict[str, str] = {"content-type": "application/json"}
 
 @with_consul
 @pytest.mark.processes
-@pytest.mark.slow
 @pytest.mark.timeout(400)
 def test_answers_agree(capsys: pytest.CaptureFixture[str]) -> None:
     """Random sequences of a fresh seed (it is printed) meet no difference but those that
@@ -50,7 +51,6 @@ def test_answers_agree(capsys: pytest.CaptureFixture[str]) -> None:
 
 @with_consul
 @pytest.mark.processes
-@pytest.mark.slow
 @pytest.mark.timeout(200)
 def test_sessions_end_alike() -> None:
     """A session whose time is up lets go of its keys or takes them along, and its keys can't be

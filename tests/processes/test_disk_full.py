@@ -45,7 +45,7 @@ def cluster(tmp_path: Path, disks: list[Path], request: pytest.FixtureRequest) -
         made.start_all()
         yield made
     finally:
-        made.stop_all()
+        made.kill_all()
 
 
 class Writers:

@@ -34,6 +34,8 @@ from tests.tools.fuzz.run import Plan, batch
 from tests.tools.fuzz.smallest import smallest
 from tests.tools.fuzz.values import FAR
 
+pytestmark = pytest.mark.slow
+
 
 def plan(seed: int) -> Plan:
     """Everything is sent."""

@@ -96,7 +96,7 @@ def test_clients_with_certificates_and_tokens(tmp_path: Path, server: str) -> No
         with Client(environ=environ | {"CONSUL_TLS_SERVER_NAME": "kv.test"}) as client:
             assert client.get("b" if CONSUL else "a") is not None
     finally:
-        cluster.stop_all()
+        cluster.kill_all()
 
 
 def _use_programs(environ: dict[str, str]) -> None:

@@ -26,7 +26,7 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
         made.start_all()
         yield made
     finally:
-        made.stop_all()
+        made.kill_all()
 
 
 def append(node: Node, key: str, number: int) -> requests.Response:

@@ -72,7 +72,7 @@ def test_an_invitation_can_be_used_once(tmp_path: Path) -> None:
         assert second.wait() == 4
         assert "the invitation was already used by another server" in second.log()
     finally:
-        cluster.stop_all()
+        cluster.kill_all()
 
 
 def invited(directory: Path, invitation: str) -> Node:

@@ -24,7 +24,7 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
         made.start_all()
         yield made
     finally:
-        made.stop_all()
+        made.kill_all()
 
 
 def kvorum(node: Node, *arguments: str) -> subprocess.CompletedProcess[str]:

@@ -31,7 +31,7 @@ def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         cluster.start_all()
         yield cluster.nodes[0].url
     finally:
-        cluster.stop_all()
+        cluster.kill_all()
 
 
 @pytest.fixture

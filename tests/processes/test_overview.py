@@ -111,4 +111,4 @@ def test_watching_a_cluster(tmp_path: Path, capsys: pytest.CaptureFixture[str]) 
         wait_until(lambda: knows_of_outage(other, seen), "a restarted node tells of the outage")
         assert "Traceback" not in seen.log()
     finally:
-        cluster.stop_all()
+        cluster.kill_all()

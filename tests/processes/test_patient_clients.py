@@ -13,6 +13,8 @@ import pytest
 from tests.support.cluster import free_ports, wait_until
 from tests.tools.faults.patient_clients import Client
 
+pytestmark = pytest.mark.slow
+
 SESSION = "session-1"
 
 

@@ -102,7 +102,7 @@ def test_a_log_that_holds_what_is_no_command_can_be_applied(tmp_path: Path) -> N
         assert f"the command at index {poison} failed" in node.log()
         assert "Traceback" not in node.log()
     finally:
-        cluster.stop_all()
+        cluster.kill_all()
 
 
 def test_a_node_waits_in_front_of_a_command_of_a_later_version(tmp_path: Path) -> None:
@@ -133,4 +133,4 @@ def test_a_node_waits_in_front_of_a_command_of_a_later_version(tmp_path: Path) -
             assert needs in asked.stdout
             assert node.terminate() == 0
     finally:
-        cluster.stop_all()
+        cluster.kill_all()

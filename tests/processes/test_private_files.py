@@ -105,4 +105,4 @@ def test_files_are_private(tmp_path: Path) -> None:
         assert stat.S_IMODE(node.data_dir.stat().st_mode) == 0o755
         assert "removed the permissions of other users from" in node.log()
     finally:
-        cluster.stop_all()
+        cluster.kill_all()

@@ -29,7 +29,7 @@ def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Node]]:
         made.start_all()
         yield [made.leader(), *made.followers()]
     finally:
-        made.stop_all()
+        made.kill_all()
 
 
 @pytest.fixture

@@ -175,7 +175,7 @@ def test_members_that_disagree(tmp_path: Path) -> None:
         assert "n3=127.0.0.1:9" in noticed.log()
         assert "this node" in noticed.log()
     finally:
-        cluster.stop_all()
+        cluster.kill_all()
 
 
 def test_strangers_at_the_peer_port(tmp_path: Path) -> None:

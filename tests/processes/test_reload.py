@@ -45,7 +45,7 @@ def made(tmp_path: Path) -> Iterator[tuple[Cluster, Files]]:
     try:
         yield cluster, Files(cluster)
     finally:
-        cluster.stop_all()
+        cluster.kill_all()
 
 
 def reload(node: Node) -> requests.Response:

@@ -108,4 +108,4 @@ def test_everybody_is_replaced_under_load(tmp_path: Path) -> None:
         assert [node.name for node in changing.in_use] == ["r3", "r4", "r5"]
         load.judge(changing.in_use)
     finally:
-        cluster.stop_all()
+        cluster.kill_all()

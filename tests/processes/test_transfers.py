@@ -68,4 +68,4 @@ def test_leadership_is_handed_over_a_hundred_times(tmp_path: Path) -> None:
         assert last_term >= first_term + TRANSFERS
         load.judge(cluster.nodes)
     finally:
-        cluster.stop_all()
+        cluster.kill_all()

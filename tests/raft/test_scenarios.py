@@ -15,6 +15,8 @@ from tests.tools.scenarios import (
     verdicts,
 )
 
+pytestmark = pytest.mark.slow
+
 AWAITED = {"ST-07", "ST-11"}
 """Scenarios that may lack a test for now; the program names them and fails all the same."""
 LEVELS_OF_THE_SERVICE = ("CL-", "SL-", "WA-")

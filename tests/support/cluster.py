@@ -10,8 +10,9 @@ import socket
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterable, Mapping
-from contextlib import ExitStack, suppress
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -32,34 +33,46 @@ def wait_until(condition: Callable[[], Any], what: str, seconds: float = PATIENC
 
     :raises NotInTime: naming ``what``.
     """
-    deadline = time.monotonic() + seconds
-    while time.monotonic() < deadline:
+    started = time.monotonic()
+    while time.monotonic() < started + seconds:
         with suppress(requests.RequestException):
             if answer := condition():
                 return answer
-        time.sleep(0.02)
+        # Frequent questions would take processor time from the nodes that a test waits for.
+        time.sleep(min(0.02 + (time.monotonic() - started) / 50, 0.1))
     raise NotInTime(f"not within {seconds:g} s: {what}")
 
 
-_draws = itertools.count()
+PORT_BLOCK = 200
+
+
+@cache
+def _own_ports() -> Iterator[int]:
+    """Reserve a block of ports for this process, and return an endless cycle over it.
+
+    A port looks free until its node has started, so test processes must not share ports. A process
+    owns a block while it listens on the block's first port.
+    """
+    blocks = range(10_000, 19_000, PORT_BLOCK)
+    for number in range(len(blocks)):
+        first = blocks[(os.getpid() + number) % len(blocks)]
+        with suppress(OSError):
+            socket.create_server(("127.0.0.1", first)).detach()
+            return itertools.cycle(range(first + 1, first + PORT_BLOCK))
+    raise OSError(f"all blocks of {PORT_BLOCK} ports from {blocks.start} are in use")
 
 
 def free_ports(count: int) -> list[int]:
-    """Ports of loopback that nobody listens at, below those that the system gives to clients: a
-    node that is down keeps its own.
+    """Return unused ports of loopback.
+
+    They are below the ports that the system gives to clients, so a node that is down keeps its own.
     """
-    # A port looks free until its node has started. So pytest's two workers begin in different
-    # halves of the range, and no search begins where the one before it did.
-    half = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw")) % 2
-    start = half * 4_500 + (os.getpid() * 97 + next(_draws)) % 225 * 20
     found: list[int] = []
-    with ExitStack() as probes:
-        for port in (10_000 + (start + number) % 9_000 for number in range(9_000)):
-            with suppress(OSError):
-                probes.enter_context(socket.create_server(("127.0.0.1", port)))
-                found.append(port)
-            if len(found) == count:
-                return found
+    for port in itertools.islice(_own_ports(), PORT_BLOCK - 1):
+        with suppress(OSError), socket.create_server(("127.0.0.1", port)):
+            found.append(port)
+        if len(found) == count:
+            return found
     raise OSError(f"no {count} free ports")
 
 
@@ -318,6 +331,12 @@ class Cluster:
             try:
                 node.wait(20)
             except subprocess.TimeoutExpired:
+                node.kill()
+
+    def kill_all(self) -> None:
+        """Kill whatever still runs. At the end of a test, this saves the seconds of a handover."""
+        for node in self.nodes:
+            if node.process is not None:
                 node.kill()
 
     def leader(self) -> Node:

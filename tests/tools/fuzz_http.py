@@ -1,4 +1,4 @@
-"""Random requests to the web server: ``python -m tests.tools.fuzz_http --requests 1000000
+"""Random requests to the web server: ``python -m tests.tools fuzz-http --requests 1000000
 [--jobs 2] [--seed N]``.
 
 Well-formed requests, cut at random places, have exactly the answers that gunicorn's own worker
@@ -14,15 +14,12 @@ sockets. A case that breaks this is printed with the line that makes it again: a
 seed alone.
 """
 
-# ruff: noqa: T201  (the output on the terminal is what this program is for)
-
 import argparse
 import faulthandler
 import logging
 import multiprocessing
 import random
 import re
-import sys
 import time
 import traceback
 from collections import Counter
@@ -289,7 +286,7 @@ def run_noting(noted: Noted, first: int, step: int, requests: int, *, speaks: bo
                 differences[difference] += 1
         except Wrong as problem:
             wrong = (
-                f"{problem}\nsent: {case.pieces!r}\nagain: python -m tests.tools.fuzz_http"
+                f"{problem}\nsent: {case.pieces!r}\nagain: python -m tests.tools fuzz-http"
                 f" --requests 1 --seed {seed}"
             )
         sent, cases, seed = sent + case.requests, cases + 1, seed + step
@@ -351,7 +348,3 @@ def report(parts: Sequence[Done], seed: int, seconds: float) -> None:
                 )
         if part.wrong:
             print(f"WRONG: {part.wrong}")
-
-
-if __name__ == "__main__":
-    sys.exit(main())

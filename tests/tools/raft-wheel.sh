@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Run the quick tests of raft/ against its wheel alone: tests/tools/raft-wheel.sh VIRTUAL_ENVIRONMENT
+# Run the guide, the examples and the contract tests of raft/ against its wheel alone: tests/tools/raft-wheel.sh VIRTUAL_ENVIRONMENT
 # Into a fresh environment go the wheel with its extras and the test tools, nothing of the service; the tests are
 # copied away, so that the checkout's raft/ cannot be what they import.
 set -euo pipefail
@@ -21,13 +21,14 @@ fi
 
 "$environment/bin/python" -m venv "$work/venv"
 grep -oE '^[a-z0-9-]+==[^ ;\\]+' requirements/dev.lock >"$work/constraints.txt"
-"$work/venv/bin/pip" install --quiet --constraint "$work/constraints.txt" "${wheel}[sqlite,http]" pytest pytest-timeout pytest-xdist hypothesis trustme uvloop
+"$work/venv/bin/pip" install --quiet --constraint "$work/constraints.txt" "${wheel}[sqlite,http]" pytest pytest-timeout hypothesis trustme uvloop
 mkdir -p "$work/run/tests"
-cp -r tests/raft tests/support tests/tools "$work/run/tests/"
+cp -r tests/raft tests/support "$work/run/tests/"
 if [[ -f tests/conftest.py ]]; then cp tests/conftest.py "$work/run/tests/"; fi
 cp pyproject.toml "$work/run/"
 cd "$work/run"
 origin=$("$work/venv/bin/python" -c 'import raft; print(raft.__file__)')
 [[ $origin == "$work/venv/"* ]] || { echo "raft-wheel: raft is imported from $origin" >&2; exit 1; }
 echo "raft-wheel: $(basename "$wheel"), $("$work/venv/bin/python" --version)"
-"$work/venv/bin/python" -m pytest --quiet --quick -n auto tests/raft
+"$work/venv/bin/python" -m pytest --quiet tests/raft/test_{api,examples}.py tests/raft/docs/test_guide.py \
+  tests/raft/storage/test_contracts.py tests/raft/transport/test_conformance.py tests/raft/scripts

@@ -1,11 +1,11 @@
-"""Records what a version makes of a log: `python -m tests.tools.record_log LEVEL`.
+"""Records what a version makes of a log: `python -m tests.tools record-log LEVEL`.
 
 It applies random commands to a state and writes them to `level-LEVEL.log`, with the digest of the
 state after each batch. Every later version must come to the same digests (`test_log.py`).
 """
 
+import argparse
 import random
-import sys
 import zlib
 from collections.abc import Callable
 from pathlib import Path
@@ -277,7 +277,11 @@ def record(level: int, seed: int) -> list[tuple[list[tuple[int, bytes | None]], 
     return done
 
 
-if __name__ == "__main__":
-    path = Path(__file__).parents[1] / "compat" / f"level-{int(sys.argv[1])}.log"
-    path.write_bytes(zlib.compress(msgspec.msgpack.encode(record(int(sys.argv[1]), seed=1)), 9))
-    sys.stdout.write(f"{path}: {path.stat().st_size} bytes\n")
+def main() -> None:
+    """Write ``tests/compat/level-N.log``."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("level", type=int, help="the feature level")
+    level = parser.parse_args().level
+    path = Path(__file__).parents[1] / "compat" / f"level-{level}.log"
+    path.write_bytes(zlib.compress(msgspec.msgpack.encode(record(level, seed=1)), 9))
+    print(f"{path}: {path.stat().st_size} bytes")

@@ -1,5 +1,5 @@
 """Which scenarios of the catalogue have a test, and do they pass? ``python -m
-tests.tools.scenarios``.
+tests.tools scenarios``.
 
 The catalogue is ``scenarios.toml``. A scenario's tests are found by their names alone, so a test
 can stand wherever it fits best.
@@ -148,7 +148,6 @@ def run(tests: Iterable[NamedTest], report: Path) -> None:
 def main(arguments: list[str] | None = None) -> int:
     """Count the scenarios; the exit status is 0 when each of them has a test and passed."""
     parser = argparse.ArgumentParser(
-        prog="python -m tests.tools.scenarios",
         description="Count the scenarios that are tested and pass.",
     )
     parser.add_argument(
@@ -222,7 +221,3 @@ def _count(levels: list[Level], tests: list[NamedTest], report: Path) -> int:
         if ids:
             sys.stdout.write(f"{what}: {', '.join(ids)}\n")
     return 0 if len(passed) == len(titles) and not strays else 1
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -34,7 +34,7 @@ def api(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
         made.put(KEYS)
         yield made
     finally:
-        single.stop_all()
+        single.kill_all()
 
 
 @pytest.fixture

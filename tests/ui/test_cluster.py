@@ -166,7 +166,7 @@ def test_adding_and_removing_a_member(new_tab: Callable[..., Tab], tmp_path: Pat
         tab.sees("n2 was removed")
         assert list(first.suffrages()) == ["n1"]
     finally:
-        cluster.stop_all()
+        cluster.kill_all()
 
 
 def test_replacing_a_member_and_making_it_leader(
@@ -202,7 +202,7 @@ def test_replacing_a_member_and_making_it_leader(
         tab.sees("The leadership went to n3")
         assert cluster.leader() is third
     finally:
-        cluster.stop_all()
+        cluster.kill_all()
 
 
 def test_logs_are_not_compared_without_a_leader(tab: Tab) -> None:

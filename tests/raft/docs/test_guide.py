@@ -19,6 +19,8 @@ import pytest
 import raft
 from raft.testing.contracts.machine import StateMachineContract
 
+pytestmark = pytest.mark.slow
+
 pytest.importorskip("pysqlite3")
 pytest.importorskip("httptools")
 

@@ -19,6 +19,8 @@ from raft.testing.scripts import runner as scripts
 from raft.testing.sim.world import World
 from tests.tools.pages import library as pages
 
+pytestmark = pytest.mark.slow
+
 SCRIPTS = sorted((Path(__file__).parents[1] / "scripts").glob("*.txt"))
 SEEDS = range(70, 72)
 MESSAGES = get_args(Message)
@@ -32,10 +34,10 @@ def roles(kind: type, fact: str) -> set[Role]:
 
 @pytest.mark.parametrize("page", pages.PAGES, ids=lambda page: page.name)
 def test_the_tables_are_up_to_date(page: Path) -> None:
-    """Every page of the library is what ``python -m tests.tools.pages.library`` makes of it."""
+    """Every page of the library is what ``python -m tests.tools library-pages`` makes of it."""
     text = page.read_text(encoding="utf-8")
     assert pages.render(text) == text, (
-        f"{page.name} is out of date: python -m tests.tools.pages.library"
+        f"{page.name} is out of date: python -m tests.tools library-pages"
     )
 
 

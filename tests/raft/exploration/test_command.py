@@ -14,6 +14,8 @@ from tests.tools.explore.search import Fingerprints
 from tests.tools.explore.starts import PARTS
 from tests.tools.explore.table import Table
 
+pytestmark = pytest.mark.slow
+
 
 def test_fingerprints_are_a_set() -> None:
     """The flat table knows exactly what was added, through many enlargements."""

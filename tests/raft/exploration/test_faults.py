@@ -13,6 +13,8 @@ from tests.tools.explore.search import attempt, breadth_first, walk
 from tests.tools.explore.starts import PARTS, enter
 from tests.tools.mutants.core import MUTANTS, Mutant
 
+pytestmark = pytest.mark.slow
+
 CALM = {"crashes": 0, "drops": 0, "duplicates": 0, "slow": 0}
 STATES = 60_000
 

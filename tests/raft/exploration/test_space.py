@@ -22,6 +22,8 @@ from tests.tools.explore.space import NODES, Space
 from tests.tools.explore.space import State as Whole
 from tests.tools.explore.starts import PARTS, enter
 
+pytestmark = pytest.mark.slow
+
 TIME = {
     State: {
         "tick_count",

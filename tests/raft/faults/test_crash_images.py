@@ -1,7 +1,7 @@
 """A node is crashed at any call that changes its files and starts again: nothing that it had
 acknowledged is missing, nothing comes back.
 
-Some hundred images of each role here; ``python -m tests.tools.crashes.main`` makes thousands.
+Some hundred images of each role here; ``python -m tests.tools crashes`` makes thousands.
 """
 
 import os

@@ -11,6 +11,8 @@ from raft.errors import MalformedMessage
 from tests.tools.records import compiled
 from tests.tools.records.plain_classes import expand
 
+pytestmark = pytest.mark.slow
+
 
 def test_what_is_compiled_exists() -> None:
     """Every module that is named is there, or a rename would leave it interpreted without a

@@ -5,6 +5,8 @@ import pytest
 from raft.testing.sim.runner import main, run_seed
 from raft.testing.sim.same_steps import compare_twice
 
+pytestmark = pytest.mark.slow
+
 
 def test_a_seed_decides_everything() -> None:
     """The same seed gives the same steps twice in one process, and another seed gives others."""

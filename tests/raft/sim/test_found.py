@@ -2,10 +2,14 @@
 seed draws.
 """
 
+import pytest
+
 from raft.config import RaftConfig
 from raft.core.messages import AppendRequest, InstallSnapshot
 from raft.core.model import Boundary, Configuration, Entry, EntryKind, HardState, Member
 from raft.core.node import RaftNode
+
+pytestmark = pytest.mark.slow
 
 MEMBERS = Configuration(
     voters=tuple(Member(name, name, f"{name}:8300") for name in ("n1", "n2", "n3"))

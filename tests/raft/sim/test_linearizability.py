@@ -14,6 +14,8 @@ from hypothesis import strategies as some
 
 from raft.testing.linearizability import Anomaly, History, Kind, Operation, anomalies
 
+pytestmark = pytest.mark.slow
+
 
 def write(value: str | None, called: float, returned: float = inf, key: str = "k") -> Operation:
     """A write."""

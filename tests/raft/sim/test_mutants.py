@@ -6,10 +6,12 @@ from raft.testing.sim.runner import main
 from raft.testing.sim.world import ScheduleFailed, World
 from tests.tools.mutants.core import MUTANTS, Mutant, hunt
 
+pytestmark = pytest.mark.slow
+
 LIMIT = 60
 RARE = {"M04 longest log"}
 """Found within the 10,000 schedules that the targets allow, but not within seconds: ``python -m
-tests.tools.mutants.core`` hunts these too.
+tests.tools mutants-core`` hunts these too.
 """
 
 FIRST_SEEDS = {
@@ -34,7 +36,6 @@ FIRST_SEEDS = {
 QUICK = [mutant for mutant in MUTANTS if mutant.name not in RARE]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mutant", QUICK, ids=lambda mutant: mutant.name)
 def test_mutants_are_found(mutant: Mutant) -> None:
     """A core with a planted fault fails within a few schedules."""

@@ -23,6 +23,8 @@ from tests.tools.records import schedules as sim_record
 from tests.tools.records.files import RecordRefused
 from tests.tools.records.main import main
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def file(tmp_path: Path) -> Path:
@@ -280,7 +282,8 @@ def test_a_run_that_is_told_to_stop_keeps_its_work(file: Path) -> None:
     argv = [
         sys.executable,
         "-m",
-        "tests.tools.records.main",
+        "tests.tools",
+        "sim-record",
         str(file),
         "--until",
         "1000000",

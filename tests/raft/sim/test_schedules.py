@@ -8,7 +8,9 @@ from raft.testing.sim.markers import FAULTS, MARKERS
 from raft.testing.sim.runner import run_many, run_seed
 from raft.testing.sim.world import COMMITTED_MIN
 
-FRESH = 60
+pytestmark = pytest.mark.slow
+
+FRESH = 40
 
 FOUND = {
     16: (

@@ -20,6 +20,8 @@ from raft.testing.contracts.transport_doubles import append, bulk, control, unti
 from raft.transport.http_lane import Lane
 from raft.transport.limits import HttpLimits, LaneLimits
 
+pytestmark = pytest.mark.slow
+
 OpenWorld = Callable[..., AbstractAsyncContextManager[Any]]
 
 

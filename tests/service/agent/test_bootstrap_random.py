@@ -13,6 +13,8 @@ from service.agent.membership.bootstrap import Bootstrap, Outside
 from service.agent.membership.identity import FORMAT, Cluster, Identity
 from service.settings.addresses import Member
 
+pytestmark = pytest.mark.slow
+
 SEEDS = 150
 STEPS = 400
 

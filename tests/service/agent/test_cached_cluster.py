@@ -33,7 +33,7 @@ def cached(tmp_path: Path, redis_server: Any) -> Iterator[Cluster]:
         made.start_all()
         yield made
     finally:
-        made.stop_all()
+        made.kill_all()
 
 
 def read(node: Node, key: str) -> tuple[str, int, bytes]:

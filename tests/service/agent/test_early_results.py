@@ -44,6 +44,8 @@ from service.ipc.shared_memory import LeasePage, LeaseView, place_of
 from service.store.machine import KvMachine
 from service.store.reader import Reader
 
+pytestmark = pytest.mark.slow
+
 FAR = 2**62
 NEVER_MS = 2**63 // 1_000_000
 """The last moment that a clock of 64 bits can tell in nanoseconds."""

@@ -8,6 +8,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -26,6 +27,8 @@ from service.domain.conditions import Condition
 from service.features.state import REGISTRY
 from service.store.machine import KvMachine
 from service.store.reader import Reader
+
+pytestmark = pytest.mark.slow
 
 MEMORY = Path("/dev/shm")
 """Hundreds of small files are made; where there is a file system in memory, their syncs cost

@@ -230,6 +230,7 @@ _ONCES = st.builds(
 _COMMANDS = st.one_of(_PUTS, _LOADS, st.builds(KvDelete, _KEYS), _ONCES)
 
 
+@pytest.mark.slow
 @settings(
     max_examples=60, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture]
 )

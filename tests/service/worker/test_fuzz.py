@@ -15,9 +15,11 @@ from tests.support.worker.serving import Application, Own, Seen
 from tests.support.worker.wire import NotClosed, Wire, exchange_at_once
 from tests.tools import fuzz_http as fuzz
 
+pytestmark = pytest.mark.slow
+
 SEED = 20_260
 REQUESTS = 3_000
-"""`make fuzz-http` sends any number."""
+"""`python -m tests.tools fuzz-http` sends any number."""
 NOTICED_WITHIN = 20_000
 """Requests; each of the faults below is noticed long before."""
 
@@ -97,7 +99,7 @@ def test_faults_are_noticed(fault: Any, monkeypatch: pytest.MonkeyPatch) -> None
     """A server that is wrong in one place is told from one that is right."""
     fault(monkeypatch)
     done = fuzz.run(SEED, 1, NOTICED_WITHIN, speaks=False)
-    assert "again: python -m tests.tools.fuzz_http --requests 1 --seed " in done.wrong
+    assert "again: python -m tests.tools fuzz-http --requests 1 --seed " in done.wrong
 
 
 def test_a_leak_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -9,11 +9,8 @@ The cluster has a leader when the first node is ready. The exit status is 1 if t
 5 s, or if a key or the id of a member is lost.
 """
 
-# ruff: noqa: T201  (the output on the terminal is what this program is for)
-
 import argparse
 import os
-import sys
 import tempfile
 import time
 from collections.abc import Iterator
@@ -233,7 +230,3 @@ def main() -> int:
         f" (limit {LEADER_SECONDS_MAX:g} s, load average {os.getloadavg()[0]:.1f})"
     )
     return 1 if max(seconds) > LEADER_SECONDS_MAX else 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())

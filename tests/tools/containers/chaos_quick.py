@@ -1,7 +1,7 @@
 """The chaos moment: real files go in, the leader's container goes down under a writer, then
 everything does; every byte must be there.
 
-    python -m tests.tools.containers.chaos_quick [--source /etc] [--kill] [--keep] [--seed N]
+    python -m tests.tools chaos [--source /etc] [--kill] [--keep] [--seed N]
 
 It works on the running containers of this folder's Compose project (`make up`), under a prefix of
 its own that it deletes at the end. Steps: import every regular file of --source (at most 512 KiB
@@ -15,8 +15,6 @@ failure (4xx, or X-Kvorum-Outcome: rejected): there must be none. Anything else 
 be there or not, never with other bytes, and once it was read it counts as acknowledged. Exit codes:
 0 all of it held, 1 something did not, 2 it could not be tried.
 """
-
-# ruff: noqa: T201  (the output on the terminal is what this program is for)
 
 import argparse
 import itertools
@@ -388,7 +386,3 @@ def main() -> int:
         f" {len(ledger.complaints)} complaints"
     )
     return 1 if ledger.complaints else 0
-
-
-if __name__ == "__main__":
-    raise SystemExit(main())

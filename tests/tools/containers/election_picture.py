@@ -1,7 +1,9 @@
 """Takes the README's first picture: the live page after the leader's container was killed.
 
-``make readme-picture`` runs this program against the containers of ``make up``.
+``python -m tests.tools readme-picture`` runs this program against the containers of ``make up``.
 """
+
+import argparse
 
 import requests
 
@@ -12,6 +14,7 @@ from tests.tools.ui.pictures import Camera, pause_at_a_vote
 
 def main() -> None:
     """Kill the leader, save the pictures in ``.ui-pictures``, and start the leader again."""
+    argparse.ArgumentParser(description=__doc__).parse_args()
     cluster = Cluster()
     leader = cluster.leader()
     with chromium() as browser, cluster.left_running():
@@ -22,7 +25,3 @@ def main() -> None:
         camera.take("compose-live", "live")
         pause_at_a_vote(tab, leader.name, lambda: cluster.stop([leader], kill=True))
         camera.take("compose-election")
-
-
-if __name__ == "__main__":
-    main()

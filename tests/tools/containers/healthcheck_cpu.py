@@ -5,10 +5,8 @@ of this container counts only the checks, and the work of the runtime inside the
 of the engine outside the container and the node's response are not counted.
 """
 
-# ruff: noqa: T201  (the output on the terminal is what this program is for)
-
+import argparse
 import json
-import sys
 
 from tests.support.containers import built_image, remove_all, run, wait_until
 
@@ -25,6 +23,7 @@ def used_seconds(container: str) -> float:
 
 def main() -> int:
     """Measure once. The exit status is 1 if the check uses 1 % of a core or more."""
+    argparse.ArgumentParser(description=__doc__).parse_args()
     with built_image("healthcheck") as image:
         label = f"kvorum.test={image}"
         start = ["docker", "run", "--detach", "--label", label]
@@ -44,7 +43,3 @@ def main() -> int:
     share = seconds / (check["Interval"] / 1e9)
     print(f"{CHECKS} checks passed; each used {seconds * 1000:.1f} ms: {share:.2%} of a core")
     return 0 if share < SHARE_MAX else 1
-
-
-if __name__ == "__main__":
-    sys.exit(main())

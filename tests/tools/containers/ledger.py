@@ -1,7 +1,5 @@
 """What was written, how each write ended, and whether what is read agrees with it."""
 
-# ruff: noqa: T201  (it prints the progress and the table of a program)
-
 import threading
 import time
 from collections import Counter

@@ -6,8 +6,6 @@ and hold locks. A client repeats a failed request once, at the next node and wit
 exit status is 1 if a request fails twice, or if an acknowledged write or a lock is lost.
 """
 
-# ruff: noqa: T201  (the output on the terminal is what this program is for)
-
 import argparse
 import json
 import os
@@ -131,7 +129,3 @@ def main() -> int:
                     remove_all(project.label)
     print(f"{options.rounds} upgrades and {options.rounds} changed settings: {describe(total)}")
     return 1 if total["violations"] or not total["requests"] else 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())

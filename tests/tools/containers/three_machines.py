@@ -5,8 +5,7 @@ network. Between the two pages, the first machine is destroyed with its volume. 
 is killed, so that the quorum depends on the new machine.
 """
 
-# ruff: noqa: T201  (the output on the terminal is what this program is for)
-
+import argparse
 import os
 import re
 import shutil
@@ -133,6 +132,7 @@ def rehearse(site: Site) -> None:
 
 def main() -> None:
     """Run once. An exception ends the program if a command or a check fails."""
+    argparse.ArgumentParser(description=__doc__).parse_args()
     print("building the image", flush=True)
     with built_image("machines") as name, tempfile.TemporaryDirectory(prefix=name) as homes:
         started = time.monotonic()
@@ -145,7 +145,3 @@ def main() -> None:
                 site.destroy(machine)
             run(["docker", "network", "rm", name])
     print(f"kv4 has replaced kv1, votes, and holds all keys ({time.monotonic() - started:.0f} s)")
-
-
-if __name__ == "__main__":
-    main()

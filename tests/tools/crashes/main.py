@@ -1,4 +1,4 @@
-"""``python -m tests.tools.crashes.main``: crash a node at every call that changes its files, start
+"""``python -m tests.tools crashes``: crash a node at every call that changes its files, start
 it again on what is left, and compare.
 
 A script of operations (:mod:`tests.tools.crashes.plan`) runs on the real adapters as leader, as
@@ -364,9 +364,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """See the module's text; 0 when every image is right and no class is empty, 2 where recording
     is impossible.
     """
-    parser = argparse.ArgumentParser(
-        prog="python -m tests.tools.crashes.main", description=(__doc__ or "").partition("\n")[0]
-    )
+    parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
     parser.add_argument(
         "--images",
         type=int,
@@ -426,7 +424,3 @@ def main(arguments: Sequence[str] | None = None) -> int:
     )
     empty = [kind for kind in only for role in ROLES if not summary.checked[role, kind]]
     return 1 if summary.failures or empty else 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -1,8 +1,7 @@
-# ruff: noqa: T201  (the output on the terminal is what this program is for)
 """The same random requests to a real Consul and to kvorum: do the answers agree?
 
-    python -m tests.tools.differential.main --operations 20000 --seed 1 --jobs 2
-    python -m tests.tools.differential.main --seed 1 --sequence 17              one sequence again,
+    python -m tests.tools differential --operations 20000 --seed 1 --jobs 2
+    python -m tests.tools differential --seed 1 --sequence 17              one sequence again,
     shown
 
 Each job has a Consul and a node of kvorum of its own, made anew after every PAIR_OPERATIONS. Prints
@@ -38,7 +37,7 @@ def describe(seed: int, number: int, failure: Failure, operations: list[str]) ->
     ]
     lines += [
         (
-            f"  again: python -m tests.tools.differential.main --seed {seed} --sequence {number};"
+            f"  again: python -m tests.tools differential --seed {seed} --sequence {number};"
             " what is left when it is made short:"
         ),
         *(f"    {one}" for one in operations),
@@ -139,7 +138,6 @@ def summary(counts: Counts, seed: int, jobs: int, last: int) -> dict[str, Any]:
 def read_arguments(argv: list[str] | None) -> argparse.Namespace:
     """The command line."""
     parser = argparse.ArgumentParser(
-        prog="python -m tests.tools.differential.main",
         description="The same random requests to a real Consul and to kvorum.",
     )
     parser.add_argument(
@@ -213,7 +211,3 @@ def main(argv: list[str] | None = None) -> int:
     if total.operations and not failures and arguments.record:
         record(arguments.record, summary(total, seed, arguments.jobs, last))
     return 1 if failures or not total.operations else 0
-
-
-if __name__ == "__main__":
-    raise SystemExit(main())

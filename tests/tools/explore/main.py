@@ -1,4 +1,4 @@
-"""``python -m tests.tools.explore.main``: every state of a small cluster near its beginnings, and
+"""``python -m tests.tools explore``: every state of a small cluster near its beginnings, and
 what chance finds far away; all rules hold in each.
 
 Three nodes run the real core. From each start of a variant (:mod:`tests.tools.explore.starts`) the
@@ -183,7 +183,7 @@ def described(leg: Leg, found: Found) -> str:
                 numbers.append([space.text(move) for move in moves].index(text))
                 if len(numbers) < len(found.moves):
                     state = after(space, state, moves[numbers[-1]])
-    words = ["python -m tests.tools.explore.main"]
+    words = ["python -m tests.tools explore"]
     words += [f'--mutant "{leg.mutant}"'] if leg.mutant else []
     words += (
         ["--bounds " + ",".join(f"{name}={value}" for name, value in leg.bounds.items())]
@@ -323,7 +323,6 @@ def _explore(
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
-        prog="python -m tests.tools.explore.main",
         description="Explore the states of a small Raft cluster.",
     )
     parser.add_argument(
@@ -387,7 +386,3 @@ def _bounds(text: str) -> dict[str, int]:
     if bounds.get("terms") == 0:
         raise argparse.ArgumentTypeError("terms is 0; it must be 1 or more")
     return bounds
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -1,6 +1,6 @@
 """States that were explored, added up over many runs: how many, how far, how long, what was found.
 
-``python -m tests.tools.explore.main --record FILE --table FOLDER --until N`` goes on where the
+``python -m tests.tools explore --record FILE --table FOLDER --until N`` goes on where the
 table ends; :mod:`tests.tools.records.files` says what makes the count begin anew. Only the table
 knows which states are new, so the two belong together: a record without its table can't be
 continued.

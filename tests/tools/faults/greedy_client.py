@@ -1,5 +1,5 @@
 """One client uses up all that a node has, and others must not notice: ``python -m
-tests.tools.faults.greedy_client``.
+tests.tools greedy-client``.
 
 The greedy client has 12,000 blocking queries, 5,000 idle connections, 1,000 that send a byte a
 second, and four that send requests as fast as they can. All come from 127.0.0.1. Another client, at
@@ -7,8 +7,6 @@ second, and four that send requests as fast as they can. All come from 127.0.0.1
 
 Prints the times of the other client, before and during; the exit status is 1 after an error.
 """
-
-# ruff: noqa: T201  (the output on the terminal is what this program is for)
 
 import argparse
 import asyncio
@@ -170,7 +168,7 @@ def main(arguments: list[str] | None = None) -> int:
 
     :returns: the exit status.
     """
-    parser = argparse.ArgumentParser(prog="python -m tests.tools.faults.greedy_client")
+    parser = argparse.ArgumentParser()
     parser.add_argument("--seconds", type=float, default=20)
     parser.add_argument("--greedy", type=int, help="the port of a node; for the greedy process")
     options = parser.parse_args(arguments)
@@ -189,7 +187,8 @@ def main(arguments: list[str] | None = None) -> int:
             command = [
                 sys.executable,
                 "-m",
-                "tests.tools.faults.greedy_client",
+                "tests.tools",
+                "greedy-client",
                 "--greedy",
                 str(port),
             ]
@@ -208,7 +207,3 @@ def main(arguments: list[str] | None = None) -> int:
                 greedy.kill()
                 greedy.wait()
             cluster.stop_all()
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -1,4 +1,4 @@
-"""Disks that return to an earlier moment: ``python -m tests.tools.faults.older_copies --rounds
+"""Disks that return to an earlier moment: ``python -m tests.tools older-copies --rounds
 20``.
 
 In each round the whole data directory of a follower, or of the leader, is copied, as a snapshot of
@@ -12,14 +12,11 @@ are compared with the logs of all nodes, and the idle nodes must use as little p
 the beginning. Prints what was done; the exit status is 1 after a violation.
 """
 
-# ruff: noqa: T201  (the output on the terminal is what this program is for)
-
 import argparse
 import os
 import random
 import signal
 import subprocess
-import sys
 import tempfile
 import time
 from collections.abc import Callable
@@ -283,7 +280,6 @@ def main(arguments: list[str] | None = None) -> int:
     :returns: the exit status.
     """
     parser = argparse.ArgumentParser(
-        prog="python -m tests.tools.faults.older_copies",
         description="Nodes whose disks return to an earlier moment, while clients work.",
     )
     parser.add_argument("--rounds", type=int, default=20, help="for a follower, and for the leader")
@@ -294,7 +290,3 @@ def main(arguments: list[str] | None = None) -> int:
         found = run(Path(directory), busy=options.rounds - quiet, quiet=quiet, seed=options.seed)
     print("\n".join([*found, f"violations: {len(found)}"]))
     return 1 if found else 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())

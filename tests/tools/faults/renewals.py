@@ -1,12 +1,10 @@
-"""Certificates that expire after a minute, under load: ``python -m tests.tools.faults.renewals``.
+"""Certificates that expire after a minute, under load: ``python -m tests.tools renewals``.
 
 ``kvorum tls keep`` renews the certificates of three nodes while clients write and read. In the
 middle of the time the authority is replaced. No request may fail.
 
 Prints what was done; the exit status is 1 after a failure.
 """
-
-# ruff: noqa: T201  (the output on the terminal is what this program is for)
 
 import argparse
 import subprocess
@@ -30,7 +28,7 @@ def main(arguments: list[str] | None = None) -> int:
 
     :returns: the exit status.
     """
-    parser = argparse.ArgumentParser(prog="python -m tests.tools.faults.renewals")
+    parser = argparse.ArgumentParser()
     parser.add_argument("--minutes", type=float, default=10)
     parser.add_argument("--lifetime", type=float, default=60, help="of a certificate, in seconds")
     options = parser.parse_args(arguments)
@@ -73,7 +71,3 @@ def main(arguments: list[str] | None = None) -> int:
 
 def _is_complete(place: Path) -> bool:
     return (place / "node.pem").exists()
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -1,4 +1,4 @@
-"""Sessions and locks while leaders change: ``python -m tests.tools.faults.session_faults --sessions
+"""Sessions and locks while leaders change: ``python -m tests.tools session-faults --sessions
 200 --kills 20 --transfers 80``.
 
 Clients hold sessions of several TTLs, behaviours and lock-delays; most renew, some leave with a
@@ -7,11 +7,8 @@ state is held against what the log says. Prints what was done; the exit status i
 violation.
 """
 
-# ruff: noqa: T201  (the output on the terminal is what this program is for)
-
 import argparse
 import random
-import sys
 import tempfile
 import time
 from collections import Counter
@@ -206,7 +203,6 @@ def main(arguments: list[str] | None = None) -> int:
     :returns: the exit status.
     """
     parser = argparse.ArgumentParser(
-        prog="python -m tests.tools.faults.session_faults",
         description="Sessions and locks while leaders are killed.",
     )
     parser.add_argument("--sessions", type=int, default=200)
@@ -238,7 +234,3 @@ def main(arguments: list[str] | None = None) -> int:
         )
     print("\n".join([*lines, *model.verdict.violations]))
     return 1 if model.verdict.violations else 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())

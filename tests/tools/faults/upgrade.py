@@ -1,4 +1,4 @@
-"""Upgrades a cluster node by node, under load: ``python -m tests.tools.faults.upgrade PYTHON``.
+"""Upgrades a cluster node by node, under load: ``python -m tests.tools upgrade``.
 
 Three nodes of an earlier version get data of every kind, and clients. Each in turn leads, is
 stopped, and comes back on the same data directory as the present version. Meanwhile two learners
@@ -9,10 +9,9 @@ with the logs.
 Prints what was done; the exit status is 1 after a violation.
 """
 
-# ruff: noqa: T201  (the output on the terminal is what this program is for)
-
 import argparse
 import random
+import re
 import subprocess
 import sys
 import tempfile
@@ -39,6 +38,8 @@ SHORT_LOG = {"KVORUM_RAFT_SNAPSHOT_THRESHOLD_ENTRIES": "10", "KVORUM_RAFT_TRAILI
 """Settings with which the log is soon cut, so that whoever joins later needs a snapshot."""
 FIRST_LEVEL = 1
 """Of nodes that tell none."""
+TOP = Path(__file__).parents[3]
+FIRST_RELEASE = "83f514ae66236c458c66711ad346e6dc9943f092"
 LOG_CHARACTERS = 3_000
 """Of each node's log, when a step takes too long."""
 COMPACTED = ("compacted the log", "'compacted'")
@@ -267,22 +268,37 @@ def _commands(node: Node) -> Iterator[Logged]:
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Upgrade once.
-
-    :returns: the exit status.
-    """
-    parser = argparse.ArgumentParser(
-        prog="python -m tests.tools.faults.upgrade",
-        description="Upgrade three nodes one by one, under load.",
+    """Upgrade a cluster of each given commit. The exit status is 1 if a rule was violated."""
+    last_release = re.findall(r"^Commit `(\w+)`", (TOP / "CHANGELOG.md").read_text(), re.MULTILINE)
+    parser = argparse.ArgumentParser(description="Upgrade three nodes one by one, under load.")
+    parser.add_argument(
+        "commits",
+        nargs="*",
+        default=[FIRST_RELEASE, *last_release[:1]],
+        help="full hashes (default: version 0.1.0, and the last release in the changelog)",
     )
-    parser.add_argument("python", help="of the environment with the earlier version")
     parser.add_argument("--seed", type=int, default=random.SystemRandom().randrange(1 << 32))
     options = parser.parse_args(arguments)
-    print(f"seed {options.seed}", flush=True)
+    violations = []
+    for commit in options.commits:
+        print(f"upgrade from {commit}, seed {options.seed}", flush=True)
+        install = [TOP / "tests/tools/get-release.sh", commit, ".released", sys.prefix]
+        violations += upgrade_from(
+            subprocess.check_output(install, text=True).strip(), options.seed
+        )
+    print(*violations, f"{len(options.commits)} upgrades, {len(violations)} violations", sep="\n")
+    return 1 if violations else 0
+
+
+def upgrade_from(python: str, seed: int) -> list[str]:
+    """Upgrade one cluster, and return the violations.
+
+    :param python: the interpreter of the environment with the earlier version.
+    """
     with tempfile.TemporaryDirectory(prefix="kvorum-upgrade-") as directory:
-        old = version_of(options.python)
+        old = version_of(python)
         cluster = Cluster(Path(directory), settings=ACL | SHORT_LOG, secure=old.has_tls)
-        upgrade = Upgrade(cluster, old, options.seed)
+        upgrade = Upgrade(cluster, old, seed)
         try:
             upgrade.run()
         except AssertionError:
@@ -291,9 +307,4 @@ def main(arguments: list[str] | None = None) -> int:
             raise
         finally:
             cluster.stop_all()
-    print("\n".join([f"violations: {len(upgrade.violations)}", *upgrade.violations]))
-    return 1 if upgrade.violations else 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+    return upgrade.violations

@@ -1,5 +1,5 @@
 """Watchers while leaders are killed and nodes restarted: ``python -m
-tests.tools.faults.watch_faults --watchers 200 --kills 20``.
+tests.tools watch-faults --watchers 200 --kills 20``.
 
 They follow keys, prefixes and keys that do not exist, by blocking queries that only a change ends,
 while writers write and delete. After each disturbance the writers hold still, every target is
@@ -7,12 +7,9 @@ changed once more, and every watcher must see that. At the end all answers are j
 (``watch_log``). Prints what was done; the exit status is 1 after a violation.
 """
 
-# ruff: noqa: T201  (the output on the terminal is what this program is for)
-
 import argparse
 import random
 import statistics
-import sys
 import tempfile
 import threading
 import time
@@ -176,7 +173,6 @@ def main(arguments: list[str] | None = None) -> int:
     :returns: the exit status.
     """
     parser = argparse.ArgumentParser(
-        prog="python -m tests.tools.faults.watch_faults",
         description="Watchers while leaders are killed.",
     )
     parser.add_argument("--watchers", type=int, default=200)
@@ -190,7 +186,3 @@ def main(arguments: list[str] | None = None) -> int:
         )
     print("\n".join([*lines, *verdict.violations]))
     return 1 if verdict.violations else 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -1,4 +1,4 @@
-"""Writes under faults: ``python -m tests.tools.faults.write_faults --kills 40``. What was called
+"""Writes under faults: ``python -m tests.tools write-faults --kills 40``. What was called
 failed never shows, what was acknowledged does.
 
 Writers ask for all kinds of writes, possible and impossible, through all nodes, while leaders are
@@ -7,14 +7,11 @@ states are read and judged (``write_log``). Prints what was done; the exit statu
 violation.
 """
 
-# ruff: noqa: T201  (the output on the terminal is what this program is for)
-
 import argparse
 import itertools
 import os
 import random
 import signal
-import sys
 import tempfile
 import time
 from collections import Counter
@@ -320,7 +317,6 @@ def main(arguments: list[str] | None = None) -> int:
     :returns: the exit status.
     """
     parser = argparse.ArgumentParser(
-        prog="python -m tests.tools.faults.write_faults",
         description="Writes while leaders are killed, and much else.",
     )
     parser.add_argument(
@@ -343,7 +339,3 @@ def main(arguments: list[str] | None = None) -> int:
         )
     print("\n".join([*lines, *verdict.violations]))
     return 1 if verdict.violations else 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())

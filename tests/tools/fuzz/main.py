@@ -1,4 +1,4 @@
-"""Random and damaged inputs to a real cluster: ``python -m tests.tools.fuzz.main --inputs
+"""Random and damaged inputs to a real cluster: ``python -m tests.tools fuzz-cluster --inputs
 1000000``.
 
 Three nodes on loopback get them in batches. After each batch every node must run as before, take a
@@ -7,11 +7,8 @@ restarted or killed, and must come back to that. An input that breaks this is lo
 its batch, and kept in a file that ``--replay`` sends again.
 """
 
-# ruff: noqa: T201  (the output on the terminal is what this program is for)
-
 import argparse
 import random
-import sys
 from pathlib import Path
 from tempfile import gettempdir
 
@@ -38,7 +35,3 @@ def main() -> int:
     wrong = replay(read(given.replay)) if given.replay else run(plan)
     print(f"WRONG: {wrong}" if wrong else "nothing went wrong")
     return 1 if wrong else 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -1,7 +1,5 @@
 """Draws batches from a seed and sends one after another to clusters."""
 
-# ruff: noqa: T201  (the output on the terminal is what this program is for)
-
 from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
@@ -150,7 +148,9 @@ def _keep(path: Path, kept: Kept) -> str:
     :returns: what went wrong, and how to see it again.
     """
     kept.write(path)
-    return f"{kept.told}\n{len(kept.inputs)} do it: python -m tests.tools.fuzz.main --replay {path}"
+    return (
+        f"{kept.told}\n{len(kept.inputs)} do it: python -m tests.tools fuzz-cluster --replay {path}"
+    )
 
 
 def replay(kept: Kept) -> str:

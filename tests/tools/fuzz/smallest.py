@@ -1,7 +1,5 @@
 """Finds the few inputs of a batch that break a cluster, by trying halves of it on new ones."""
 
-# ruff: noqa: T201  (the output on the terminal is what this program is for)
-
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
 from typing import Self

@@ -1,7 +1,7 @@
 """The mutants: deliberate faults of the core, of disks and of leases, which the simulator must
 find.
 
-``python -m tests.tools.mutants.core`` runs schedules against every mutant until one fails and
+``python -m tests.tools mutants-core`` runs schedules against every mutant until one fails and
 prints which rule found it, and after how many. The faults are patched in at run time: the core
 itself has no switch for them. Numbers such as M01 are those of the catalogue of scenarios; the
 others are our own.
@@ -346,7 +346,6 @@ MUTANTS: tuple[Mutant, ...] = (
 def main(arguments: list[str] | None = None) -> int:
     """Hunt every mutant and print the table; the exit status is 0 when all were found."""
     parser = argparse.ArgumentParser(
-        prog="python -m tests.tools.mutants.core",
         description="Check that the simulator finds planted faults.",
     )
     parser.add_argument(
@@ -376,7 +375,3 @@ def main(arguments: list[str] | None = None) -> int:
             sys.stdout.flush()
     sys.stdout.write(f"{len(mutants) - survivors} of {len(mutants)} mutants found\n")
     return 1 if survivors else 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -1,5 +1,5 @@
 """Shows that tests fail without the fixes of serious faults: ``python -m
-tests.tools.mutants.fixes``.
+tests.tools mutants-fixes``.
 
 Each mutant removes one fix in a temporary copy; see :mod:`tests.tools.mutants.service`. ``--only
 F1`` selects mutants by the beginning of their names. Mutants with the same number belong to one
@@ -7,9 +7,8 @@ fault. The groups are input that stops nodes (F1), exposed secrets (F2), nodes t
 (F3), differences from Consul (F4), and rules of Raft that random tests rarely reach (core).
 """
 
-import sys
-
-from tests.tools.mutants.service import MUTANTS, Mutant, main
+from tests.tools.mutants import service
+from tests.tools.mutants.service import MUTANTS, Mutant
 
 _SERVICE = {mutant.name: mutant for mutant in MUTANTS}
 
@@ -215,5 +214,7 @@ FIXES = (
     ),
 )
 
-if __name__ == "__main__":
-    sys.exit(main(mutants=FIXES))
+
+def main() -> int:
+    """Run the tests of each fix without that fix."""
+    return service.main(mutants=FIXES)

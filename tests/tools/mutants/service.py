@@ -1,4 +1,4 @@
-"""Do the tests of the service notice? ``python -m tests.tools.mutants.service`` plants deliberate
+"""Do the tests of the service notice? ``python -m tests.tools mutants-service`` plants deliberate
 faults of the service in a copy; a test must find each.
 
 Numbers such as M34 are those of the catalogue of scenarios. A fault is a piece of text that stands
@@ -6,8 +6,6 @@ exactly once in its file, and what stands there instead. The tests of each fault
 it is, and at least one fails with the fault in it: an error before any test ran doesn't count.
 Prints a line a fault; the exit status is 1 when one survived.
 """
-
-# ruff: noqa: T201  (the output on the terminal is what this program is for)
 
 import argparse
 import os
@@ -487,7 +485,3 @@ def main(arguments: list[str] | None = None, mutants: Sequence[Mutant] = MUTANTS
             )
     print(f"{len(chosen) - survived} of {len(chosen)} faults were noticed")
     return 1 if survived else 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())

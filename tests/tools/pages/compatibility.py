@@ -1,7 +1,7 @@
 """Writes ``docs/consul-compatibility.md``.
 
-    python -m tests.tools.pages.compatibility                    write the page
-    python -m tests.tools.pages.compatibility --replayed FILE    first store the results of a replay
+    python -m tests.tools compatibility-page                    write the page
+    python -m tests.tools compatibility-page --replayed FILE    first store the results of a replay
 
 The page depends only on files of this repository: the table ``compatibility.toml``, the intended
 differences (``differential/differences.py``), and the recorded results ``docs/differential.json``
@@ -164,7 +164,7 @@ def _differential(record: dict[str, Any]) -> str:
     return f"""
 ## Compared with a real Consul
 
-`python -m tests.tools.differential.main` sends the same random requests to a real Consul 1.8.7 and
+`python -m tests.tools differential` sends the same random requests to a real Consul 1.8.7 and
 to kvorum: reads and writes of keys, conditions, locks, sessions, transactions, short blocking
 queries, unusual keys and paths, invalid parameters and wrong methods. Then it compares the status,
 the headers and the body of the two responses. The two servers use different session ids and
@@ -203,7 +203,6 @@ the headers, the spaces and the order of the fields.
 def main(argv: list[str] | None = None) -> int:
     """Write the page."""
     parser = argparse.ArgumentParser(
-        prog="python -m tests.tools.pages.compatibility",
         description="Write docs/consul-compatibility.md.",
     )
     parser.add_argument("--replayed", type=Path, help="a file with the output of a replay")
@@ -215,7 +214,3 @@ def main(argv: list[str] | None = None) -> int:
         (DOCS / "conformance.json").write_text(json.dumps(found, indent=2) + "\n", encoding="utf-8")
     PAGE.write_text(render(), encoding="utf-8")
     return 0
-
-
-if __name__ == "__main__":
-    raise SystemExit(main())

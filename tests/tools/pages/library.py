@@ -1,7 +1,7 @@
 """The parts of the library's pages that follow from the code: tables between markers in
 ``DESIGN.md`` and ``README.md``.
 
-``python -m tests.tools.pages.library`` writes them anew in the pages beside the package;
+``python -m tests.tools library-pages`` writes them anew in the pages beside the package;
 ``--check`` says which are out of date. The facts stand in the code, in tables and docstrings; here
 they are only put in order.
 """
@@ -187,7 +187,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
     :returns: the exit status: 1 when ``--check`` finds a page out of date.
     """
     parser = argparse.ArgumentParser(
-        prog="python -m tests.tools.pages.library",
         description="Write the tables of the library's pages anew.",
     )
     parser.add_argument(
@@ -251,7 +250,3 @@ def _type(annotation: object) -> str:
 def _markdown(text: str) -> str:
     joined = " ".join(text.split())
     return _ROLE.sub(lambda found: f"`{found[1].rpartition('.')[2]}`", joined).replace("``", "`")
-
-
-if __name__ == "__main__":
-    sys.exit(main())

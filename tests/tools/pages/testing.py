@@ -1,7 +1,7 @@
 """The parts of a page that follow from the records of schedules and states
 (:mod:`tests.tools.records.files`).
 
-``python -m tests.tools.pages.testing docs/testing.md`` writes them anew, from ``schedules.json``
+``python -m tests.tools testing-page docs/testing.md`` writes them anew, from ``schedules.json``
 and ``states.json`` in the folder ``testing`` beside the page; ``--check`` says whether the page is
 out of date.
 """
@@ -175,7 +175,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
     :returns: the exit status: 1 when ``--check`` finds the page out of date.
     """
     parser = argparse.ArgumentParser(
-        prog="python -m tests.tools.pages.testing",
         description="Write what is recorded into a page.",
     )
     parser.add_argument(
@@ -233,7 +232,3 @@ def _table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
     return "".join(
         f"| {' | '.join(cell.replace('|', chr(92) + '|') for cell in line)} |\n" for line in lines
     )
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -1,11 +1,9 @@
-"""Patroni on kvorum and on a real Consul: ``python -m tests.tools.patroni.main``.
+"""Patroni on kvorum and on a real Consul: ``python -m tests.tools patroni``.
 
 ``docs/patroni.md`` describes the method. The exit code is 1 if a failing node demotes the primary,
 if a failover does not happen, if a row is lost, or if a lock ends early. The comparison of the
 times is only printed.
 """
-
-# ruff: noqa: T201  (the output on the terminal is what this program is for)
 
 import argparse
 import os
@@ -144,7 +142,3 @@ def main() -> None:
             print(subprocess.check_output(command, text=True).splitlines()[0])
         compare(options.failovers)
     fail_nodes(quick=options.quick)
-
-
-if __name__ == "__main__":
-    main()

@@ -1,4 +1,4 @@
-"""``python -m tests.tools.records.compiled sim --count 10000``: the simulator at twice its speed,
+"""``python -m tests.tools compiled sim --count 10000``: the simulator at twice its speed,
 every step the same.
 
 The package is copied into a folder that is named after the hash of its sources, mypyc compiles the
@@ -26,7 +26,7 @@ from tests.tools.records.plain_classes import expand
 
 PACKAGE = Path(raft.__file__).parent
 TOP = Path(__file__).parents[3]
-PROGRAMS = {"sim": "raft.testing.sim", "record": "tests.tools.records.main"}
+PROGRAMS = ("sim", "sim-record")
 SIMULATOR = tuple(
     path.relative_to(PACKAGE / "testing").with_suffix("").as_posix()
     for path in sorted((PACKAGE / "testing" / "sim").rglob("[a-z]*.py"))
@@ -81,12 +81,12 @@ def build(parent: Path) -> Path:
     return target
 
 
-def run(folder: Path, module: str, arguments: list[str]) -> NoReturn:
+def run(folder: Path, program: str, arguments: list[str]) -> NoReturn:
     """Become the compiled simulator: a signal is for it then.
 
-    :param arguments: those of the program ``module``.
+    :param arguments: those of ``program``, which is one of :data:`PROGRAMS`.
     """
-    command = [sys.executable, "-m", module, *arguments]
+    command = [sys.executable, "-m", "tests.tools", program, *arguments]
     environ = _environment(folder) | {"PYTHONPATH": f"{folder}{os.pathsep}{TOP}"}
     os.execve(sys.executable, command, environ)
 
@@ -119,9 +119,7 @@ def _environment(folder: Path) -> dict[str, str]:
 
 def main(arguments: list[str] | None = None) -> int:
     """The command line; see the module's text."""
-    parser = argparse.ArgumentParser(
-        prog="python -m tests.tools.records.compiled", description="Run the simulator compiled."
-    )
+    parser = argparse.ArgumentParser(description="Run the simulator compiled.")
     parser.add_argument(
         "--into",
         type=Path,
@@ -129,8 +127,8 @@ def main(arguments: list[str] | None = None) -> int:
         help="where builds are kept (default build/compiled)",
     )
     commands = parser.add_subparsers(dest="command", required=True)
-    for name, module in PROGRAMS.items():
-        commands.add_parser(name, help=f"run {module}; its arguments follow", add_help=False)
+    for name in PROGRAMS:
+        commands.add_parser(name, help=f"run {name}; its arguments follow", add_help=False)
     comparison = commands.add_parser(
         "compare", help="run schedules compiled and interpreted, and compare their steps"
     )
@@ -146,7 +144,7 @@ def main(arguments: list[str] | None = None) -> int:
         sys.stdout.write(error.stdout.decode(errors="replace"))
         return 1
     if options.command in PROGRAMS:
-        run(folder, PROGRAMS[options.command], rest)
+        run(folder, options.command, rest)
     if rest:
         parser.error(f"unrecognized arguments: {' '.join(rest)}")
     start = options.start if options.start is not None else secrets.randbelow(1 << 40)
@@ -156,7 +154,3 @@ def main(arguments: list[str] | None = None) -> int:
         f" hash seeds; {len(different)} differ {different}\n"
     )
     return 1 if different else 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())

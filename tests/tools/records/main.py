@@ -93,7 +93,3 @@ def _go_on(options: argparse.Namespace, recorder: schedules.Recorder) -> Summary
         for number, handler in before.items():
             signal.signal(number, handler)
     return summary
-
-
-if __name__ == "__main__":
-    sys.exit(main())

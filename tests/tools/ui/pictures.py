@@ -1,10 +1,9 @@
-"""Takes screenshots of every page of the web UI, and measures the UI: ``make ui-pictures``.
+"""Takes screenshots of every page of the web UI, and measures the UI: ``python -m tests.tools
+ui-pictures``.
 
 Each page is shown light and dark, 390 and 1,440 pixels wide, and axe examines it. The program fails
 if a tab notices a fault. It only prints its measurements.
 """
-
-# ruff: noqa: T201  (the figures on the terminal are what this program is for)
 
 import argparse
 import itertools
@@ -187,7 +186,9 @@ def main() -> int:
     """Start a cluster and a browser, and take the tour."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--keys", type=int, default=0, help="how many keys to add at the end")
-    parser.add_argument("--out", type=Path, required=True, help="the directory for the pictures")
+    parser.add_argument(
+        "--out", type=Path, default=Path(".ui-pictures"), help="the directory for the pictures"
+    )
     arguments = parser.parse_args()
     with tempfile.TemporaryDirectory() as directory, chromium() as browser:
         cluster = Cluster(Path(directory), settings=SETTINGS, prefix="node")
@@ -199,7 +200,3 @@ def main() -> int:
             cluster.stop_all()
             print(*tab.faults, f"{len(tab.faults)} faults; pictures in {arguments.out}", sep="\n")
     return 1 if tab.faults else 0
-
-
-if __name__ == "__main__":
-    raise SystemExit(main())

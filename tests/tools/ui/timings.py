@@ -1,7 +1,5 @@
 """Measures the web UI inside the browser, so that the delays of the driver do not count."""
 
-# ruff: noqa: T201  (the figures on the terminal are what this module is for)
-
 import statistics
 from collections.abc import Callable
 

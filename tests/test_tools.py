@@ -1,0 +1,80 @@
+"""The command line of the test programs, and the stages of `make test-all`."""
+
+import itertools
+import shlex
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.tools import suite
+from tests.tools.__main__ import PROGRAMS, main
+from tests.tools.suite import Stage
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", PROGRAMS)
+def test_every_command_has_help(
+    name: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """Each program can be imported, and --help runs nothing."""
+    monkeypatch.setattr(sys, "argv", ["tools", name, "--help"])
+    with pytest.raises(SystemExit) as caught:
+        sys.exit(main())
+    assert caught.value.code == 0
+    assert capsys.readouterr().out.startswith("usage: ")
+
+
+def selects(stage: Stage, folder: str, markers: set[str]) -> bool:
+    """Whether a stage runs a test in this folder with these markers."""
+    program, *words = shlex.split(stage.command)
+    paths = [word for word in words if word.startswith("tests/")]
+    if program != "pytest" or f"--ignore={folder}" in words or (paths and folder not in paths):
+        return False
+    values = {name: name in markers for name in ("slow", "processes", "docker", "smoke")}
+    return "-m" not in words or eval(words[words.index("-m") + 1], values)
+
+
+def test_each_test_belongs_to_one_stage() -> None:
+    """`make test-all` neither repeats nor forgets a test."""
+    stages = [*suite.basic_stages(coverage=True), *suite.WITH_NODES, *suite.OTHERS]
+    kinds = [
+        ("tests/raft/core", set()),
+        ("tests/service", set()),
+        ("tests/service", {"processes"}),
+        ("tests/processes", {"processes"}),
+        ("tests/processes", {"processes", "smoke"}),
+        ("tests/docker", set()),
+        ("tests/docker", {"docker"}),
+    ]
+    for (folder, markers), slow in itertools.product(kinds, (set(), {"slow"})):
+        names = [stage.name for stage in stages if selects(stage, folder, markers | slow)]
+        assert len(names) == 1, (folder, markers | slow, names)
+
+
+@pytest.mark.parametrize(
+    ("variable", "verdict", "status"), [("", "skipped", 0), ("true", "FAILED", 1)]
+)
+@pytest.mark.parametrize("first", ["platform", "no_such_module"])
+def test_a_failure_hides_no_later_stage(  # noqa: PLR0917  # parameters and fixtures
+    first: str,
+    variable: str,
+    verdict: str,
+    status: int,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    """All stages run, and a failure is shown at the end. In CI, a stage may not be skipped."""
+    monkeypatch.setenv("CI", variable)
+    monkeypatch.setattr(suite, "RESULTS", tmp_path / "results")
+    monkeypatch.setattr(suite, "NEEDS", {"a moon": lambda: False})
+    monkeypatch.setattr(suite, "basic_stages", lambda **_: [Stage("one", "", first)])
+    monkeypatch.setattr(suite, "WITH_NODES", [Stage("two", "", "platform", background=True)])
+    monkeypatch.setattr(suite, "OTHERS", [Stage("three", "", "platform", "a moon")])
+    fails = first == "no_such_module"
+    assert suite.main(["--all"]) == (1 if fails else status)
+    end = capsys.readouterr().out.partition("=== The slowest tests")[2]
+    verdicts = [line.split()[1] for line in end.splitlines()[-3:]]
+    assert verdicts == ["FAILED" if fails else "ok", "ok", verdict]
+    assert ("one failed; the end of" in end) == fails

@@ -1,0 +1,95 @@
+"""The command line of all test programs: ``python -m tests.tools COMMAND``.
+
+Run it at the top of the repository. ``COMMAND --help`` shows the options of a command.
+"""
+
+import importlib
+import os
+import sys
+from pathlib import Path
+
+TOP = Path(__file__).resolve().parents[2]
+
+COMMANDS = {
+    "All tests": {
+        "test": (".suite", "the stages of `make test` and `make test-all`"),
+        "test-image": ("docker/test-in-image.sh", "unit tests on the Python of the image"),
+        "raft-wheel": ("tests/tools/raft-wheel.sh", "tests of raft/ with only its wheel"),
+    },
+    "Raft": {
+        "sim": ("raft.testing.sim.runner", "simulated clusters with random faults"),
+        "sim-record": (".records.main", "the same; adds the results to a record file"),
+        "compiled": (".records.compiled", "the simulator, compiled to twice its speed"),
+        "explore": (".explore.main", "every order of events in a small cluster"),
+        "crashes": (".crashes.main", "a crash before, during and after each write to a file"),
+        "scenarios": (".scenarios", "the catalogue of scenarios, and their tests"),
+    },
+    "Planted bugs": {
+        "mutants-core": (".mutants.core", "the simulator must find each bug in the core"),
+        "mutants-service": (".mutants.service", "a test must find each bug in the service"),
+        "mutants-fixes": (".mutants.fixes", "a test must fail without each important fix"),
+    },
+    "Random input": {
+        "fuzz-http": (".fuzz_http", "random and malformed requests to the web server"),
+        "fuzz-cluster": (".fuzz.main", "damaged requests, archives and messages to a cluster"),
+        "differential": (".differential.main", "the same requests to Consul and to kvorum"),
+    },
+    "Real clusters under faults": {
+        "write-faults": (".faults.write_faults", "writes while leaders, workers and disks fail"),
+        "session-faults": (".faults.session_faults", "sessions and locks while leaders change"),
+        "watch-faults": (".faults.watch_faults", "blocking queries while leaders are killed"),
+        "older-copies": (".faults.older_copies", "disks that return to an earlier state"),
+        "renewals": (".faults.renewals", "certificates are replaced under load"),
+        "greedy-client": (".faults.greedy_client", "one client opens 18,000 connections"),
+        "upgrade": (".faults.upgrade", "clusters of earlier releases are upgraded under load"),
+        "patroni": (".patroni.main", "Patroni's failovers on kvorum and on Consul"),
+    },
+    "Containers": {
+        "chaos": (".containers.chaos_quick", "stops the containers of `make up` during writes"),
+        "rolling-changes": (".containers.rolling_changes", "`make upgrade` under load"),
+        "address-changes": (".containers.address_changes", "nodes return with new addresses"),
+        "three-machines": (".containers.three_machines", "the commands of the guide, as printed"),
+        "healthcheck-cpu": (".containers.healthcheck_cpu", "the processor time of a health check"),
+    },
+    "Generated files": {
+        "library-pages": (".pages.library", "the tables in the guides of raft/"),
+        "testing-page": (".pages.testing", "the tables in docs/testing.md"),
+        "compatibility-page": (".pages.compatibility", "docs/consul-compatibility.md"),
+        "record-log": (".record_log", "the recorded log of a feature level, in tests/compat"),
+        "ui-pictures": (".ui.pictures", "screenshots of every page of the web UI"),
+        "readme-picture": (".containers.election_picture", "an election in `make up`'s cluster"),
+    },
+}
+"""For each command: a module with a function ``main`` or a shell script, and a summary."""
+
+PROGRAMS = {name: entry for group in COMMANDS.values() for name, entry in group.items()}
+
+
+def usage() -> str:
+    """Return the list of all commands."""
+    lines = [__doc__.replace("``", "`").rstrip()]
+    for title, group in COMMANDS.items():
+        lines += ["", f"{title}:", *(f"  {name:<20}{text}" for name, (_, text) in group.items())]
+    return "\n".join(lines)
+
+
+def main() -> int | str | None:
+    """Run the command that the first argument names, and return the argument for ``sys.exit``."""
+    name, *arguments = sys.argv[1:] or ["--help"]
+    if name in {"-h", "--help"}:
+        print(usage())
+        return 0
+    if name not in PROGRAMS:
+        return f"{name!r} is not a command; `python -m tests.tools --help` lists them"
+    program, summary = PROGRAMS[name]
+    sys.argv = [f"python -m tests.tools {name}", *arguments]
+    if not program.endswith(".sh"):
+        return importlib.import_module(program, "tests.tools").main()
+    if not arguments:
+        os.execv(TOP / program, [program, sys.prefix])
+    print(f"usage: {sys.argv[0]}\n\n{summary}")
+    return 0 if arguments[0] in {"-h", "--help"} else 2
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,274 @@
+"""Run the tests in stages, and print the time and the result of each stage.
+
+Without arguments, this is `make test`; with --all, it is `make test-all`. A failed stage does not
+stop the others. The folder build/test-results gets the output of each stage, and the time of each
+test (durations.txt). If the variable CI is set, a stage that can't run counts as failed.
+"""
+
+import argparse
+import os
+import platform
+import shlex
+import shutil
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor, wait
+from dataclasses import dataclass
+from pathlib import Path
+from xml.etree import ElementTree as ET
+
+from tests.support.balancer import HAPROXY
+from tests.support.consul_server import find_consul
+from tests.tools.patroni.databases import PATRONI, POSTGRES
+
+TOP = Path(__file__).resolve().parents[2]
+RESULTS = TOP / "build" / "test-results"
+FAILURE_LINES = 120
+"""How many lines of a failed stage's output are repeated at the end."""
+
+
+def _docker_answers() -> bool:
+    try:
+        subprocess.run(["docker", "version"], capture_output=True, timeout=20, check=True)
+    except (OSError, subprocess.SubprocessError):
+        return False
+    return True
+
+
+NEEDS: dict[str, Callable[[], object]] = {
+    "a Docker engine": _docker_answers,
+    "Consul (make consul)": find_consul,
+    "a C compiler": lambda: shutil.which("cc") or shutil.which("gcc"),
+    "Patroni, PostgreSQL and HAProxy": lambda: PATRONI and POSTGRES and HAPROXY,
+}
+DOCKER, CONSUL, COMPILER, DATABASES = NEEDS
+
+
+@dataclass(frozen=True)
+class Stage:
+    """One run of pytest or of a test program.
+
+    :ivar command: the arguments of ``python -m``.
+    :ivar needs: a key of :data:`NEEDS`, or empty.
+    :ivar background: whether the stage only gets processor time that other stages leave unused.
+    """
+
+    name: str
+    summary: str
+    command: str
+    needs: str = ""
+    background: bool = False
+
+    @property
+    def log(self) -> Path:
+        """The file with the output of the stage."""
+        return RESULTS / f"{self.name}.log"
+
+
+@dataclass(frozen=True)
+class Outcome:
+    """The result of a stage.
+
+    :ivar verdict: ``ok``, ``skipped`` or ``FAILED``.
+    :ivar detail: the stage's last line of output, or the reason why it did not run.
+    """
+
+    stage: Stage
+    verdict: str
+    detail: str
+    seconds: float = 0
+    cpu_seconds: float = 0
+
+    def __str__(self) -> str:
+        times = f"{self.seconds:5.0f} s {self.cpu_seconds:5.0f} s CPU"
+        return f"{self.stage.name:<13}{self.verdict:<8}{times}  {self.detail[:120]}"
+
+
+# The stages with pytest select each test exactly once; tests/test_tools.py checks this.
+_CORE = "tests/raft/core tests/raft/scripts"
+_NOT_CORE = " ".join(f"--ignore={path}" for path in _CORE.split())
+_IN_PROCESS = "not processes and not docker"
+_SHARED = "--dist=worksteal --numprocesses"
+_COVERAGE = "--cov=raft.core --cov-branch --cov-fail-under=100 --cov-report=term-missing"
+
+
+def basic_stages(*, coverage: bool) -> list[Stage]:
+    """Return the stages of `make test`. They run one after the other."""
+    return [
+        Stage(
+            "core",
+            "the core of Raft" + (", which must be covered completely" if coverage else ""),
+            f"pytest {_SHARED}=2 {_CORE} {_COVERAGE if coverage else ''}",
+        ),
+        Stage(
+            "unit",
+            "the unit tests of the library, the service and the client",
+            f"pytest {_SHARED}=2 {_NOT_CORE} -m 'not slow and {_IN_PROCESS}'",
+        ),
+        Stage("smoke", "a few real clusters", f"pytest {_SHARED}=2 tests/processes -m smoke"),
+    ]
+
+
+# Tests with real nodes often wait. So three of them share two cores, and programs without time
+# limits use what is left.
+WITH_NODES = [
+    Stage(
+        "processes",
+        "real clusters under faults, the web UI and the guides",
+        f"pytest {_SHARED}=3 -m 'processes and not smoke and not docker'",
+    ),
+    Stage(
+        "explore",
+        "every order of events in a small cluster",
+        "tests.tools explore --states 100000",
+        background=True,
+    ),
+    Stage(
+        "determinism",
+        "new simulated schedules take the same steps when compiled",
+        "tests.tools compiled compare --count 30",
+        COMPILER,
+        background=True,
+    ),
+]
+
+# The longest stages come first, so that both cores have work until the end.
+OTHERS = [
+    Stage(
+        "slow",
+        "unit tests with many random cases or much data, and the simulator",
+        f"pytest {_NOT_CORE} -m 'slow and {_IN_PROCESS}'",
+    ),
+    Stage("docker", "the image and the Compose file", "pytest tests/docker -m docker", DOCKER),
+    Stage("image", "unit tests on the Python of the image", "tests.tools test-image", DOCKER),
+    Stage("upgrade", "upgrades from earlier releases", "tests.tools upgrade"),
+    Stage("patroni", "Patroni while nodes fail", "tests.tools patroni --quick", DATABASES),
+    Stage("wheel", "the library with only its wheel", "tests.tools raft-wheel"),
+    Stage("fuzz-cluster", "damaged input to a cluster", "tests.tools fuzz-cluster --inputs 5000"),
+    Stage(
+        "differential",
+        "the same random requests to Consul and to kvorum",
+        "tests.tools differential --operations 4000 --jobs 1",
+        CONSUL,
+    ),
+    Stage("fuzz-http", "malformed HTTP requests", "tests.tools fuzz-http --requests 15000"),
+    Stage("crashes", "restarts after torn writes", "tests.tools crashes --images 500", COMPILER),
+]
+
+
+def run(stage: Stage, *, echo: bool) -> Outcome:
+    """Run a stage in its own process, and write its output to its log.
+
+    :param echo: whether the output also goes to the terminal.
+    """
+    if stage.needs and not NEEDS[stage.needs]():
+        verdict = "FAILED" if os.environ.get("CI") else "skipped"
+        return Outcome(stage, verdict, f"needs {stage.needs}")
+    argv = [sys.executable, "-u", "-m", *shlex.split(stage.command)]
+    is_pytest = stage.command.startswith("pytest")
+    if is_pytest:
+        argv += ["--quiet", "--tb=short", f"--junit-xml={stage.log.with_suffix('.xml')}"]
+    if stage.background:
+        argv = ["nice", "-n", "19", *argv]
+    print(f"\n=== {stage.name}: python -m {stage.command}", flush=True)
+    started = time.monotonic()
+    with (
+        stage.log.open("wb", buffering=0) as log,
+        subprocess.Popen(
+            argv,
+            cwd=TOP,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE if echo else log,
+            stderr=subprocess.STDOUT,
+        ) as process,
+    ):
+        while process.stdout and (output := process.stdout.read1()):
+            log.write(output)
+            sys.stdout.buffer.write(output)
+            sys.stdout.flush()
+        _, status, used = os.wait4(process.pid, 0)
+    last_line = "".join(_last_lines(stage, 1))
+    # pytest also succeeds if it skips every test.
+    good = status == 0 and (not is_pytest or " passed" in last_line)
+    seconds, cpu_seconds = time.monotonic() - started, used.ru_utime + used.ru_stime
+    outcome = Outcome(stage, "ok" if good else "FAILED", last_line, seconds, cpu_seconds)
+    print(f"=== {outcome}", flush=True)
+    return outcome
+
+
+def _last_lines(stage: Stage, count: int) -> list[str]:
+    text = stage.log.read_text(errors="replace") if stage.log.exists() else ""
+    return text.strip().splitlines()[-count:]
+
+
+def run_in_pairs(stages: Sequence[Stage]) -> list[Outcome]:
+    """Run two stages at a time. Their output goes only to their logs."""
+    pool = ThreadPoolExecutor(2)
+    try:
+        futures = {pool.submit(run, stage, echo=False): stage for stage in stages}
+        while wait(futures, timeout=120).not_done:
+            names = [stage.name for future, stage in futures.items() if future.running()]
+            print(f"still running: {', '.join(names)}", flush=True)
+    finally:
+        pool.shutdown(cancel_futures=True)
+    return [future.result() for future in futures]
+
+
+def write_durations() -> list[str]:
+    """Write the seconds of each test to durations.txt, longest first, and return the lines."""
+    tests = [
+        (float(case.get("time", 0)), report.stem, f"{case.get('classname')}::{case.get('name')}")
+        for report in RESULTS.glob("*.xml")
+        for case in ET.parse(report).iter("testcase")
+    ]
+    lines = [f"{time:8.2f} {stage} {name}" for time, stage, name in sorted(tests, reverse=True)]
+    (RESULTS / "durations.txt").write_text("".join(f"{line}\n" for line in lines))
+    return lines
+
+
+def report(outcomes: Sequence[Outcome], seconds: float) -> None:
+    """Print the slowest tests, the skipped tests, the failures and a line for each stage."""
+    print("\n=== The slowest tests, in seconds", *write_durations()[:10], sep="\n")
+    for outcome in outcomes:
+        for line in _last_lines(outcome.stage, FAILURE_LINES):
+            if line.startswith("SKIPPED"):
+                print(line)
+    for outcome in outcomes:
+        if outcome.verdict == "FAILED" and outcome.stage.log.exists():
+            print(f"\n=== {outcome.stage.name} failed; the end of {outcome.stage.log}")
+            print(*_last_lines(outcome.stage, FAILURE_LINES), sep="\n")
+    print(f"\n=== {seconds:.0f} s in all, on Python {platform.python_version()}")
+    print(*outcomes, sep="\n")
+
+
+def main(arguments: list[str] | None = None) -> int:
+    """Run the chosen stages. The exit status is 1 if one of them has failed."""
+    names = [stage.name for stage in (*basic_stages(coverage=False), *WITH_NODES, *OTHERS)]
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--all", action="store_true", help="run all stages")
+    parser.add_argument("stages", nargs="*", metavar="STAGE", help=f"only: {', '.join(names)}")
+    options = parser.parse_args(arguments)
+    if unknown := sorted(set(options.stages) - set(names)):
+        parser.error(f"{unknown[0]!r} is not a stage; the stages are {', '.join(names)}")
+    basic = basic_stages(coverage=options.all)
+    wanted = options.stages or (names if options.all else names[: len(basic)])
+    stages = [*basic, *WITH_NODES, *OTHERS]
+    chosen = [stage for stage in stages if stage.name in wanted]
+    for title, listed in (
+        ("These stages run:", chosen),
+        ("These are skipped (make test-all runs them):", [s for s in stages if s not in chosen]),
+    ):
+        if listed:
+            print(title, *(f"  {stage.name:<13}{stage.summary}" for stage in listed), sep="\n")
+
+    shutil.rmtree(RESULTS, ignore_errors=True)
+    RESULTS.mkdir(parents=True)
+    started = time.monotonic()
+    alone = chosen if options.stages else basic
+    outcomes = [run(stage, echo=True) for stage in alone]
+    if options.all and not options.stages:
+        outcomes += run_in_pairs(WITH_NODES) + run_in_pairs(OTHERS)
+    report(outcomes, time.monotonic() - started)
+    return int(any(outcome.verdict == "FAILED" for outcome in outcomes))
