@@ -14,26 +14,17 @@ from collections.abc import Callable, Sequence
 
 from raft import Entry, EntryKind
 from service.domain.commands import (
-    AclChange,
     Command,
-    KvConditional,
-    KvDelete,
-    KvDeleteTree,
-    KvLock,
-    KvPut,
     Permitted,
-    ReapTokens,
     RestoreCommit,
     decode,
 )
+from service.domain.effects import effects
 from service.domain.results import WriteResult, encode
 from service.errors import CommandInvalid, CommandUnknown
 from service.ipc.shared_memory import LeasePage
 
 Seen = Callable[[], tuple[int, int]]
-
-_MAY_CHANGE_ACL = frozenset((AclChange, ReapTokens, RestoreCommit))
-_PUT_OR_DELETE = (KvPut, KvDelete)
 
 
 class EarlyResults:
@@ -64,47 +55,32 @@ class EarlyResults:
         """
         results: list[bytes | None] = []
         applied, offset = self._offset_seen()
+        acl_as_of, acl_index = self._acl_seen()
         for index, _, kind, data in entries:
             command = _command(data) if kind is EntryKind.COMMAND else None
             if index != self._last + 1:
                 self._acl_unknown_until = index - 1  # another node has led in the meantime
                 self._offset_unknown_until = index - 1
             self._last = index
-            if type(command) in _MAY_CHANGE_ACL or (command is None and kind is EntryKind.COMMAND):
+            if command is None:
+                if kind is EntryKind.COMMAND:
+                    self._acl_unknown_until = self._offset_unknown_until = index
+                self._page.note(index, None)
+                results.append(None)
+                continue
+            found = effects(command.command if type(command) is Permitted else command)
+            if found.changes_acl:
                 self._acl_unknown_until = index
-                if command is None or (isinstance(command, RestoreCommit) and command.last_index):
+                if type(command) is RestoreCommit and command.last_index:
                     self._offset_unknown_until = index
-            self._page.note(index, None if command is None else _only_key(command))
-            results.append(
-                encode(WriteResult(ok=True, index=index + offset))
-                if command is not None
-                and applied >= self._offset_unknown_until
-                and self._succeeds(command)
-                else None
+            keys = found.keys or ()
+            self._page.note(index, keys[0] if len(keys) == 1 else None)
+            permitted = type(command) is not Permitted or (
+                acl_as_of >= self._acl_unknown_until and acl_index == command.seen_index
             )
+            certain = found.always_succeeds and permitted and applied >= self._offset_unknown_until
+            results.append(encode(WriteResult(ok=True, index=index + offset)) if certain else None)
         return results
-
-    def _succeeds(self, command: Command) -> bool:
-        """Whether it is certain that a command will succeed."""
-        if type(command) is Permitted:
-            as_of, seen_index = self._acl_seen()
-            if as_of < self._acl_unknown_until or seen_index != command.seen_index:
-                return False
-            command = command.command
-        if isinstance(command, _PUT_OR_DELETE):
-            return command.cas is None
-        return isinstance(command, KvDeleteTree)
-
-
-def _only_key(command: Command) -> bytes | None:
-    """The key of a command that changes a single key; None for all other commands."""
-    if type(command) is Permitted:
-        command = command.command
-    if isinstance(command, _PUT_OR_DELETE):
-        return command.key
-    if isinstance(command, KvLock):
-        return command.operation.key
-    return command.key if isinstance(command, KvConditional) else None
 
 
 def _command(data: bytes) -> Command | None:

@@ -6,9 +6,9 @@ at which the leader appends the entry, in milliseconds since 1970, big-endian. W
 the entry, they use this time instead of their own clocks. A command also contains its origin: the
 client's token, the request id, and the reason that the client gave.
 
-To add a command, add a class with a new tag. To add a field to a class, add it after all other
-fields, with a default value. New classes and fields must be listed in :mod:`service.domain.levels`,
-with the level that adds them.
+To add a command, add a class with a new tag, and a case in :mod:`service.domain.effects`. To add a
+field to a class, add it after all other fields, with a default value. New classes and fields must
+be listed in :mod:`service.domain.levels`, with the level that adds them.
 """
 
 from typing import Annotated, get_args

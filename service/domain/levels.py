@@ -8,7 +8,7 @@ declaration. `CONTRIBUTING.md` explains how to add a command, a field or a table
 
 from collections.abc import Iterator
 from functools import cache
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -41,30 +41,48 @@ def needed(value: object) -> int:
     If the level depends on the value of a field, the class of the command has a property
     ``needs_level`` that returns the level.
     """
-    if isinstance(value, list | tuple):
-        return max(map(needed, value), default=FIRST)
     if not isinstance(value, msgspec.Struct):
-        return FIRST
-    name = type(value).__name__
-    level = max(COMMANDS.get(name, FIRST), getattr(value, "needs_level", FIRST))
-    for field in _fields(type(value)):
-        found = getattr(value, field.name)
-        level = max(level, needed(found))
-        if f"{name}.{field.name}" in FIELDS and found != _default(field):
-            level = max(level, FIELDS[f"{name}.{field.name}"])
-    return level
+        return max(map(needed, value), default=FIRST) if isinstance(value, list | tuple) else FIRST
+    level, later_fields, nested, asks = _rules(type(value))
+    for name, default, added in later_fields:
+        if added > level and getattr(value, name) != default:
+            level = added
+    for name in nested:
+        level = max(level, needed(getattr(value, name)))
+    return max(level, value.needs_level) if asks else level  # type: ignore[attr-defined]  # see asks
 
 
-def may_need_more(kind: type[msgspec.Struct]) -> bool:
-    """Whether a command of this class can need a higher feature level than 1."""
+def may_need_more(kind: Any) -> bool:
+    """Whether a value of a class, or of any other type, can need a higher feature level than 1."""
     later = COMMANDS.keys() | {field.partition(".")[0] for field in FIELDS}
-    found = list(_classes(msgspec.inspect.type_info(kind)))
+    found = _classes(msgspec.inspect.type_info(kind))
     return any(one.__name__ in later or hasattr(one, "needs_level") for one in found)
 
 
+class _Rules(NamedTuple):
+    """What :func:`needed` must check in the objects of one class.
+
+    :param level: the level of the class itself.
+    :param later_fields: the name, the default value and the level of each field in :data:`FIELDS`.
+    :param nested: the names of the fields whose values can need a higher level than 1.
+    :param asks: whether the class has the property ``needs_level``.
+    """
+
+    level: int
+    later_fields: list[tuple[str, object, int]]
+    nested: list[str]
+    asks: bool
+
+
 @cache
-def _fields(kind: type[msgspec.Struct]) -> tuple[msgspec.structs.FieldInfo, ...]:
-    return msgspec.structs.fields(kind)
+def _rules(kind: type[msgspec.Struct]) -> _Rules:
+    fields = {f"{kind.__name__}.{one.name}": one for one in msgspec.structs.fields(kind)}
+    return _Rules(
+        COMMANDS.get(kind.__name__, FIRST),
+        [(one.name, _default(one), FIELDS[name]) for name, one in fields.items() if name in FIELDS],
+        [one.name for one in fields.values() if may_need_more(one.type)],
+        hasattr(kind, "needs_level"),
+    )
 
 
 def _default(field: msgspec.structs.FieldInfo) -> object:

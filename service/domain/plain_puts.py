@@ -10,6 +10,7 @@ from collections.abc import Iterable
 import msgspec
 
 from service.domain.commands import STAMP_BYTES, KvPut, Permitted, Txn
+from service.domain.effects import effects
 from service.redaction import Redacted
 
 
@@ -23,7 +24,7 @@ _decode = msgspec.msgpack.Decoder(KvPut | Txn | _PermittedPut).decode
 
 def keys_of_puts(entries: Iterable[bytes]) -> list[bytes] | None:
     """Return the keys that the log entries set, or None if any entry does something else."""
-    keys = []
+    keys: list[bytes] = []
     for data in entries:
         try:
             command = _decode(data[STAMP_BYTES + 1 :])
@@ -31,10 +32,8 @@ def keys_of_puts(entries: Iterable[bytes]) -> list[bytes] | None:
             return None
         if type(command) is _PermittedPut:
             command = command.command
-        if type(command) is KvPut and command.cas is None:
-            keys.append(command.key)
-        elif type(command) is Txn and {one.verb for one in command.operations} == {"set"}:
-            keys += [one.key for one in command.operations]
-        else:
+        found = effects(command)
+        if not found.plain_put or found.keys is None:
             return None
+        keys += found.keys
     return keys

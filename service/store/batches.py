@@ -5,9 +5,9 @@ from collections.abc import Mapping, Sequence
 import msgspec
 
 from service.domain.commands import Command, KvPut, Permitted, decode
+from service.domain.effects import effects
 from service.domain.results import Result, WriteResult
 from service.errors import CommandInvalid, CommandUnknown
-from service.store.apply import kv
 from service.store.registry import Registry
 from service.store.transaction import Transaction
 
@@ -54,7 +54,7 @@ def execute(
         for index, put in enumerate(puts, entries[0][0] + transaction.offset):
             transaction.put(index, put.key, put.value, put.flags)
         return []
-    transaction.look_up(kv.conditional_keys(item[1] for item in commands if item is not None))
+    transaction.look_up(_compared_keys(commands))
     results: list[Result | None] = []
     for (index, _, _), item in zip(entries, commands, strict=True):
         if item is None:
@@ -73,17 +73,29 @@ def _plain_puts(
     other batch, return an empty list.
 
     Such puts need no rules and no results. Without this shortcut, the state would be the same, but
-    each put would need nine more function calls on every node.
+    each put would need several more function calls on every node.
     """
-    puts = []
+    puts, acl_index = [], None
     for item in commands:
         command = item[1] if item else None
-        if type(command) is Permitted and command.seen_index == transaction.acl_index():
-            command = command.command
-        if type(command) is not KvPut or command.cas is not None:
+        if type(command) is Permitted:
+            acl_index = transaction.acl_index() if acl_index is None else acl_index
+            command = command.command if command.seen_index == acl_index else None
+        if type(command) is not KvPut or not effects(command).plain_put:
             return []
         puts.append(command)
     return puts
+
+
+def _compared_keys(commands: Sequence[tuple[int, Command | CommandInvalid] | None]) -> list[bytes]:
+    """Return the keys whose ModifyIndex the conditions of the commands need, each key once."""
+    keys: list[bytes] = []
+    for item in commands:
+        if item is not None and not isinstance(command := item[1], CommandInvalid):
+            found = effects(command.command if type(command) is Permitted else command)
+            if found.compares:
+                keys += found.keys or ()
+    return list(dict.fromkeys(keys))
 
 
 def corrected(result: Result | None, unmoved: Mapping[int, int]) -> Result | None:

@@ -14,7 +14,7 @@ delay of a lock that no client ever tries to take again.
 
 import time
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import NamedTuple
 
@@ -22,17 +22,12 @@ from kvorum.errors import KvorumError
 from raft.runtime.server import RaftServer
 from service.agent.tasks.leader_loop import repeat_on_leader
 from service.domain.commands import (
-    Command,
     EndLockDelay,
-    KvConditional,
-    KvLock,
-    Once,
-    Permitted,
-    Txn,
     decode,
     encode,
     stamp,
 )
+from service.domain.effects import effects
 from service.store.changes import Changes, Timer, TimerKind
 from service.store.machine import KvMachine
 
@@ -139,25 +134,12 @@ class LockDelays:
                     self._delays[key] = _Delay(index, applied_ns + duration_ns)
 
 
-def _locked_keys(data: bytes) -> Iterator[bytes]:
+def _locked_keys(data: bytes) -> Sequence[bytes]:
     """The keys that a proposed command tries to lock. There are none if the command can't be
     decoded.
     """
     try:
         _, command = decode(stamp(data, 0))
     except KvorumError:
-        return
-    yield from _locked_by(command)
-
-
-def _locked_by(command: Command) -> Iterator[bytes]:
-    match command:
-        case Permitted() | Once() | KvConditional():
-            yield from _locked_by(command.command)
-        case KvLock():
-            if command.operation.verb == "lock":
-                yield command.operation.key
-        case Txn():
-            yield from (one.key for one in command.operations if one.verb == "lock")
-        case _:
-            return
+        return ()
+    return effects(command).locks

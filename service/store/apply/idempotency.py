@@ -21,6 +21,7 @@ from service.domain.commands import (
     SessionDestroy,
     Txn,
 )
+from service.domain.effects import effects
 from service.domain.results import OnceResult, Result, Verdict, WriteResult, encode
 from service.store.apply import kv
 from service.store.apply.tables import Tables
@@ -83,7 +84,7 @@ def _settled(view: View, command: Once, result: Result) -> Result:
     so it must be the same on every node. Without this correction, the result would depend on how a
     node has divided the log into batches.
     """
-    inner = _inner(command)
-    if isinstance(inner, KvPut) and isinstance(result, WriteResult) and result.ok:
-        return msgspec.structs.replace(result, modify_index=view.modify_index(inner.key))
+    keys = effects(command.command).keys
+    if keys and isinstance(result, WriteResult) and result.modify_index == result.index:
+        return msgspec.structs.replace(result, modify_index=view.modify_index(keys[0]))
     return result

@@ -2,15 +2,12 @@
 state through the protocol :class:`View`, and uses neither SQL nor a clock.
 """
 
-from collections.abc import Iterable
-from typing import Protocol, TypeGuard
+from typing import Protocol
 
 from service.domain.commands import (
-    KvConditional,
     KvDelete,
     KvDeleteTree,
     KvPut,
-    Permitted,
     ReapTombstones,
 )
 from service.domain.results import WriteResult
@@ -86,17 +83,3 @@ def reap_tombstones(view: View, _index: int, _stamp_ms: int, command: ReapTombst
     """
     view.reap(command.up_to)
     return True
-
-
-def conditional_keys(commands: Iterable[object]) -> list[bytes]:
-    """Return the keys whose ModifyIndex is needed to check the conditions of the commands. Each key
-    appears once.
-    """
-    asked = (command.command if isinstance(command, Permitted) else command for command in commands)
-    return list(dict.fromkeys(command.key for command in asked if _is_conditional(command)))
-
-
-def _is_conditional(command: object) -> TypeGuard[KvPut | KvDelete | KvConditional]:
-    return isinstance(command, KvConditional) or (
-        isinstance(command, KvPut | KvDelete) and command.cas is not None
-    )

@@ -3,8 +3,9 @@
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
+from random import Random
 from tempfile import TemporaryDirectory
-from typing import Any
+from typing import Any, get_args
 
 import msgspec
 import pytest
@@ -36,6 +37,7 @@ from service.domain.commands import (
     TxnOperation,
 )
 from service.domain.conditions import Condition
+from service.domain.effects import effects
 from service.domain.entries import Row, Session
 from service.domain.levels import FEATURE_LEVEL
 from service.errors import CommandInvalid
@@ -43,6 +45,8 @@ from service.features.state import REGISTRY
 from service.ipc.shared_memory import LeasePage, LeaseView, place_of
 from service.store.machine import KvMachine
 from service.store.reader import Reader
+from tests.tools.fuzz.by_type import maker_of
+from tests.tools.fuzz.values import KEYS as DRAWN_KEYS
 
 pytestmark = pytest.mark.slow
 
@@ -381,4 +385,33 @@ def test_predictions_after_a_restore(tmp_path: Path) -> None:
     ((told, answer),) = leader.commit([put])
     assert results.decode(told or b"").index == results.decode(answer).index == 503
     assert leader.foresight([written(7, commands.encode(put))]) == [None]
+    leader.close()
+
+
+@pytest.mark.parametrize("kind", get_args(Command), ids=lambda kind: kind.__name__)
+def test_the_effects_of_every_command(tmp_path: Path, kind: type) -> None:
+    """Random commands of each class do only what ``effects`` says, and a put that follows in the
+    same batch gets the predicted result.
+    """
+    dice, make = Random(1), maker_of(msgspec.inspect.type_info(kind))
+    leader, tried = Leader(tmp_path), 0
+    leader.commit(
+        [commands.RaiseLevel(FEATURE_LEVEL), *(KvPut(key, b"old") for key in DRAWN_KEYS if key)]
+    )
+    while tried < 15:
+        data = bytes([FEATURE_LEVEL]) + msgspec.msgpack.encode(make(dice))
+        try:
+            command = commands.decode(commands.stamp(data, 1))[1]
+        except CommandInvalid:
+            continue
+        tried += 1
+        found, before, acl_index = effects(command), leader.rows(), leader.reader.versions()[1]
+        pairs = leader.commit([command, Permitted(acl_index, KvDelete(b"no such key"))])
+        after = leader.rows()
+        changed = {key for key in before | after if before.get(key) != after.get(key)}
+        assert found.keys is None or changed <= set(found.keys), command
+        assert found.changes_acl or leader.reader.versions()[1] == acl_index, command
+        for told, answer in pairs:
+            assert told is None or not results.acl_moved(answer), command
+            assert told is None or results.decode(answer).ok, command
     leader.close()

@@ -1,5 +1,6 @@
 """Feature levels of commands: what an entry says of itself, and who may read it."""
 
+from collections.abc import Iterator
 from contextlib import suppress
 
 import msgspec
@@ -8,6 +9,14 @@ import pytest
 from service.domain import commands, levels
 from service.domain.commands import KvPut, Permitted, admit, decode, encode, stamp
 from service.errors import CommandInvalid, CommandUnknown
+
+
+@pytest.fixture(autouse=True)
+def fresh_rules() -> Iterator[None]:
+    """The tests change the lists of levels, so nothing that was computed from them may stay."""
+    levels._rules.cache_clear()
+    yield
+    levels._rules.cache_clear()
 
 
 def test_an_entry_of_a_later_level_names_what_it_needs() -> None:

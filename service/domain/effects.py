@@ -1,0 +1,91 @@
+"""Says what a command can do, before the command is applied.
+
+All shortcuts for writes rely on :func:`effects`: early results (decision 30), the gathering of
+entries (decision 44), and the batches of the state machine. A wrong answer can acknowledge a write
+that then fails, so ``tests/service/agent/test_early_results.py`` compares the answers with the
+state.
+"""
+
+from collections.abc import Sequence
+from typing import assert_never
+
+import msgspec
+
+from service.domain import commands
+from service.domain.commands import Command, TxnOperation
+from service.redaction import Redacted
+
+
+class Effects(Redacted, msgspec.Struct, frozen=True, gc=False):
+    """What a command can do.
+
+    :param keys: all keys that the command can change; None if they depend on the state.
+    :param changes_acl: whether the command can change the index of the ACL's last change.
+    :param always_succeeds: whether the result is a successful ``WriteResult`` in every state.
+    :param plain_put: whether the command only sets ``keys``, without any condition.
+    :param compares: whether the command has a condition on the ModifyIndex of ``keys``.
+    :param locks: the keys that the command tries to lock.
+    """
+
+    keys: Sequence[bytes] | None
+    changes_acl: bool = False
+    always_succeeds: bool = False
+    plain_put: bool = False
+    compares: bool = False
+    locks: Sequence[bytes] = ()
+
+
+def effects(command: Command) -> Effects:  # noqa: C901, PLR0911, PLR0912 - a case for each command
+    """Return what a command can do. mypy reports a command that has no case here."""
+    match command:
+        case commands.KvPut() if command.cas is None:
+            return Effects((command.key,), always_succeeds=True, plain_put=True)
+        case commands.KvDelete() if command.cas is None:
+            return Effects((command.key,), always_succeeds=True)
+        case commands.KvPut() | commands.KvDelete():
+            return Effects((command.key,), compares=True)
+        case commands.Permitted() | commands.Once():
+            inner = effects(command.command)
+            return msgspec.structs.replace(inner, always_succeeds=False, plain_put=False)
+        case commands.KvConditional():
+            return Effects((command.key,), compares=True, locks=effects(command.command).locks)
+        case commands.Txn():
+            return _of_operations(command.operations)
+        case commands.KvLock():
+            one = command.operation
+            return Effects((one.key,), locks=(one.key,) if one.verb == "lock" else ())
+        case commands.KvDeleteTree():
+            return Effects(None, always_succeeds=True)
+        case commands.SessionDestroy() | commands.SessionExpire():
+            return Effects(None)
+        case commands.RestoreCommit():
+            return Effects(None, changes_acl=True)
+        case commands.AclChange() | commands.ReapTokens() | commands.SwitchAcl():
+            return Effects((), changes_acl=True)
+        case (
+            commands.SessionCreate()
+            | commands.SessionRenew()
+            | commands.EndLockDelay()
+            | commands.ReapTombstones()
+            | commands.CheckState()
+            | commands.KeepNote()
+            | commands.RaiseLevel()
+            | commands.FireEvent()
+            | commands.RecordServers()
+            | commands.SetAutopilot()
+            | commands.RestoreBegin()
+            | commands.RestorePart()
+            | commands.RestoreAbandon()
+        ):
+            return Effects(())
+        case _:
+            assert_never(command)
+
+
+def _of_operations(operations: Sequence[TxnOperation]) -> Effects:
+    verbs = {one.verb for one in operations}
+    return Effects(
+        None if "delete-tree" in verbs else [one.key for one in operations],
+        plain_put=verbs == {"set"},
+        locks=[one.key for one in operations if one.verb == "lock"] if "lock" in verbs else (),
+    )

@@ -1,0 +1,69 @@
+"""The number of calls of Python functions that a plain put needs on its way through a node."""
+
+import sys
+from collections.abc import Callable
+from contextlib import closing
+from functools import cache
+from pathlib import Path
+from types import FrameType
+
+import pytest
+
+from raft import Entry, EntryKind
+from service.agent.early_results import EarlyResults
+from service.domain import commands, levels
+from service.domain.commands import KvPut, Permitted
+from service.domain.plain_puts import keys_of_puts
+from service.features.state import REGISTRY
+from service.ipc.shared_memory import LeasePage
+from service.store.machine import KvMachine
+
+PUTS = 50
+
+
+def calls_of(work: Callable[[], object]) -> int:
+    """Count the calls of Python functions within ``work``."""
+    count = -1  # without the call of ``work`` itself
+
+    def note(_frame: FrameType, event: str, _argument: object) -> None:
+        nonlocal count
+        count += event == "call"
+
+    before = sys.getprofile()
+    sys.setprofile(note)
+    try:
+        work()
+    finally:
+        sys.setprofile(before)
+    return count
+
+
+@pytest.mark.parametrize(("awaited", "calls_max"), [(False, 24), (True, 30)])
+def test_a_plain_put_needs_few_calls(tmp_path: Path, awaited: bool, calls_max: int) -> None:
+    """A put is encoded, admitted, predicted, gathered and applied with no more calls than before.
+    What a whole batch needs only once does not count.
+    """
+    with closing(KvMachine(tmp_path, REGISTRY)) as machine, closing(LeasePage()) as page:
+        predict = EarlyResults(page, lambda: machine.acl_seen, lambda: machine.offset_seen)
+
+        def write(count: int) -> None:
+            first, entries = machine.applied_index + 1, []
+            for index in range(first, first + count):
+                data = commands.encode(Permitted(0, KvPut(b"%d" % index, b"v")))
+                entries.append(Entry(index, 1, EntryKind.COMMAND, commands.admit(data, 1)))
+            assert None not in predict(entries)
+            assert keys_of_puts([entry.data for entry in entries])
+            machine.apply([(entry.index, 1, entry.data) for entry in entries], awaited=awaited)
+
+        write(PUTS)  # fills the caches of statements
+        write(2 * PUTS)
+        more = calls_of(lambda: write(2 * PUTS)) - calls_of(lambda: write(PUTS))
+    assert round(more / PUTS) <= calls_max
+
+
+def test_a_later_field_is_checked_without_further_calls(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The class is inspected only once. After that, one call finds the level of a put."""
+    monkeypatch.setitem(levels.FIELDS, "KvPut.flags", 3)
+    monkeypatch.setattr(levels, "_rules", cache(levels._rules.__wrapped__))
+    assert levels.needed(KvPut(b"k", b"v", flags=1)) == 3
+    assert calls_of(lambda: levels.needed(KvPut(b"k", b"v"))) == 1
