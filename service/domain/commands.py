@@ -268,8 +268,8 @@ class SwitchAcl(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=32):
 
 
 class KeepNote(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=33):
-    """Store a value that only the nodes use. If a note with this name exists, nothing changes. So a
-    name can also mark something that may happen only once.
+    """Store a value that only the nodes use. If a value with this name exists, nothing changes. So
+    a name can also mark something that may happen only once.
     """
 
     name: str

@@ -247,7 +247,7 @@ class KvMachine(StateMachine):
             move all pages, this is the index of an earlier checkpoint.
         :raises StateDamaged: when SQLite finds damage in the file.
         """
-        with self._checkpoint_lock, self._damage_noted():
+        with self._checkpoint_lock, self._recording_damage():
             if self._move_log() >= LOG_FRAMES_MAX:
                 self._move_log()  # move the few pages that were added in the meantime
                 with self._apply_lock:  # move the rest while no entry is applied
@@ -264,7 +264,7 @@ class KvMachine(StateMachine):
         :raises StateDamaged: when a page is damaged, or when another method has already found
             damage.
         """
-        with self._checkpoint_lock, self._damage_noted():
+        with self._checkpoint_lock, self._recording_damage():
             if self._damage is not None:
                 raise self._damage
             return self._pages.check_some()
@@ -382,7 +382,7 @@ class KvMachine(StateMachine):
                     "PRAGMA wal_checkpoint(PASSIVE)"
                 ).fetchone()
                 if not busy and frames == moved >= 0 and salts == self._pages.salts():
-                    self._pages.note(salts, frames, index)
+                    self._pages.record(salts, frames, index)
                     self._durable_index = index
                     return int(frames)
             finally:
@@ -447,7 +447,7 @@ class KvMachine(StateMachine):
         self._damage = None
 
     @contextmanager
-    def _damage_noted(self) -> Iterator[None]:
+    def _recording_damage(self) -> Iterator[None]:
         """Remember the first damage that is found, so that :meth:`check_some` reports it.
 
         :raises StateDamaged: instead of SQLite's error for a damaged file.

@@ -388,16 +388,16 @@ def _list(
     with opened.borrow() as connection:
         applied, kv_index = _position(opened, connection)
         rows = collect(pages())
-        buried = _highest(connection, statements.newest_tombstone_in_range, parts)
-    return Listing(rows, max(newest, buried) or kv_index or 1, applied)
+        deleted = _highest(connection, statements.newest_tombstone_in_range, parts)
+    return Listing(rows, max(newest, deleted) or kv_index or 1, applied)
 
 
 def _keys(opened: _Connections, parts: Sequence[Range], names: Callable[[Connection], Any]) -> Keys:
     with opened.borrow() as connection:
         applied, kv_index = _position(opened, connection)
         newest = _highest(connection, statements.newest_in_range, parts)
-        buried = _highest(connection, statements.newest_tombstone_in_range, parts)
-        return Keys(names(connection), max(newest, buried) or kv_index or 1, applied)
+        deleted = _highest(connection, statements.newest_tombstone_in_range, parts)
+        return Keys(names(connection), max(newest, deleted) or kv_index or 1, applied)
 
 
 def _folded(

@@ -203,7 +203,7 @@ def delete_range(bounded: bool) -> str:
     return f"DELETE FROM kv WHERE {_range(bounded)}"  # noqa: S608  # no user input
 
 
-def bury_range(bounded: bool) -> str:
+def tombstone_range(bounded: bool) -> str:
     """The statement that creates a tombstone for each key that :func:`delete_range` would delete.
     The parameters of the statement are the index, the leader's time in milliseconds, and the range.
     """

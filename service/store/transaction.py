@@ -235,7 +235,7 @@ class Transaction:
         end = upper_bound(prefix)
         bounds = (prefix,) if end is None else (prefix, end)
         if self._connection.execute(
-            statements.bury_range(end is not None), (index, stamp_ms, *bounds)
+            statements.tombstone_range(end is not None), (index, stamp_ms, *bounds)
         ).rowcount:
             self._connection.execute(statements.delete_range(end is not None), bounds)
             self.prefixes.append(prefix)
@@ -404,7 +404,7 @@ class Transaction:
             self._moved = self._last_waiting
             self.keys += keys
         else:
-            self._note_unmoved(keys)
+            self._record_unmoved(keys)
             # Each written key also changes the applied index. Any further row is a feature's.
             if self._connection.total_changes - before > 2 * counted:
                 self.touched += keys
@@ -412,7 +412,7 @@ class Transaction:
         self._indexes = []
         self._parameters = []
 
-    def _note_unmoved(self, keys: list[bytes]) -> None:
+    def _record_unmoved(self, keys: list[bytes]) -> None:
         """Read the ModifyIndex of the keys after an upsert that has skipped rows, and update
         :attr:`unmoved`.
         """

@@ -35,11 +35,11 @@ class Heads(NamedTuple):
 def heads(connection: Connection) -> Heads:
     """Read the fields of :class:`Heads`."""
     index, term, kv_index, _ = connection.execute(statements.META).fetchone()
-    buried = connection.execute("SELECT coalesce(max(modify_index), 0) FROM tombstones").fetchone()[
-        0
-    ]
+    (deleted,) = connection.execute(
+        "SELECT ifnull(max(modify_index), 0) FROM tombstones"
+    ).fetchone()
     index += index_offset.read(connection)
-    return Heads(index, term, kv_index, buried, session_rows.table_index(connection))
+    return Heads(index, term, kv_index, deleted, session_rows.table_index(connection))
 
 
 def keys(connection: Connection) -> Iterator[list[Row]]:

@@ -86,7 +86,7 @@ _RELEASE_LOST = """
     UPDATE kv SET session = NULL
     WHERE session IS NOT NULL AND lower(session) NOT IN (SELECT id FROM sessions)
 """
-_NOTE = (
+_STORE_POSITION = (
     "INSERT OR REPLACE INTO restoring (id, restore, parts, touched_at_ms, committed) VALUES (1, ?,"
     " ?, ?, ?)"
 )
@@ -115,7 +115,7 @@ def position(connection: Connection) -> Position:
 
 def store_position(connection: Connection, position: Position) -> None:
     """Store the progress of the restore."""
-    connection.execute(_NOTE, position)
+    connection.execute(_STORE_POSITION, position)
 
 
 def clear(connection: Connection) -> None:

@@ -124,8 +124,8 @@ def _write(spool: IO[bytes], may_tell_secrets: bool, connection: Connection) -> 
 def _write_records(connection: Connection, heads: Heads, writer: Writer) -> None:
     for page in export_rows.keys(connection):
         writer.write(b"".join(map(consul_records.pack_key, page)))
-    for buried in export_rows.tombstones(connection):
-        writer.write(b"".join(consul_records.pack_tombstone(key, index) for key, index in buried))
+    for deleted in export_rows.tombstones(connection):
+        writer.write(b"".join(consul_records.pack_tombstone(key, index) for key, index in deleted))
     if stored := export_rows.autopilot(connection):
         writer.write(consul_records.pack_autopilot(*stored))
     writer.write(consul_records.pack_index(consul_records.KVS_INDEX, heads.kv_index))

@@ -5,7 +5,6 @@ only if the ACL has not changed in the meantime.
 
 from collections.abc import Callable
 from sqlite3 import Connection
-from typing import Protocol
 
 import msgspec
 
@@ -19,19 +18,11 @@ from service.domain.acl.records import (
 )
 from service.domain.commands import AclChange, Command, Permitted, ReapTokens, SwitchAcl
 from service.domain.results import AclMoved, AclResult, Result
-from service.store.apply.tables import Tables
 from service.store.rows import acl as acl_rows
+from service.store.transaction import Transaction
 
 
-class View(Protocol):
-    """The methods of the state that this module uses."""
-
-    def acl_index(self) -> int:
-        """The index of the ACL's last change; 0 if the ACL was never changed."""
-        ...
-
-
-def execute(view: View, command: Permitted, apply: Callable[[Command], Result]) -> Result:
+def execute(view: Transaction, command: Permitted, apply: Callable[[Command], Result]) -> Result:
     """Apply the command in a :class:`service.domain.commands.Permitted`, unless the ACL has changed
     since the client's permission was checked.
 
@@ -40,7 +31,7 @@ def execute(view: View, command: Permitted, apply: Callable[[Command], Result]) 
     return apply(command.command) if view.acl_index() == command.seen_index else AclMoved()
 
 
-def change(view: Tables, index: int, stamp_ms: int, command: AclChange) -> AclResult:
+def change(view: Transaction, index: int, stamp_ms: int, command: AclChange) -> AclResult:
     """Apply a change of the ACL, unless the ACL has changed since a worker validated this
     change.
     """
@@ -54,14 +45,14 @@ def change(view: Tables, index: int, stamp_ms: int, command: AclChange) -> AclRe
         for record in command.puts
     }
     moved |= {acl_rows.delete(connection, id_) for id_ in command.deletes}
-    _note(view, index, moved - {""})
+    _record_change(view, index, moved - {""})
     return AclResult(ok=True, index=index, stamp_ms=stamp_ms)
 
 
-def reap(view: Tables, index: int, stamp_ms: int, _command: ReapTokens) -> bool:
+def reap(view: Transaction, index: int, stamp_ms: int, _command: ReapTokens) -> bool:
     """Remove the expired tokens."""
     connection = view.open()
-    _note(
+    _record_change(
         view,
         index,
         {acl_rows.delete(connection, id_) for id_ in acl_rows.expired(connection, stamp_ms)},
@@ -69,7 +60,7 @@ def reap(view: Tables, index: int, stamp_ms: int, _command: ReapTokens) -> bool:
     return True
 
 
-def switch(view: Tables, index: int, stamp_ms: int, command: SwitchAcl) -> bool:
+def switch(view: Transaction, index: int, stamp_ms: int, command: SwitchAcl) -> bool:
     """Turn access control on or off. The builtin policy and the anonymous token exist as soon as
     access control is on, so that the first management token can be created at once.
     """
@@ -84,7 +75,7 @@ def switch(view: Tables, index: int, stamp_ms: int, command: SwitchAcl) -> bool:
             for record in (management_policy(), anonymous_token())
             if acl_rows.find(connection, row_id_of(record)) is None
         )
-        _note(
+        _record_change(
             view,
             index,
             {
@@ -106,7 +97,7 @@ def _completed(connection: Connection, record: Record, index: int, stamp_ms: int
     return complete_times(record, stamp_ms) if isinstance(record, Token) else record
 
 
-def _note(view: Tables, index: int, kinds: set[str]) -> None:
+def _record_change(view: Transaction, index: int, kinds: set[str]) -> None:
     if kinds:
         acl_rows.move_indexes(view.open(), index, {*kinds, acl_rows.TABLE})
         view.changed(acl_rows.TABLE)

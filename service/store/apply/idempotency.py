@@ -24,13 +24,12 @@ from service.domain.commands import (
 from service.domain.effects import effects
 from service.domain.results import OnceResult, Result, Verdict, WriteResult, encode
 from service.store.apply import kv
-from service.store.apply.tables import Tables
 from service.store.rows import idempotency
 
 OWNERS_LEVEL = 3
 
 
-class View(kv.View, Tables, Protocol):
+class View(kv.View, Protocol):
     """The methods of the state that this module uses."""
 
     level: int

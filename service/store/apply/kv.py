@@ -2,6 +2,7 @@
 state through the protocol :class:`View`, and uses neither SQL nor a clock.
 """
 
+from sqlite3 import Connection
 from typing import Protocol
 
 from service.domain.commands import (
@@ -38,6 +39,10 @@ class View(Protocol):
         """Delete all keys with the prefix, and create a tombstone for each key. If there are no
         such keys, nothing changes.
         """
+        ...
+
+    def open(self) -> Connection:
+        """Return the connection, for all tables except the table of keys."""
         ...
 
     def reap(self, up_to: int) -> None:

@@ -12,7 +12,6 @@ from service.domain.results import TxnResult
 from service.domain.sessions import SessionIdRefused, canonical_id, unknown
 from service.domain.txn import Delete, DeleteTree, OperationFailed, Put, PutLock, Rewrite, evaluate
 from service.store.apply import kv
-from service.store.apply.tables import Tables
 from service.store.rows.txn_reads import Moment
 
 ANSWER_BYTES_MAX = 16 * 1024 * 1024
@@ -28,7 +27,7 @@ _STORING = frozenset({"set", "cas", "lock", "unlock"})
 _TREES = frozenset({"get-tree", "delete-tree"})
 
 
-class View(kv.View, Tables, Protocol):
+class View(kv.View, Protocol):
     """The state to which a command is applied. It includes the effects of all earlier entries, even
     of those in the same batch.
     """

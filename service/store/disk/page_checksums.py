@@ -62,7 +62,7 @@ class PageSums:
         self._path = path
         self._log = wal.path_of(path)
         self._position = 0
-        self._noted: tuple[bytes, int] = (b"", 0)
+        self._recorded: tuple[bytes, int] = (b"", 0)
         if not path.exists():
             raise StateUnreadable(f"{path} is missing")
         if not files.sums_path(path).exists():
@@ -139,7 +139,7 @@ class PageSums:
         """
         return wal.salts(self._log)
 
-    def note(self, salts: bytes, frames: int, index: int) -> None:
+    def record(self, salts: bytes, frames: int, index: int) -> None:
         """After a checkpoint, store the checksums of all pages that were moved from the write-ahead
         log into the file. Call this method while an open read transaction still prevents SQLite
         from overwriting the log.
@@ -163,14 +163,14 @@ class PageSums:
             self._sums[page - 1] = found
         self.index = index
         self._write()
-        self._noted = (salts, frames)
+        self._recorded = (salts, frames)
 
     def _known(self, salts: bytes) -> int:
         """Return how many frames at the beginning of the log were already processed: their pages
         are in the file, and the checksums of these pages are stored. If the salts have changed
         since the last checkpoint, the log was overwritten, and the result is 0.
         """
-        return self._noted[1] if self._noted[0] == salts else 0
+        return self._recorded[1] if self._recorded[0] == salts else 0
 
     def _differing(self, first: int, count: int) -> set[int]:
         """Compare ``count`` pages with their checksums, and return the numbers of the pages that

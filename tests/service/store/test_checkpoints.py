@@ -81,13 +81,13 @@ def test_a_long_log_starts_anew_under_load(node: Node, monkeypatch: pytest.Monke
     def busy(*arguments: Any) -> None:
         nonlocal steps
         steps += 1
-        PageSums.note(pages, *arguments)
+        PageSums.record(pages, *arguments)
         # Where entries are not held back one comes while pages are moved.
         if node.machine._apply_lock.acquire(blocking=False):
             node.machine._apply_lock.release()
             node.apply(KvPut(b"busy", b"%d" % steps))
 
-    monkeypatch.setattr(pages, "note", busy)
+    monkeypatch.setattr(pages, "record", busy)
     node.machine.checkpoint()
     assert steps == 1
     salts = wal.salts(log)

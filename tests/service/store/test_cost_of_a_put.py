@@ -38,7 +38,7 @@ def calls_of(work: Callable[[], object]) -> int:
     return count
 
 
-@pytest.mark.parametrize(("awaited", "calls_max"), [(False, 24), (True, 30)])
+@pytest.mark.parametrize(("awaited", "calls_max"), [(False, 24), (True, 31)])
 def test_a_plain_put_needs_few_calls(tmp_path: Path, awaited: bool, calls_max: int) -> None:
     """A put is encoded, admitted, predicted, gathered and applied with no more calls than before.
     What a whole batch needs only once does not count.

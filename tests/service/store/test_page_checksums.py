@@ -119,7 +119,7 @@ def test_writes_before_the_sums_are_kept(node: Node) -> None:
         fill(node, 30, 900)
         keep(pages, salts, frames, index)
 
-    with patch.object(PageSums, "note", late):
+    with patch.object(PageSums, "record", late):
         assert node.machine.checkpoint() == 200
     kept, index = page_checksums._load(node.directory / "state-1.db")
     assert (kept, index) == (
@@ -136,7 +136,7 @@ def test_killed_before_the_sums_are_kept(node: Node, tmp_path: Path) -> None:
     node.machine.checkpoint()
     fill(node, size=298)
     digest = node.machine.digest()
-    with patch.object(PageSums, "note"):
+    with patch.object(PageSums, "record"):
         node.machine.checkpoint()
     killed = image(node.directory, tmp_path / "killed")
     (killed / "state-1.db-wal").rename(killed / "aside")
@@ -186,7 +186,7 @@ def test_a_page_outside_of_the_log_is_not_excused(node: Node, tmp_path: Path) ->
     fill(node)
     node.machine.checkpoint()
     node.apply(KvPut(b"key/000", b"changed"))
-    with patch.object(PageSums, "note"):
+    with patch.object(PageSums, "record"):
         node.machine.checkpoint()
     killed = image(node.directory, tmp_path / "killed")
     logged = wal.pages_committed(killed / "state-1.db-wal")
