@@ -96,4 +96,12 @@ GATHERING = (
         "pass",
         INTERESTS,
     ),
+    (
+        "effects: the switch",
+        "a write is answered although turning access control on has outdated its permission",
+        "service/domain/effects.py",
+        "Effects((), changes_acl=True)",
+        "Effects((), changes_acl=type(command) is not commands.SwitchAcl)",
+        ("tests/service/agent/test_early_results.py::test_the_effects_of_every_command",),
+    ),
 )
