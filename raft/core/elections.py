@@ -86,8 +86,7 @@ def answer_vote(state: State, message: VoteRequest) -> None:
         and state.log.is_up_to_date(message.last_index, message.last_term)
     )
     if granted:
-        state.vote = message.sender
-        state.restart_election_timer()
+        state.vote_for(message.sender)
     state.send_after_persist(VoteResponse(state.node_id, message.sender, state.term, granted))
 
 
@@ -121,8 +120,7 @@ def _stand(state: State, reason: str, *, transfer: bool) -> None:
     state.adopt_term(state.term + 1)
     state.enter(Role.CANDIDATE, reason)
     state.follow(None)
-    state.vote = state.node_id
-    state.restart_election_timer()
+    state.vote_for(state.node_id)
     for peer in _other_voters(state):
         state.send_after_persist(
             VoteRequest(

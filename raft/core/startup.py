@@ -51,7 +51,7 @@ def begin(state: State) -> None:
 
 def tick(state: State) -> None:
     """Repeat the request to members that have not answered: once in each heartbeat interval while
-    the node waits, and once in each election timeout after that.
+    the node waits or has no leader, and otherwise once in each election timeout.
     """
     start, config = state.startup, state.config
     if start is None:
@@ -59,7 +59,8 @@ def tick(state: State) -> None:
     _note_first_commit(state, start)
     if start.waits:
         _take_part_if_enough(state, start)
-    if state.tick_count % (config.heartbeat_ticks if start.waits else config.election_ticks) == 0:
+    is_urgent = start.waits or state.leader is None
+    if state.tick_count % (config.heartbeat_ticks if is_urgent else config.election_ticks) == 0:
         _ask(state, start)
 
 
@@ -124,11 +125,14 @@ def on_notice(state: State, message: PositionNotice) -> None:
 
 
 def hear_leader(state: State) -> None:
-    """Ask the leader for this node's position, unless the leader was already asked. This is needed
-    because the configuration that this node knows may not contain the leader.
+    """Note that this node follows a leader. A waiting node asks the leader for its position, unless
+    it has already asked, because the configuration that it knows may not contain the leader.
     """
     start = state.startup
-    if start is not None and start.waits and state.leader not in start.asked:
+    if start is None:
+        return
+    start.note_active(state.term)
+    if start.waits and state.leader not in start.asked:
         _ask(state, start)
 
 
@@ -169,9 +173,9 @@ def _held(state: State, start: Startup, term: int) -> tuple[int, int]:
     A shorter log in a later term proves no loss, because the leader of the later term may have
     replaced the acknowledged entries. So positions are compared by term first.
     """
-    if start.waits or term < start.first_term:
-        return start.term, start.last_index
-    return state.term, state.log.last_index  # the position may stem from the time since the start
+    if term in start.active_terms:  # the position may stem from the time since the start
+        return state.term, state.log.last_index
+    return start.term, start.last_index
 
 
 def _note_first_commit(state: State, start: Startup) -> tuple[int, int]:
@@ -205,7 +209,7 @@ def _take_part_if_enough(state: State, start: Startup) -> None:
         # Only an election can make a loss permanent, so an answer gets some more time before it.
         state.promise_silence()
         state.restart_election_timer()
-    start.waits, start.first_term = False, state.term
+    start.waits = False
 
 
 def _skip_terms(state: State) -> None:

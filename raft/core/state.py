@@ -42,7 +42,7 @@ class Startup:
     :ivar asked: the members that were asked for this node's position.
     :ivar answered: the members that have answered.
     :ivar waits: whether the node still waits for answers before it takes part in the cluster.
-    :ivar first_term: the term in which the node began to take part.
+    :ivar active_terms: the terms in which the node has voted or followed a leader since its start.
     :ivar first_commit: the index and the term of the first entry after ``last_index`` that is known
         to be committed; (0, 0) if there is none yet.
     """
@@ -54,8 +54,15 @@ class Startup:
         self.asked: set[NodeId] = set()
         self.answered: set[NodeId] = set()
         self.waits = True
-        self.first_term = 0
+        self.active_terms: set[int] = set()
         self.first_commit = (0, 0)
+
+    def note_active(self, term: int) -> None:
+        """Remember that other members can now learn a position of this node in ``term``. This
+        matters only while an answer is missing.
+        """
+        if not self.waits and not self.asked <= self.answered:
+            self.active_terms.add(term)
 
 
 class Stall:
@@ -269,6 +276,13 @@ class State:
         self.transfer_target = None
         self.successor_called = False
         self.stall = Stall()
+
+    def vote_for(self, candidate: NodeId) -> None:
+        """Give the vote of the present term."""
+        self.vote = candidate
+        self.restart_election_timer()
+        if self.startup is not None:
+            self.startup.note_active(self.term)
 
     def follow(self, leader: NodeId | None) -> None:
         """Remember the leader. Reads that were forwarded to an earlier leader are refused, because

@@ -178,6 +178,28 @@ def test_the_answer_of_a_distant_member_stops_an_older_copy(ticks: int) -> None:
         cluster.run(T, "b")
 
 
+def test_a_late_answer_about_a_forgotten_term_stops_an_older_copy() -> None:
+    """The forgotten term can lie among the terms that the node has passed since its start, because
+    starting nodes skip terms. The node has promised nothing in this term since its start.
+    """
+    cluster = restored_beside_a_lagging_node()
+    cluster.run(2 * T, "b", "c")
+    start, forgotten = cluster["b"].state.startup, cluster["b"].term + 1
+    assert start is not None
+    cluster["b"].step(PreVoteResponse("c", "b", forgotten + 1, granted=False))
+    with pytest.raises(AcknowledgedDataLost, match="a remembers"):
+        cluster["b"].step(PositionResponse("a", "b", forgotten, start.context, forgotten, 5))
+
+
+def test_a_node_without_a_leader_asks_silent_members_often() -> None:
+    """An election can make a loss permanent at any moment, so the answer must not wait."""
+    cluster = restored_beside_a_lagging_node()
+    cluster.run(2 * T + 1, "b", "c")
+    cluster.heal()
+    with pytest.raises(AcknowledgedDataLost, match="a remembers"):
+        cluster.run(HEARTBEAT, "b")
+
+
 def test_a_late_answer_about_the_time_since_the_start_is_no_loss() -> None:
     """A member that answers late may know of entries that the node has acknowledged since."""
     cluster = with_entries(1)
