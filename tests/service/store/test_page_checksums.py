@@ -113,7 +113,7 @@ def test_writes_before_the_sums_are_kept(node: Node) -> None:
     fill(node)
     node.machine.checkpoint()
     fill(node, size=299)
-    keep = PageSums.note
+    keep = PageSums.record
 
     def late(pages: PageSums, salts: bytes, frames: int, index: int) -> None:
         fill(node, 30, 900)
