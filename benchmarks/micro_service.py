@@ -20,6 +20,7 @@ from service.api.app import create_app
 from service.api.fast.application import FastPath
 from service.domain import commands
 from service.domain.commands import KvPut, Txn, TxnOperation
+from service.features.routes import BLUEPRINTS
 from service.features.state import REGISTRY
 from service.ipc.client import AgentClient
 from service.settings import load
@@ -162,7 +163,7 @@ def reads(uri: str, directory: Path, *, kept: bool) -> Iterator[Run]:
         closing(Reader(directory)) as reader,
     ):
         settings = load({"KVORUM_NAME": "one", "KVORUM_DATA_DIR": str(directory)})
-        fast = FastPath(create_app(client, reader, settings))
+        fast = FastPath(create_app(client, reader, settings, BLUEPRINTS))
         date, variables, head = (
             Date(),
             MappingProxyType({"HTTP_HOST": "bench"}),

@@ -6,9 +6,10 @@ import os
 
 import gevent
 
-from service.api.app import EXTENSION, create_app
+from service.api.app import create_app
 from service.api.fast.application import FastPath
-from service.features.ui.traffic import report_traffic
+from service.api.services import services
+from service.features.routes import BLUEPRINTS
 from service.ipc.client import AgentClient
 from service.process.gc_tuning import collect_less_often
 from service.settings import load
@@ -23,10 +24,11 @@ time, the worker starts anyway, so that it can report the problem to clients.
 collect_less_often()
 settings = load(os.environ)
 client = AgentClient(settings.socket_path)
-app = create_app(client, Reader(settings.data_dir), settings)
+app = create_app(client, Reader(settings.data_dir), settings, BLUEPRINTS)
 application = FastPath(app)
 client.start()
-gevent.spawn(report_traffic, app.extensions[EXTENSION].requests, client)
+for loop in services(app).loops:
+    gevent.spawn(loop)
 if not client.await_settings(SETTINGS_SECONDS):
     # The agent may know that access control is on.
-    app.extensions[EXTENSION].access.permissions.enabled = True
+    services(app).permissions.enabled = True

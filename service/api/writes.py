@@ -82,7 +82,7 @@ class KeyRefused(RequestRefused):
             "outcome": self._outcome,
         }
         headers = [_PROBLEM] if method in READ_METHODS else [_PROBLEM, (OUTCOME, self._outcome)]
-        return self.status, headers, json(body)
+        return json(body), self.status, headers
 
 
 class PermissionOutdated(Exception):

@@ -3,13 +3,18 @@ proposes the change. If another request has changed the ACL in the meantime, the
 no effect. The worker then checks and proposes the change again.
 """
 
-from collections.abc import Callable, Mapping
-from typing import Any, NamedTuple
+from collections.abc import Callable
+from typing import NamedTuple
+
+from flask import request
 
 from service.api.acl.recheck import check_again
+from service.api.acl.resolver import denied
 from service.api.http.errors import RequestRefused
 from service.api.http.params import origin
-from service.api.reads.queries import Kind, Query, StateReads
+from service.api.reads.queries import Query, Result, Source
+from service.api.services import services
+from service.domain.acl.authorizer import Authorizer
 from service.domain.acl.records import (
     ANONYMOUS_ID,
     MANAGEMENT_ID,
@@ -17,9 +22,11 @@ from service.domain.acl.records import (
     anonymous_token,
     management_policy,
 )
+from service.domain.acl.rules import READ
 from service.domain.commands import AclChange, encode
 from service.domain.results import AclResult, decode_acl
-from service.ipc.client import AgentClient
+from service.store.reader import Reader
+from service.store.rows import acl as acl_rows
 from service.store.rows.acl import Everything
 
 ATTEMPTS = 10
@@ -37,47 +44,52 @@ class Draft(NamedTuple):
     bootstraps: bool = False
 
 
-class Changes:
-    """Makes the ACL changes that the clients of a worker request."""
+def _read_acl(query: Query, state: Reader, who: Authorizer) -> Result:
+    if not who.may(READ, "acl"):
+        raise denied(READ, "acl")
+    found, applied = state.tables(acl_rows.everything)
+    return Result(found.indexes.get(query.key.decode(), 1), applied, found=found)
 
-    def __init__(self, backend: AgentClient, reads: StateReads) -> None:
-        self._backend = backend
-        self._reads = reads
 
-    def execute(
-        self, environ: Mapping[str, Any], actor: str, judge: Callable[[Everything], Draft | None]
-    ) -> tuple[Everything, AclResult | None]:
-        """Make a change.
+ACL = Source(_read_acl, acl_rows.TABLE)
+"""Reads the whole ACL. The key of a query is the kind of records whose index the result has."""
 
-        :param judge: a function that takes the current ACL and returns the change, or None if there
-            is nothing to change. To refuse the request, the function raises an exception.
-        :returns: the ACL before the change, and the result of the change. The result is None if
-            ``judge`` returned None.
-        :raises RequestRefused: when ``judge`` refuses the request, or when other requests changed
-            the ACL during every attempt.
-        :raises BackendError: when the change could not be made, or its outcome is unknown.
-        """
-        who = origin(environ, actor)
-        for _ in range(ATTEMPTS):
-            found: Everything = self._reads.read(Query(Kind.ACL), fresh=True).found
-            check_again(environ)  # the other request may have removed the permission
-            builtin = _missing(found)
-            for record in builtin:
-                found.add(record)
-            draft = judge(found)
-            if draft is None:
-                return found, None
-            puts = [*builtin, *draft.puts]
-            result = decode_acl(
-                self._backend.propose(
-                    encode(AclChange(found.last_index, puts, draft.deletes, draft.bootstraps, who))
-                )
+
+def change_acl(
+    actor: str, judge: Callable[[Everything], Draft | None]
+) -> tuple[Everything, AclResult | None]:
+    """Make the change that the current request asks for.
+
+    :param actor: the accessor id of the request's token.
+    :param judge: a function that takes the current ACL and returns the change, or None if there
+        is nothing to change. To refuse the request, the function raises an exception.
+    :returns: the ACL before the change, and the result of the change. The result is None if
+        ``judge`` returned None.
+    :raises RequestRefused: when ``judge`` refuses the request, or when other requests changed
+        the ACL during every attempt.
+    :raises BackendError: when the change could not be made, or its outcome is unknown.
+    """
+    who = origin(request.environ, actor)
+    for _ in range(ATTEMPTS):
+        found: Everything = services().access.reads.read(Query(ACL), fresh=True).found
+        check_again(request.environ)  # the other request may have removed the permission
+        builtin = _missing(found)
+        for record in builtin:
+            found.add(record)
+        draft = judge(found)
+        if draft is None:
+            return found, None
+        puts = [*builtin, *draft.puts]
+        result = decode_acl(
+            services().backend.propose(
+                encode(AclChange(found.last_index, puts, draft.deletes, draft.bootstraps, who))
             )
-            if result.ok:
-                return found, result
-        raise RequestRefused(
-            500, f"the ACL was changed by others {ATTEMPTS} times during this request; try again"
         )
+        if result.ok:
+            return found, result
+    raise RequestRefused(
+        500, f"the ACL was changed by others {ATTEMPTS} times during this request; try again"
+    )
 
 
 def _missing(found: Everything) -> list[Record]:

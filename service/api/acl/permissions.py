@@ -1,5 +1,5 @@
-"""Checks the permissions of requests. Some views check permissions themselves with the methods of
-:class:`Permissions`. For all other routes, a table names the required permission.
+"""Checks the permissions of requests, for :mod:`service.api.acl.guard` and for the views that check
+permissions themselves.
 
 Once the removal of a permission is acknowledged, no node grants this permission any more:
 
@@ -18,18 +18,17 @@ If access control is off, a check costs only one comparison.
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import TypeVar
 
-from service.api.acl.recheck import check_and_record, rechecking
+from service.api.acl.recheck import check_and_record
 from service.api.acl.resolver import FORBIDDEN, Resolver, denied
 from service.api.http.errors import RequestRefused
 from service.api.http.params import parse_for_write
-from service.api.http.routing import Route
 from service.api.http.types import Environ
 from service.api.reads.queries import StateReads
 from service.api.writes import PermissionOutdated
 from service.domain.acl.authorizer import EVERYTHING, Authorizer
-from service.domain.acl.rules import READ, WRITE
+from service.domain.acl.rules import WRITE
 from service.errors import BackendError, RequestRejected, StateUnreadable
 from service.settings import Settings
 
@@ -41,51 +40,6 @@ NO_INDEX = (
     ("X-Consul-Lastcontact", "0"),
 )
 """The headers of a read that was refused before its index was known."""
-OPEN = frozenset(
-    {
-        "/livez",
-        "/readyz",
-        "/metrics",
-        "/v1/openapi.json",
-        "/v1/status/leader",
-        "/v1/status/peers",
-        "/v1/agent/members",
-    }
-)
-"""Routes that need no permission. The response of ``/v1/agent/members`` contains only the members
-that the token may read.
-"""
-_ASKING = frozenset({"/v1/scan", "/v1/operator/raft/peer", "/v1/operator/autopilot/configuration"})
-_ASKING_PREFIXES = (
-    "/v1/kv/",
-    "/v1/txn",
-    "/v1/session/",
-    "/v1/event/",
-    "/v1/acl/",
-    "/v1/internal/acl/",
-    "/v1/catalog/",
-    "/v1/health/",
-    "/v1/coordinate/",
-    "/v1/ui/",
-)
-"""Routes whose views check permissions themselves, because they filter results, or read the
-parameters first.
-"""
-_ANY_TOKEN = ("", READ, READ)
-"""For routes that need no permission, but refuse a request with an unknown token."""
-_GUARDED = {
-    "/v1/agent/self": ("agent", READ, READ),
-    "/v1/agent/metrics": ("agent", READ, READ),
-    "/v1/agent/checks": _ANY_TOKEN,
-    "/v1/agent/services": _ANY_TOKEN,
-    "/v1/agent/reload": ("agent", WRITE, WRITE),
-    "/v1/agent/": ("agent", READ, WRITE),
-    "/v1/operator/": ("operator", READ, WRITE),
-    "/v1/cluster/": ("operator", READ, WRITE),
-}
-"""Maps the beginning of a path to the resource, the level that GET needs, and the level that other
-methods need. Paths that are not listed here need a management token.
-"""
 
 
 class Permissions:
@@ -102,7 +56,6 @@ class Permissions:
         self.epoch = 0
         self._resolver = resolver
         self._reads = reads
-        self._node = settings.name
 
     def configure(self, settings: Settings) -> None:
         """Use new settings."""
@@ -212,17 +165,6 @@ class Permissions:
         except RequestRefused as refused:
             raise RequestRefused(refused.status, refused.text, NO_INDEX) from None
 
-    def guard(self, route: Route) -> Route:
-        """Add the permission check to a route whose view does not check permissions itself. Let
-        every route repeat its checks.
-        """
-        if route.path in OPEN | _ASKING or route.path.startswith(_ASKING_PREFIXES):
-            return route._replace(view=rechecking(route.view))
-        needs = next(
-            (needed for path, needed in _GUARDED.items() if route.path.startswith(path)), None
-        )
-        return route._replace(view=rechecking(self._guarded(route.view, needs)))
-
     def require_management(self, environ: Environ, *, local: bool = False) -> None:
         """Refuse a request unless its token is a management token.
 
@@ -244,24 +186,6 @@ class Permissions:
         """
         self._reads.barrier()
         self.enabled = self._resolver.is_on() or self.enabled
-
-    def _guarded(
-        self, view: Callable[[Environ], Any], needs: tuple[str, str, str] | None
-    ) -> Callable[[Environ], Any]:
-        def ask_first(environ: Environ) -> Any:
-            reads_only = environ["REQUEST_METHOD"] == "GET"
-            if needs is None:
-                self.require_management(environ, local=reads_only)
-                return view(environ)
-            resource, to_read, to_write = needs
-            name = self._node if resource == "agent" else b""
-            if reads_only:
-                self.require_local(environ, to_read, resource, name)
-            else:
-                self.require(environ, to_write, resource, name)
-            return view(environ)
-
-        return ask_first
 
     def _resolve(self, environ: Environ) -> Authorizer:
         try:

@@ -3,7 +3,7 @@ request is in progress.
 
 Every ``require`` method of :class:`~service.api.acl.permissions.Permissions` records its check in
 the request, even while access control is off. :func:`check_again` repeats the recorded checks.
-This happens without further code in a view:
+This happens without further code in a view (:mod:`service.api.acl.guard`):
 
 * after the body of a request has arrived (:func:`service.api.access.read_body`),
 * before the response to a GET, and
@@ -15,19 +15,21 @@ A write that waits for anything else calls :func:`check_again` itself before it 
 import errno
 from collections.abc import Callable, Generator, Hashable, Iterator
 from contextlib import suppress
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from service.api.http.errors import RequestRefused
-from service.api.http.routing import Stream
-from service.api.http.types import Environ, LongAnswer
+from service.api.http.types import Environ
 from service.errors import BackendError
 from service.worker.body import BodyBroken
-from service.worker.spool import Spool
 
 _CHECKS = "kvorum.checks"
 
 Checked = TypeVar("Checked")
-View = Callable[[Environ], LongAnswer | Stream]
+
+
+def start_recording(environ: dict[str, Any]) -> None:
+    """Record the checks of a request from now on."""
+    environ[_CHECKS] = {}
 
 
 def check_and_record(environ: Environ, name: Hashable, check: Callable[[], Checked]) -> Checked:
@@ -53,22 +55,7 @@ def check_again(environ: Environ) -> None:
             check()
 
 
-def rechecking(view: View) -> View:
-    """Let a view record its checks, and repeat them before its response sends data."""
-
-    def answer(request: Environ) -> LongAnswer | Stream:
-        environ = {**request, _CHECKS: {}}
-        status, headers, body = view(environ)
-        if environ["REQUEST_METHOD"] == "GET":
-            check_again(environ)
-        if isinstance(body, bytes | Spool):
-            return status, headers, body
-        return status, headers, _checked_pieces(environ, body)
-
-    return answer
-
-
-def _checked_pieces(environ: Environ, pieces: Iterator[bytes]) -> Iterator[bytes]:
+def checked_pieces(environ: Environ, pieces: Iterator[bytes]) -> Iterator[bytes]:
     """Pass on the pieces of a stream while the request has its permissions. An idle stream yields
     empty pieces, so that it is checked too.
     """

@@ -1,33 +1,26 @@
-"""``/v1/acl/`` and ``/v1/internal/acl/authorize``: the routes of :mod:`service.api.acl`. If access
-control is off, each route responds that ACL support is disabled.
+"""``/v1/internal/acl/authorize``, and the routes of Consul's ACL that kvorum does not support: auth
+methods, binding rules, replication, and the ACL system that Consul had before version 1.4.
 """
 
-from collections.abc import Callable
-from typing import Any
+from typing import NoReturn
 
-from service.api.access import Access, read_body
+from flask import Blueprint, request
+
+from service.api.access import read_body
 from service.api.acl import body
-from service.api.acl.changes import Changes
-from service.api.acl.endpoints import BODY_BYTES_MAX, Endpoints
+from service.api.acl.guard import OPEN, permission, view_checks
 from service.api.acl.permissions import NO_INDEX
+from service.api.acl.records import BODY_BYTES_MAX, READS, refuse_while_off
 from service.api.acl.resolver import DENIED, FORBIDDEN, NOT_FOUND
-from service.api.http.errors import TEXT, RequestRefused
-from service.api.http.params import parse, parse_for_write
+from service.api.http.errors import RequestRefused
+from service.api.http.params import parse_for_write
 from service.api.http.responses import json, json_answer
-from service.api.http.routing import READ_ONLY, WRITE_ONLY, Route
-from service.api.http.types import Answer, Environ
+from service.api.http.types import Answer
+from service.api.services import request_params, services
 from service.domain.acl.authorizer import Authorizer
 from service.domain.acl.rules import LIST, READ, SCALARS, WRITE
 from service.domain.quoting import quote
-from service.ipc.client import AgentClient
-from service.settings import Settings
 
-View = Callable[[Environ], Answer]
-Named = Callable[[Environ, str], Answer]
-
-ANY = ("OPTIONS", "GET", "PUT", "DELETE")
-POST_ONLY = ("OPTIONS", "POST")
-_ROOT = "/v1/acl/"
 _NOT_HERE = 501
 _OLDER = (
     "This server only supports the ACL of Consul 1.4 and later. Use /v1/acl/token and"
@@ -38,60 +31,13 @@ _NEVER = "0001-01-01T00:00:00Z"
 _SEGMENTED = ("agent", "event", "intention", "key", "node", "query", "service", "session")
 
 
-def routes(backend: AgentClient, access: Access, settings: Settings) -> list[Route]:
-    """The routes of this module."""
-    endpoints = Endpoints(Changes(backend, access.reads), access, settings)
-    found = [
-        Route(_ROOT + "bootstrap", WRITE_ONLY, endpoints.bootstrap),
-        Route(_ROOT + "replication", READ_ONLY, _replication),
-        Route(_ROOT + "tokens", READ_ONLY, endpoints.tokens),
-        Route(_ROOT + "token", WRITE_ONLY, endpoints.new_token),
-        Route(_ROOT + "token/self", READ_ONLY, endpoints.own_token),
-        *_named("token", ANY, lambda environ, name: _token(endpoints, environ, name)),
-        Route(_ROOT + "policies", READ_ONLY, endpoints.policies),
-        Route(_ROOT + "policy", WRITE_ONLY, endpoints.new_policy),
-        *_named("policy/name", READ_ONLY, endpoints.policy_by_name),
-        *_named("policy", ANY, endpoints.policy),
-        Route(_ROOT + "roles", READ_ONLY, endpoints.roles),
-        Route(_ROOT + "role", WRITE_ONLY, endpoints.new_role),
-        *_named("role/name", READ_ONLY, endpoints.role_by_name),
-        *_named("role", ANY, endpoints.role),
-        *_without_methods(access),
-        *_older(),
-        Route("/v1/internal/acl/authorize", POST_ONLY, lambda environ: _authorize(access, environ)),
-    ]
-    return [route._replace(view=_if_enabled(access, route.view)) for route in found]
+blueprint = Blueprint("acl", __name__)
+blueprint.before_request(refuse_while_off)
 
 
-def _if_enabled(access: Access, view: Callable[[Environ], Any]) -> Callable[[Environ], Any]:
-    def answer(environ: Environ) -> Any:
-        if not access.permissions.enabled:
-            return 401, [TEXT], b"ACL support disabled"
-        return view(environ)
-
-    return answer
-
-
-def _named(kind: str, methods: tuple[str, ...], view: Named) -> list[Route]:
-    """Create the routes for a path that ends with an id or a name. The id or name can be empty."""
-    prefix = f"{_ROOT}{kind}/"
-
-    def answer(environ: Environ) -> Answer:
-        return view(
-            environ,
-            environ["PATH_INFO"].encode("latin-1").decode("utf-8", "replace").removeprefix(prefix),
-        )
-
-    return [Route(prefix, methods, answer), Route(prefix + "<path:name>", methods, answer)]
-
-
-def _token(endpoints: Endpoints, environ: Environ, name: str) -> Answer:
-    if environ["REQUEST_METHOD"] == "PUT" and name.endswith("/clone"):
-        return endpoints.clone(environ, name.removesuffix("/clone"))
-    return endpoints.token(environ, name)
-
-
-def _replication(environ: Environ) -> Answer:
+@blueprint.get("/v1/acl/replication")
+@permission(OPEN)
+def replication() -> Answer:
     """Return the status of the ACL replication between datacenters. This replication is always off,
     because a kvorum cluster has only one datacenter.
     """
@@ -108,84 +54,73 @@ def _replication(environ: Environ) -> Answer:
         "SourceDatacenter": "",
         "ReplicationType": "",
     } | indexes
-    return json_answer(json(told), indent=parse_for_write(environ["QUERY_STRING"]).pretty)
+    return json_answer(json(told), indent=request_params(parse_for_write).pretty)
 
 
-def _without_methods(access: Access) -> list[Route]:
-    """Create the routes for auth methods and binding rules. kvorum supports neither of them: the
-    lists are empty, and requests to create an auth method or a binding rule are refused.
-    """
+@blueprint.get("/v1/acl/auth-methods")
+@blueprint.get("/v1/acl/binding-rules")
+@permission(READS)
+def list_auth_methods() -> Answer:
+    """Return an empty list."""
+    params = request_params()
+    if not services().permissions.for_read(request.environ).may(READ, "acl"):
+        raise RequestRefused(FORBIDDEN, DENIED, NO_INDEX)
+    data, status, headers = json_answer(b"[]", indent=params.pretty)
+    return data, status, [*headers, *services().access.index_headers(1, params.stale)]
 
-    def listed(environ: Environ) -> Answer:
-        params = parse(environ["QUERY_STRING"])
-        if not access.permissions.for_read(environ).may(READ, "acl"):
-            raise RequestRefused(FORBIDDEN, DENIED, NO_INDEX)
-        status, headers, data = json_answer(b"[]", indent=params.pretty)
-        return status, [*headers, *access.index_headers(1, params.stale)], data
 
-    def single(environ: Environ, _: str) -> Answer:
-        access.permissions.require_local(
-            environ, READ if environ["REQUEST_METHOD"] == "GET" else WRITE, "acl"
-        )
-        if environ["REQUEST_METHOD"] == "PUT":
-            raise RequestRefused(_NOT_HERE, _NO_METHODS)
-        return (
-            (404, [], b"")
-            if environ["REQUEST_METHOD"] == "GET"
-            else json_answer(b"true", indent=False)
-        )
-
-    def make(environ: Environ) -> Answer:
-        access.permissions.require_local(environ, WRITE, "acl")
+@blueprint.put("/v1/acl/auth-method")
+@blueprint.put("/v1/acl/binding-rule")
+@blueprint.route("/v1/acl/auth-method/<text:name>", methods=["GET", "PUT", "DELETE"])
+@blueprint.route("/v1/acl/binding-rule/<text:name>", methods=["GET", "PUT", "DELETE"])
+@permission(view_checks("GET needs acl:read, and other methods need acl:write."))
+def auth_method(**_path: str) -> Answer:
+    """Respond as if no auth method or binding rule exists, and refuse to create one."""
+    reads = request.method == "GET"
+    services().permissions.require_local(request.environ, READ if reads else WRITE, "acl")
+    if request.method == "PUT":
         raise RequestRefused(_NOT_HERE, _NO_METHODS)
-
-    def login(_: Environ) -> Answer:
-        raise RequestRefused(FORBIDDEN, NOT_FOUND)
-
-    def logout(environ: Environ) -> Answer:
-        known = access.permissions.token(environ)
-        raise RequestRefused(FORBIDDEN, DENIED if known else NOT_FOUND)
-
-    found = [Route(_ROOT + "login", POST_ONLY, login), Route(_ROOT + "logout", POST_ONLY, logout)]
-    for one, many in (("auth-method", "auth-methods"), ("binding-rule", "binding-rules")):
-        found += [
-            Route(_ROOT + many, READ_ONLY, listed),
-            Route(_ROOT + one, WRITE_ONLY, make),
-            *_named(one, ANY, single),
-        ]
-    return found
+    return (b"", 404, []) if reads else json_answer(b"true", indent=False)
 
 
-def _older() -> list[Route]:
-    """Create the routes of the ACL system that Consul had before version 1.4. All requests to these
-    routes are refused.
-    """
-
-    def refuse(*_: Any) -> Answer:
-        raise RequestRefused(_NOT_HERE, _OLDER)
-
-    found = [Route(_ROOT + name, WRITE_ONLY, refuse) for name in ("create", "update")]
-    found += [
-        Route(_ROOT + "list", READ_ONLY, refuse),
-        Route(_ROOT + "rules/translate", POST_ONLY, refuse),
-    ]
-    for name, methods in (
-        ("destroy", WRITE_ONLY),
-        ("info", READ_ONLY),
-        ("clone", WRITE_ONLY),
-        ("rules/translate", READ_ONLY),
-    ):
-        found += _named(name, methods, refuse)
-    return found
+@blueprint.post("/v1/acl/login")
+@permission(OPEN)
+def login() -> NoReturn:
+    """Refuse the login, because no auth method exists."""
+    raise RequestRefused(FORBIDDEN, NOT_FOUND)
 
 
-def _authorize(access: Access, environ: Environ) -> Answer:
+@blueprint.post("/v1/acl/logout")
+@permission(OPEN)
+def logout() -> NoReturn:
+    """Refuse the logout, because no token comes from a login."""
+    known = services().permissions.token(request.environ)
+    raise RequestRefused(FORBIDDEN, DENIED if known else NOT_FOUND)
+
+
+@blueprint.put("/v1/acl/create")
+@blueprint.put("/v1/acl/update")
+@blueprint.get("/v1/acl/list")
+@blueprint.put("/v1/acl/destroy/<text:name>")
+@blueprint.get("/v1/acl/info/<text:name>")
+@blueprint.put("/v1/acl/clone/<text:name>")
+@blueprint.post("/v1/acl/rules/translate")
+@blueprint.get("/v1/acl/rules/translate/<text:name>")
+@permission(OPEN)
+def refuse_legacy(**_path: str) -> NoReturn:
+    """Refuse a request to the ACL system that Consul had before version 1.4."""
+    raise RequestRefused(_NOT_HERE, _OLDER)
+
+
+@blueprint.post("/v1/internal/acl/authorize")
+@permission(view_checks("Shows only the permissions of the request's own token."))
+def authorize() -> Answer:
     """Respond whether the client's token grants the permissions in the request's body. The response
     contains a result for each permission.
     """
-    access.permissions.local(environ)  # refuse an unknown token before any work is done
-    asked = body.questions(read_body(environ, BODY_BYTES_MAX))
-    who = access.permissions.local(environ)
+    services().permissions.local(request.environ)  # refuse an unknown token before any work is done
+    asked = body.questions(read_body(request.environ, BODY_BYTES_MAX))
+    who = services().permissions.local(request.environ)
     told = []
     for one in asked:
         segment = {"Segment": one["Segment"]} if one["Segment"] else {}
@@ -194,7 +129,7 @@ def _authorize(access: Access, environ: Environ) -> Answer:
             | segment
             | {"Access": one["Access"], "Allow": _allows(who, one)}
         )
-    return json_answer(json(told), indent=parse_for_write(environ["QUERY_STRING"]).pretty)
+    return json_answer(json(told), indent=request_params(parse_for_write).pretty)
 
 
 def _allows(who: Authorizer, question: dict[str, str]) -> bool:

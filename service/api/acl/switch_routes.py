@@ -5,18 +5,16 @@ Errors are problem+json (RFC 9457).
 from typing import Literal
 
 import msgspec
+from flask import Blueprint, request
+from flask.typing import ResponseReturnValue
 
-from service.api.access import Access, read_body
-from service.api.cluster.members import failed, problem_answer
-from service.api.http.params import parse
-from service.api.http.responses import json, json_answer
-from service.api.http.routing import Route
-from service.api.http.types import Answer, Environ
+from service.api.access import read_body
+from service.api.acl.guard import MANAGEMENT, may_read, may_write, permission
+from service.api.http.problem_json import failed, malformed, problem_answer
+from service.api.services import services
 from service.domain.commands import SwitchAcl, encode
 from service.domain.results import decode
 from service.errors import BackendError
-from service.ipc import membership
-from service.ipc.client import AgentClient
 
 PATH = "/v1/cluster/acl"
 BODY_BYTES_MAX = 1024
@@ -29,28 +27,29 @@ class Wanted(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     default_policy: Literal["allow", "deny"] | None = None
 
 
-def routes(backend: AgentClient, access: Access) -> list[Route]:
-    """The routes of this module."""
+blueprint = Blueprint("acl_switch", __name__)
 
-    def switch(environ: Environ) -> Answer:
-        if environ["REQUEST_METHOD"] == "GET":
-            told = {
-                "enabled": access.permissions.enabled,
-                "default_policy": access.permissions.default_policy,
-            }
-            return json_answer(json(told), indent=parse(environ["QUERY_STRING"]).pretty)
-        access.permissions.require_management(environ)
-        try:
-            wanted = msgspec.json.decode(read_body(environ, BODY_BYTES_MAX), type=Wanted)
-        except (ValueError, RecursionError) as error:
-            detail = f'the body can\'t be used; expected {{"enabled": true}}: {error}'
-            return problem_answer(environ, *membership.problem(membership.MALFORMED, detail))
-        try:
-            denies = wanted.default_policy and wanted.default_policy == "deny"
-            index = decode(backend.propose(encode(SwitchAcl(wanted.enabled, denies)))).index
-        except BackendError as error:
-            return problem_answer(environ, *failed(error))
-        done: dict[str, object] = {"enabled": wanted.enabled, "index": index}
-        return json_answer(json(done), indent=parse(environ["QUERY_STRING"]).pretty)
 
-    return [Route(PATH, ("OPTIONS", "GET", "POST"), switch)]
+@blueprint.get(PATH)
+@permission(may_read("operator"))
+def show_switch() -> ResponseReturnValue:
+    """Show whether access control is on."""
+    permissions = services().permissions
+    return {"enabled": permissions.enabled, "default_policy": permissions.default_policy}
+
+
+@blueprint.post(PATH)
+@permission(may_write("operator"), MANAGEMENT)
+def switch() -> ResponseReturnValue:
+    """Turn access control on or off."""
+    try:
+        wanted = msgspec.json.decode(read_body(request.environ, BODY_BYTES_MAX), type=Wanted)
+    except (ValueError, RecursionError) as error:
+        detail = f'the body can\'t be used; expected {{"enabled": true}}: {error}'
+        return malformed(request.environ, detail)
+    denies = wanted.default_policy and wanted.default_policy == "deny"
+    try:
+        result = decode(services().backend.propose(encode(SwitchAcl(wanted.enabled, denies))))
+    except BackendError as error:
+        return problem_answer(request.environ, *failed(error))
+    return {"enabled": wanted.enabled, "index": result.index}

@@ -15,46 +15,38 @@ from http import HTTPStatus
 from typing import Any
 
 import msgspec
+from flask import Blueprint, request
+from flask.typing import ResponseReturnValue
 
-from service.api.cluster.members import failed, problem_answer
-from service.api.cluster.node import Node, parse_local
+from service.api.acl.guard import may_write, permission
 from service.api.http.errors import OUTCOME, TEXT
-from service.api.http.params import parse
-from service.api.http.responses import json, json_answer
-from service.api.http.routing import Route
-from service.api.http.types import Answer, Environ
+from service.api.http.problem_json import failed, problem_answer
+from service.api.http.types import Answer
+from service.api.services import local_params, request_params, services
 from service.errors import BackendError, NoLeader
 from service.ipc import membership
 
-PATH = "/v1/cluster/transfer"
-CONSUL_PATH = "/v1/operator/raft/transfer-leader"
+blueprint = Blueprint("leadership", __name__)
 
 
-def routes(node: Node) -> list[Route]:
-    """The routes of this module."""
-
-    def transfer(environ: Environ) -> Answer:
-        params = parse(environ["QUERY_STRING"])
-        status, told = _transfer(node, params.query.get("to", ("",))[0])
-        if status != HTTPStatus.OK:
-            return problem_answer(environ, status, told)
-        return json_answer(json(told), indent=params.pretty)
-
-    def transfer_like_consul(environ: Environ) -> Answer:
-        params = parse_local(environ, node)
-        wanted = params.query.get("id", ("",))[0]
-        status, told = _transfer(node, wanted)
-        if status != HTTPStatus.OK:
-            return _plain(status, told)
-        return json_answer(json({"Success": _leads(told, wanted)}), indent=params.pretty)
-
-    return [
-        Route(PATH, ("OPTIONS", "POST"), transfer),
-        Route(CONSUL_PATH, ("OPTIONS", "PUT", "POST"), transfer_like_consul),
-    ]
+@blueprint.post("/v1/cluster/transfer")
+@permission(may_write("operator"))
+def transfer() -> ResponseReturnValue:
+    """Transfer leadership."""
+    status, told = _transfer(request_params().query.get("to", ("",))[0])
+    return told if status == HTTPStatus.OK else problem_answer(request.environ, status, told)
 
 
-def _transfer(node: Node, member: str) -> membership.Reply:
+@blueprint.route("/v1/operator/raft/transfer-leader", methods=["PUT", "POST"])
+@permission(may_write("operator"))
+def transfer_like_consul() -> ResponseReturnValue:
+    """Transfer leadership, and respond in Consul's form."""
+    wanted = local_params().query.get("id", ("",))[0]
+    status, told = _transfer(wanted)
+    return {"Success": _leads(told, wanted)} if status == HTTPStatus.OK else _plain(status, told)
+
+
+def _transfer(member: str) -> membership.Reply:
     """Send the transfer to the agent.
 
     :param member: a name or id; empty for any voter.
@@ -64,7 +56,7 @@ def _transfer(node: Node, member: str) -> membership.Reply:
             membership.MALFORMED, f"{member!r} is neither a name nor an id of a member"
         )
     try:
-        status, body = node.backend.members(membership.encode(membership.Transfer(member)))
+        status, body = services().backend.members(membership.encode(membership.Transfer(member)))
     except BackendError as error:
         return failed(error)
     return status, msgspec.json.decode(body, type=dict[str, Any])
@@ -85,4 +77,4 @@ def _plain(status: int, told: dict[str, Any]) -> Answer:
     text = str(told["detail"])
     if membership.kind_of(told) == membership.NO_LEADER:
         status, text = HTTPStatus.INTERNAL_SERVER_ERROR, str(NoLeader())
-    return status, [TEXT, (OUTCOME, str(told["outcome"]))], text.encode()
+    return text.encode(), status, [TEXT, (OUTCOME, str(told["outcome"]))]

@@ -8,123 +8,91 @@ sent after the change was committed. Errors are problem+json (RFC 9457).
 from typing import Any
 
 import msgspec
+from flask import Blueprint, request
+from flask.typing import ResponseReturnValue
 
-from kvorum.errors import UNKNOWN
-from service.api.access import Access, read_body
+from service.api.access import read_body
+from service.api.acl.guard import MANAGEMENT, may_read, may_write, permission
 from service.api.acl.resolver import FORBIDDEN
 from service.api.cluster.diagnosis import margin_of, outages
-from service.api.cluster.node import Node
-from service.api.http.errors import OUTCOME, READ_METHODS, RequestRefused
-from service.api.http.params import parse
-from service.api.http.responses import json, json_answer, pretty
-from service.api.http.routing import READ_ONLY, Route
-from service.api.http.types import Answer, Environ
-from service.errors import BackendError, LevelTooLow
+from service.api.http.errors import RequestRefused
+from service.api.http.problem_json import failed, malformed, problem_answer
+from service.api.http.responses import json_answer
+from service.api.http.types import Answer
+from service.api.services import request_params, services
+from service.errors import BackendError
 from service.ipc import membership
+from service.ipc.report import NodeReport
 
 MEMBERS = "/v1/cluster/members"
-PROBLEM = ("Content-Type", "application/problem+json")
 BODY_BYTES_MAX = 16 * 1024
 
-
-def routes(node: Node, access: Access) -> list[Route]:
-    """The routes of this module."""
-
-    def status(environ: Environ) -> Answer:
-        params = parse(environ["QUERY_STRING"])
-        return json_answer(json(_status(node)), indent=params.pretty)
-
-    def members(environ: Environ) -> Answer:
-        if environ["REQUEST_METHOD"] == "GET":
-            return _ask(
-                node, environ, membership.Members("stale" in parse(environ["QUERY_STRING"]).query)
-            )
-        # A new member can read all data, including the secrets of all tokens.
-        access.permissions.require_management(environ)
-        try:
-            wanted = membership.decode_addition(read_body(environ, BODY_BYTES_MAX))
-        except ValueError as error:
-            return problem_answer(
-                environ,
-                *membership.problem(membership.MALFORMED, f"the body can't be used: {error}"),
-            )
-        except RequestRefused as refused:
-            if refused.status == FORBIDDEN:
-                raise
-            return problem_answer(environ, *membership.problem(membership.MALFORMED, refused.text))
-        return _ask(node, environ, wanted)
-
-    def member(environ: Environ) -> Answer:
-        return _ask(node, environ, membership.Remove(_name(environ)))
-
-    def promote(environ: Environ) -> Answer:
-        return _ask(node, environ, membership.Promote(_name(environ)))
-
-    def demote(environ: Environ) -> Answer:
-        return _ask(node, environ, membership.Demote(_name(environ)))
-
-    return [
-        Route("/v1/cluster/status", READ_ONLY, status),
-        Route(MEMBERS, (*READ_ONLY, "POST"), members),
-        Route(f"{MEMBERS}/<member>", ("OPTIONS", "DELETE"), member),
-        Route(f"{MEMBERS}/<member>/promote", ("OPTIONS", "POST"), promote),
-        Route(f"{MEMBERS}/<member>/demote", ("OPTIONS", "POST"), demote),
-    ]
+blueprint = Blueprint("members", __name__)
 
 
-def _name(environ: Environ) -> str:
-    """The name or id of the member in the path."""
-    name: str = environ["PATH_INFO"].removeprefix(MEMBERS + "/").partition("/")[0]
-    return name
+@blueprint.get("/v1/cluster/status")
+@permission(may_read("operator"))
+def show_status() -> ResponseReturnValue:
+    """Show the Raft state of this node."""
+    request_params()
+    return _status(services().report())
 
 
-def _ask(node: Node, environ: Environ, operation: membership.Operation) -> Answer:
+@blueprint.get(MEMBERS)
+@permission(may_read("operator"))
+def list_members() -> Answer:
+    """List the members."""
+    return _ask(membership.Members("stale" in request_params().query))
+
+
+@blueprint.post(MEMBERS)
+@permission(may_write("operator"), MANAGEMENT)  # a member can read the secrets of all tokens
+def add_member() -> Answer:
+    """Add or replace a member."""
+    try:
+        wanted = membership.decode_addition(read_body(request.environ, BODY_BYTES_MAX))
+    except ValueError as error:
+        return malformed(request.environ, f"the body can't be used: {error}")
+    except RequestRefused as refused:
+        if refused.status == FORBIDDEN:
+            raise
+        return malformed(request.environ, refused.text)
+    return _ask(wanted)
+
+
+@blueprint.delete(f"{MEMBERS}/<member>")
+@permission(may_write("operator"))
+def remove_member(member: str) -> Answer:
+    """Remove a member. ``member`` is its name or id."""
+    return _ask(membership.Remove(member))
+
+
+@blueprint.post(f"{MEMBERS}/<member>/promote")
+@permission(may_write("operator"))
+def promote(member: str) -> Answer:
+    """Give a member a vote. ``member`` is its name or id."""
+    return _ask(membership.Promote(member))
+
+
+@blueprint.post(f"{MEMBERS}/<member>/demote")
+@permission(may_write("operator"))
+def demote(member: str) -> Answer:
+    """Take a member's vote away. ``member`` is its name or id."""
+    return _ask(membership.Demote(member))
+
+
+def _ask(operation: membership.Operation) -> Answer:
     """Send a membership operation to the agent, and return the agent's response."""
     try:
-        status, body = node.backend.members(membership.encode(operation))
+        status, body = services().backend.members(membership.encode(operation))
     except BackendError as error:
-        return problem_answer(
-            environ, *failed(error, reads=environ["REQUEST_METHOD"] in READ_METHODS)
-        )
+        return problem_answer(request.environ, *failed(error, reads=request.method == "GET"))
     if status != 200:
-        return problem_answer(environ, status, msgspec.json.decode(body))
-    return json_answer(body, indent=parse(environ["QUERY_STRING"]).pretty)
+        return problem_answer(request.environ, status, msgspec.json.decode(body))
+    return json_answer(body, indent=request_params().pretty)
 
 
-def failed(error: BackendError, *, reads: bool = False) -> membership.Reply:
-    """Create the error (RFC 9457) for a request that the agent did not carry out.
-
-    :param reads: True if the request changes nothing. The error then contains no outcome.
-    """
-    kind = (
-        membership.OUTCOME_UNKNOWN
-        if error.outcome == UNKNOWN and not reads
-        else membership.NO_LEADER
-    )
-    if isinstance(error, LevelTooLow):
-        kind = membership.LEVEL_TOO_LOW
-    return membership.problem(kind, str(error), error.outcome)
-
-
-def problem_answer(environ: Environ, status: int, problem: dict[str, Any]) -> Answer:
-    """Create a response from an error (RFC 9457). The response to a write has the outcome in a
-    header.
-    """
-    body = json(problem)
-    outcome = (
-        []
-        if environ["REQUEST_METHOD"] in READ_METHODS
-        else [(OUTCOME, str(problem.get("outcome", UNKNOWN)))]
-    )
-    return (
-        status,
-        [PROBLEM, *outcome],
-        pretty(body) if parse(environ["QUERY_STRING"]).pretty else body,
-    )
-
-
-def _status(node: Node) -> dict[str, Any]:
-    report = node.report()
+def _status(report: NodeReport) -> dict[str, Any]:
     leader = report.leader
     return {
         "node": {
@@ -152,7 +120,9 @@ def _status(node: Node) -> dict[str, Any]:
             "waits_for": report.waits_for,
         },
         "warnings": report.warnings,
-        "problems": outages(report.unreachable, margin_of(report), node.settings.start_command),
+        "problems": outages(
+            report.unreachable, margin_of(report), services().settings.start_command
+        ),
         "peers": [
             {
                 "id": peer.id,

@@ -1,89 +1,69 @@
 """A node's report on itself and its cluster: ``/v1/status``, ``/v1/agent/self``,
-``/v1/operator/raft/configuration``.
+``/v1/operator/raft/configuration``. Also ``/v1/agent/reload``.
 """
 
 from importlib.metadata import version
 from typing import Any
 
+from flask import Blueprint, Response, jsonify, request
+
+from service.api.acl.guard import OPEN, may_read, may_write, permission
+from service.api.cluster.gossip import CONSUL_VERSION, COORDINATE, member
 from service.api.http.errors import RequestRefused
-from service.api.http.params import Params, check_headers, parse
+from service.api.http.params import check_headers
 from service.api.http.responses import json, json_answer
-from service.api.http.routing import READ_ONLY, Route
-from service.api.http.types import Answer, Environ
+from service.api.http.types import Answer
+from service.api.services import local_params, services
 from service.domain.servers import Server
 from service.errors import BackendError
-from service.features.catalog.documents import CONSUL_VERSION, COORDINATE, member
-from service.ipc.client import AgentClient
-from service.ipc.report import MemberReport, NodeReport, read
+from service.ipc.report import MemberReport, NodeReport
 from service.settings import SETTINGS, Settings
 from service.settings.page import shown_value
-from service.settings.reloadable import ReloadableSettings
+
+blueprint = Blueprint("node", __name__)
 
 
-class Node:
-    """Gives a worker access to the settings and the status of its node."""
-
-    def __init__(self, backend: AgentClient, live: ReloadableSettings) -> None:
-        self.backend = backend
-        self._live = live
-
-    @property
-    def settings(self) -> Settings:
-        """The settings in effect."""
-        return self._live.now
-
-    def report(self) -> NodeReport:
-        """Request the node's status from the agent.
-
-        :raises BackendError: when the agent can't be reached.
-        """
-        return read(self.backend.status())
+@blueprint.get("/v1/status/leader")
+@permission(OPEN)
+def show_leader() -> Response:
+    """Show the leader's address for peers; empty if no leader is known."""
+    local_params()
+    known = services().report().leader
+    return jsonify(known.peer if known else "")
 
 
-def routes(node: Node) -> list[Route]:
-    """The routes of this module."""
+@blueprint.get("/v1/status/peers")
+@permission(OPEN)
+def list_peers() -> Response:
+    """List the addresses of the voters."""
+    local_params()
+    return jsonify([one.peer for one in services().report().members if one.voter])
 
-    def leader(environ: Environ) -> Answer:
-        params = parse_local(environ, node)
-        known = node.report().leader
-        return json_answer(json(known.peer if known else ""), indent=params.pretty)
 
-    def peers(environ: Environ) -> Answer:
-        params = parse_local(environ, node)
-        return json_answer(
-            json([one.peer for one in node.report().members if one.voter]), indent=params.pretty
+@blueprint.get("/v1/operator/raft/configuration")
+@permission(may_read("operator"))
+def show_configuration() -> Response:
+    """List the members."""
+    check_headers(request.environ, local_params())
+    return jsonify(Servers=[_server(one) for one in services().report().members], Index=0)
+
+
+@blueprint.get("/v1/agent/self")
+@permission(may_read("agent"))
+def describe_node() -> Answer:
+    """Show the settings and the state of this node."""
+    return json_answer(json(_self()), indent="pretty" in request.environ["QUERY_STRING"])
+
+
+@blueprint.put("/v1/agent/reload")
+@permission(may_write("agent"))
+def reload() -> bytes:
+    """Let this node read its settings again, as after SIGHUP."""
+    if problems := services().backend.reload():
+        raise RequestRefused(
+            500, "the settings were not reloaded; nothing has changed:\n" + "\n".join(problems)
         )
-
-    def configuration(environ: Environ) -> Answer:
-        params = parse_local(environ, node)
-        check_headers(environ, params)
-        report = node.report()
-        return json_answer(
-            json({"Servers": [_server(one) for one in report.members], "Index": 0}),
-            indent=params.pretty,
-        )
-
-    def agent_self(environ: Environ) -> Answer:
-        params = parse("pretty") if "pretty" in environ["QUERY_STRING"] else parse("")
-        return json_answer(json(_self(node)), indent=params.pretty)
-
-    return [
-        Route("/v1/status/leader", READ_ONLY, leader),
-        Route("/v1/status/peers", READ_ONLY, peers),
-        Route("/v1/operator/raft/configuration", READ_ONLY, configuration),
-        Route("/v1/agent/self", READ_ONLY, agent_self),
-    ]
-
-
-def parse_local(environ: Environ, node: Node) -> Params:
-    """Parse the parameters of a request, and refuse a request for another datacenter.
-
-    :raises RequestRefused: when the request names another datacenter, or is invalid.
-    """
-    params = parse(environ["QUERY_STRING"])
-    if params.datacenter and params.datacenter != node.settings.datacenter:
-        raise RequestRefused(500, "No path to datacenter")
-    return params
+    return b""
 
 
 def _server(one: MemberReport) -> dict[str, Any]:
@@ -97,13 +77,13 @@ def _server(one: MemberReport) -> dict[str, Any]:
     }
 
 
-def _self(node: Node) -> dict[str, Any]:
+def _self() -> dict[str, Any]:
     """Create the response of ``/v1/agent/self``. The response contains only the parts of Consul's
     response that clients use. This endpoint works even if the agent can't be reached.
     """
-    settings = node.settings
+    settings = services().settings
     try:
-        report = node.report()
+        report = services().report()
     except BackendError:
         report = NodeReport(name=settings.name)
     own = next((one for one in report.members if one.id == report.id), MemberReport())

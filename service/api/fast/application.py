@@ -16,16 +16,17 @@ from wsgiref.types import StartResponse
 
 from flask import Flask
 
-from service.api.app import EXTENSION, Services, failure
+from service.api.app import failure
 from service.api.fast.plain_writes import PlainWrites
 from service.api.http.compression import BYTES_MIN
 from service.api.http.errors import RequestRefused
 from service.api.http.origins import is_browser
-from service.api.http.params import NO_PARAMS, Params, parse
+from service.api.http.params import NO_PARAMS, parse
 from service.api.http.responses import complete, respond
 from service.api.http.types import LongAnswer
 from service.api.monitoring.security_log import REFUSALS
 from service.api.reads.response_cache import CacheDependencies, ResponseCache
+from service.api.services import services
 from service.worker.response import EncodedResponse
 from service.worker.short_path import Caller
 
@@ -46,19 +47,19 @@ class FastPath:
 
     def __init__(self, app: Flask) -> None:
         self._app = app.wsgi_app
-        services: Services = app.extensions[EXTENSION]
-        self.directory = services.live.now.data_dir
-        self._kv = services.kv
-        self._blocking = services.access.blocking
-        self._permissions = services.access.permissions
-        self._txn = services.txn
-        self._audit = services.audit
-        self._compress = services.compression.apply
-        self._log = services.request_log
-        self._backend = services.backend
-        self._count = services.requests.count
-        self._cache = ResponseCache(services.access.reads.required, self._backend, self._count)
-        self._plain_writes = PlainWrites(services)
+        shared = services(app)
+        self.directory = shared.live.now.data_dir
+        self._kv = shared.kv
+        self._blocking = shared.access.blocking
+        self._permissions = shared.access.permissions
+        self._txn = shared.txn
+        self._security_log = shared.security_log
+        self._compress = shared.compression.apply
+        self._log = shared.request_log
+        self._backend = shared.backend
+        self._count = shared.requests.count
+        self._cache = ResponseCache(shared.access.reads.required, self._backend, self._count)
+        self._plain_writes = PlainWrites(shared)
 
     def __call__(self, environ: dict[str, Any], start_response: StartResponse) -> Iterable[bytes]:
         """Handle a request through WSGI."""
@@ -144,7 +145,7 @@ class FastPath:
             return None
         made = EncodedResponse(*complete(environ, answer))
         if basis is not None:
-            self._cache.store(basis, made, answer[0], variables)
+            self._cache.store(basis, made, answer[1], variables)
         return made
 
     def _answer(
@@ -169,36 +170,24 @@ class FastPath:
         began = perf_counter()
         was_open = not self._permissions.enabled
         try:
-            answer = self._act(method, path, params, environ, basis)
-            if was_open and self._permissions.enabled and method == "GET":
-                # Access control was turned on while the request waited.
-                answer = self._act(method, path, params, environ, None)
+            if path == _TXN:
+                answer = self._txn.put(environ)
+            else:
+                key = path[len(_PREFIX) :].encode("ascii")
+                answer = self._kv.handle(method, key, params, environ, basis)
+                if was_open and self._permissions.enabled and method == "GET":
+                    # Access control was turned on while the request waited.
+                    answer = self._kv.handle(method, key, params, environ)
         except Exception as error:  # noqa: BLE001 - Flask also handles every exception of a view
             answer = failure(error, method)
-        if answer[0] in REFUSALS:
-            answer = self._audit.complete(environ, method, path, answer)  # type: ignore[arg-type]  # a refusal is never in a file
-        if len(answer[2]) >= BYTES_MIN:  # saves the call for most responses
+        if answer[1] in REFUSALS:
+            answer = self._security_log.complete(environ, method, path, answer)  # type: ignore[arg-type]  # a refusal is never in a file
+        if len(answer[0]) >= BYTES_MIN:  # saves the call for most responses
             answer = self._compress(environ, answer)
         if self._log.on:
-            self._log.note(method, target, answer[0], perf_counter() - began)
-        self._count(method, answer[0], perf_counter() - began, waited="index=" in query)
+            self._log.note(method, target, answer[1], perf_counter() - began)
+        self._count(method, answer[1], perf_counter() - began, waited="index=" in query)
         return answer
-
-    def _act(
-        self,
-        method: str,
-        path: str,
-        params: Params,
-        environ: Mapping[str, Any],
-        basis: CacheDependencies | None,
-    ) -> LongAnswer:
-        if path == _TXN:
-            return self._txn.put(environ)
-        key = path[len(_PREFIX) :].encode("ascii")
-        if method == "PUT":
-            return self._kv.put_one(key, params, environ)
-        get = self._kv.get_many if params.keys or params.recurse else self._kv.get_one
-        return get(key, params, environ, basis)
 
     @staticmethod
     def is_essential(head: bytes) -> bool:

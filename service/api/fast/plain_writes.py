@@ -2,8 +2,8 @@
 
 A plain write is a PUT of one key that has no parameters, has only harmless headers, and has arrived
 in one piece. :meth:`PlainWrites._command` is the only place that decides this. It never refuses a
-request. It only declines, and :meth:`service.api.keys.endpoints.KeyValue.put_one` then decides. A
-test fails when ``put_one`` gets a new step, so that this module can't skip the step unnoticed.
+request. It only declines, and :meth:`service.api.keys.endpoints.KeyValue.handle` then decides. A
+test fails when a PUT gets a new step, so that this module can't skip the step unnoticed.
 
 Without this module, the commands and responses would be the same, but a worker would need more
 processor time for each write; see decision 43.
@@ -15,13 +15,13 @@ from time import monotonic
 from typing import NamedTuple
 
 from service.api.acl.permissions import secret_of
-from service.api.app import Services
 from service.api.http.errors import RequestRefused, backend_failure
 from service.api.http.origins import is_browser
 from service.api.http.params import NO_PARAMS
 from service.api.http.responses import OK, complete
 from service.api.http.types import Answer
 from service.api.keys.conditions import INDEX, written
+from service.api.services import Services
 from service.domain.acl.rules import WRITE
 from service.domain.commands import KvPut, Origin, Permitted, encode
 from service.domain.results import WriteResult, acl_moved, decode
@@ -121,7 +121,7 @@ class PlainWrites:
         return _TRUE.replacing(_NO_INDEX, _INDEX_LINE % result.index)
 
     def _response(self, caller: Caller, answer: Answer) -> EncodedResponse:
-        self._count("PUT", answer[0], monotonic() - caller.since)
+        self._count("PUT", answer[1], monotonic() - caller.since)
         return EncodedResponse(*complete({}, answer))
 
 

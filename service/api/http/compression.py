@@ -34,7 +34,7 @@ class Compression:
 
     def apply(self, environ: Environ, answer: LongAnswer) -> LongAnswer:
         """Return the compressed response, or ``answer`` if compression does not pay."""
-        status, headers, body = answer
+        body, status, headers = answer
         if (
             not isinstance(body, bytes)
             or len(body) < BYTES_MIN
@@ -49,7 +49,7 @@ class Compression:
         if len(body) > ON_HUB_BYTES_MAX and not self._pack(body[middle : middle + SAMPLE_BYTES]):
             return answer
         packed = self._pack(body)
-        return (status, [*headers, *_HEADERS], packed) if packed else answer
+        return (packed, status, [*headers, *_HEADERS]) if packed else answer
 
     def _pack(self, data: bytes) -> bytes | None:
         """Compress data. Return None if the budget is used up, or if the result is too long."""

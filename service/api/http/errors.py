@@ -40,7 +40,7 @@ class RequestRefused(Exception):
         headers = [TEXT, *self.headers] if self.text else list(self.headers)
         if method not in READ_METHODS:
             headers.append((OUTCOME, REJECTED))
-        return self.status, headers, self.text.encode("utf-8", "surrogateescape")
+        return self.text.encode("utf-8", "surrogateescape"), self.status, headers
 
 
 def header_text(text: str) -> str:
@@ -72,7 +72,7 @@ def backend_failure(error: BackendError, method: str) -> Answer:
     text = str(error)
     if error.outcome == UNKNOWN and method not in READ_METHODS:
         text = f"the outcome of this write is unknown: {text}"
-    return status, headers, text.encode()
+    return text.encode(), status, headers
 
 
 def reason_phrase(status: int) -> str:

@@ -21,8 +21,8 @@ from ipaddress import ip_address
 from typing import Any
 from urllib.parse import urlsplit
 
-from service.api.cluster.members import problem_answer
 from service.api.http.errors import RequestRefused
+from service.api.http.problem_json import problem_answer
 from service.api.http.types import Answer
 from service.ipc import membership
 from service.settings import Settings

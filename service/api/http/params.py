@@ -194,7 +194,7 @@ def parse_for_write(query: str) -> Params:
     )
 
 
-def parse_watch(query: str) -> Params:
+def parse_local_query(query: str) -> Params:
     """Parse the parameters of a blocking query that reads only this node's own state: ``index``,
     ``wait`` and ``?pretty``.
 

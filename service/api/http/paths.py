@@ -10,7 +10,7 @@ refused.
 import html
 import posixpath
 import re
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from typing import Any, NamedTuple
 from urllib.parse import quote, unquote_to_bytes
 
@@ -22,39 +22,6 @@ _UNCLEAN = re.compile(rb"//|/\.\.?(/|\Z)")
 # The characters that Go's URL.EscapedPath does not escape.
 _SAFE_IN_PATH = "$&+,/:;=@-_.~"
 _REDIRECTED = 301
-
-KV_PREFIX = b"/v1/kv/"
-SUBTREES = frozenset(
-    prefix.encode()
-    for prefix in (
-        "/v1/kv/",
-        "/v1/event/fire/",
-        "/v1/session/info/",
-        "/v1/session/node/",
-        "/v1/session/renew/",
-        "/v1/session/destroy/",
-        "/v1/catalog/node/",
-        "/v1/catalog/node-services/",
-        "/v1/catalog/service/",
-        "/v1/health/node/",
-        "/v1/health/service/",
-        "/v1/health/checks/",
-        "/v1/health/connect/",
-        "/v1/health/state/",
-        "/v1/coordinate/node/",
-    )
-)
-"""Path prefixes that end with a slash, and are followed by a key, an id or a name. If a path ends
-before this slash, the request is redirected to the path with the slash.
-"""
-NAMED = (KV_PREFIX, *(prefix for prefix in SUBTREES if prefix.startswith(b"/v1/session/")))
-"""Path prefixes for which the key, id or name after the prefix is removed from the path, and stored
-in the WSGI environment under :data:`KEY`. So Flask's routes for these paths need no variables.
-"""
-KEY = "kvorum.key"
-"""The name of the entry in the WSGI environment that contains the key, the id or the name in the
-path, as bytes.
-"""
 
 
 class Target(NamedTuple):
@@ -111,34 +78,26 @@ def _without_host(raw_uri: str) -> str:
     return rest[slash:] if slash >= 0 else "/"
 
 
-def is_clean(path: bytes) -> bool:
+def is_clean(path: bytes, subtrees: Container[bytes]) -> bool:
     """Whether a path is handled without a redirect. A path is redirected if it contains ``//``,
     ``/./`` or ``/../``, or if the slash at its end is missing.
+
+    :param subtrees: the paths that end with a slash before a key, an id or a name.
     """
-    return path.startswith(b"/") and not _UNCLEAN.search(path) and path + b"/" not in SUBTREES
+    return path.startswith(b"/") and not _UNCLEAN.search(path) and path + b"/" not in subtrees
 
 
-def clean(path: bytes) -> bytes:
+def clean(path: bytes, subtrees: Container[bytes]) -> bytes:
     """Return the path to which kvorum redirects a request for an unclean path."""
     result = posixpath.normpath(b"/" + path.lstrip(b"/"))
-    if result + b"/" in SUBTREES:
+    if result + b"/" in subtrees:
         return result + b"/"
     return result + b"/" if path.endswith(b"/") and result != b"/" else result
 
 
-def lacks_slash(path: bytes) -> bool:
+def lacks_slash(path: bytes, subtrees: Container[bytes]) -> bool:
     """Whether a path must end with a slash, but does not."""
-    return not path.endswith(b"/") and clean(path) in SUBTREES
-
-
-def split(path: bytes) -> tuple[bytes, bytes | None]:
-    """If a path begins with a prefix in :data:`NAMED`, return the prefix and the rest of the path.
-    Otherwise, return the whole path and None.
-    """
-    for prefix in NAMED:
-        if path.startswith(prefix):
-            return prefix, path[len(prefix) :]
-    return path, None
+    return not path.endswith(b"/") and clean(path, subtrees) in subtrees
 
 
 def redirect(path: bytes, query: str, method: str) -> Answer:
@@ -151,9 +110,9 @@ def redirect(path: bytes, query: str, method: str) -> Answer:
         character if character.isascii() else f"%{ord(character):02x}" for character in shown
     )
     if method not in ("GET", "HEAD"):
-        return _REDIRECTED, [("Location", location)], b""
+        return b"", _REDIRECTED, [("Location", location)]
     headers = [("Content-Type", "text/html; charset=utf-8"), ("Location", location)]
     if method == "HEAD":
-        return _REDIRECTED, headers, b""
+        return b"", _REDIRECTED, headers
     link = html.escape(shown).replace("&quot;", "&#34;").replace("&#x27;", "&#39;")
-    return _REDIRECTED, headers, f'<a href="{link}">Moved Permanently</a>.\n\n'.encode("latin-1")
+    return f'<a href="{link}">Moved Permanently</a>.\n\n'.encode("latin-1"), _REDIRECTED, headers

@@ -1,46 +1,91 @@
-"""Code that kvorum's own routes share: parameters, and errors as problem+json (RFC 9457)."""
+"""Code that kvorum's own routes share: parameters, JSON, and errors as problem+json (RFC 9457)."""
 
-from collections.abc import Callable, Collection
+from collections.abc import Collection
+from functools import wraps
 from http import HTTPStatus
+from typing import Any
 
-from service.api.cluster.members import failed, problem_answer
-from service.api.http.errors import RequestRefused
+from flask import Response, make_response, request
+from flask.json.provider import JSONProvider
+from flask.typing import ResponseReturnValue
+
+from kvorum.errors import UNKNOWN
+from service.api.http.errors import OUTCOME, READ_METHODS, RequestRefused
 from service.api.http.params import Params, parse
-from service.api.http.responses import json, json_answer
-from service.api.http.routing import READ_ONLY, Route, Stream
-from service.api.http.types import Answer, Environ
-from service.errors import BackendError
+from service.api.http.responses import json, json_answer, pretty
+from service.api.http.types import Answer, Environ, View
+from service.errors import BackendError, LevelTooLow
 from service.ipc import membership
 
+PROBLEM = ("Content-Type", "application/problem+json")
 
-def query_route(
-    path: str,
-    view: Callable[[Environ, Params], dict[str, object] | Answer | Stream],
-    methods: tuple[str, ...] = READ_ONLY,
-) -> Route:
-    """Create a route that changes nothing.
 
-    :param view: returns a response, or an object to send as JSON. It can raise
-        :class:`RequestRefused` and :class:`BackendError`.
+class JsonProvider(JSONProvider):
+    """Converts what a view returns or passes to ``jsonify``, with Go's escapes and ``?pretty``."""
+
+    def response(self, *args: Any, **kwargs: Any) -> Response:
+        """Create a response with status 200."""
+        body = json(self._prepare_response_obj(args, kwargs))
+        indent = parse(request.environ["QUERY_STRING"]).pretty
+        return make_response(json_answer(body, indent=indent))
+
+
+def errors_as_problems(view: View) -> View:
+    """Decorate a view that changes nothing. Invalid requests (status 400) and failures of the
+    agent are then reported as problem+json.
     """
 
-    def answer(environ: Environ) -> Answer | Stream:
+    @wraps(view)
+    def answer(**variables: Any) -> ResponseReturnValue:
         try:
-            params = parse(environ["QUERY_STRING"])
-            found = view(environ, params)
+            parse(request.environ["QUERY_STRING"])
+            return view(**variables)
         except RequestRefused as refused:
             if refused.status != HTTPStatus.BAD_REQUEST:
                 raise
             # The query itself may be invalid, so ignore it for the format of the response.
-            return problem_answer(
-                {**environ, "QUERY_STRING": ""},
-                *membership.problem(membership.MALFORMED, refused.text),
-            )
+            return malformed({**request.environ, "QUERY_STRING": ""}, refused.text)
         except BackendError as error:
-            return problem_answer(environ, *failed(error, reads=True))
-        return json_answer(json(found), indent=params.pretty) if isinstance(found, dict) else found
+            return problem_answer(request.environ, *failed(error, reads=True))
 
-    return Route(path, methods, answer)
+    return answer
+
+
+def malformed(environ: Environ, detail: str) -> Answer:
+    """Create the response to an invalid request."""
+    return problem_answer(environ, *membership.problem(membership.MALFORMED, detail))
+
+
+def failed(error: BackendError, *, reads: bool = False) -> membership.Reply:
+    """Create the error (RFC 9457) for a request that the agent did not carry out.
+
+    :param reads: True if the request changes nothing. The error then contains no outcome.
+    """
+    kind = (
+        membership.OUTCOME_UNKNOWN
+        if error.outcome == UNKNOWN and not reads
+        else membership.NO_LEADER
+    )
+    if isinstance(error, LevelTooLow):
+        kind = membership.LEVEL_TOO_LOW
+    return membership.problem(kind, str(error), error.outcome)
+
+
+def problem_answer(environ: Environ, status: int, problem: dict[str, Any]) -> Answer:
+    """Create a response from an error (RFC 9457). The response to a write has the outcome in a
+    header.
+    """
+    body = json(problem)
+    outcome = (
+        []
+        if environ["REQUEST_METHOD"] in READ_METHODS
+        else [(OUTCOME, str(problem.get("outcome", UNKNOWN)))]
+    )
+    return (
+        pretty(body) if parse(environ["QUERY_STRING"]).pretty else body,
+        status,
+        [PROBLEM, *outcome],
+    )
 
 
 def bytes_of(params: Params, name: str) -> bytes:

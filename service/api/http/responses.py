@@ -154,7 +154,7 @@ def pretty(data: bytes) -> bytes:
 
 def json_answer(data: bytes, *, indent: bool) -> Answer:
     """Create a response with status 200 and a JSON body."""
-    return OK, JSON_HEADERS, pretty(data) if indent else data
+    return pretty(data) if indent else data, OK, JSON_HEADERS
 
 
 def respond(
@@ -163,10 +163,20 @@ def respond(
     """Return a response through WSGI."""
     status, headers, body = complete(environ, answer)
     start_response(status, headers)
-    return [body] if isinstance(body, bytes) else from_file(environ, body)
+    return [body] if isinstance(body, bytes) else _from_file(environ, body)
 
 
-def from_file(environ: Mapping[str, Any], body: Spool) -> Iterator[bytes]:
+def for_flask(
+    environ: Mapping[str, Any], answer: LongAnswer
+) -> tuple[bytes | Iterator[bytes], int, Headers]:
+    """Convert a response whose body may be in a file, so that a view can return it."""
+    body, status, headers = answer
+    if isinstance(body, bytes):
+        return body, status, headers
+    return _from_file(environ, body), status, [*headers, ("Content-Length", str(len(body)))]
+
+
+def _from_file(environ: Mapping[str, Any], body: Spool) -> Iterator[bytes]:
     """Return a body piece by piece, and report its file to the web server."""
     hold_file(environ, body, len(body))
     return iter(body)
@@ -176,7 +186,7 @@ def complete(environ: Mapping[str, Any], answer: LongAnswer) -> tuple[str, Heade
     """Complete a response for the web server: add the reason phrase to the status, and add the
     missing headers.
     """
-    status, headers, body = answer
+    body, status, headers = answer
     sent = headers if status == NOT_MODIFIED else [*headers, ("Content-Length", str(len(body)))]
     if "HTTP_X_REQUEST_ID" in environ and (named := request_id(environ)):
         sent = [*sent, (REQUEST_ID, named)]

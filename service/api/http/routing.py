@@ -1,47 +1,97 @@
-"""Defines routes. A route consists of a path, its methods, and a function that takes the WSGI
-environment and returns a response.
+"""Makes Flask's router behave like Go's, which Consul uses.
+
+* A path variable contains the exact bytes of the decoded path, even if they are not UTF-8.
+* The path alone selects a route. If the route lacks the method, no other route is tried.
+* A route has only the methods that it names. Flask would add HEAD and OPTIONS.
 """
 
-from collections.abc import Callable, Iterator, Mapping
-from typing import Any, NamedTuple
+from collections import defaultdict
+from collections.abc import Iterable
+from typing import Any, NoReturn
 
-from service.api.http.errors import TEXT, RequestRefused
-from service.api.http.params import check_query
-from service.api.http.types import Headers, LongAnswer
+from flask import Flask, Request, Response
+from werkzeug.exceptions import MethodNotAllowed
+from werkzeug.routing import BaseConverter, MapAdapter, Rule
 
-READ_ONLY = ("OPTIONS", "GET")
-WRITE_ONLY = ("OPTIONS", "PUT")
-
-Stream = tuple[int, Headers, Iterator[bytes]]
-"""A streaming response. Each piece of the body is sent as soon as the iterator returns it. If the
-first piece is empty, only the headers are sent at first.
-"""
+_METHODS = ("OPTIONS", "GET", "HEAD", "PUT", "POST", "DELETE")
+"""The order of the methods in the header ``Allow``."""
 
 
-class Route(NamedTuple):
-    """A route.
+class BytesConverter(BaseConverter):
+    """``<bytes:key>``: the rest of the path, byte for byte. It can be empty and contain slashes."""
 
-    :ivar methods: the allowed methods, in the order of the ``Allow`` header; None if all methods
-        are allowed.
-    """
+    regex = ".*"
+    part_isolating = False
+    weight = 200
 
-    path: str
-    methods: tuple[str, ...] | None
-    view: Callable[[Mapping[str, Any]], LongAnswer | Stream]
+    def to_python(self, value: str) -> Any:
+        """Return the bytes that the router has read as Latin-1."""
+        return value.encode("latin-1")
 
-    def answer(self, environ: Mapping[str, Any]) -> LongAnswer | Stream:
-        """Check the method of a request, and call the view. As in Consul, the syntax of the query
-        is checked first, then the method, and then everything else.
+
+class TextConverter(BytesConverter):
+    """``<text:name>``: the rest of the path as text. Bytes that are not UTF-8 are replaced."""
+
+    def to_python(self, value: str) -> str:
+        """Decode the bytes that the router has read as Latin-1."""
+        return value.encode("latin-1").decode("utf-8", "replace")
+
+
+class _ExactRule(Rule):
+    def __init__(self, string: str, methods: Iterable[str] | None = None, **options: Any) -> None:
+        super().__init__(string, methods=methods, **options)
+        self.methods = None if methods is None else set(methods)
+
+
+class PlainResponse(Response):
+    """A response without a default Content-Type."""
+
+    default_mimetype = None
+
+
+class Application(Flask):
+    """A Flask application with the rules of this module."""
+
+    response_class = PlainResponse
+    url_rule_class = _ExactRule  # type: ignore[assignment]  # Flask's hook for a subclass
+
+    def __init__(self, name: str) -> None:
+        super().__init__(name, static_folder=None, template_folder=None)
+        self.config["PROVIDE_AUTOMATIC_OPTIONS"] = False
+        self.url_map.merge_slashes = self.url_map.redirect_defaults = False
+        self.url_map.converters.update(bytes=BytesConverter, text=TextConverter)
+
+    def create_url_adapter(self, request: Request | None) -> MapAdapter | None:
+        """Let the router read the path as Latin-1. Its default, UTF-8, would lose invalid bytes."""
+        if request is None:
+            return None
+        path = request.environ["PATH_INFO"]
+        return self.url_map.bind("", path_info=path, default_method=request.method)
+
+    def refuse_other_methods(self) -> None:
+        """Let each path raise ``MethodNotAllowed`` for the methods that it lacks, including
+        OPTIONS. Call this method after all blueprints are registered.
         """
-        method = environ["REQUEST_METHOD"]
-        try:
-            if self.methods is not None:
-                check_query(environ["QUERY_STRING"])
-                if method == "OPTIONS":
-                    return 200, [("Allow", ",".join(self.methods))], b""
-                if method not in self.methods:
-                    text = b"" if method == "HEAD" else f"method {method} not allowed".encode()
-                    return 405, [("Allow", ",".join(self.methods)), TEXT], text
-            return self.view(environ)
-        except RequestRefused as refused:
-            return refused.answer(method)
+        methods: dict[str, set[str]] = defaultdict(lambda: {"OPTIONS"})
+        for rule in self.url_map.iter_rules():
+            methods[rule.rule].update(rule.methods or ())
+        for path, found in methods.items():
+            allowed = sorted(found, key=_METHODS.index)
+            self.url_map.add(Rule(path, endpoint="wrong_method", defaults={"allowed": allowed}))
+        self.view_functions["wrong_method"] = _wrong_method
+
+    def subtrees(self) -> frozenset[bytes]:
+        """Return the paths that end with a slash before a key or a name, such as ``/v1/kv/``.
+        A request without this slash is redirected, unless its path has a route of its own.
+        """
+        paths = {rule.rule for rule in self.url_map.iter_rules()}
+        parts = (path.partition("<") for path in paths)
+        return frozenset(
+            start.encode()
+            for start, _, variable in parts
+            if variable.startswith(("bytes:", "text:")) and start[:-1] not in paths
+        )
+
+
+def _wrong_method(allowed: list[str], **_variables: object) -> NoReturn:
+    raise MethodNotAllowed(allowed)

@@ -1,15 +1,25 @@
 """The types that all endpoints use for requests and responses."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any
+
+from flask.typing import ResponseReturnValue
 
 from service.worker.spool import Spool
 
 Environ = Mapping[str, Any]
 """The WSGI environment of a request (PEP 3333)."""
 
+View = Callable[..., ResponseReturnValue]
+"""A view function of Flask. Its arguments are the variables of the path."""
+
 Headers = list[tuple[str, str]]
-Answer = tuple[int, Headers, bytes]
-"""The status, headers (without Content-Length) and body of a response."""
-LongAnswer = tuple[int, Headers, bytes | Spool]
+Answer = tuple[bytes, int, Headers]
+"""The body, status and headers (without Content-Length) of a response, in Flask's order."""
+LongAnswer = tuple[bytes | Spool, int, Headers]
 """Like :data:`Answer`, but the body may be in a file."""
+Stream = tuple[Iterator[bytes], int, Headers]
+"""A streaming response. Each piece of the body is sent as soon as the iterator returns it. If the
+first piece is empty, only the headers are sent at first. The iterator runs after the view has
+returned, so it can't use Flask's ``request`` or ``current_app``.
+"""

@@ -109,7 +109,7 @@ def failed(result: WriteResult, params: Params) -> Answer:
     headers = [PROBLEM, (OUTCOME, REJECTED), (INDEX, str(result.index))]
     if found:
         headers.append(entity_tag(found))
-    return HTTPStatus.PRECONDITION_FAILED, headers, pretty(body) if params.pretty else body
+    return pretty(body) if params.pretty else body, HTTPStatus.PRECONDITION_FAILED, headers
 
 
 def _if_match(text: str) -> Condition:
@@ -183,10 +183,10 @@ def written(result: WriteResult, params: Params, more: Headers) -> Answer:
     :param more: additional headers.
     """
     if result.unmet:
-        status, headers, body = failed(result, params)
-        return status, headers + more, body
+        body, status, headers = failed(result, params)
+        return body, status, headers + more
     headers = [JSON, (INDEX, str(result.index)), *more]
     if result.modify_index:
         headers.append(entity_tag(result.modify_index))
     body = b"true" if result.ok else b"false"
-    return OK, headers, body + b"\n" if params.pretty else body
+    return body + b"\n" if params.pretty else body, OK, headers

@@ -1,12 +1,10 @@
 """Implements ``/v1/kv/``, without Flask.
 
-Each method takes the decoded key, the parsed parameters and the WSGI environment, and returns
-status, headers and body. The Flask views and the fast path call the same methods.
+The Flask view and the fast path both call :meth:`KeyValue.handle`.
 """
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING
 
 from service.api.access import Access, read_body
 from service.api.acl.resolver import denied
@@ -24,10 +22,10 @@ from service.api.keys.conditions import (
     refuse,
     written,
 )
-from service.api.reads.queries import Kind, Query
+from service.api.reads.queries import KEY, NAMES, TREE, Query
 from service.api.reads.response_cache import CacheDependencies
 from service.domain.acl.authorizer import EVERYTHING, Authorizer
-from service.domain.acl.rules import READ, WRITE
+from service.domain.acl.rules import WRITE
 from service.domain.commands import (
     KeyCommand,
     KvDelete,
@@ -42,61 +40,105 @@ from service.domain.results import WriteResult, decode
 from service.errors import BackendError
 from service.settings.reloadable import ReloadableSettings
 
-if TYPE_CHECKING:
-    from service.features.redis_cache.reads import (
-        Cache,  # imports the Redis client, which few nodes need
-    )
-
 _OfKeys = KvPut | KvDelete | KvDeleteTree | KvLock
 
-METHODS = ("OPTIONS", "GET", "PUT", "DELETE")
+Handler = Callable[[bytes, Params, Environ], LongAnswer | None]
+"""A feature's function for a request to ``/v1/kv/``. It gets the key, the parameters and the WSGI
+environment, and returns the response, or None to decline. It must check the permission itself.
+"""
+Amend = Callable[[KeyCommand], KeyCommand]
 
 
 class KeyValue:
-    """Handles a worker's requests to ``/v1/kv/``."""
+    """Handles a worker's requests to ``/v1/kv/``.
 
-    def __init__(self, access: Access, live: ReloadableSettings, cache: "Cache | None") -> None:
+    Features can extend the route. Their functions also run on the fast path, so they can't use
+    Flask's ``request`` or ``current_app``.
+
+    :ivar key_headers: each function returns further headers for a response that shows one key. It
+        runs on the event loop, after the permission was checked. The response cache keeps the
+        headers, so they may change only with a command that writes this key.
+    """
+
+    def __init__(self, access: Access, live: ReloadableSettings) -> None:
         self._access = access
         self._live = live
-        self._cache = cache
+        self._handlers: list[tuple[str, str, Handler]] = []
+        self.key_headers: list[Callable[[Row], Headers]] = []
+
+    def add_handler(self, method: str, parameter: str, handler: Handler) -> None:
+        """Let a feature handle the requests that have this method and this query parameter. The
+        response cache and the short path never serve such a request, unless the handler declines.
+        """
+        self._handlers.append((method, parameter, handler))
+
+    def handle(
+        self,
+        method: str,
+        key: bytes,
+        params: Params,
+        environ: Environ,
+        basis: CacheDependencies | None = None,
+    ) -> LongAnswer:
+        """Respond to a GET, PUT or DELETE.
+
+        :param basis: in this object, a read records what its response depends on. The cache of
+            responses needs this information.
+        """
+        try:
+            if params.query and (answer := self._ask_features(method, key, params, environ)):
+                return answer
+            if method == "GET":
+                get = self.get_many if params.keys or params.recurse else self.get_one
+                return get(key, params, environ, basis)
+            write = self.put_one if method == "PUT" else self.delete
+            result, headers = write(key, params, environ)
+            return written(result, params, headers)
+        except RequestRefused as refused:
+            return refused.answer(method)
+        except BackendError as error:
+            return backend_failure(error, method)
+
+    def _ask_features(
+        self, method: str, key: bytes, params: Params, environ: Environ
+    ) -> LongAnswer | None:
+        for wanted, parameter, handler in self._handlers:
+            asked = wanted == method and parameter in params.query
+            if asked and (answer := handler(key, params, environ)):
+                return answer
+        return None
 
     # -- GET --
 
     def get_one(
         self, key: bytes, params: Params, environ: Environ, basis: CacheDependencies | None = None
     ) -> Answer:
-        """GET: return a key with its metadata, or only the value with ``?raw``.
+        """Return a key with its metadata, or only the value with ``?raw``."""
+        self.check_read(key, params, environ)
+        query = Query(KEY, key, token=self._access.permissions.token(environ))
+        result = self._access.read(query, params, basis)
+        return self.show(result.row, self._access.headers(result, params), params, environ)
 
-        :param basis: in this object, the method records what the response depends on. The cache of
-            responses needs this information.
-        """
-        try:
-            parameters.check_cache_control(environ)
-            _require(key)
-            parameters.check_namespace(environ, params)
-            self._access.check_datacenter(params)
-            if params.cached and self._cache is not None and not (params.stale or params.index):
-                return self._get_cached(self._cache, key, params, environ)
-            result = self._access.read(
-                Query(Kind.KEY, key, token=self._access.permissions.token(environ)), params, basis
-            )
-        except RequestRefused as refused:
-            return refused.answer("GET")
-        except BackendError as error:
-            return backend_failure(error, "GET")
-        return _one(result.row, self._access.headers(result, params), params, environ)
+    def check_read(self, key: bytes, params: Params, environ: Environ) -> None:
+        """Refuse an invalid read of one key. This method does not check the permission."""
+        parameters.check_cache_control(environ)
+        _require(key)
+        parameters.check_namespace(environ, params)
+        self._access.check_datacenter(params)
 
-    def _get_cached(self, cache: "Cache", key: bytes, params: Params, environ: Environ) -> Answer:
-        require = partial(self._access.permissions.require_local, environ, READ, "key", key)
-        require()
-        found, headers = cache.read(
-            key, parameters.max_age_seconds(environ), lambda: self._access.reads.read_one(key)
-        )
-        require()  # the result may be newer than the permissions of the first check
-        hit = len(headers) > 1
-        return _one(
-            found.row, self._access.index_headers(found.index, hit) + headers, params, environ
-        )
+    def show(self, row: Row | None, headers: Headers, params: Params, environ: Environ) -> Answer:
+        """Create the response to a read of one key. ``row`` is None if the key does not exist."""
+        if row is None:
+            return b"", NOT_FOUND, headers
+        headers.append(entity_tag(row.modify_index))
+        for more in self.key_headers:
+            headers += more(row)
+        if IF_NONE_MATCH in environ and is_known(environ, row.modify_index):
+            return b"", NOT_MODIFIED, headers
+        if params.raw:
+            return row.value, OK, [*RAW_HEADERS, *headers]
+        body = b"[%b]" % entry(row)
+        return pretty(body) if params.pretty else body, OK, [JSON, *headers]
 
     def get_many(
         self,
@@ -105,87 +147,56 @@ class KeyValue:
         environ: Environ,
         basis: CacheDependencies | None = None,
     ) -> LongAnswer:
-        """GET: list all keys with a prefix. With ``?keys``, the list contains only the names of the
-        keys. With ``?recurse``, the list also contains the values. For ``basis`` see
-        :meth:`get_one`.
+        """List all keys with a prefix. With ``?keys``, the list contains only the names of the
+        keys. With ``?recurse``, the list also contains the values.
         """
-        kind, separator = (Kind.NAMES, params.separator) if params.keys else (Kind.TREE, b"")
-        try:
-            parameters.check_headers(environ, params)
-            self._access.check_datacenter(params)
-            token = self._access.permissions.token(environ)
-            result = self._access.read(
-                Query(
-                    kind,
-                    prefix,
-                    separator,
-                    token=token,
-                    exact=params.exact_keys,
-                    pretty=params.pretty,
-                ),
-                params,
-                basis,
-            )
-        except RequestRefused as refused:
-            return refused.answer("GET")
-        except BackendError as error:
-            return backend_failure(error, "GET")
+        parameters.check_headers(environ, params)
+        self._access.check_datacenter(params)
+        source, separator = (NAMES, params.separator) if params.keys else (TREE, b"")
+        token = self._access.permissions.token(environ)
+        query = Query(
+            source, prefix, separator, token=token, exact=params.exact_keys, pretty=params.pretty
+        )
+        result = self._access.read(query, params, basis)
         headers = self._access.headers(result, params)
         if result.body is None:
-            return NOT_FOUND, headers, b""
-        return OK, [JSON, *headers], result.body
+            return b"", NOT_FOUND, headers
+        return result.body, OK, [JSON, *headers]
 
     # -- PUT and DELETE --
 
-    def put_one(self, key: bytes, params: Params, environ: Environ) -> Answer:
-        """PUT: set a key. The body of the response is ``true``, or ``false`` if a condition did not
-        hold.
-        """
-        try:
-            parameters.check_headers(environ, params)
-            _require(key)
-            options = parameters.parse_put(params)
-            value = read_body(
-                environ,
-                self._live.now.kv_value_bytes_max,
-                "kv_value_bytes_max",
-                "kv_max_value_size",
-            )
-            self._access.check_datacenter(params)
-            make = _lock if options.acquire is not None or options.release is not None else _put
-            result, headers = self._write(
-                partial(make, key, value, options),
-                options.cas,
-                environ,
-                key,
-            )
-        except RequestRefused as refused:
-            return refused.answer("PUT")
-        except BackendError as error:
-            return backend_failure(error, "PUT")
-        return written(result, params, headers)
+    def put_one(
+        self, key: bytes, params: Params, environ: Environ, amend: Amend | None = None
+    ) -> tuple[WriteResult, Headers]:
+        """Set a key. :func:`service.api.keys.conditions.written` creates the response.
 
-    def delete(self, key: bytes, params: Params, environ: Environ) -> Answer:
-        """DELETE: delete a key, or all keys with a prefix if the request has ``?recurse``."""
-        try:
-            parameters.check_headers(environ, params)
-            parameters.refuse_conflicts(params.query, "recurse", "cas")
-            if not params.recurse:
-                _require(key)
-            cas = parameters.parse_delete_cas(params)
-            self._access.check_datacenter(params)
-            if params.recurse:
-                refuse(environ)
-                result, headers = self._write(
-                    partial(KvDeleteTree, key), cas, environ, key, "key_prefix"
-                )
-            else:
-                result, headers = self._write(partial(KvDelete, key, cas), cas, environ, key)
-        except RequestRefused as refused:
-            return refused.answer("DELETE")
-        except BackendError as error:
-            return backend_failure(error, "DELETE")
-        return written(result, params, headers)
+        :param amend: a feature's function that changes or wraps the command, after the conditions
+            of the request were added.
+        """
+        parameters.check_headers(environ, params)
+        _require(key)
+        options = parameters.parse_put(params)
+        value = read_body(
+            environ, self._live.now.kv_value_bytes_max, "kv_value_bytes_max", "kv_max_value_size"
+        )
+        self._access.check_datacenter(params)
+        make = _lock if options.acquire is not None or options.release is not None else _put
+        return self._write(
+            partial(make, key, value, options), options.cas, environ, key, amend=amend
+        )
+
+    def delete(self, key: bytes, params: Params, environ: Environ) -> tuple[WriteResult, Headers]:
+        """Delete a key, or all keys with a prefix if the request has ``?recurse``."""
+        parameters.check_headers(environ, params)
+        parameters.refuse_conflicts(params.query, "recurse", "cas")
+        if not params.recurse:
+            _require(key)
+        cas = parameters.parse_delete_cas(params)
+        self._access.check_datacenter(params)
+        if not params.recurse:
+            return self._write(partial(KvDelete, key, cas), cas, environ, key)
+        refuse(environ)
+        return self._write(partial(KvDeleteTree, key), cas, environ, key, resource="key_prefix")
 
     def _write(
         self,
@@ -193,7 +204,9 @@ class KeyValue:
         cas: int | None,
         environ: Environ,
         key: bytes,
+        *,
         resource: str = "key",
+        amend: Amend | None = None,
     ) -> tuple[WriteResult, Headers]:
         """Check the permission for a write, then replicate its command.
 
@@ -212,6 +225,8 @@ class KeyValue:
                 command, KvPut | KvDelete | KvLock
             ):
                 command = guarded(environ, command, cas)
+            if amend is not None:
+                command = amend(command)
             done = self._access.writes.propose(command, environ, seen_index=seen_index)
             return decode(done.result), done.headers
 
@@ -236,15 +251,3 @@ def _lock(key: bytes, value: bytes, options: parameters.PutParams, origin: Origi
 def _require(key: bytes) -> None:
     if not key:
         raise RequestRefused(400, "Missing key name")
-
-
-def _one(row: Row | None, headers: Headers, params: Params, environ: Environ) -> Answer:
-    if row is None:
-        return NOT_FOUND, headers, b""
-    headers.append(entity_tag(row.modify_index))
-    if IF_NONE_MATCH in environ and is_known(environ, row.modify_index):
-        return NOT_MODIFIED, headers, b""
-    if params.raw:
-        return OK, [*RAW_HEADERS, *headers], row.value
-    body = b"[%b]" % entry(row)
-    return OK, [JSON, *headers], pretty(body) if params.pretty else body

@@ -1,27 +1,18 @@
-"""``/v1/kv/``: the Flask view of :mod:`service.api.keys.endpoints`."""
+"""``/v1/kv/``. The fast path calls :class:`~service.api.keys.endpoints.KeyValue` too."""
 
-from service.api.http.params import parse
-from service.api.http.paths import KEY
-from service.api.http.routing import Route
-from service.api.http.types import Environ, LongAnswer
-from service.api.keys.endpoints import METHODS, KeyValue
+from flask import Blueprint, request
+from flask.typing import ResponseReturnValue
+
+from service.api.acl.guard import permission, view_checks
+from service.api.http.responses import for_flask
+from service.api.services import request_params, services
+
+blueprint = Blueprint("keys", __name__)
 
 
-def routes(kv: KeyValue) -> list[Route]:
-    """The routes of this module."""
-
-    def view(environ: Environ) -> LongAnswer:
-        key, params = environ[KEY], parse(environ["QUERY_STRING"])
-        match environ["REQUEST_METHOD"]:
-            case "GET":
-                return (
-                    kv.get_many(key, params, environ)
-                    if params.keys or params.recurse
-                    else kv.get_one(key, params, environ)
-                )
-            case "PUT":
-                return kv.put_one(key, params, environ)
-            case _:
-                return kv.delete(key, params, environ)
-
-    return [Route("/v1/kv/", METHODS, view)]
+@blueprint.route("/v1/kv/<bytes:key>", methods=["GET", "PUT", "DELETE"])
+@permission(view_checks("Needs key:read or key:write. A listing shows only readable keys."))
+def key_value(key: bytes) -> ResponseReturnValue:
+    """Read, list, set or delete keys."""
+    answer = services().kv.handle(request.method, key, request_params(), request.environ)
+    return for_flask(request.environ, answer)

@@ -14,46 +14,44 @@ from functools import partial
 from sqlite3 import Connection
 from urllib.parse import quote
 
-from service.api.access import Access
+from flask import Blueprint, request
+
+from service.api.acl.guard import permission, view_checks
 from service.api.http.errors import RequestRefused
 from service.api.http.params import Params
-from service.api.http.problem_json import bytes_of, limit_of, query_route
+from service.api.http.problem_json import bytes_of, errors_as_problems, limit_of
 from service.api.http.responses import FILTERED, JSON, OK, entries, pretty
-from service.api.http.routing import Route
-from service.api.http.types import Answer, Environ
+from service.api.http.types import Answer
 from service.api.reads.consistency import effective, evaluate
+from service.api.services import local_params, services
 from service.domain.acl.authorizer import Authorizer
 from service.domain.acl.rules import READ
-from service.ipc.client import AgentClient
 from service.store.rows import scans
 
 LIMIT_DEFAULT = 1_000
 LIMIT_MAX = 10_000
 
 
-def routes(backend: AgentClient, access: Access) -> list[Route]:
-    """The routes of this module."""
+blueprint = Blueprint("scan", __name__)
 
-    def scan(environ: Environ, params: Params) -> Answer:
-        access.check_datacenter(params)
-        limit = limit_of(params, LIMIT_DEFAULT, 0, LIMIT_MAX)
-        _refuse_waiting(params)
-        read = partial(
-            _read,
-            bytes_of(params, "prefix"),
-            bytes_of(params, "start"),
-            limit,
-            exact=params.exact_keys,
-        )
-        token = access.permissions.token(environ)
-        found, local = evaluate(backend, params, partial(access.reads.look_as, token, read))
-        page, body, filtered = found
-        headers = [JSON, *access.index_headers(page.index, local), *effective(local)]
-        if filtered:
-            headers.append(FILTERED)
-        return OK, headers, pretty(body) if params.pretty else body
 
-    return [query_route("/v1/scan", scan)]
+@blueprint.get("/v1/scan")
+@permission(view_checks("Shows only keys that the token may read."))
+@errors_as_problems
+def scan() -> Answer:
+    """List keys with their values."""
+    access, params = services().access, local_params()
+    limit = limit_of(params, LIMIT_DEFAULT, 0, LIMIT_MAX)
+    _refuse_waiting(params)
+    prefix, start = bytes_of(params, "prefix"), bytes_of(params, "start")
+    read = partial(_read, prefix, start, limit, exact=params.exact_keys)
+    token = access.permissions.token(request.environ)
+    found, local = evaluate(services().backend, params, partial(access.reads.look_as, token, read))
+    page, body, filtered = found
+    headers = [JSON, *access.index_headers(page.index, local), *effective(local)]
+    if filtered:
+        headers.append(FILTERED)
+    return pretty(body) if params.pretty else body, OK, headers
 
 
 def _refuse_waiting(params: Params) -> None:

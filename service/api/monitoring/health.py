@@ -1,55 +1,61 @@
 """Endpoints for monitoring: ``/livez``, ``/readyz`` and ``/metrics``."""
 
-from service.api.cluster.node import Node
+from flask import Blueprint, request
+
+from service.api.acl.guard import OPEN, permission
 from service.api.http.errors import TEXT
-from service.api.http.routing import READ_ONLY, Route
-from service.api.http.types import Answer, Environ
-from service.api.monitoring.metrics import CONTENT_TYPE, Requests, exposition
-from service.api.reads.blocking import Blocking
+from service.api.http.types import Answer
+from service.api.monitoring.metrics import CONTENT_TYPE, exposition
+from service.api.services import Services, services
 from service.errors import BackendError
 
-METHODS = (*READ_ONLY, "HEAD")
 BARRIER_SECONDS = 2.0
 """A node is ready only if the leader confirms a read within this time."""
 
 
-def routes(node: Node, requests: Requests, blocking: Blocking) -> list[Route]:
-    """The routes of this module."""
-
-    def livez(_: Environ) -> Answer:
-        return 200, [TEXT], b"ok\n"
-
-    def readyz(environ: Environ) -> Answer:
-        checks = _checks(node)
-        ready = not any(checks.values())
-        warnings = node.backend.node_state.warnings
-        if "verbose" in environ["QUERY_STRING"]:
-            lines = [
-                f"[-] {name}: {problem}" if problem else f"[+] {name}"
-                for name, problem in checks.items()
-            ]
-            lines += [f"[!] {warning}" for warning in warnings]
-            text = "\n".join([*lines, "ready" if ready else "not ready"])
-        else:
-            text = "ok" if ready else "; ".join(problem for problem in checks.values() if problem)
-            text += "".join(f"\nwarning: {warning}" for warning in warnings)
-        return 200 if ready else 503, [TEXT], f"{text}\n".encode()
-
-    def metrics(_: Environ) -> Answer:
-        try:
-            report = node.report()
-        except BackendError:
-            report = None
-        return 200, [("Content-Type", CONTENT_TYPE)], exposition(requests, blocking.waiting, report)
-
-    return [
-        Route("/livez", METHODS, livez),
-        Route("/readyz", METHODS, readyz),
-        Route("/metrics", METHODS, metrics),
-    ]
+blueprint = Blueprint("health", __name__)
 
 
-def _checks(node: Node) -> dict[str, str]:
+@blueprint.route("/livez", methods=["GET", "HEAD"])
+@permission(OPEN)
+def livez() -> Answer:
+    """Check that the web server responds."""
+    return b"ok\n", 200, [TEXT]
+
+
+@blueprint.route("/readyz", methods=["GET", "HEAD"])
+@permission(OPEN)
+def readyz() -> Answer:
+    """Check that the node can serve requests."""
+    checks = _checks(services())
+    ready = not any(checks.values())
+    warnings = services().backend.node_state.warnings
+    if "verbose" in request.environ["QUERY_STRING"]:
+        lines = [
+            f"[-] {name}: {problem}" if problem else f"[+] {name}"
+            for name, problem in checks.items()
+        ]
+        lines += [f"[!] {warning}" for warning in warnings]
+        text = "\n".join([*lines, "ready" if ready else "not ready"])
+    else:
+        text = "ok" if ready else "; ".join(problem for problem in checks.values() if problem)
+        text += "".join(f"\nwarning: {warning}" for warning in warnings)
+    return f"{text}\n".encode(), 200 if ready else 503, [TEXT]
+
+
+@blueprint.route("/metrics", methods=["GET", "HEAD"])
+@permission(OPEN)
+def metrics() -> Answer:
+    """Show the metrics for Prometheus."""
+    try:
+        report = services().report()
+    except BackendError:
+        report = None
+    text = exposition(services().requests, services().access.blocking.waiting, report)
+    return text, 200, [("Content-Type", CONTENT_TYPE)]
+
+
+def _checks(node: Services) -> dict[str, str]:
     """Run the checks of ``/readyz``. The result maps the name of each check to a description of the
     problem, or to an empty text if the check has passed.
     """
@@ -63,7 +69,7 @@ def _checks(node: Node) -> dict[str, str]:
     return checks if any(checks.values()) else checks | {"read": _read_problem(node)}
 
 
-def _read_problem(node: Node) -> str:
+def _read_problem(node: Services) -> str:
     """Try the first step of a linearizable read. Knowing the leader is not enough: a node may
     receive the leader's messages, but be unable to reach the leader, or be far behind.
     """

@@ -5,12 +5,14 @@ import socket
 from collections.abc import Callable
 
 import gevent.select
+from flask import Blueprint, request
 
+from service.api.acl.guard import may_read, permission
 from service.api.http.errors import TEXT, RequestRefused
 from service.api.http.params import parse_for_write
-from service.api.http.routing import READ_ONLY, Route, Stream
-from service.api.http.types import Answer, Environ
-from service.api.monitoring.log_stream import Monitoring, as_json, as_text
+from service.api.http.types import Environ, Stream
+from service.api.monitoring.log_stream import as_json, as_text
+from service.api.services import request_params, services
 
 _LEVELS = {
     "TRACE": 1,
@@ -22,19 +24,20 @@ _LEVELS = {
 }
 
 
-def routes(monitoring: Monitoring) -> list[Route]:
-    """The routes of this module."""
+blueprint = Blueprint("log", __name__)
 
-    def monitor(environ: Environ) -> Answer | Stream:
-        query = parse_for_write(environ["QUERY_STRING"]).query
-        wanted = query.get("loglevel", ("",))[0] or "INFO"
-        level = _LEVELS.get(wanted.upper())
-        if level is None:
-            raise RequestRefused(400, f"Bad request: Unknown log level: {wanted}")
-        form = as_json if "logjson" in query else as_text
-        return 200, [TEXT], monitoring.follow(level, form, _is_gone(environ))
 
-    return [Route("/v1/agent/monitor", READ_ONLY, monitor)]
+@blueprint.get("/v1/agent/monitor")
+@permission(may_read("agent"))
+def monitor() -> Stream:
+    """Stream the log of this node's agent."""
+    query = request_params(parse_for_write).query
+    wanted = query.get("loglevel", ("",))[0] or "INFO"
+    level = _LEVELS.get(wanted.upper())
+    if level is None:
+        raise RequestRefused(400, f"Bad request: Unknown log level: {wanted}")
+    form = as_json if "logjson" in query else as_text
+    return services().monitoring.follow(level, form, _is_gone(request.environ)), 200, [TEXT]
 
 
 def _is_gone(environ: Environ) -> Callable[[], bool]:

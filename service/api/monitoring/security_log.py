@@ -12,8 +12,8 @@ import gevent
 
 from service.api.acl.permissions import Permissions, secret_of
 from service.api.acl.resolver import DENIED, FORBIDDEN, NOT_FOUND
-from service.api.cluster.members import PROBLEM
 from service.api.http.errors import READ_METHODS
+from service.api.http.problem_json import PROBLEM
 from service.api.http.responses import json
 from service.api.http.types import Answer
 from service.ipc import membership
@@ -38,13 +38,13 @@ _DENIED_OPERATION = f'"{DENIED}"'.encode()
 _SNAPSHOT = "/v1/snapshot"
 
 
-class Audit:
+class SecurityLog:
     """See the module's docstring. A client that is refused very often can't fill the log: the log
     then only contains the number of refused requests.
     """
 
     def __init__(self, permissions: Permissions) -> None:
-        self.permissions = permissions
+        self._permissions = permissions
 
     def complete(
         self, environ: Mapping[str, Any], method: str, path: str, answer: Answer
@@ -52,9 +52,9 @@ class Audit:
         """Log refused requests, snapshots, and changes of the ACL or the members. If the request
         lacked a permission, add the reason to the response.
         """
-        if answer[0] == FORBIDDEN or (answer[0] in REFUSALS and _DENIED_OPERATION in answer[2]):
+        if answer[1] == FORBIDDEN or (answer[1] in REFUSALS and _DENIED_OPERATION in answer[0]):
             return self._refused(environ, method, path, answer)
-        if answer[0] < 300 and (
+        if answer[1] < 300 and (
             path == _SNAPSHOT or (method not in READ_METHODS and path.startswith(_CHANGES))
         ):
             log.info(
@@ -65,7 +65,7 @@ class Audit:
     def _refused(
         self, environ: Mapping[str, Any], method: str, path: str, answer: Answer
     ) -> Answer:
-        status, headers, body = answer
+        body, status, headers = answer
         if body == NOT_FOUND.encode():
             reason = UNKNOWN
         elif DENIED.encode() in body and b"bootstrap" not in body:
@@ -78,11 +78,11 @@ class Audit:
             _, problem = membership.problem(membership.DENIED, _DETAILS[reason])
             headers = [PROBLEM, *(one for one in headers if one[0] != "Content-Type")]
             body = json(problem)
-        return status, headers, body
+        return body, status, headers
 
     def _client(self, environ: Mapping[str, Any]) -> str:
         """Describe a client by its address and the accessor id of its token."""
-        known = self.permissions.remembered(environ)
+        known = self._permissions.remembered(environ)
         # The fast path has no address in its environment, but the web server tells the greenlet.
         address = environ.get("REMOTE_ADDR") or getattr(gevent.getcurrent(), "client", "a client")
         return f"{address} with token {known}" if known else str(address)

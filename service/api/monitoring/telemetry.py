@@ -8,12 +8,14 @@ begin with ``kvorum``. In JSON, all metrics are gauges, even the counters, whose
 
 import time
 
-from service.api.cluster.node import Node
+from flask import Blueprint
+
+from service.api.acl.guard import may_read, permission
 from service.api.http.params import parse_for_write
 from service.api.http.responses import json, json_answer
-from service.api.http.routing import READ_ONLY, Route
-from service.api.http.types import Answer, Environ
+from service.api.http.types import Answer
 from service.api.monitoring.metric_names import COUNTER, GAUGE, METRICS
+from service.api.services import request_params, services
 from service.ipc.report import NodeReport
 
 PROMETHEUS = ("Content-Type", "text/plain; version=0.0.4; charset=utf-8")
@@ -31,27 +33,26 @@ _HELP = {
 } | {f"kvorum.{name}": text for name, (_, text) in METRICS.items()}
 
 
-def routes(node: Node) -> list[Route]:
-    """The routes of this module."""
+blueprint = Blueprint("telemetry", __name__)
 
-    def metrics(environ: Environ) -> Answer:
-        params = parse_for_write(environ["QUERY_STRING"])
-        gauges = _gauges(node.report())
-        if params.query.get("format", ("",))[0] == "prometheus":
-            lines = (_for_prometheus(name, value) for name, value in gauges.items())
-            return 200, [PROMETHEUS], "".join(lines).encode()
-        told = {
-            "Timestamp": time.strftime("%Y-%m-%d %H:%M:%S +0000 UTC", time.gmtime()),
-            "Gauges": [
-                {"Name": name, "Value": value, "Labels": {}} for name, value in gauges.items()
-            ],
-            "Points": [],
-            "Counters": [],
-            "Samples": [],
-        }
-        return json_answer(json(told), indent=params.pretty)
 
-    return [Route("/v1/agent/metrics", READ_ONLY, metrics)]
+@blueprint.get("/v1/agent/metrics")
+@permission(may_read("agent"))
+def metrics() -> Answer:
+    """Show the metrics of this node."""
+    params = request_params(parse_for_write)
+    gauges = _gauges(services().report())
+    if params.query.get("format", ("",))[0] == "prometheus":
+        lines = (_for_prometheus(name, value) for name, value in gauges.items())
+        return "".join(lines).encode(), 200, [PROMETHEUS]
+    told = {
+        "Timestamp": time.strftime("%Y-%m-%d %H:%M:%S +0000 UTC", time.gmtime()),
+        "Gauges": [{"Name": name, "Value": value, "Labels": {}} for name, value in gauges.items()],
+        "Points": [],
+        "Counters": [],
+        "Samples": [],
+    }
+    return json_answer(json(told), indent=params.pretty)
 
 
 def _for_prometheus(name: str, value: float) -> str:

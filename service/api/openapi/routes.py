@@ -2,12 +2,12 @@
 
 from importlib.metadata import version
 
-from service.api.http.problem_json import query_route
-from service.api.http.routing import Route
+from flask import Blueprint
+
+from service.api.acl.guard import OPEN, permission
+from service.api.http.problem_json import errors_as_problems
 from service.api.keys import scan
 from service.api.openapi.schemas import BOOLEAN, INTEGER, SCHEMAS, TEXT, Schema, choice, ref
-from service.features.ui import browse_routes
-from service.features.ui.preview import EFFECTS
 
 _JSON, _PLAIN = "application/json", "text/plain"
 _READ, _WRITE, _MANAGE = (
@@ -22,9 +22,15 @@ _ERROR = {
 }
 
 
-def routes() -> list[Route]:
-    """The routes of this module."""
-    return [query_route("/v1/openapi.json", lambda _environ, _params: document())]
+blueprint = Blueprint("openapi", __name__)
+
+
+@blueprint.get("/v1/openapi.json")
+@permission(OPEN)
+@errors_as_problems
+def describe() -> Schema:
+    """Show this description."""
+    return document()
 
 
 def document() -> Schema:
@@ -100,7 +106,7 @@ _STALE = _query("stale", "If present, the node responds without asking the leade
 
 def _keys() -> Schema:
     long = _paging(scan.LIMIT_DEFAULT, 0, scan.LIMIT_MAX)
-    page = _paging(browse_routes.LIMIT_DEFAULT, 1, browse_routes.LIMIT_MAX)
+    page = _paging(100, 1, 500)
     part = _query("q", "A part of the name. The case of ASCII letters is ignored.", required=True)
     return {
         "/v1/scan": _get("List keys with their values", _FILTERED, "Scan", *long, _STALE),
@@ -157,7 +163,12 @@ def _members() -> Schema:
             "Predict the effect of a change of the members",
             _READ,
             "Preview",
-            _query("action", "The change.", choice(" ".join(EFFECTS)), required=True),
+            _query(
+                "action",
+                "The change.",
+                choice("add replace remove promote demote transfer"),
+                required=True,
+            ),
             _query("member", "A name or an id; for add, the name of the new node."),
             _query("voter", "For add: whether the node gets a vote.", BOOLEAN | {"default": True}),
         ),

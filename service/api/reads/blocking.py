@@ -9,7 +9,7 @@ index that the client sent.
 
 A query for keys or sessions is evaluated again only when its own result may have changed. For
 example, a query for a missing key ignores writes of all other keys, and a listing ignores keys that
-its token may not read. Any other kind of query, such as a query for events, is evaluated again
+its token may not read. Any other kind of query, such as a query for tokens, is evaluated again
 after every change of the table that it reads.
 
 After a reconnection to the agent, the worker evaluates all queries again. When the node opens
@@ -31,7 +31,7 @@ from service.api.http.errors import RequestRefused
 from service.api.reads.consistency import Freshness
 from service.api.reads.cut_off import CutOffAlarm
 from service.api.reads.latch import Latch
-from service.api.reads.queries import TABLES, Kind, Query, Result, StateReads
+from service.api.reads.queries import SESSIONS_TABLE, Query, Result, StateReads
 from service.api.reads.subscriptions import Interests
 from service.errors import BackendError, StateUnreadable
 from service.ipc.client import AgentClient
@@ -170,7 +170,7 @@ class Blocking:
             latest = _newer(waiter.answer.value or group.latest or first, first)
             if latest is waiter.answer.value:
                 return latest
-            if query.kind in {Kind.KEY, Kind.SESSION} or latest.found is _NOT_KEPT:
+            if query.source.single or latest.found is _NOT_KEPT:
                 return self._reads.read(query, fresh=False)
             # Don't evaluate the query again. For a listing, this would be expensive, and the latest
             # known result is current, because every change updates it.
@@ -252,7 +252,7 @@ class Blocking:
         self._mark(self._groups[query] for query in touched)
         for table in message.tables:
             self._mark(
-                group for group in self._groups.values() if TABLES.get(group.query.kind) == table
+                group for group in self._groups.values() if group.query.source.table == table
             )
             if table == acl_rows.TABLE:
                 self.permissions_changed()
@@ -381,8 +381,5 @@ def _newer(shared: Result, own: Result) -> Result:
 
 def _is_about(query: Query, sessions: set[bytes]) -> bool:
     """Whether creating or destroying sessions can change the result of a query."""
-    return (
-        query.key in sessions
-        if query.kind is Kind.SESSION
-        else query.kind in {Kind.SESSIONS, Kind.NODE_SESSIONS}
-    )
+    source = query.source
+    return source.table == SESSIONS_TABLE and (not source.single or query.key in sessions)

@@ -13,7 +13,7 @@ import sys
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from enum import Enum
+from dataclasses import dataclass
 from functools import partial
 from sqlite3 import Connection
 from typing import Any, Generic, NamedTuple, Protocol, TypeVar
@@ -22,25 +22,20 @@ import gevent
 import msgspec
 from msgspec import structs
 
-from service.api.acl.resolver import Resolver, denied, own_records
+from service.api.acl.resolver import Resolver, denied
 from service.api.http.errors import RequestRefused
-from service.api.http.responses import entries, sessions, texts
+from service.api.http.responses import entries, texts
 from service.api.reads import listings
 from service.api.reads.consistency import Freshness
 from service.api.reads.required_index import RequiredIndex, unreadable
 from service.domain.acl.authorizer import EVERYTHING, Authorizer
-from service.domain.acl.records import TOKENS
 from service.domain.acl.rules import READ
 from service.domain.entries import Row
 from service.errors import BackendError, NoLeader, RequestRejected, StateUnreadable
-from service.features.catalog import rows as catalog_rows
-from service.features.events import rows as event_rows
-from service.features.events.model import NO_EVENTS_INDEX, index_of, is_for
 from service.ipc.client import REQUEST_SECONDS_MAX, AgentClient
 from service.ipc.shared_memory import place_of
 from service.redaction import Redacted, summary
-from service.store.reader import Found, Reader, Sessions
-from service.store.rows import acl as acl_rows
+from service.store.reader import Collect, Found, Reader, Sessions
 from service.worker.spool import Spool
 
 OWN_WRITES_SECONDS = 1.0
@@ -49,52 +44,40 @@ Normally, entries are applied within a millisecond.
 """
 CATCH_UP_SECONDS = 2.0
 CATCH_UP_PAUSE_SECONDS = 0.002
+KEYS_TABLE, SESSIONS_TABLE = "kv", "sessions"
 
 
-class Kind(Enum):
-    """The kind of a query."""
+@dataclass(frozen=True, slots=True, eq=False)
+class Source:
+    """A kind of query: how it reads its result, and what can change the result.
 
-    KEY = "key"
-    TREE = "recurse"
-    NAMES = "keys"
-    EVENTS = "events"
-    NODES = "nodes"
-    CHECKS = "checks"
-    HEALTH = "health"
-    AUTOPILOT = "autopilot"
-    SESSION = "session"
-    SESSIONS = "sessions"
-    NODE_SESSIONS = "sessions of a node"
-    ACL = "acl"
-    OWN_TOKEN = "own token"  # noqa: S105 - not a secret
+    :ivar read: evaluates a query on the state, with the client's permissions. It runs in a thread,
+        unless ``single`` is true. It raises :class:`RequestRefused` to refuse the client.
+    :ivar table: a blocking query is evaluated again after each change of this table. Queries of
+        keys and sessions are evaluated again only if their own keys or sessions have changed.
+    :ivar single: True if ``read`` finds one row, which takes only microseconds.
+    :ivar ordered: False if a newer result can have a lower index.
+    """
 
-
-TABLES = {
-    Kind.EVENTS: event_rows.TABLE,
-    Kind.NODES: catalog_rows.SERVERS.name,
-    Kind.CHECKS: catalog_rows.SERVERS.name,
-    Kind.HEALTH: catalog_rows.SERVERS.name,
-    Kind.AUTOPILOT: catalog_rows.AUTOPILOT.name,
-    Kind.ACL: acl_rows.TABLE,
-    Kind.OWN_TOKEN: acl_rows.TABLE,
-}
-"""Maps each kind of query to the table that it reads, except for queries of keys and sessions."""
+    read: "Callable[[Query, Reader, Authorizer], Result]"
+    table: str
+    single: bool = False
+    ordered: bool = True
 
 
 class Query(NamedTuple):
     """A query. Equal queries have equal results.
 
-    :ivar key: depends on the kind: the key or prefix, the name of the events, the id of the
-        session, the name of the node, the kind of ACL records, or the hash of a token's secret.
+    :ivar key: what to read, such as a key, a prefix, an id or a name.
     :ivar separator: the separator of ``?keys``.
-    :ivar node: for a query of events: the name of the node that receives the request.
+    :ivar node: the name of the node that receives the request, if the result depends on it.
     :ivar token: the client's secret, if the result depends on the client's permissions; otherwise
         None. Each evaluation of the query checks the token again.
     :ivar exact: whether a listing keeps the bytes of keys that are not UTF-8.
     :ivar pretty: whether a listing of keys is indented.
     """
 
-    kind: Kind
+    source: Source
     key: bytes = b""
     separator: bytes = b""
     node: str = ""
@@ -107,10 +90,9 @@ class Query(NamedTuple):
 
     def is_news(self, found: int, known: int) -> bool:
         """Whether a blocking query ends. ``known`` is the index in the request, and ``found`` is
-        the index of the current result. For events, every index other than ``known`` ends the
-        query, because a newer event can have a lower index.
+        the index of the current result.
         """
-        return found != known if self.kind is Kind.EVENTS else found > known
+        return found > known if self.source.ordered else found != known
 
 
 class Result(Redacted, msgspec.Struct, frozen=True):
@@ -122,7 +104,7 @@ class Result(Redacted, msgspec.Struct, frozen=True):
         result also depends on something other than the state, such as the time, the value is 0.
     :ivar row: a single key; None if the key does not exist.
     :ivar body: the JSON of a listing or of sessions; None for an empty result.
-    :ivar found: events, servers, the autopilot's configuration or the whole ACL.
+    :ivar found: any other result.
     :ivar local: whether this node read the result without asking the leader; None if the parameters
         of the request already determine this.
     :ivar filtered: whether the client's permissions cover only a part of the query.
@@ -207,7 +189,7 @@ class StateReads:
         :raises BackendError: when the barrier failed, or the state can't be read.
         """
         freshness = Freshness(fresh, consistent, seconds)
-        place = place_of(query.key) if query.kind is Kind.KEY else None
+        place = place_of(query.key) if query.source is KEY else None
         result = self._evaluate(
             partial(self._local, query), freshness, place=place, required=required
         )
@@ -378,7 +360,7 @@ class StateReads:
 
         :raises BackendError: when the barrier failed, or the state can't be read.
         """
-        result = self.read(Query(Kind.KEY, key), fresh=True)
+        result = self.read(Query(KEY, key), fresh=True)
         return Found(result.row, result.index, result.applied)
 
     def _catch_up(self, local: Callable[[], Answered], index: int) -> Answered:
@@ -400,71 +382,40 @@ class StateReads:
 
     def _read_as(self, query: Query, granted: _Granted) -> Result:
         may, as_of = granted
-        if query.kind is Kind.KEY:
-            if may is not EVERYTHING and not may.may(READ, "key", query.key):
-                raise denied(READ, "key", query.key)
-            row, index, applied = self._state.get(query.key)
-            return Result(index, applied, row, as_of=min(as_of, applied))
-        if query.kind is Kind.SESSION:
-            return self._sessions(query, may)
-        if query.kind is Kind.ACL and not may.may(READ, "acl"):
-            raise denied(READ, "acl")
-        listed: Result = self._threads.apply(self._list, (query, may))
-        return structs.replace(listed, as_of=min(as_of, listed.applied))
+        source, state = query.source, self._state
+        result = (
+            source.read(query, state, may)
+            if source.single
+            else self._threads.apply(source.read, (query, state, may))
+        )
+        return structs.replace(result, as_of=min(as_of, result.applied))
 
-    def _list(self, query: Query, may: Authorizer) -> Result:
-        if query.kind in TABLES:
-            return self._read_table(query, may)
-        if query.kind not in {Kind.TREE, Kind.NAMES}:
-            return self._sessions(query, may)
-        ranges, filtered = may.ranges(query.key), not may.may_on_all(READ, query.key)
-        encode = partial(entries if query.kind is Kind.TREE else texts, exact=query.exact)
-        collect = partial(listings.array, encode, self._state.data_dir, query.pretty)
-        if query.kind is Kind.TREE:
-            body, index, applied = self._state.list(query.key, ranges=ranges, collect=collect)
-        else:
-            body, index, applied = self._state.keys(
-                query.key, query.separator, ranges=ranges, collect=collect
-            )
-            if body is None and not query.key:  # a listing of all keys is never "not found"
-                body = b"[]\n" if query.pretty else b"[]"
-        return Result(index, applied, None, body, filtered=filtered)
 
-    def _read_table(self, query: Query, may: Authorizer) -> Result:
-        match query.kind:
-            case Kind.EVENTS:
-                events, applied = self._state.tables(event_rows.every)
-                shown = [
-                    event
-                    for event in events
-                    if (not query.key or event.name == query.key) and is_for(event, query.node)
-                ]
-                shown = [event for event in shown if may.may(READ, "event", event.name)]
-                return Result(
-                    index_of(shown[-1].id) if shown else NO_EVENTS_INDEX, applied, found=shown
-                )
-            case Kind.AUTOPILOT:
-                stored, applied = self._state.tables(catalog_rows.read_autopilot)
-                return Result(stored.modify_index if stored else 1, applied, found=stored)
-            case Kind.OWN_TOKEN:
-                own, applied = self._state.tables(partial(own_records, query.key))
-                return Result(own.indexes.get(TOKENS, 1), applied, found=own)
-            case Kind.ACL:
-                everything, applied = self._state.tables(acl_rows.everything)
-                return Result(
-                    everything.indexes.get(query.key.decode(), 1), applied, found=everything
-                )
-            case _:
-                (servers, nodes, checks), applied = self._state.tables(catalog_rows.read_servers)
-                index = {Kind.NODES: nodes, Kind.CHECKS: checks}.get(query.kind, max(nodes, checks))
-                return Result(index, applied, found=servers)
+def _read_key(query: Query, state: Reader, who: Authorizer) -> Result:
+    if who is not EVERYTHING and not who.may(READ, "key", query.key):
+        raise denied(READ, "key", query.key)
+    row, index, applied = state.get(query.key)
+    return Result(index, applied, row)
 
-    def _sessions(self, query: Query, may: Authorizer) -> Result:
-        name = query.key.decode("utf-8", "replace")  # SQLite accepts only valid text
-        id_ = name if query.kind is Kind.SESSION else None
-        if not may.may_on_any(READ, "session"):
-            id_ = ""  # reads only the index
-        found = self._state.sessions(id_, name if query.kind is Kind.NODE_SESSIONS else None)
-        seen = [session for session in found.sessions if may.may(READ, "session", session.node)]
-        filtered = query.kind is Kind.SESSIONS and not may.may_on_all(READ, b"", "session")
-        return Result(found.index, found.applied, None, sessions(seen), filtered=filtered)
+
+def _read_tree(query: Query, state: Reader, who: Authorizer) -> Result:
+    collect = _collector(entries, query, state)
+    body, index, applied = state.list(query.key, ranges=who.ranges(query.key), collect=collect)
+    return Result(index, applied, None, body, filtered=not who.may_on_all(READ, query.key))
+
+
+def _read_names(query: Query, state: Reader, who: Authorizer) -> Result:
+    ranges, collect = who.ranges(query.key), _collector(texts, query, state)
+    body, index, applied = state.keys(query.key, query.separator, ranges=ranges, collect=collect)
+    if body is None and not query.key:  # a listing of all keys is never "not found"
+        body = b"[]\n" if query.pretty else b"[]"
+    return Result(index, applied, None, body, filtered=not who.may_on_all(READ, query.key))
+
+
+def _collector(encode: Callable[..., bytes], query: Query, state: Reader) -> Collect:
+    return partial(listings.array, partial(encode, exact=query.exact), state.data_dir, query.pretty)
+
+
+KEY = Source(_read_key, KEYS_TABLE, single=True)
+TREE = Source(_read_tree, KEYS_TABLE)
+NAMES = Source(_read_names, KEYS_TABLE)

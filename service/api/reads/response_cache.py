@@ -187,7 +187,7 @@ class ResponseCache:
 
     def _failure(self, entry: Entry, error: BackendError, began: float) -> EncodedResponse:
         failed = backend_failure(error, "GET")
-        self._count("GET", failed[0], monotonic() - began)
+        self._count("GET", failed[1], monotonic() - began)
         return EncodedResponse(*complete({"HTTP_X_REQUEST_ID": entry.request_id}, failed))
 
     def store(

@@ -12,7 +12,7 @@ from collections import Counter
 from dataclasses import dataclass, field
 from os.path import commonprefix
 
-from service.api.reads.queries import Kind, Query, StateReads
+from service.api.reads.queries import KEY, KEYS_TABLE, Query, StateReads
 from service.domain.acl.authorizer import Authorizer, Range
 from service.domain.acl.rules import READ
 from service.domain.keys import Prefixes, upper_bound
@@ -24,7 +24,6 @@ STEM_BYTES_MAX = 256
 bytes. For each changed key, the index is searched once for every length that occurs in the index,
 so the number of lengths must be limited.
 """
-_OF_KEYS = (Kind.KEY, Kind.TREE, Kind.NAMES)
 
 
 @dataclass(slots=True, eq=False)
@@ -54,7 +53,7 @@ class Interests:
         """Record that a query waits for the keys that its token may read now. Call this method
         before each evaluation, because the permissions can change while the query waits.
         """
-        if query.kind not in _OF_KEYS:
+        if query.source.table != KEYS_TABLE:
             return
         may = self._reads.current_permissions(query.token)
         scope = self._scopes.setdefault(_scope_name(query), _Scope())
@@ -127,13 +126,13 @@ class Interests:
 
 
 def _scope_name(query: Query) -> tuple[str | None, bytes, bool]:
-    return query.token, query.key, query.kind is Kind.KEY
+    return query.token, query.key, query.source is KEY
 
 
 def _readable(query: Query, may: Authorizer | None) -> list[Range]:
     if may is None:
         return []
-    if query.kind is Kind.KEY:
+    if query.source is KEY:
         return [Range.only(query.key)] if may.may(READ, "key", query.key) else []
     return may.ranges(query.key)
 

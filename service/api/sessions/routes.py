@@ -1,18 +1,215 @@
-"""``/v1/session/``: the Flask views of :mod:`service.api.sessions.endpoints`."""
+"""``/v1/session/``: creates, renews, ends and lists sessions."""
 
-from service.api.http.routing import Route
-from service.api.sessions.endpoints import READ_METHODS, WRITE_METHODS, Sessions
+import uuid
+from collections.abc import Callable
+
+from flask import Blueprint, request
+
+from service.api.access import read_body
+from service.api.acl.guard import permission, view_checks
+from service.api.acl.permissions import NO_INDEX
+from service.api.acl.resolver import DENIED, FORBIDDEN
+from service.api.http import params as parameters
+from service.api.http.errors import RequestRefused
+from service.api.http.params import Params
+from service.api.http.responses import JSON, OK, json, json_answer, pretty, sessions
+from service.api.http.types import Answer, Headers
+from service.api.keys.conditions import INDEX, written
+from service.api.reads.queries import SESSIONS_TABLE, Query, Result, Source
+from service.api.services import request_params, services
+from service.api.sessions import body as session_body
+from service.api.writes import IDEMPOTENCY_KEY
+from service.domain.acl.authorizer import EVERYTHING, Authorizer
+from service.domain.acl.rules import READ, WRITE
+from service.domain.commands import SessionCreate, SessionDestroy, SessionRenew, encode
+from service.domain.results import WriteResult, decode, decode_session
+from service.domain.sessions import SessionIdRefused, canonical_id
+from service.store.reader import Reader
+
+blueprint = Blueprint("sessions", __name__, url_prefix="/v1/session")
+
+_FILTERED = view_checks("Shows only the sessions of nodes for which the token has session:read.")
+_WRITES = view_checks("Needs session:write for the session's node.")
 
 
-def routes(sessions: Sessions) -> list[Route]:
-    """The routes of this module. If a path in this list ends with a slash, requests have an id or a
-    name after this slash. The view finds the id or name in the WSGI environment.
+@blueprint.get("/info/<bytes:name>")
+@permission(_FILTERED)
+def show_session(name: bytes) -> Answer:
+    """Return an array with the session; an empty array if the session does not exist."""
+    params, id_ = _options(), _required(name, "Missing session")
+    return _read(params, lambda: Query(_SESSION, _canonical(id_).encode()))
+
+
+@blueprint.get("/node/<bytes:name>")
+@permission(_FILTERED)
+def list_sessions_of_node(name: bytes) -> Answer:
+    """List the sessions of a node."""
+    params, node = _options(), _required(name, "Missing node name")
+    return _read(params, lambda: Query(_SESSIONS, node.lower().encode("utf-8", "surrogateescape")))
+
+
+@blueprint.get("/list")
+@permission(_FILTERED)
+def list_sessions() -> Answer:
+    """List all sessions."""
+    return _read(_options(), lambda: Query(_SESSIONS))
+
+
+@blueprint.put("/create")
+@permission(_WRITES)
+def create() -> Answer:
+    """Create a session, and return its id."""
+    params, environ = _few_options(), request.environ
+    access, settings = services().access, services().settings
+    access.permissions.local(environ)  # refuse an unknown token before any work is done
+    found, lock_delay_ns = session_body.parse(
+        read_body(environ, settings.kv_value_bytes_max, "kv_value_bytes_max"), settings.name
+    )
+    access.check_datacenter(params)
+    actor = (
+        access.permissions.require(environ, WRITE, "session", found.node).accessor
+        if found.node
+        else ""
+    )
+    session = session_body.check(found, lock_delay_ns, str(uuid.uuid4()), _is_node)
+    done = access.writes.propose(
+        SessionCreate(session, parameters.origin(environ, actor)), environ, session.id.encode()
+    )
+    result = decode(done.result)
+    if not result.ok:
+        raise RequestRefused(500, f"the id {session.id} is in use; try again")
+    answer = json_answer(json({"ID": done.memo.decode()}), indent=params.pretty)
+    return _applied(result.index, answer, done.headers)
+
+
+@blueprint.put("/destroy/<bytes:name>")
+@permission(_WRITES)
+def destroy(name: bytes) -> Answer:
+    """End a session. The request also succeeds if the session does not exist."""
+    params, id_ = _few_options(), _required(name, "Missing session")
+    access, environ = services().access, request.environ
+    access.check_datacenter(params)
+    who, gone_at = _may_write(id_, "Session lookup failed: ")
+    # A client that repeats its request gets the stored result, which needs a log entry.
+    if gone_at and not (IDEMPOTENCY_KEY in environ and who.may_on_any(WRITE, "session")):
+        return written(WriteResult(ok=True, index=gone_at), params, [])
+    done = access.writes.propose(
+        SessionDestroy(_canonical(id_), parameters.origin(environ, who.accessor)), environ
+    )
+    return written(decode(done.result), params, done.headers)
+
+
+@blueprint.put("/renew/<bytes:name>")
+@permission(_WRITES)
+def renew(name: bytes) -> Answer:
+    """Renew a session, and return it. The response is sent after the renewal was committed."""
+    params, id_ = _options(), _required(name, "Missing session")
+    services().access.check_datacenter(params)
+    _, gone_at = _may_write(id_)
+    if not gone_at:
+        result = decode_session(services().backend.propose(encode(SessionRenew(_canonical(id_)))))
+        if result.session is not None:
+            answer = json_answer(sessions([result.session]), indent=params.pretty)
+            return _applied(result.index, answer, [])
+    raise RequestRefused(404, f"Session id '{id_}' not found")
+
+
+def _read(params: Params, make_query: Callable[[], Query]) -> Answer:
+    """Return the sessions that the client may read."""
+    access = services().access
+    try:
+        access.check_datacenter(params)
+        # If both the token and the id are invalid, report the token.
+        access.permissions.local(request.environ)
+        query = make_query()._replace(token=access.permissions.token(request.environ))
+        result = access.read(query, params)
+    except RequestRefused as refused:
+        raise RequestRefused(refused.status, refused.text, refused.headers or NO_INDEX) from None
+    body = result.body if isinstance(result.body, bytes) else b"[]"
+    return pretty(body) if params.pretty else body, OK, [JSON, *access.headers(result, params)]
+
+
+def _read_sessions(query: Query, state: Reader, who: Authorizer) -> Result:
+    """Read the session with an id, the sessions of a node, or all sessions if there is no key."""
+    name = query.key.decode("utf-8", "replace")  # SQLite accepts only valid text
+    id_, node = (name, None) if query.source.single else (None, name or None)
+    if not who.may_on_any(READ, "session"):
+        id_ = ""  # reads only the index
+    found = state.sessions(id_, node)
+    seen = [session for session in found.sessions if who.may(READ, "session", session.node)]
+    filtered = not query.key and not who.may_on_all(READ, b"", "session")
+    return Result(found.index, found.applied, None, sessions(seen), filtered=filtered)
+
+
+_SESSION = Source(_read_sessions, SESSIONS_TABLE, single=True)
+_SESSIONS = Source(_read_sessions, SESSIONS_TABLE)
+
+
+def _may_write(name: str, prefix: str = "") -> tuple[Authorizer, int]:
+    """Refuse a change of a session if the client may not write the sessions of the node to
+    which this session belongs. No rule applies to a missing session, so such a request has no
+    permission for a log entry.
+
+    :param prefix: the beginning of the error text for an invalid session id.
+    :returns: the client's permissions, and an index at which the session is missing. The index
+        is 0 if the session exists, or if access control is off.
     """
-    return [
-        Route("/v1/session/create", WRITE_METHODS, sessions.create),
-        Route("/v1/session/destroy/", WRITE_METHODS, sessions.destroy),
-        Route("/v1/session/renew/", WRITE_METHODS, sessions.renew),
-        Route("/v1/session/info/", READ_METHODS, sessions.info),
-        Route("/v1/session/node/", READ_METHODS, sessions.of_node),
-        Route("/v1/session/list", READ_METHODS, sessions.all),
-    ]
+    permissions = services().permissions
+    if not permissions.enabled:
+        return EVERYTHING, 0
+    who = permissions.fresh(request.environ)
+    try:
+        id_ = canonical_id(name)
+    except SessionIdRefused as refused:
+        raise RequestRefused(500, f"{prefix}{refused}") from None
+    found = services().access.reads.session(id_)
+    if not all(who.may(WRITE, "session", session.node) for session in found.sessions):
+        raise RequestRefused(FORBIDDEN, DENIED)
+    return who, 0 if found.sessions else found.index
+
+
+def _is_node(name: str) -> bool:
+    """Whether a node of the cluster has this name, ignoring case."""
+    if name.lower() == services().settings.name.lower():
+        return True
+    return any(member.name.lower() == name.lower() for member in services().report().members)
+
+
+def _applied(index: int, answer: Answer, more: Headers) -> Answer:
+    """Add headers to the response to a write: the index of the write, and the headers in
+    ``more``.
+    """
+    body, status, headers = answer
+    return body, status, [*headers, (INDEX, str(index)), *more]
+
+
+def _options() -> Params:
+    """Parse the parameters of a read or a renewal. A renewal has the same parameters as a read,
+    because its response also contains the session.
+    """
+    params = request_params()
+    parameters.check_headers(request.environ, params)
+    return params
+
+
+def _few_options() -> Params:
+    """Parse the parameters of a write. Unlike a read, a write ignores ``Cache-Control`` and the
+    consistency mode.
+    """
+    params = request_params(parameters.parse_for_write)
+    parameters.check_namespace(request.environ, params)
+    return params
+
+
+def _required(name: bytes, missing: str) -> str:
+    """Decode the id or name in the path. ``missing`` is the error text if there is none."""
+    if not name:
+        raise RequestRefused(400, missing)
+    return name.decode("utf-8", "surrogateescape")
+
+
+def _canonical(name: str) -> str:
+    try:
+        return canonical_id(name)
+    except SessionIdRefused as refused:
+        raise RequestRefused(500, str(refused)) from None

@@ -42,7 +42,6 @@ from service.store.rows import scans
 from service.store.rows.txn_reads import Moment
 from service.worker.spool import Spool
 
-METHODS = ("OPTIONS", "PUT")
 FEW_VALUES = 2
 _DONE, _CONFLICT = 200, 409
 _NANOSECONDS_A_MILLISECOND = 1_000_000
@@ -307,4 +306,4 @@ def _answer(status: int, body: bytes | Spool, params: Params, headers: Headers) 
     """Create the response to a transaction. A body in a file is not indented."""
     if params.pretty and isinstance(body, bytes):
         body = pretty(body)
-    return status, [JSON, *headers], body
+    return body, status, [JSON, *headers]

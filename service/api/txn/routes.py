@@ -1,9 +1,17 @@
-"""``/v1/txn``: the Flask view of :mod:`service.api.txn.endpoints`."""
+"""``/v1/txn``. The fast path calls :class:`~service.api.txn.endpoints.Transactions` too."""
 
-from service.api.http.routing import Route
-from service.api.txn.endpoints import METHODS, Transactions
+from flask import Blueprint, request
+from flask.typing import ResponseReturnValue
+
+from service.api.acl.guard import permission, view_checks
+from service.api.http.responses import for_flask
+from service.api.services import services
+
+blueprint = Blueprint("txn", __name__)
 
 
-def routes(transactions: Transactions) -> list[Route]:
-    """The routes of this module."""
-    return [Route("/v1/txn", METHODS, transactions.put)]
+@blueprint.put("/v1/txn")
+@permission(view_checks("Each operation needs the permission for its key."))
+def transaction() -> ResponseReturnValue:
+    """Carry out a transaction."""
+    return for_flask(request.environ, services().txn.put(request.environ))

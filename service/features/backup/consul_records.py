@@ -4,15 +4,7 @@
 order, as in Consul's own archives.
 """
 
-from kvorum.archive.msgpack import (
-    FALSE,
-    NIL,
-    TRUE,
-    integer,
-    mapping,
-    sequence,
-    text,
-)
+from kvorum.archive.msgpack import FALSE, NIL, TRUE, integer, mapping, sequence, text
 from kvorum.archive.state_bin import (
     AUTOPILOT,
     INDEX,

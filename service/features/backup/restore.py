@@ -26,7 +26,6 @@ from kvorum.archive.container import Reader
 from kvorum.archive.errors import ArchiveInvalid, unreadable
 from kvorum.archive.msgpack import Unpacker
 from kvorum.archive.state_bin import Record
-from service.api.access import Access
 from service.api.acl.recheck import check_again
 from service.api.go.numbers import parse_duration
 from service.api.http import params as parameters
@@ -58,7 +57,6 @@ from service.features.backup.save import open_spool
 from service.ipc import report
 from service.ipc.client import AgentClient
 from service.settings import Settings
-from service.settings.reloadable import ReloadableSettings
 from service.store.index_offset import JUMP_INDEX_MAX
 from service.worker.body import NoRoom
 
@@ -93,48 +91,37 @@ _LENGTH_BYTES = 4
 _BEHAVIORS = ("release", "delete")
 
 
-class Restoring:
-    """Handles a worker's requests to restore an archive."""
-
-    def __init__(self, backend: AgentClient, access: Access, live: ReloadableSettings) -> None:
-        self._backend = backend
-        self._access = access
-        self._live = live
-
-    def restore(self, environ: Environ) -> Answer:
-        """PUT: restore an archive. The response has no body. A header contains the number of
-        records that were skipped because kvorum can't store them.
-        """
-        params = parameters.parse_for_write(environ["QUERY_STRING"])
-        self._access.check_datacenter(params)
-        with open_spool(self._live.now.data_dir) as spool:
-            now = self._live.now
-            parts = Parts(
-                spool,
-                str(uuid.uuid4()),
-                now.kv_value_bytes_max,
-                keep_secrets=now.acl_secrets == "shown",
+def restore_archive(backend: AgentClient, settings: Settings, environ: Environ) -> Answer:
+    """Restore the archive in the body of a request. The response has no body. A header contains the
+    number of records that were skipped because kvorum can't store them.
+    """
+    with open_spool(settings.data_dir) as spool:
+        parts = Parts(
+            spool,
+            str(uuid.uuid4()),
+            settings.kv_value_bytes_max,
+            keep_secrets=settings.acl_secrets == "shown",
+        )
+        try:
+            pause = partial(gevent.sleep, TURN_SECONDS)
+            meta = Reader(body_reader(environ), pause, room(settings.data_dir) // COPIES).read_all(
+                parts.take
             )
-            try:
-                pause = partial(gevent.sleep, TURN_SECONDS)
-                meta = Reader(body_reader(environ), pause, room(now.data_dir) // COPIES).read_all(
-                    parts.take
-                )
-                parts.last_index = max(parts.last_index, meta.index)
-                parts.flush()
-            except ArchiveInvalid as error:
-                raise RequestRefused(_FAILED, str(error)) from error
-            except NoRoom:
-                raise no_room() from None
-            except OSError as error:
-                raise RequestRejected(
-                    f"the archive can't be written to the disk for verification: {error.strerror}"
-                ) from error
-            restore = _Restore(self._backend, parts, partial(check_again, environ))
-            restore.execute(parameters.origin(environ))
-        skipped = ", ".join(f"{count} {name}" for (_, name), count in sorted(parts.skipped.items()))
-        log.info("restored an archive with %s; ignored: %s", parts.summary, skipped or "nothing")
-        return 200, [(SKIPPED, skipped)] if skipped else [], b""
+            parts.last_index = max(parts.last_index, meta.index)
+            parts.flush()
+        except ArchiveInvalid as error:
+            raise RequestRefused(_FAILED, str(error)) from error
+        except NoRoom:
+            raise no_room() from None
+        except OSError as error:
+            raise RequestRejected(
+                f"the archive can't be written to the disk for verification: {error.strerror}"
+            ) from error
+        restore = _Restore(backend, parts, partial(check_again, environ))
+        restore.execute(parameters.origin(environ))
+    skipped = ", ".join(f"{count} {name}" for (_, name), count in sorted(parts.skipped.items()))
+    log.info("restored an archive with %s; ignored: %s", parts.summary, skipped or "nothing")
+    return b"", 200, [(SKIPPED, skipped)] if skipped else []
 
 
 def rehearse(read: Callable[[int], bytes]) -> None:

@@ -1,24 +1,27 @@
-"""``/v1/snapshot``: the Flask views of :mod:`service.features.backup.save` and
-:mod:`service.features.backup.restore`.
-"""
+"""``/v1/snapshot``: saves and restores archives. An archive contains the secrets of all tokens."""
 
-from collections.abc import Mapping
-from typing import Any
+from flask import Blueprint, request
 
-from service.api.http.routing import Route, Stream
-from service.api.http.types import Answer
-from service.features.backup.restore import Restoring
-from service.features.backup.save import Saving
+from service.api.acl.guard import MANAGEMENT, permission
+from service.api.http.params import parse_for_write
+from service.api.http.types import Answer, Stream
+from service.api.services import local_params, services
+from service.features.backup.restore import restore_archive
+from service.features.backup.save import save_archive
+
+blueprint = Blueprint("backup", __name__)
 
 
-def routes(saving: Saving, restoring: Restoring) -> list[Route]:
-    """The routes of this module."""
+@blueprint.get("/v1/snapshot")
+@permission(MANAGEMENT)
+def save() -> Stream:
+    """Send the state as an archive."""
+    return save_archive(services(), local_params(), request.environ)
 
-    def snapshot(environ: Mapping[str, Any]) -> Answer | Stream:
-        return (
-            saving.save(environ)
-            if environ["REQUEST_METHOD"] == "GET"
-            else restoring.restore(environ)
-        )
 
-    return [Route("/v1/snapshot", ("OPTIONS", "GET", "PUT"), snapshot)]
+@blueprint.put("/v1/snapshot")
+@permission(MANAGEMENT)
+def restore() -> Answer:
+    """Replace the state with an archive."""
+    local_params(parse_for_write)
+    return restore_archive(services().backend, services().settings, request.environ)

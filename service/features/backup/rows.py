@@ -10,15 +10,7 @@ from functools import cache
 from sqlite3 import Connection
 from typing import NamedTuple
 
-from sqlalchemy import (
-    CheckConstraint,
-    Column,
-    Integer,
-    LargeBinary,
-    MetaData,
-    Table,
-    Text,
-)
+from sqlalchemy import CheckConstraint, Column, Integer, LargeBinary, MetaData, Table, Text
 
 from service.domain.entries import Row
 from service.errors import CommandInvalid

@@ -15,18 +15,15 @@ from tempfile import TemporaryFile
 from typing import IO, NamedTuple
 
 from kvorum.archive.container import CONTENT_TYPE, Writer
-from service.api.access import Access
 from service.api.acl.recheck import check_again
-from service.api.http import params as parameters
-from service.api.http.routing import Stream
-from service.api.http.types import Environ
+from service.api.http.params import Params
+from service.api.http.types import Environ, Stream
 from service.api.reads.consistency import evaluate
+from service.api.services import Services
 from service.errors import RequestRejected
 from service.features.backup import acl as archived_acl
 from service.features.backup import consul_records, export_rows
 from service.features.backup.export_rows import Heads
-from service.ipc.client import AgentClient
-from service.settings import Settings
 from service.store.rows import acl as acl_rows
 from service.store.rows import sessions as session_rows
 from service.worker.buffers import hold_file
@@ -47,38 +44,25 @@ class _Written(NamedTuple):
     left_out: str
 
 
-class Saving:
-    """Handles a worker's requests for an archive.
-
-    :param access: provides the reads.
-    """
-
-    def __init__(self, backend: AgentClient, access: Access, settings: Settings) -> None:
-        self._backend = backend
-        self._access = access
-        self._directory = settings.data_dir
-        self._may_tell_secrets = settings.acl_secrets == "shown"
-
-    def save(self, environ: Environ) -> Stream:
-        """GET: send the state as an archive."""
-        params = parameters.parse(environ["QUERY_STRING"])
-        self._access.check_datacenter(params)
-        spool = open_spool(self._directory)
-        try:
-            read = partial(self._access.reads.look, partial(_write, spool, self._may_tell_secrets))
-            (heads, writer, left_out), local = evaluate(self._backend, params, read)
-            check_again(environ)  # here, so that a refusal closes the file
-        except BaseException:
-            spool.close()
-            raise
-        hold_file(environ, spool, spool.tell())
-        headers = [("Content-Type", CONTENT_TYPE), *self._access.index_headers(heads.index, local)]
-        headers += [(LEFT_OUT, left_out)] if left_out else []
-        return (
-            _OK,
-            headers,
-            _pieces(spool, writer.finish(heads.index, heads.term, int(time.time() * 1000))),
-        )
+def save_archive(shared: Services, params: Params, environ: Environ) -> Stream:
+    """Create the response that contains the state as an archive."""
+    may_tell_secrets = shared.settings.acl_secrets == "shown"
+    spool = open_spool(shared.settings.data_dir)
+    try:
+        read = partial(shared.access.reads.look, partial(_write, spool, may_tell_secrets))
+        (heads, writer, left_out), local = evaluate(shared.backend, params, read)
+        check_again(environ)  # here, so that a refusal closes the file
+    except BaseException:
+        spool.close()
+        raise
+    hold_file(environ, spool, spool.tell())
+    headers = [("Content-Type", CONTENT_TYPE), *shared.access.index_headers(heads.index, local)]
+    headers += [(LEFT_OUT, left_out)] if left_out else []
+    return (
+        _pieces(spool, writer.finish(heads.index, heads.term, int(time.time() * 1000))),
+        _OK,
+        headers,
+    )
 
 
 def open_spool(directory: Path) -> IO[bytes]:

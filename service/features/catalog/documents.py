@@ -8,61 +8,14 @@ Consul's order.
 from collections.abc import Mapping
 from typing import Any
 
+from service.api.cluster.gossip import CONSUL_VERSION, COORDINATE, endpoint
 from service.domain.servers import Server
-from service.settings import Settings
 
-CONSUL_VERSION = "1.8.7"
-"""The version of Consul whose API kvorum implements. kvorum reports this version as its own,
-because clients depend on it.
-"""
-COORDINATE = {"Vec": [0] * 8, "Error": 1.5, "Adjustment": 0, "Height": 0.00001}
-"""The coordinates of every node. They are the same for all nodes, because kvorum does not measure
-distances.
-"""
 SERVICE = "consul"
 META = {"consul-network-segment": ""}
 PASSING, CRITICAL = "passing", "critical"
-ALIVE, FAILED = 1, 4
 
 Document = dict[str, Any]
-
-
-def member(server: Server, settings: Settings) -> Document:
-    """An element of ``/v1/agent/members``."""
-    host, port = _endpoint(server)
-    tags = {
-        "acls": "1" if settings.acl_enabled else "0",
-        "build": f"{CONSUL_VERSION}:",
-        "dc": settings.datacenter,
-        "id": server.id,
-        "port": str(port),
-        "raft_vsn": "3",
-        "role": SERVICE,
-        "segment": "",
-        "vsn": "2",
-        "vsn_max": "3",
-        "vsn_min": "2",
-    }
-    if not server.voter:
-        tags = (
-            {name: tags[name] for name in ("acls", "build", "dc", "id")} | {"nonvoter": "1"} | tags
-        )
-    protocols = {
-        "ProtocolMin": 1,
-        "ProtocolMax": 5,
-        "ProtocolCur": 2,
-        "DelegateMin": 2,
-        "DelegateMax": 5,
-        "DelegateCur": 4,
-    }
-    return {
-        "Name": server.name,
-        "Addr": host,
-        "Port": port,
-        "Tags": tags,
-        "Status": ALIVE if server.alive else FAILED,
-        **protocols,
-    }
 
 
 def node(server: Server, datacenter: str, meta: str = "Meta") -> Document:
@@ -81,7 +34,7 @@ def service(server: Server) -> Document:
         "Tags": [],
         "Address": "",
         "Meta": _service_meta(server),
-        "Port": _endpoint(server)[1],
+        "Port": endpoint(server)[1],
         "Weights": _weights(),
         "EnableTagOverride": False,
         "Proxy": _proxy(),
@@ -101,7 +54,7 @@ def service_node(server: Server, datacenter: str) -> Document:
         "ServiceAddress": "",
         "ServiceWeights": _weights(),
         "ServiceMeta": _service_meta(server),
-        "ServicePort": _endpoint(server)[1],
+        "ServicePort": endpoint(server)[1],
         "ServiceEnableTagOverride": False,
         "ServiceProxy": _proxy(),
         "ServiceConnect": {},
@@ -149,7 +102,7 @@ def has_meta(wanted: Mapping[str, str]) -> bool:
 
 
 def _about_node(server: Server, datacenter: str) -> Document:
-    host, _ = _endpoint(server)
+    host, _ = endpoint(server)
     family = "ipv6" if ":" in host else "ipv4" if host.replace(".", "").isdecimal() else ""
     tagged = {"lan": host, "wan": host} | (
         {f"lan_{family}": host, f"wan_{family}": host} if family else {}
@@ -161,12 +114,6 @@ def _about_node(server: Server, datacenter: str) -> Document:
         "Datacenter": datacenter,
         "TaggedAddresses": dict(sorted(tagged.items())),
     }
-
-
-def _endpoint(server: Server) -> tuple[str, int]:
-    """Return the host and the port at which the other nodes reach a server."""
-    host, _, port = server.address.rpartition(":")
-    return host.strip("[]"), int(port or 0)
 
 
 def _indexes(server: Server) -> Document:

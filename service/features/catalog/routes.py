@@ -6,257 +6,224 @@ executes a barrier, unless the request has ``?stale``. A request with ``?index``
 query. Clients can't register nodes, services or checks.
 """
 
-from collections.abc import Callable
-from http import HTTPStatus
 from typing import Any
 
-from service.api.access import Access
+from flask import Blueprint, request
+
+from service.api.acl.guard import OPEN, permission, view_checks
 from service.api.acl.permissions import NO_INDEX
 from service.api.acl.resolver import DENIED, FORBIDDEN
-from service.api.cluster.node import Node
-from service.api.http.errors import TEXT, RequestRefused
-from service.api.http.params import Params, check_cache_control, parse
-from service.api.http.responses import JSON, json, json_answer, pretty
-from service.api.http.routing import READ_ONLY, Route
-from service.api.http.types import Answer, Environ, Headers
-from service.api.reads.queries import Kind, Query
-from service.domain.acl.authorizer import Authorizer
+from service.api.http.errors import RequestRefused
+from service.api.http.params import Params, check_cache_control
+from service.api.http.responses import JSON, json, pretty
+from service.api.http.types import Answer
+from service.api.reads.queries import Query, Source
+from service.api.services import request_params, services
 from service.domain.acl.rules import READ
 from service.domain.servers import Server
+from service.features.catalog import agent_routes, operator_routes
 from service.features.catalog import documents as catalog
+from service.features.catalog.queries import CHECKS, HEALTH, NODES
 
-View = Callable[[list[Server], str, Params], Any]
-"""A function that creates the result of a request from the servers, the name in the path and the
-parameters. It returns :data:`MISSING` for an empty response with status 404.
-"""
+_MISSING_NODE, _MISSING_SERVICE = "Missing node name", "Missing service name"
+_FILTERED = view_checks("Shows only what the token's node:read and service:read permit.")
 
-MISSING = object()
-_ABOUT_SERVICES = ("/v1/catalog/service", "/v1/health/service/")
-_COORDINATE = "/v1/coordinate/node/"
-_MISSING_NODE, _MISSING_SERVICE, _MISSING_STATE = (
-    "Missing node name",
-    "Missing service name",
-    "Missing check state",
-)
+blueprint = Blueprint("catalog", __name__)
+blueprint.register_blueprint(agent_routes.blueprint)
+blueprint.register_blueprint(operator_routes.blueprint)
 
 
-def routes(node: Node, access: Access) -> list[Route]:
-    """The routes of this module."""
-    about = _Catalog(node, access)
-    datacenter = node.settings.datacenter
-    where = {"Datacenter": datacenter, "AreaID": "wan"}
-    return [
-        about.fixed("/v1/catalog/datacenters", lambda _: [datacenter]),
-        about.fixed(
-            "/v1/coordinate/datacenters",
-            lambda servers: [where | {"Coordinates": list(map(catalog.coordinate, servers))}],
-        ),
-        about.plain(
-            "/v1/catalog/nodes",
-            Kind.NODES,
-            lambda servers, _, params: [
-                catalog.node(one, datacenter) for one in _with_meta(servers, params)
-            ],
-        ),
-        about.plain(
-            "/v1/catalog/services",
-            Kind.NODES,
-            lambda servers, _, params: {catalog.SERVICE: []} if _with_meta(servers, params) else {},
-        ),
-        about.plain(
-            "/v1/coordinate/nodes",
-            Kind.NODES,
-            lambda servers, _, __: list(map(catalog.coordinate, servers)),
-            tells_consistency=False,
-        ),
-        *about.named("/v1/catalog/node/", Kind.NODES, about.node_with_services, _MISSING_NODE),
-        *about.named(
-            "/v1/catalog/node-services/", Kind.NODES, about.node_with_service_list, _MISSING_NODE
-        ),
-        *about.named("/v1/catalog/service/", Kind.NODES, about.service_nodes, _MISSING_SERVICE),
-        *about.named(
-            "/v1/health/node/",
-            Kind.CHECKS,
-            lambda servers, name, _: list(map(catalog.check, _of(servers, name))),
-            _MISSING_NODE,
-        ),
-        *about.named("/v1/health/service/", Kind.HEALTH, about.healthy_service, _MISSING_SERVICE),
-        *about.named("/v1/health/checks/", Kind.CHECKS, lambda _, __, ___: [], _MISSING_SERVICE),
-        *about.named("/v1/health/connect/", Kind.NODES, lambda _, __, ___: [], _MISSING_SERVICE),
-        *about.named("/v1/health/state/", Kind.CHECKS, _in_state, _MISSING_STATE),
-        *about.named(
-            "/v1/coordinate/node/", Kind.NODES, _coordinates, _MISSING_NODE, tells_consistency=False
-        ),
-    ]
+class _Found:
+    """Reads the servers with the consistency that the current request asks for.
 
+    :param source: determines the index of the response.
+    :ivar servers: the servers that the client may see.
+    :ivar sees_service: whether the client may see the service ``consul``.
+    :raises RequestRefused: when the request is invalid, or its token is unknown.
+    """
 
-class _Catalog:
-    """Creates the routes of a worker."""
-
-    def __init__(self, node: Node, access: Access) -> None:
-        self._datacenter = node.settings.datacenter
-        self._access = access
-
-    def fixed(self, path: str, view: Callable[[list[Server]], Any]) -> Route:
-        """Create a route whose response always comes from this node's own state. The response has
-        no header with an index.
-        """
-
-        def answer(environ: Environ) -> Answer:
-            servers = self._access.read(Query(Kind.NODES), Params({}, stale=True)).found
-            return json_answer(json(view(servers)), indent=parse(environ["QUERY_STRING"]).pretty)
-
-        return Route(path, READ_ONLY, answer)
-
-    def plain(self, path: str, kind: Kind, view: View, *, tells_consistency: bool = True) -> Route:
-        """Create the route for a path without a name.
-
-        :param kind: the kind of the query, which determines the index in the response.
-        :param tells_consistency: whether the response has a header with the consistency mode.
-        """
-        return Route(
-            path,
-            READ_ONLY,
-            lambda environ: self._answer(environ, kind, view, "", tells_consistency),
-        )
-
-    def named(
-        self, prefix: str, kind: Kind, view: View, missing: str, *, tells_consistency: bool = True
-    ) -> list[Route]:
-        """Create the routes for a path that ends with a name.
-
-        :param missing: the error text for a request without a name.
-        """
-
-        def answer(environ: Environ) -> Answer:
-            name = (
-                environ["PATH_INFO"]
-                .encode("latin-1")
-                .decode("utf-8", "replace")
-                .removeprefix(prefix)
-            )
-            if not name:
-                raise RequestRefused(400, missing)
-            return self._answer(environ, kind, view, name, tells_consistency)
-
-        return [Route(prefix, READ_ONLY, answer), Route(prefix + "<path:name>", READ_ONLY, answer)]
-
-    def _answer(
-        self, environ: Environ, kind: Kind, view: View, name: str, tells_consistency: bool
-    ) -> Answer:
-        params = parse(environ["QUERY_STRING"])
-        check_cache_control(environ)
-        if params.datacenter and params.datacenter != self._datacenter:
-            return _nowhere("No path to datacenter")
-        if params.query.get("filter", ("",))[0]:
-            return _nowhere(
+    def __init__(self, source: Source) -> None:
+        self.params = request_params()
+        self.datacenter = services().settings.datacenter
+        check_cache_control(request.environ)
+        if self.params.datacenter not in ("", self.datacenter):
+            raise RequestRefused(500, "No path to datacenter", NO_INDEX)
+        if self.params.query.get("filter", ("",))[0]:
+            text = (
                 "Failed to create boolean expression evaluator: this server does not support"
                 " ?filter"
             )
-        result = self._access.read(Query(kind), params)
-        who = self._access.permissions.for_read(environ)
-        told = view(_visible(who, environ["PATH_INFO"], result.found), name, params)
-        if told is MISSING:
-            return HTTPStatus.NOT_FOUND, [], b""
-        if (
-            isinstance(told, dict)
-            and told.get("Services")
-            and not who.may(READ, "service", catalog.SERVICE)
-        ):
-            told["Services"] = type(told["Services"])()
-        headers: Headers = [JSON, *self._access.headers(result, params)]
-        if tells_consistency:
-            local = params.stale if result.local is None else result.local
-            headers.append(("X-Consul-Effective-Consistency", "stale" if local else "leader"))
-        body = json(told)
-        return 200, headers, pretty(body) if params.pretty else body
-
-    # -- views --
-
-    def node_with_services(self, servers: list[Server], name: str, _: Params) -> Any:
-        """Return a node with its services, as an object that maps the id of each service to the
-        service.
-        """
-        found = _of(servers, name)
-        return (
-            {
-                "Node": catalog.node(found[-1], self._datacenter),
-                "Services": {catalog.SERVICE: catalog.service(found[-1])},
-            }
-            if found
-            else None
-        )
-
-    def node_with_service_list(self, servers: list[Server], name: str, _: Params) -> Any:
-        """Return a node with its services, as a list."""
-        found = _of(servers, name)
-        if not found:
-            return {"Node": None, "Services": None}
-        return {
-            "Node": catalog.node(found[-1], self._datacenter),
-            "Services": [catalog.service(found[-1])],
-        }
-
-    def service_nodes(self, servers: list[Server], name: str, params: Params) -> Any:
-        """Return the nodes of a service. No service has tags, so a request for a tag finds no
-        nodes.
-        """
-        if name != catalog.SERVICE or "tag" in params.query:
-            return []
-        return [catalog.service_node(one, self._datacenter) for one in _with_meta(servers, params)]
-
-    def healthy_service(self, servers: list[Server], name: str, params: Params) -> Any:
-        """Return the nodes that provide a service, and the checks of each node. With ``?passing``,
-        return only the healthy nodes.
-        """
-        if name != catalog.SERVICE or "tag" in params.query:
-            return []
-        return [
-            catalog.health(one, self._datacenter)
-            for one in _with_meta(servers, params)
-            if one.alive or "passing" not in params.query
+            raise RequestRefused(500, text, NO_INDEX)
+        self.result = services().access.read(Query(source), self.params)
+        self.who = services().permissions.for_read(request.environ)
+        self.servers: list[Server] = [
+            one for one in self.result.found if self.who.may(READ, "node", one.name)
         ]
+        self.sees_service = self.who.may(READ, "service", catalog.SERVICE)
+
+    def named(self, name: str) -> list[Server]:
+        """Return the servers with this name."""
+        return [one for one in self.servers if one.name == name]
+
+    def has_meta(self) -> bool:
+        """Whether the servers have the metadata in ``?node-meta=name:value``."""
+        wanted = dict(one.partition(":")[::2] for one in self.params.query.get("node-meta", ()))
+        return catalog.has_meta(wanted)
+
+    def providing(self, service: str) -> list[Server]:
+        """Return the servers of a service. No service has tags, so ``?tag`` finds no server."""
+        exists = service == catalog.SERVICE and "tag" not in self.params.query
+        return self.servers if exists and self.sees_service and self.has_meta() else []
+
+    def answer(self, document: Any, *, with_consistency: bool = True) -> Answer:
+        """Create the response, by default with a header that names the consistency mode."""
+        headers = [JSON, *services().access.headers(self.result, self.params)]
+        if with_consistency:
+            local = self.params.stale if self.result.local is None else self.result.local
+            headers.append(("X-Consul-Effective-Consistency", "stale" if local else "leader"))
+        body = json(document)
+        return pretty(body) if self.params.pretty else body, 200, headers
 
 
-def _visible(who: Authorizer, path: str, servers: list[Server]) -> list[Server]:
-    """Return the servers that the client may see.
-
-    :raises RequestRefused: when the client may not see a requested coordinate.
-    """
-    if path.startswith(_ABOUT_SERVICES) and not who.may(READ, "service", catalog.SERVICE):
-        return []
-    if path == "/v1/catalog/services":
-        return servers
-    if path.startswith(_COORDINATE) and not who.may(READ, "node", path.removeprefix(_COORDINATE)):
-        raise RequestRefused(FORBIDDEN, DENIED, NO_INDEX)
-    return [one for one in servers if who.may(READ, "node", one.name)]
+@blueprint.get("/v1/catalog/datacenters")
+@permission(OPEN)
+def list_datacenters() -> list[str]:
+    """List the only datacenter."""
+    return [services().settings.datacenter]
 
 
-def _of(servers: list[Server], name: str) -> list[Server]:
-    return [one for one in servers if one.name == name]
+@blueprint.get("/v1/coordinate/datacenters")
+@permission(OPEN)
+def list_datacenter_coordinates() -> list[dict[str, Any]]:
+    """List the coordinates of the servers in this node's own state."""
+    servers = services().access.read(Query(NODES), Params({}, stale=True)).found
+    where = {"Datacenter": services().settings.datacenter, "AreaID": "wan"}
+    return [where | {"Coordinates": list(map(catalog.coordinate, servers))}]
 
 
-def _with_meta(servers: list[Server], params: Params) -> list[Server]:
-    """Return the servers that have the metadata in ``?node-meta=name:value``."""
-    wanted = dict(one.partition(":")[::2] for one in params.query.get("node-meta", ()))
-    return servers if catalog.has_meta(wanted) else []
+@blueprint.get("/v1/catalog/nodes")
+@permission(_FILTERED)
+def list_nodes() -> Answer:
+    """List the nodes."""
+    found = _Found(NODES)
+    servers = found.servers if found.has_meta() else []
+    return found.answer([catalog.node(one, found.datacenter) for one in servers])
 
 
-def _in_state(servers: list[Server], state: str, _: Params) -> Any:
-    return [catalog.check(one) for one in servers if state in ("any", catalog.status(one))]
+@blueprint.get("/v1/catalog/services")
+@permission(_FILTERED)
+def list_services() -> Answer:
+    """List the only service."""
+    found = _Found(NODES)
+    exists = found.result.found and found.sees_service and found.has_meta()
+    return found.answer({catalog.SERVICE: []} if exists else {})
 
 
-def _coordinates(servers: list[Server], name: str, _: Params) -> Any:
-    return list(map(catalog.coordinate, _of(servers, name))) or MISSING
+@blueprint.get("/v1/catalog/node/<text:name>")
+@permission(_FILTERED)
+def show_node(name: str) -> Answer:
+    """Show a node, and its services by their ids."""
+    _require(name, _MISSING_NODE)
+    found = _Found(NODES)
+    if not (servers := found.named(name)):
+        return found.answer(None)
+    provided = {catalog.SERVICE: catalog.service(servers[-1])} if found.sees_service else {}
+    return found.answer({"Node": catalog.node(servers[-1], found.datacenter), "Services": provided})
 
 
-def _nowhere(text: str) -> Answer:
-    """Create an error response of the catalog. Unlike other error responses, this response has the
-    index headers of a read.
-    """
-    headers = [
-        ("X-Consul-Index", "1"),
-        ("X-Consul-Knownleader", "false"),
-        ("X-Consul-Lastcontact", "0"),
+@blueprint.get("/v1/catalog/node-services/<text:name>")
+@permission(_FILTERED)
+def list_services_of_node(name: str) -> Answer:
+    """Show a node, and its services as a list."""
+    _require(name, _MISSING_NODE)
+    found = _Found(NODES)
+    if not (servers := found.named(name)):
+        return found.answer({"Node": None, "Services": None})
+    provided = [catalog.service(servers[-1])] if found.sees_service else []
+    return found.answer({"Node": catalog.node(servers[-1], found.datacenter), "Services": provided})
+
+
+@blueprint.get("/v1/catalog/service/<text:name>")
+@permission(_FILTERED)
+def list_nodes_of_service(name: str) -> Answer:
+    """List the nodes of a service."""
+    _require(name, _MISSING_SERVICE)
+    found = _Found(NODES)
+    return found.answer(
+        [catalog.service_node(one, found.datacenter) for one in found.providing(name)]
+    )
+
+
+@blueprint.get("/v1/health/node/<text:name>")
+@permission(_FILTERED)
+def list_checks_of_node(name: str) -> Answer:
+    """List the checks of a node."""
+    _require(name, _MISSING_NODE)
+    found = _Found(CHECKS)
+    return found.answer(list(map(catalog.check, found.named(name))))
+
+
+@blueprint.get("/v1/health/service/<text:name>")
+@permission(_FILTERED)
+def show_health_of_service(name: str) -> Answer:
+    """List the nodes of a service with their checks; with ``?passing``, only the healthy nodes."""
+    _require(name, _MISSING_SERVICE)
+    found = _Found(HEALTH)
+    servers = [
+        one for one in found.providing(name) if one.alive or "passing" not in found.params.query
     ]
-    return 500, [TEXT, *headers], text.encode()
+    return found.answer([catalog.health(one, found.datacenter) for one in servers])
+
+
+@blueprint.get("/v1/health/checks/<text:name>")
+@permission(_FILTERED)
+def list_checks_of_service(name: str) -> Answer:
+    """Return an empty list, because no service has checks."""
+    _require(name, _MISSING_SERVICE)
+    found = _Found(CHECKS)
+    return found.answer([])
+
+
+@blueprint.get("/v1/health/connect/<text:name>")
+@permission(_FILTERED)
+def list_proxies_of_service(name: str) -> Answer:
+    """Return an empty list, because no service has proxies."""
+    _require(name, _MISSING_SERVICE)
+    found = _Found(NODES)
+    return found.answer([])
+
+
+@blueprint.get("/v1/health/state/<text:name>")
+@permission(_FILTERED)
+def list_checks_in_state(name: str) -> Answer:
+    """List the checks that have a state, such as ``passing`` or ``any``."""
+    _require(name, "Missing check state")
+    found = _Found(CHECKS)
+    servers = [one for one in found.servers if name in ("any", catalog.status(one))]
+    return found.answer(list(map(catalog.check, servers)))
+
+
+@blueprint.get("/v1/coordinate/nodes")
+@permission(_FILTERED)
+def list_coordinates() -> Answer:
+    """List the coordinates of the nodes."""
+    found = _Found(NODES)
+    return found.answer(list(map(catalog.coordinate, found.servers)), with_consistency=False)
+
+
+@blueprint.get("/v1/coordinate/node/<text:name>")
+@permission(_FILTERED)
+def show_coordinate(name: str) -> Answer:
+    """Show the coordinate of a node."""
+    _require(name, _MISSING_NODE)
+    found = _Found(NODES)
+    if not found.who.may(READ, "node", name):
+        raise RequestRefused(FORBIDDEN, DENIED, NO_INDEX)
+    if not (servers := found.named(name)):
+        return b"", 404, []
+    return found.answer(list(map(catalog.coordinate, servers)), with_consistency=False)
+
+
+def _require(name: str, missing: str) -> None:
+    if not name:
+        raise RequestRefused(400, missing)

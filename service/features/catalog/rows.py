@@ -4,15 +4,7 @@ from sqlite3 import Connection
 from typing import NamedTuple
 
 import msgspec
-from sqlalchemy import (
-    CheckConstraint,
-    Column,
-    Integer,
-    LargeBinary,
-    MetaData,
-    Table,
-    Text,
-)
+from sqlalchemy import CheckConstraint, Column, Integer, LargeBinary, MetaData, Table, Text
 
 from service.domain.autopilot import AutopilotConfiguration, Stored
 from service.domain.servers import Server

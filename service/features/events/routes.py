@@ -1,13 +1,160 @@
-"""``/v1/event``: the Flask views of :mod:`service.features.events.endpoints`."""
+"""Events: ``/v1/event``.
 
-from service.api.http.routing import READ_ONLY, WRITE_ONLY, Route
-from service.features.events.endpoints import FIRE, Events
+A new event is an entry in the log. A request for the list of events reads the local state of the
+node that receives the request. The node does not ask the leader, so the list is available even if
+there is no leader.
+"""
+
+import uuid
+from binascii import b2a_base64
+from http import HTTPStatus
+
+import msgspec
+from flask import Blueprint, request
+
+from service.api.access import read_body
+from service.api.acl.guard import permission, view_checks
+from service.api.acl.resolver import DENIED
+from service.api.http import params as parameters
+from service.api.http.errors import RequestRefused
+from service.api.http.responses import JSON, json_answer, pretty, text
+from service.api.http.types import Answer, Environ
+from service.api.reads.queries import Query, Result, Source
+from service.api.services import local_params, request_params, services
+from service.domain.acl.authorizer import Authorizer
+from service.domain.acl.rules import READ, WRITE
+from service.domain.commands import FireEvent, encode
+from service.domain.results import decode
+from service.features.events import rows
+from service.features.events.filters import FilterRefused, compile_filter
+from service.features.events.model import (
+    BYTES_MAX,
+    NO_EVENTS_INDEX,
+    VERSION,
+    Event,
+    fits,
+    index_of,
+    is_for,
+)
+from service.store.reader import Reader
+
+_FAILED = 500
+_TOO_LONG = (
+    '1 error occurred:\n\t* error broadcasting event to segment "": user event exceeds configured'
+    " limit of 512 bytes before encoding\n\n"
+)
+_FILTERS = ("node", "service", "tag")
 
 
-def routes(events: Events) -> list[Route]:
-    """The routes of this module."""
-    return [
-        Route(FIRE, WRITE_ONLY, events.fire),
-        Route(FIRE + "<path:name>", WRITE_ONLY, events.fire),
-        Route("/v1/event/list", READ_ONLY, events.list),
+blueprint = Blueprint("events", __name__)
+
+
+@blueprint.put("/v1/event/fire/<bytes:name>")
+@permission(view_checks("Needs event:write for the name."))
+def fire(name: bytes) -> Answer:
+    """Fire an event, and return the event."""
+    if not name:
+        raise RequestRefused(400, "Missing name")
+    params, environ = local_params(parameters.parse_for_write), request.environ
+    body = _read_payload(environ)
+    node, service, tag = (params.query.get(filter_, ("",))[0] for filter_ in _FILTERS)
+    event = FireEvent(str(uuid.uuid4()), name, body, node, service, tag, parameters.origin(environ))
+    _check(event)
+    if services().permissions.enabled:
+        who = _may_fire(name)
+        event = msgspec.structs.replace(event, origin=parameters.origin(environ, who.accessor))
+    _check_filters(event)
+    decode(services().backend.propose(encode(event)))
+    return json_answer(
+        _json(Event(0, event.id, name, body, node, service, tag)), indent=params.pretty
+    )
+
+
+@blueprint.get("/v1/event/list")
+@permission(view_checks("Shows only events for which the token has event:read."))
+def list_events() -> Answer:
+    """Return the stored events, from the oldest to the newest."""
+    params = request_params(parameters.parse_local_query)
+    name = params.query.get("name", ("",))[0].encode("utf-8", "surrogateescape")
+    token = services().permissions.token(request.environ)
+    query = Query(_EVENTS, name, node=services().settings.name, token=token)
+    result = services().access.read(query, params)
+    body = b"[%b]" % b",".join(map(_json, result.found))
+    headers = [JSON, ("X-Consul-Index", str(result.index))]
+    return pretty(body) if params.pretty else body, 200, headers
+
+
+def _read_events(query: Query, state: Reader, who: Authorizer) -> Result:
+    events, applied = state.tables(rows.every)
+    shown = [
+        event
+        for event in events
+        if (not query.key or event.name == query.key)
+        and is_for(event, query.node)
+        and who.may(READ, "event", event.name)
     ]
+    return Result(index_of(shown[-1].id) if shown else NO_EVENTS_INDEX, applied, found=shown)
+
+
+_EVENTS = Source(_read_events, rows.TABLE, ordered=False)
+
+
+def _may_fire(name: bytes) -> Authorizer:
+    try:
+        return services().permissions.require(request.environ, WRITE, "event", name)
+    except RequestRefused as refused:
+        # Consul responds to a denied permission with another status than to other errors.
+        raise RequestRefused(
+            refused.status if refused.text == DENIED else _FAILED, refused.text
+        ) from None
+
+
+def _read_payload(environ: Environ) -> bytes:
+    try:
+        return read_body(environ, BYTES_MAX)
+    except RequestRefused as refused:
+        raise (
+            RequestRefused(_FAILED, _TOO_LONG)
+            if refused.status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE
+            else refused
+        ) from None
+
+
+def _check(event: FireEvent) -> None:
+    if event.tag_filter and not event.service_filter:
+        raise RequestRefused(_FAILED, "Cannot provide tag filter without service filter")
+    # The size comes first, because RE2 needs seconds and hundreds of MB to parse a long filter.
+    if not fits(event):
+        raise RequestRefused(_FAILED, _TOO_LONG)
+
+
+def _check_filters(event: FireEvent) -> None:
+    """Compile the filters. This takes time, so the permission is checked first."""
+    for name, given in zip(
+        _FILTERS, (event.node_filter, event.service_filter, event.tag_filter), strict=True
+    ):
+        try:
+            compile_filter(given)
+        except FilterRefused as refused:
+            raise RequestRefused(
+                _FAILED, f"Invalid {name} filter: error parsing regexp: {refused}"
+            ) from None
+
+
+def _json(event: Event) -> bytes:
+    node, service, tag = (text(given.encode("utf-8", "surrogateescape")) for given in event[4:])
+    payload = b'"%b"' % b2a_base64(event.payload, newline=False) if event.payload else b"null"
+    form = (
+        b'{"ID":"%b","Name":%b,"Payload":%b,"NodeFilter":%b,"ServiceFilter":%b,'
+        b'"TagFilter":%b,"Version":%d,"LTime":%d}'
+    )
+    return form % (
+        event.id.encode(),
+        text(event.name),
+        payload,
+        node,
+        service,
+        tag,
+        VERSION,
+        event.ltime,
+    )

@@ -2,14 +2,7 @@
 
 from sqlite3 import Connection
 
-from sqlalchemy import (
-    Column,
-    Integer,
-    LargeBinary,
-    MetaData,
-    Table,
-    Text,
-)
+from sqlalchemy import Column, Integer, LargeBinary, MetaData, Table, Text
 
 from service.features.events.model import Event
 from service.store.tables import OnRestore, StateTable

@@ -8,12 +8,16 @@ state, as for any other request.
 
 import logging
 from collections.abc import Callable
+from functools import partial
 
 import gevent
 
-from service.api.http.types import Headers
+from service.api.http.params import Params, max_age_seconds
+from service.api.http.types import Answer, Environ, Headers
+from service.api.services import Services
+from service.domain.acl.rules import READ
 from service.domain.entries import Row
-from service.errors import StateUnreadable
+from service.errors import BackendError, StateUnreadable
 from service.features.redis_cache.entries import (
     MILLISECONDS,
     CacheUnavailable,
@@ -23,8 +27,7 @@ from service.features.redis_cache.entries import (
     now_ms,
     space_of,
 )
-from service.settings.reloadable import ReloadableSettings
-from service.store.reader import Found, Reader
+from service.store.reader import Found
 from service.store.rows import internal_values
 
 log = logging.getLogger(__name__)
@@ -34,15 +37,12 @@ HIT, MISS, BYPASS = "HIT", "MISS", "BYPASS"
 
 
 class Cache:
-    """A worker's access to the cache in Redis.
-
-    :param cluster_id: returns the id of the cluster. While the id is empty, the cache is not used.
-    :param state: the local state. It contains the secret that signs the entries.
+    """A worker's access to the cache in Redis. The cache is not used until the cluster's id and the
+    secret that signs the entries are known.
     """
 
-    def __init__(
-        self, live: ReloadableSettings, cluster_id: Callable[[], str], state: Reader
-    ) -> None:
+    def __init__(self, shared: Services) -> None:
+        live = shared.live
         seconds = live.now.cache_timeout_ms / MILLISECONDS
         self._links = Links(
             live.now.redis_url,
@@ -51,26 +51,42 @@ class Cache:
             limit=lambda: gevent.Timeout(2 * seconds, TimeoutError),
         )
         self._live = live
-        self._cluster_id = cluster_id
-        self._state = state
+        self._shared = shared
+        self._state = shared.state
+        self._cluster_id = ""
         self._space: Space | None = None
         self._floor = 0
 
-    def read(
-        self, key: bytes, max_age_seconds: float | None, fresh: Callable[[], Found]
+    def get(self, key: bytes, params: Params, environ: Environ) -> Answer | None:
+        """Respond to a read of one key. Decline listings, stale reads and blocking queries."""
+        if params.keys or params.recurse or params.stale or params.index:
+            return None
+        kv, access = self._shared.kv, self._shared.access
+        kv.check_read(key, params, environ)
+        require = partial(access.permissions.require_local, environ, READ, "key", key)
+        require()
+        found, headers = self._read(
+            key, max_age_seconds(environ), partial(access.reads.read_one, key)
+        )
+        require()  # the result may be newer than the permissions of the first check
+        hit = len(headers) > 1
+        return kv.show(found.row, access.index_headers(found.index, hit) + headers, params, environ)
+
+    def _read(
+        self, key: bytes, age_seconds_max: float | None, fresh: Callable[[], Found]
     ) -> tuple[Found, Headers]:
         """Read a key from Redis. If Redis has no result that is new enough, read the key from the
         state, and store the result in Redis in the background.
 
-        :param max_age_seconds: the maximum age that the client accepts; None for no limit.
+        :param age_seconds_max: the maximum age that the client accepts; None for no limit.
         :param fresh: a function that reads the key after a barrier.
         :returns: the result, and the headers that describe its source.
         """
         whole_ttl_ms = self._live.now.cache_ttl_seconds * MILLISECONDS
         ttl_ms = (
             whole_ttl_ms
-            if max_age_seconds is None
-            else min(whole_ttl_ms, int(max_age_seconds * MILLISECONDS))
+            if age_seconds_max is None
+            else min(whole_ttl_ms, int(age_seconds_max * MILLISECONDS))
         )
         try:
             space = self._known_space()
@@ -98,7 +114,7 @@ class Cache:
 
     def _known_space(self) -> Space:
         if self._space is None:
-            cluster_id = self._cluster_id()
+            cluster_id = self._find_cluster_id()
             try:
                 secret, _ = self._state.tables(internal_values.find_cache_secret)
             except StateUnreadable as error:
@@ -107,6 +123,15 @@ class Cache:
                 raise CacheUnavailable("the cluster's id or its secret is not known yet")
             self._space = space_of(cluster_id, secret)
         return self._space
+
+    def _find_cluster_id(self) -> str:
+        """Ask the agent until it knows the cluster's id. Return an empty text until then."""
+        if not self._cluster_id:
+            try:
+                self._cluster_id = self._shared.report().cluster_id
+            except BackendError as error:
+                log.debug("the id of the cluster is not known yet: %s", error)
+        return self._cluster_id
 
     def _fill(self, space: Space, key: bytes, entry: Entry, ttl_ms: int) -> None:
         """Store a result in Redis.

@@ -4,18 +4,18 @@ Every token may ask about itself. A question about another token needs the permi
 Both routes work without a quorum.
 """
 
+from functools import partial
 from importlib.metadata import version
 from typing import Any
 
-from service.api.access import Access
+from flask import Blueprint, request
+
+from service.api.acl.guard import permission, view_checks
 from service.api.acl.resolver import Grants, denied, find_by_accessor
-from service.api.cluster.node import Node
 from service.api.http.errors import RequestRefused
-from service.api.http.params import Params
-from service.api.http.problem_json import bytes_of, query_route, text_of
-from service.api.http.routing import Route
-from service.api.http.types import Environ
+from service.api.http.problem_json import bytes_of, errors_as_problems, text_of
 from service.api.reads.consistency import Freshness, as_available
+from service.api.services import request_params, services
 from service.domain.acl.authorizer import Authorizer
 from service.domain.acl.records import ANONYMOUS_ID
 from service.domain.acl.rules import LEVELS, READ, WRITE, Rule
@@ -34,47 +34,54 @@ _OFF = {
 }
 
 
-def routes(node: Node, access: Access) -> list[Route]:
-    """The routes of this module."""
-    permissions, resolver = access.permissions, access.resolver
+blueprint = Blueprint("access", __name__)
 
-    def context(environ: Environ, _params: Params) -> dict[str, Any]:
-        who, settings = permissions.local(environ), node.settings
-        return {
-            "node": settings.name,
-            "version": version("kvorum-server"),
-            "datacenter": settings.datacenter,
-            "value_bytes_max": settings.kv_value_bytes_max,
-            "acl": {"enabled": permissions.enabled, "default_policy": permissions.default_policy},
-            "token": _token(grants(who.accessor, Freshness(False)))
-            if permissions.enabled
-            else None,
-            "may": {
-                f"{resource}_{level}": who.may(level, resource)
-                for resource in ("operator", "acl")
-                for level in (READ, WRITE)
-            },
-        }
 
-    def grants(accessor: str, freshness: Freshness) -> Grants:
-        found = access.reads.look(lambda state: find_by_accessor(accessor, state), freshness)
-        return resolver.grants(found)
+@blueprint.get("/v1/ui/context")
+@permission(view_checks("Shows only the token of the request."))
+@errors_as_problems
+def context() -> dict[str, Any]:
+    """Describe this node and the token."""
+    permissions, settings = services().permissions, services().settings
+    who = permissions.local(request.environ)
+    return {
+        "node": settings.name,
+        "version": version("kvorum-server"),
+        "datacenter": settings.datacenter,
+        "value_bytes_max": settings.kv_value_bytes_max,
+        "acl": {"enabled": permissions.enabled, "default_policy": permissions.default_policy},
+        "token": _token(_grants(who.accessor, Freshness(False))) if permissions.enabled else None,
+        "may": {
+            f"{resource}_{level}": who.may(level, resource)
+            for resource in ("operator", "acl")
+            for level in (READ, WRITE)
+        },
+    }
 
-    def explain(environ: Environ, params: Params) -> dict[str, Any]:
-        shown = {"key": text_of(params, "key")}
-        if not permissions.enabled:
-            return shown | _OFF
-        other = text_of(params, "accessor")
-        accessor = other or permissions.local(environ).accessor
-        found, _ = as_available(node.backend, params, lambda fresh: grants(accessor, fresh))
-        who = permissions.local(environ)  # after the barrier, so that a revoked token is refused
-        if accessor != who.accessor and not who.may(READ, "acl"):
-            raise denied(READ, "acl")
-        if other and found.token is None:
-            raise RequestRefused(400, f"no valid token has the accessor id {other!r}")
-        return shown | _decision(found, bytes_of(params, "key"), permissions.default_policy)
 
-    return [query_route("/v1/ui/context", context), query_route("/v1/ui/access", explain)]
+@blueprint.get("/v1/ui/access")
+@permission(view_checks("Needs acl:read for another token."))
+@errors_as_problems
+def explain() -> dict[str, Any]:
+    """Explain what a token may do with a key."""
+    permissions, params = services().permissions, request_params()
+    shown = {"key": text_of(params, "key")}
+    if not permissions.enabled:
+        return shown | _OFF
+    other = text_of(params, "accessor")
+    accessor = other or permissions.local(request.environ).accessor
+    found, _ = as_available(services().backend, params, partial(_grants, accessor))
+    who = permissions.local(request.environ)  # after the barrier, which may revoke the token
+    if accessor != who.accessor and not who.may(READ, "acl"):
+        raise denied(READ, "acl")
+    if other and found.token is None:
+        raise RequestRefused(400, f"no valid token has the accessor id {other!r}")
+    return shown | _decision(found, bytes_of(params, "key"), permissions.default_policy)
+
+
+def _grants(accessor: str, freshness: Freshness) -> Grants:
+    access = services().access
+    return access.resolver.grants(access.reads.look(partial(find_by_accessor, accessor), freshness))
 
 
 def _token(grants: Grants) -> dict[str, Any]:

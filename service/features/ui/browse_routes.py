@@ -12,17 +12,17 @@ from sqlite3 import Connection
 from typing import Any
 from urllib.parse import quote
 
-from service.api.access import Access
+from flask import Blueprint, request
+
+from service.api.acl.guard import permission, view_checks
 from service.api.http.errors import RequestRefused
 from service.api.http.params import Params
-from service.api.http.problem_json import bytes_of, limit_of, query_route
-from service.api.http.routing import Route
-from service.api.http.types import Environ
+from service.api.http.problem_json import bytes_of, errors_as_problems, limit_of
 from service.api.reads.consistency import as_available
+from service.api.services import local_params, request_params, services
 from service.domain.acl.authorizer import Authorizer
 from service.domain.acl.rules import READ, WRITE
 from service.features.ui import rows as browsing
-from service.ipc.client import AgentClient
 
 LIMIT_DEFAULT = 100
 LIMIT_MAX = 500
@@ -37,32 +37,44 @@ Place = tuple[bytes, bytes, int]
 """The parameters ``prefix``, ``start`` and ``limit``."""
 
 
-def routes(backend: AgentClient, access: Access) -> list[Route]:
-    """The routes of this module."""
+blueprint = Blueprint("browse", __name__)
 
-    def look(environ: Environ, params: Params, read: Read) -> Document:
-        access.check_datacenter(params)
-        token = access.permissions.token(environ)
-        found, stale = as_available(backend, params, partial(access.reads.look_as, token, read))
-        return found | {"stale": stale}
+_FILTERED = view_checks("Shows only keys that the token may read.")
 
-    def tree(environ: Environ, params: Params) -> Document:
-        return look(environ, params, partial(_tree, _place(params)))
 
-    def search(environ: Environ, params: Params) -> Document:
-        part = bytes_of(params, "q")
-        if not 0 < len(part) <= SEARCH_BYTES_MAX:
-            raise RequestRefused(400, f"q has {len(part)} bytes; expected 1 to {SEARCH_BYTES_MAX}")
-        return look(environ, params, partial(_search, _place(params), part))
+@blueprint.get("/v1/ui/tree")
+@permission(_FILTERED)
+@errors_as_problems
+def tree() -> Document:
+    """List a folder."""
+    return _read(partial(_tree, _place(request_params())))
 
-    def locks(environ: Environ, params: Params) -> Document:
-        return look(environ, params, partial(_locks, _place(params)))
 
-    return [
-        query_route("/v1/ui/tree", tree),
-        query_route("/v1/ui/search", search),
-        query_route("/v1/ui/locks", locks),
-    ]
+@blueprint.get("/v1/ui/search")
+@permission(_FILTERED)
+@errors_as_problems
+def search() -> Document:
+    """Search keys by name."""
+    params = request_params()
+    part = bytes_of(params, "q")
+    if not 0 < len(part) <= SEARCH_BYTES_MAX:
+        raise RequestRefused(400, f"q has {len(part)} bytes; expected 1 to {SEARCH_BYTES_MAX}")
+    return _read(partial(_search, _place(params), part))
+
+
+@blueprint.get("/v1/ui/locks")
+@permission(_FILTERED)
+@errors_as_problems
+def locks() -> Document:
+    """List locked keys."""
+    return _read(partial(_locks, _place(request_params())))
+
+
+def _read(read: Read) -> Document:
+    token = services().permissions.token(request.environ)
+    as_client = partial(services().access.reads.look_as, token, read)
+    found, stale = as_available(services().backend, local_params(), as_client)
+    return found | {"stale": stale}
 
 
 def _place(params: Params) -> Place:

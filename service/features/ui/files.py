@@ -61,11 +61,11 @@ def serve(environ: Environ, target: str) -> Answer | None:
     """
     path = target.partition("?")[0]
     if path in ("/", "/ui"):
-        return 301, [("Location", "ui/"), ("Cache-Control", "no-cache")], b""
+        return b"", 301, [("Location", "ui/"), ("Cache-Control", "no-cache")]
     if not path.startswith(_ROOT):
         return None
     if environ["REQUEST_METHOD"] not in ("GET", "HEAD"):
-        return 405, [("Allow", "GET,HEAD"), TEXT], b"The web UI accepts only GET and HEAD."
+        return b"The web UI accepts only GET and HEAD.", 405, [("Allow", "GET,HEAD"), TEXT]
     if path.startswith(_STATIC):
         return _file(environ, path.removeprefix(_STATIC), depth=0)
     return _file(environ, "index.html", depth=path.removeprefix(_ROOT).count("/"))
@@ -74,18 +74,18 @@ def serve(environ: Environ, target: str) -> Answer | None:
 def _file(environ: Environ, name: str, depth: int) -> Answer:
     file = FOLDER / name
     if not _NAME.fullmatch(name) or file.suffix not in _TYPES:
-        return 404, [TEXT], _NOT_FOUND
+        return _NOT_FOUND, 404, [TEXT]
     try:
         content = _read(file, depth, file.stat().st_mtime_ns)
     except OSError:
-        return 404, [TEXT], _NOT_FOUND
+        return _NOT_FOUND, 404, [TEXT]
     headers = [*_HEADERS, ("ETag", f'W/"{content.tag}"')]
     if parse_etags(environ.get("HTTP_IF_NONE_MATCH")).contains_weak(content.tag):
-        return 304, headers, b""
+        return b"", 304, headers
     headers.append(("Content-Type", _TYPES[file.suffix]))
     if parse_accept_header(environ.get("HTTP_ACCEPT_ENCODING")).quality("gzip"):
-        return 200, [*headers, ("Content-Encoding", "gzip")], content.compressed
-    return 200, headers, content.plain
+        return content.compressed, 200, [*headers, ("Content-Encoding", "gzip")]
+    return content.plain, 200, headers
 
 
 @lru_cache(128)

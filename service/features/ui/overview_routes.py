@@ -8,14 +8,15 @@ from contextlib import suppress
 from typing import Any
 
 import gevent
+from flask import Blueprint, current_app
+from flask.blueprints import BlueprintSetupState
 
-from service.api.cluster.node import Node
+from service.api.acl.guard import may_read, permission
 from service.api.http.errors import RequestRefused
-from service.api.http.params import Params
-from service.api.http.problem_json import choice_of, query_route, text_of
+from service.api.http.problem_json import choice_of, errors_as_problems, text_of
 from service.api.http.responses import json
-from service.api.http.routing import Route, Stream
-from service.api.http.types import Environ
+from service.api.http.types import Stream
+from service.api.services import Services, request_params, services
 from service.errors import BackendError
 from service.features.ui.model import STEPS_KEPT, AskNews, News
 from service.features.ui.overview import Overview, flat
@@ -35,23 +36,41 @@ _STREAM_HEADERS = (
 )
 
 
-def routes(node: Node) -> list[Route]:
-    """The routes of this module."""
+blueprint = Blueprint("overview", __name__)
 
-    def overview(_environ: Environ, _params: Params) -> dict[str, Any]:
-        return _overview(node, _news(node, 0, STEPS_KEPT)).document()
 
-    def change(_environ: Environ, params: Params) -> dict[str, Any]:
-        action = choice_of(params, "action", EFFECTS)
-        voter = choice_of(params, "voter", ("true", "false"), "true") == "true"
-        cluster = _overview(node, _news(node, 0, 1))
-        return preview(cluster, action, text_of(params, "member"), voter=voter)
+@blueprint.record_once
+def _set_up(setup: BlueprintSetupState) -> None:
+    setup.app.extensions[__name__] = _Streams(services(setup.app))
 
-    return [
-        query_route("/v1/cluster/overview", overview),
-        query_route("/v1/cluster/events", _Streams(node).open),
-        query_route("/v1/cluster/preview", change),
-    ]
+
+@blueprint.get("/v1/cluster/overview")
+@permission(may_read("operator"))
+@errors_as_problems
+def overview() -> dict[str, Any]:
+    """Show all nodes, problems and traffic."""
+    return _overview(services(), _news(services(), 0, STEPS_KEPT)).document()
+
+
+@blueprint.get("/v1/cluster/events")
+@permission(may_read("operator"))
+@errors_as_problems
+def events() -> Stream:
+    """Stream overviews and Raft events."""
+    streams: _Streams = current_app.extensions[__name__]
+    return streams.open()
+
+
+@blueprint.get("/v1/cluster/preview")
+@permission(may_read("operator"))
+@errors_as_problems
+def preview_change() -> dict[str, Any]:
+    """Predict the effect of a change of the members."""
+    params = request_params()
+    action = choice_of(params, "action", EFFECTS)
+    voter = choice_of(params, "voter", ("true", "false"), "true") == "true"
+    cluster = _overview(services(), _news(services(), 0, 1))
+    return preview(cluster, action, text_of(params, "member"), voter=voter)
 
 
 class _Streams:
@@ -59,17 +78,17 @@ class _Streams:
     lines. So nothing is queued for a slow client; such a client misses events instead.
     """
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Services) -> None:
         self._node = node
         self._count = 0
 
-    def open(self, _environ: Environ, _params: Params) -> Stream:
+    def open(self) -> Stream:
         """Start a stream. It ends when the node stops, or the token loses its permission."""
         first = _news(self._node, 0, STEPS_KEPT)
         if self._count >= STREAMS_MAX:
             text = f"Too many requests follow the events; the limit is {STREAMS_MAX}."
             raise RequestRefused(429, text, (("Retry-After", "1"),))
-        return 200, list(_STREAM_HEADERS), self._counted(self._lines(first))
+        return self._counted(self._lines(first)), 200, list(_STREAM_HEADERS)
 
     def _counted(self, lines: Iterator[bytes]) -> Iterator[bytes]:
         self._count += 1
@@ -97,11 +116,11 @@ class _Streams:
             news = _news(node, news.cursor, RECENT_STEPS if time.monotonic() >= due else 0)
 
 
-def _news(node: Node, cursor: int, steps: int) -> News:
+def _news(node: Services, cursor: int, steps: int) -> News:
     return node.backend.ask_feature(AskNews(cursor, steps), News)
 
 
-def _overview(node: Node, news: News) -> Overview:
+def _overview(node: Services, news: News) -> Overview:
     if news.survey is None:
         raise ValueError("the request to the agent did not ask for a survey")
     return Overview(news.survey, node.settings)

@@ -5,18 +5,19 @@ import sys
 from typing import Any, Literal
 
 import msgspec
+from flask import Blueprint, current_app, request
+from flask.blueprints import BlueprintSetupState
 from gevent import subprocess
 from gevent.lock import BoundedSemaphore
 from gevent.threadpool import ThreadPool
 
 from service.api.access import read_body
-from service.api.acl.permissions import Permissions
+from service.api.acl.guard import permission, view_checks
 from service.api.acl.resolver import DENIED, FORBIDDEN
 from service.api.http.errors import RequestRefused
-from service.api.http.params import Params
-from service.api.http.problem_json import query_route
-from service.api.http.routing import Route
+from service.api.http.problem_json import errors_as_problems
 from service.api.http.types import Environ
+from service.api.services import services
 
 BODY_BYTES_MAX = 2 * 1024 * 1024
 WAITING_MAX = 8
@@ -32,30 +33,46 @@ class _Body(msgspec.Struct, forbid_unknown_fields=True):
     text: str
 
 
-def routes(permissions: Permissions) -> list[Route]:
-    """The routes of this module."""
-    # The checks have their own thread, so reads and transactions never wait in line behind them.
-    thread, places = ThreadPool(1), BoundedSemaphore(WAITING_MAX)
-    one_child = BoundedSemaphore(1)
+class _Limits:
+    """Limits the checks of a worker. They have their own thread, so reads and transactions never
+    wait in line behind them.
+    """
 
-    def validate(environ: Environ, _params: Params) -> dict[str, Any]:
-        from service.features.ui import syntax  # noqa: PLC0415 - PyYAML would slow down each start
+    def __init__(self) -> None:
+        self.thread = ThreadPool(1)
+        self.places = BoundedSemaphore(WAITING_MAX)
+        self.one_child = BoundedSemaphore(1)
 
-        if not permissions.local(environ).ranges(b""):  # the token has no access to any key
-            raise RequestRefused(FORBIDDEN, DENIED)
-        body = _read(environ)
-        if places.locked():
-            text = f"Too many texts wait for a check; the limit is {WAITING_MAX}."
-            raise RequestRefused(429, text, (("Retry-After", "1"),))
-        with places:
-            if len(body.text) <= THREAD_CHARACTERS_MAX[body.format]:
-                fields = thread.apply(syntax.check, (body.text, body.format))
-            else:
-                with one_child:
-                    fields = _check_in_child(syntax.__file__, body)
-        return syntax.Verdict(*fields)._asdict()
 
-    return [query_route("/v1/ui/validate", validate, ("OPTIONS", "POST"))]
+blueprint = Blueprint("syntax", __name__)
+
+
+@blueprint.record_once
+def _set_up(setup: BlueprintSetupState) -> None:
+    setup.app.extensions[__name__] = _Limits()
+
+
+@blueprint.post("/v1/ui/validate")
+@permission(view_checks("Needs access to any key."))
+@errors_as_problems
+def validate() -> dict[str, Any]:
+    """Check the syntax of a text."""
+    from service.features.ui import syntax  # noqa: PLC0415 - PyYAML would slow down each start
+
+    if not services().permissions.local(request.environ).ranges(b""):
+        raise RequestRefused(FORBIDDEN, DENIED)
+    body = _read(request.environ)
+    limits: _Limits = current_app.extensions[__name__]
+    if limits.places.locked():
+        text = f"Too many texts wait for a check; the limit is {WAITING_MAX}."
+        raise RequestRefused(429, text, (("Retry-After", "1"),))
+    with limits.places:
+        if len(body.text) <= THREAD_CHARACTERS_MAX[body.format]:
+            fields = limits.thread.apply(syntax.check, (body.text, body.format))
+        else:
+            with limits.one_child:
+                fields = _check_in_child(syntax.__file__, body)
+    return syntax.Verdict(*fields)._asdict()
 
 
 def _check_in_child(program: str, body: _Body) -> Any:

@@ -8,13 +8,6 @@ from service.api.monitoring.metrics import Requests
 from service.features.ui.model import STEP_MS, Served, now_ms
 from service.ipc.client import AgentClient
 
-_MONITORING = ("/v1/ui/", "/v1/cluster/", "/v1/status/", "/v1/agent/metrics")
-
-
-def is_traffic(path: str) -> bool:
-    """Whether a request counts for the charts. Health checks and the UI's own routes don't."""
-    return path.startswith("/v1/") and not path.startswith(_MONITORING)
-
 
 def report_traffic(requests: Requests, backend: AgentClient) -> None:
     """Send a message at the end of each step in which there were requests. Never returns."""

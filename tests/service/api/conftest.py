@@ -20,6 +20,7 @@ import pytest
 from service.api.app import create_app
 from service.api.fast.application import FastPath
 from service.domain import commands
+from service.features.routes import BLUEPRINTS
 from service.features.state import REGISTRY
 from service.features.ui.model import News, Survey, Surveyed, Vitals
 from service.ipc import protocol
@@ -284,7 +285,7 @@ class Worker:
         self.settings = load(
             environment | {"KVORUM_" + name.upper(): str(value) for name, value in settings.items()}
         )
-        self.app = create_app(self.client, self.reader, self.settings)
+        self.app = create_app(self.client, self.reader, self.settings, BLUEPRINTS)
         self.fast = FastPath(self.app)
         self.blocking = self.app.extensions["kvorum"].access.blocking
         self.client.start()

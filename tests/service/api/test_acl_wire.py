@@ -5,14 +5,18 @@ with ``default_policy = "deny"``.
 import json
 from collections.abc import Callable
 from typing import Any
+from unittest.mock import MagicMock
 
 import gevent
 import pytest
+from flask import Blueprint
 
-from service.api.http.routing import Route
+from service.api.acl.guard import MANAGEMENT, permission
+from service.api.app import create_app
 from service.domain.acl.records import POLICIES, TOKENS, Policy, row_id
 from service.domain.commands import AclChange, encode, stamp
 from service.ipc import protocol
+from service.settings import load
 from service.store.rows import acl as acl_rows
 from tests.support.acl_keeper import ON, Keeper
 
@@ -344,18 +348,17 @@ def test_routes_of_operators(acl: Keeper, rules: str, method: str, path: str, st
     )
 
 
-def test_a_route_that_nobody_has_declared_needs_everything(acl: Keeper) -> None:
-    """A new route is closed until somebody says what it needs."""
-    route = acl.worker.app.extensions["kvorum"].access.permissions.guard(
-        Route("/v1/new", None, lambda _: (200, [], b""))
-    )
-    environ = {
-        "REQUEST_METHOD": "GET",
-        "QUERY_STRING": "",
-        "HTTP_X_CONSUL_TOKEN": acl.token('operator = "write"')["SecretID"],
-    }
-    assert route.answer(environ)[0] == 403
-    assert route.answer(environ | {"HTTP_X_CONSUL_TOKEN": acl.secret})[0] == 200
+@pytest.mark.parametrize("misplaced", [False, True])
+def test_a_route_must_name_its_permission(misplaced: bool) -> None:
+    """The application can't be created, so the node does not start. A decorator above the route
+    would never run, so it does not count.
+    """
+    feature = Blueprint("new", __name__)
+    view = feature.get("/v1/new")(lambda: "secret")
+    if misplaced:
+        permission(MANAGEMENT)(view)
+    with pytest.raises(TypeError, match="/v1/new does not name its permission"):
+        create_app(MagicMock(), MagicMock(), load({}), [feature])
 
 
 def test_bearer_and_query(acl: Keeper) -> None:

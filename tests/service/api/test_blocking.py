@@ -10,7 +10,7 @@ import pytest
 
 from service.api.reads import blocking as module
 from service.api.reads.consistency import Freshness
-from service.api.reads.queries import Kind, Query
+from service.api.reads.queries import KEY, NAMES, Query
 from service.domain import commands
 from service.ipc import protocol
 
@@ -311,7 +311,7 @@ def test_wa_02_no_wakeup_is_lost(make_worker: Any) -> None:
             worker.blocking._unwatch()
         drawn = landing.draw()
         landing.reach("at once")
-        query = Query(Kind.KEY, b"a") if dice.random() < 0.9 else Query(Kind.NAMES, b"")
+        query = Query(KEY, b"a") if dice.random() < 0.9 else Query(NAMES, b"")
         job = gevent.spawn(worker.blocking.wait, query, index, 60.0, Freshness(fresh=False))
         while landing.moment and not job.ready():
             gevent.sleep(0)

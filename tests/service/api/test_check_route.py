@@ -4,11 +4,12 @@ problem that says its outcome.
 
 import json
 from typing import Any
+from unittest.mock import MagicMock
 
 import pytest
 
-from service.api.cluster.check import PATH, routes
-from service.api.cluster.node import Node
+from service.api.app import create_app
+from service.api.cluster.check import PATH
 from service.domain.commands import CheckState, encode
 from service.domain.results import WriteResult
 from service.domain.results import encode as encode_result
@@ -43,11 +44,11 @@ class Backend:
 
 def answer(backend: Backend, method: str, query: str = "") -> tuple[int, dict[str, str], Any]:
     """One request."""
-    node = Node(backend, load({"KVORUM_NAME": "n1", "KVORUM_DATA_DIR": "/nowhere"}))  # type: ignore[arg-type]  # as much of it as is asked
-    (route,) = routes(node)
-    assert route.path == PATH
-    status, headers, body = route.answer({"REQUEST_METHOD": method, "QUERY_STRING": query})
-    return status, dict(headers), json.loads(body) if body.startswith(b"{") else body
+    app = create_app(backend, MagicMock(), load({}), ())  # type: ignore[arg-type]  # as much of it as is asked
+    response = app.test_client().open(f"{PATH}?{query}", method=method)
+    body = response.data
+    found = json.loads(body) if body.startswith(b"{") else body
+    return response.status_code, dict(response.headers), found
 
 
 def test_begin_and_look() -> None:

@@ -42,7 +42,7 @@ def test_the_cache_keeps_both_forms(worker: Any) -> None:
 
 def is_compressed(body: bytes, **environ: str) -> bool:
     """Whether a worker with its full budget compresses a body."""
-    return compression.Compression().apply(GZIP | environ, (200, [], body))[2] != body
+    return compression.Compression().apply(GZIP | environ, (body, 200, []))[0] != body
 
 
 def test_what_is_not_compressed() -> None:
@@ -62,5 +62,5 @@ def test_the_budget(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(compression, "time", clock)
     for now in (100.0, 101.0, 900.0):
         clock.monotonic = now.__float__
-        count = sum(one.apply(GZIP, (200, [], TEXT))[2] != TEXT for _ in range(300))
+        count = sum(one.apply(GZIP, (TEXT, 200, []))[0] != TEXT for _ in range(300))
         assert abs(count - compression.BYTES_A_SECOND / len(TEXT)) <= 1

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from service.api.reads.queries import Kind, Query, StateReads
+from service.api.reads.queries import KEY, Query, StateReads
 from service.errors import RequestRejected
 from service.ipc import protocol
 from service.ipc.client import AgentClient
@@ -57,7 +57,7 @@ def test_nothing_is_read_before_the_agent_has_compared_the_state(
     with pytest.raises(
         RequestRejected, match="the agent of this node has not opened the state yet"
     ):
-        alone.read(Query(Kind.KEY, b"a"), fresh=False)
+        alone.read(Query(KEY, b"a"), fresh=False)
     worker.agent.stop()
     worker.until(lambda: not worker.client.connected)
     assert worker.call("GET", "/v1/kv/a?stale&raw").body == b"1"

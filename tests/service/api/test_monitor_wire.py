@@ -12,9 +12,9 @@ import pytest
 from msgspec import structs
 from prometheus_client.parser import text_string_to_metric_families
 
-from service.api.cluster.node import Node
 from service.api.monitoring import log_routes
 from service.api.monitoring.log_stream import FOLLOWERS_MAX, LINES_MAX, as_text
+from service.api.services import Services
 from service.ipc import protocol
 from service.ipc.report import PeerReport
 
@@ -166,10 +166,10 @@ def test_metrics_follow_the_rules_of_prometheus(
     """Each metric has a help text, a name in lower case and the right type. If promtool is
     installed, it accepts the text, too.
     """
-    report = Node.report
+    report = Services.report
     peer = PeerReport("i2", "n2", "n2:8300", True, 1, 2, "replicate", 0, 1500)
     more = {"peers": [peer], "numbers": {"raft_disk_entries_total": 3.0}}
-    monkeypatch.setattr(Node, "report", lambda node: structs.replace(report(node), **more))
+    monkeypatch.setattr(Services, "report", lambda node: structs.replace(report(node), **more))
     text = worker.call("GET", path).body.decode()
     assert re.search(r"last_contact_seconds\S* 1.5\n", text)
     for family in text_string_to_metric_families(text):

@@ -5,6 +5,8 @@ import pytest
 from service.api.http import paths
 from service.api.http.errors import RequestRefused
 
+SUBTREES = {b"/v1/kv/"}
+
 
 @pytest.mark.parametrize(
     ("raw", "path", "query"),
@@ -44,7 +46,7 @@ def test_unprintable(escape: str) -> None:
     """Control characters and what else Go calls unprintable are refused without a word."""
     with pytest.raises(RequestRefused) as refused:
         paths.parse(f"/v1/kv/a{escape}b")
-    assert refused.value.answer("GET") == (400, [], b"")
+    assert refused.value.answer("GET") == (b"", 400, [])
 
 
 @pytest.mark.parametrize("raw", ["/v1/kv/%zz", "/v1/kv/a%", "/v1/kv/%4"])
@@ -73,9 +75,9 @@ def test_malformed(raw: str) -> None:
 )
 def test_cleaning(unclean: bytes, clean: bytes) -> None:
     """An unclean path is told from a clean one and made clean as Go's ServeMux does it."""
-    assert not paths.is_clean(unclean)
-    assert paths.clean(unclean) == clean
-    assert paths.is_clean(clean)
+    assert not paths.is_clean(unclean, SUBTREES)
+    assert paths.clean(unclean, SUBTREES) == clean
+    assert paths.is_clean(clean, SUBTREES)
 
 
 @pytest.mark.parametrize(
@@ -83,7 +85,7 @@ def test_cleaning(unclean: bytes, clean: bytes) -> None:
 )
 def test_clean_already(path: bytes) -> None:
     """Dots inside of names and a slash at the end are nothing to clean."""
-    assert paths.is_clean(path)
+    assert paths.is_clean(path, SUBTREES)
 
 
 def test_redirection() -> None:
@@ -95,14 +97,14 @@ def test_redirection() -> None:
     link = "/v1/kv/%E2%82%AC%21%2A%27%28%29;:@&amp;=+$,%5B%5D~%20?x=%20&lt;&gt;&#34;&#39;"
     headers = [("Content-Type", "text/html; charset=utf-8"), ("Location", shown)]
     assert paths.redirect(path, query, "GET") == (
+        f'<a href="{link}">Moved Permanently</a>.\n\n'.encode(),
         301,
         headers,
-        f'<a href="{link}">Moved Permanently</a>.\n\n'.encode(),
     )
-    assert paths.redirect(path, query, "HEAD") == (301, headers, b"")
-    assert paths.redirect(path, query, "PUT") == (301, [("Location", shown)], b"")
-    assert paths.redirect(b"/a", "?\xff", "PUT")[1] == [("Location", "/a?%ff")]
-    assert paths.redirect(b"/a", "?", "PUT")[1] == [("Location", "/a?")]
+    assert paths.redirect(path, query, "HEAD") == (b"", 301, headers)
+    assert paths.redirect(path, query, "PUT") == (b"", 301, [("Location", shown)])
+    assert paths.redirect(b"/a", "?\xff", "PUT")[2] == [("Location", "/a?%ff")]
+    assert paths.redirect(b"/a", "?", "PUT")[2] == [("Location", "/a?")]
     assert [paths.parse(uri)[1:] for uri in ("/a", "/a?", "/a?b?c", "/%61?")] == [
         ("", ""),
         ("", "?"),

@@ -138,7 +138,7 @@ def test_the_normal_path_has_no_step_that_the_short_path_forgets(acl: Keeper) ->
     finally:
         sys.setprofile(None)
     checks = {"check_headers", "_require", "parse_put", "read_body", "check_datacenter", "may"}
-    sending = {"_write", "execute", "origin", "_put", "propose", "_send", "encode"}
+    sending = {"put_one", "_write", "execute", "origin", "_put", "propose", "_send", "encode"}
     assert steps - {"<lambda>"} == checks | sending | {"acl_moved", "decode", "written"}
 
 

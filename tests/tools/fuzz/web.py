@@ -18,6 +18,7 @@ from unittest.mock import MagicMock
 from urllib.parse import quote
 
 from service.api.app import create_app
+from service.features.routes import BLUEPRINTS
 from service.features.ui.preview import EFFECTS
 from service.settings import load
 from tests.tools.differential import generate, samples
@@ -124,13 +125,13 @@ class Path(NamedTuple):
 @cache
 def paths() -> tuple[Path, ...]:
     """Every path of the application, with its methods."""
-    app = create_app(MagicMock(), MagicMock(), load({}))
+    app = create_app(MagicMock(), MagicMock(), load({}), BLUEPRINTS)
     client = app.test_client()
     found = [Path(rule, ("GET",)) for rule in _FILES]
     for rule in app.url_map.iter_rules():
         allowed = client.options(re.sub("<.*?>", "x", rule.rule)).headers.get("Allow", "GET")
         found.append(Path(rule.rule, tuple(allowed.removeprefix("OPTIONS,").split(","))))
-    return tuple(found)
+    return tuple(dict.fromkeys(found))
 
 
 class Web:

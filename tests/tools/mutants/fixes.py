@@ -85,7 +85,7 @@ FIXES = (
     Mutant(
         "F1.5 long filter",
         "a filter is compiled before its length is checked",
-        "service/features/events/endpoints.py",
+        "service/features/events/routes.py",
         "if not fits(event):",
         "if compile_filter(event.node_filter) and not fits(event):",
         ("tests/service/api/test_events_wire.py::test_a_long_filter_is_not_compiled",),

@@ -333,8 +333,8 @@ MUTANTS = (
         "answers by old permissions",
         "an answer counts as new as its value, however old the permission is that it was given by",
         "service/api/reads/queries.py",
-        "return Result(index, applied, row, as_of=min(as_of, applied))",
-        "return Result(index, applied, row, as_of=applied)",
+        "as_of=min(as_of, result.applied)",
+        "as_of=result.applied",
         (CACHED,),
     ),
     Mutant(

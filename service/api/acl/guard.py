@@ -1,0 +1,116 @@
+"""The decorator :func:`permission`, with which each view names the permission that it needs::
+
+    @blueprint.put("/v1/agent/reload")
+    @permission(may_write("agent"))
+    def reload() -> Answer: ...
+
+A node refuses to start if a view lacks this decorator (:func:`service.api.app.create_app`).
+"""
+
+from collections.abc import Callable
+from functools import partial, wraps
+from typing import Any, NamedTuple
+
+from flask import Response, make_response, request
+
+from service.api.acl import recheck
+from service.api.http.errors import RequestRefused
+from service.api.http.types import View
+from service.api.services import services
+from service.domain.acl.rules import READ, WRITE
+
+
+class Requirement(NamedTuple):
+    """What a request needs.
+
+    :ivar text: a sentence for the OpenAPI document.
+    :ivar check: raises :class:`RequestRefused` if the current request lacks the permission.
+    """
+
+    text: str
+    check: Callable[[], object] = lambda: None
+
+
+def _check_rule(level: str, resource: str) -> None:
+    """Check a rule. A GET uses this node's own state, so that it also works without a leader."""
+    permissions = services().permissions
+    require = permissions.require_local if request.method == "GET" else permissions.require
+    name = services().settings.name if resource == "agent" else b""
+    require(request.environ, level, resource, name)
+
+
+def _check_management() -> None:
+    services().permissions.require_management(request.environ, local=request.method == "GET")
+
+
+OPEN = Requirement("Needs no permission.")
+ANY_TOKEN = Requirement("Refuses only an unknown token.", partial(_check_rule, READ, ""))
+MANAGEMENT = Requirement("Needs a management token.", _check_management)
+
+
+def may_read(resource: str) -> Requirement:
+    """Require the right to read ``operator``, ``acl`` or this node's ``agent``."""
+    return Requirement(f"Needs {resource}:read.", partial(_check_rule, READ, resource))
+
+
+def may_write(resource: str) -> Requirement:
+    """Require the right to write ``operator``, ``acl`` or this node's ``agent``."""
+    return Requirement(f"Needs {resource}:write.", partial(_check_rule, WRITE, resource))
+
+
+def view_checks(text: str) -> Requirement:
+    """Leave the check to the view, because it filters its result or reads the request first.
+
+    :param text: a sentence that says what the view checks.
+    """
+    return Requirement(text)
+
+
+def permission(first: Requirement, *more: Requirement) -> Callable[[View], View]:
+    """Let a view run only for requests that meet all given requirements. These checks and the
+    view's own checks are repeated before data are sent (:mod:`service.api.acl.recheck`).
+    """
+    requirements = (first, *more)
+
+    def decorate(view: View) -> View:
+        @wraps(view)
+        def guarded(**variables: Any) -> Response:
+            return _run_guarded(partial(_run, requirements, partial(view, **variables)))
+
+        guarded.requirements = requirements  # type: ignore[attr-defined]  # read by requirements_of
+        return guarded
+
+    return decorate
+
+
+def requirements_of(view: object) -> tuple[Requirement, ...]:
+    """Return what a view needs; empty if the view does not name its permission."""
+    return getattr(view, "requirements", ())
+
+
+def _run_guarded(run: Callable[[], Response]) -> Response:
+    """Run a view. Repeat a GET if access control was turned on while the request waited."""
+    permissions = services().permissions
+    was_enabled = permissions.enabled
+    if was_enabled or request.method != "GET":
+        return run()
+    try:
+        response = run()
+    except RequestRefused:
+        if permissions.enabled == was_enabled:
+            raise
+        return run()
+    return response if permissions.enabled == was_enabled else run()
+
+
+def _run(requirements: tuple[Requirement, ...], view: View) -> Response:
+    environ = request.environ
+    recheck.start_recording(environ)
+    for requirement in requirements:
+        requirement.check()
+    response = make_response(view())
+    if request.method == "GET":
+        recheck.check_again(environ)
+    if response.is_streamed:
+        response.response = recheck.checked_pieces(environ, response.response)  # type: ignore[arg-type]  # all streams yield bytes
+    return response

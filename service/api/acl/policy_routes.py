@@ -1,0 +1,205 @@
+"""``/v1/acl/``: reads and changes policies and roles."""
+
+from collections.abc import Callable
+from typing import Any
+
+from flask import Blueprint
+
+from service.api.acl import body, documents, links, policies
+from service.api.acl.changes import Draft, change_acl
+from service.api.acl.guard import permission
+from service.api.acl.permissions import NO_INDEX
+from service.api.acl.records import (
+    READS,
+    WRITES,
+    actor_of_change,
+    as_stored,
+    change_body,
+    delete_record,
+    read_records,
+    refuse_while_off,
+    required_id,
+    write_params,
+)
+from service.api.acl.resolver import NOT_FOUND
+from service.api.http.errors import RequestRefused
+from service.api.http.params import Params
+from service.api.http.responses import json, json_answer
+from service.api.http.types import Answer
+from service.domain.acl.records import MANAGEMENT_ID, POLICIES, ROLES, Policy, Role
+from service.store.rows.acl import Everything
+
+Document = dict[str, Any]
+
+blueprint = Blueprint("acl_policies", __name__, url_prefix="/v1/acl")
+blueprint.before_request(refuse_while_off)
+
+
+@blueprint.get("/policies")
+@permission(READS)
+def list_policies() -> Answer:
+    """List all policies."""
+    return read_records(
+        POLICIES,
+        lambda acl, _: [documents.listed_policy(one) for one in acl.policies.values()],
+    )
+
+
+@blueprint.get("/policy/<text:id_>")
+@permission(READS)
+def show_policy(id_: str) -> Answer:
+    """Show a policy."""
+    required_id(id_, "policy")
+    return read_records(
+        POLICIES, lambda acl, _: _shown(acl.policies.get(links.check_id(id_, "policy")))
+    )
+
+
+@blueprint.get("/policy/name/<text:name>")
+@permission(READS)
+def find_policy(name: str) -> Answer:
+    """Find a policy by its name."""
+    return read_records(
+        POLICIES,
+        lambda acl, _: _shown(
+            next((one for one in acl.policies.values() if one.name == name), None)
+        ),
+    )
+
+
+@blueprint.put("/policy")
+@permission(WRITES)
+def create_policy() -> Answer:
+    """Create a policy."""
+    return _put_policy("")
+
+
+@blueprint.put("/policy/<text:id_>")
+@permission(WRITES)
+def change_policy(id_: str) -> Answer:
+    """Change a policy."""
+    return _put_policy(required_id(id_, "policy"))
+
+
+@blueprint.delete("/policy/<text:id_>")
+@permission(WRITES)
+def delete_policy(id_: str) -> Answer:
+    """Delete a policy."""
+    required_id(id_, "policy")
+    actor = actor_of_change()
+    if links.check_id(id_, "policy") == MANAGEMENT_ID:
+        raise RequestRefused(
+            500, "Delete operation not permitted on the builtin global-management policy"
+        )
+    return delete_record(actor, POLICIES, links.check_id(id_, "policy"))
+
+
+@blueprint.get("/roles")
+@permission(READS)
+def list_roles() -> Answer:
+    """List all roles, or only the roles with a given policy."""
+
+    def view(acl: Everything, params: Params) -> Any:
+        policy = params.query.get("policy", ("",))[0]
+        return [
+            documents.role(one, acl)
+            for one in acl.roles.values()
+            if not policy or policy in one.policies
+        ]
+
+    return read_records(ROLES, view)
+
+
+@blueprint.get("/role/<text:id_>")
+@permission(READS)
+def show_role(id_: str) -> Answer:
+    """Show a role."""
+    required_id(id_, "role")
+    return _read_role(lambda acl: acl.roles.get(links.check_id(id_, "role")))
+
+
+@blueprint.get("/role/name/<text:name>")
+@permission(READS)
+def find_role(name: str) -> Answer:
+    """Find a role by its name."""
+    return _read_role(
+        lambda acl: next((one for one in acl.roles.values() if one.name == name), None)
+    )
+
+
+@blueprint.put("/role")
+@permission(WRITES)
+def create_role() -> Answer:
+    """Create a role."""
+    return _put_role("")
+
+
+@blueprint.put("/role/<text:id_>")
+@permission(WRITES)
+def change_role(id_: str) -> Answer:
+    """Change a role."""
+    return _put_role(required_id(id_, "role"))
+
+
+@blueprint.delete("/role/<text:id_>")
+@permission(WRITES)
+def delete_role(id_: str) -> Answer:
+    """Delete a role."""
+    required_id(id_, "role")
+    return delete_record(actor_of_change(), ROLES, links.check_id(id_, "role"))
+
+
+def _put_policy(id_: str) -> Answer:
+    given = body.policy(change_body())
+    if id_ and given.get("ID", id_) not in ("", id_):
+        raise RequestRefused(400, "Bad request: Policy ID in URL and payload do not match")
+    if not id_ and given.get("ID"):
+        raise RequestRefused(400, "Bad request: Cannot specify the ID when creating a new policy")
+    data, status, headers = _put(
+        lambda acl: policies.policy(id_, given, acl),
+        lambda one, _: documents.policy(one),
+    )
+    return data, status, [*headers, *policies.skipped(given.get("Rules", ""))]
+
+
+def _read_role(find: Callable[[Everything], Role | None]) -> Answer:
+    try:
+        return read_records(
+            ROLES,
+            lambda acl, _: documents.role(one, acl) if (one := find(acl)) else None,
+        )
+    except RequestRefused as refused:
+        if refused.text != NOT_FOUND or refused.headers == NO_INDEX:
+            raise
+        return b"", 404, []
+
+
+def _put_role(id_: str) -> Answer:
+    given = body.role(change_body())
+    if given.get("ID", id_) not in ("", id_):
+        raise RequestRefused(400, "Bad request: Role ID in URL and payload do not match")
+    return _put(lambda acl: policies.role(id_, given, acl), documents.role)
+
+
+def _put(
+    judge: Callable[[Everything], Policy | Role],
+    document: Callable[[Any, Everything], Document],
+) -> Answer:
+    params = write_params()
+    actor = actor_of_change()
+    wanted: list[Policy | Role] = []
+
+    def draft(acl: Everything) -> Draft:
+        wanted[:] = [judge(acl)]
+        return Draft([wanted[0]])
+
+    acl, done = change_acl(actor, draft)
+    record = wanted[0]
+    old: Policy | Role | None = (
+        acl.policies.get(record.id) if isinstance(record, Policy) else acl.roles.get(record.id)
+    )
+    return json_answer(json(document(as_stored(record, old, done), acl)), indent=params.pretty)
+
+
+def _shown(found: Policy | None) -> Document | None:
+    return documents.policy(found) if found else None

@@ -1,0 +1,107 @@
+"""Code that the views of tokens, policies and roles share."""
+
+from collections.abc import Callable
+from typing import Any
+
+import msgspec
+from flask import request
+
+from service.api.access import read_body
+from service.api.acl.changes import ACL, Draft, change_acl
+from service.api.acl.guard import view_checks
+from service.api.acl.permissions import NO_INDEX
+from service.api.acl.resolver import FORBIDDEN, NOT_FOUND
+from service.api.http import params as parameters
+from service.api.http.errors import TEXT, RequestRefused
+from service.api.http.params import Params
+from service.api.http.responses import JSON, OK, json, json_answer, pretty
+from service.api.http.types import Answer
+from service.api.reads.queries import Query
+from service.api.services import request_params, services
+from service.domain.acl.records import POLICIES, ROLES, TOKENS, Token, complete_times, row_id
+from service.domain.acl.rules import READ, WRITE
+from service.domain.results import AclResult
+from service.store.rows.acl import Everything
+
+BODY_BYTES_MAX = 512 * 1024
+READS = view_checks("Needs acl:read.")
+WRITES = view_checks("Needs acl:write.")
+
+
+def refuse_while_off() -> Answer | None:
+    """Respond that ACL support is disabled if access control is off."""
+    return None if services().permissions.enabled else (b"ACL support disabled", 401, [TEXT])
+
+
+def required_id(id_: str, what: str) -> str:
+    """Refuse a path that lacks the id of a ``token``, ``policy`` or ``role``."""
+    if not id_:
+        raise RequestRefused(400, f"Bad request: Missing {what} ID")
+    return id_
+
+
+def actor_of_change() -> str:
+    """Refuse a request that may not change the ACL. Return the accessor id of its token."""
+    return services().permissions.require(request.environ, WRITE, "acl").accessor
+
+
+def change_body() -> bytes:
+    """Read the body of a request that may change the ACL."""
+    actor_of_change()
+    return read_body(request.environ, BODY_BYTES_MAX)
+
+
+def write_params() -> Params:
+    """Parse the query parameters of a request that changes the ACL."""
+    params = request_params(parameters.parse_for_write)
+    parameters.check_headers(request.environ, params)
+    return params
+
+
+def read_params() -> Params:
+    """Parse the query parameters of a request that reads the ACL."""
+    params = request_params()
+    parameters.check_headers(request.environ, params)
+    return params
+
+
+def read_records(kind: str, view: Callable[[Everything, Params], Any]) -> Answer:
+    """Respond with the part of the ACL that ``view`` returns. ``view`` returns None if the
+    requested record does not exist.
+    """
+    params = read_params()
+    try:
+        services().access.check_datacenter(params)
+        services().permissions.local(request.environ)  # finds a new token even with ``?stale``
+        token = services().permissions.token(request.environ)
+        result = services().access.read(Query(ACL, kind.encode(), token=token), params)
+        services().permissions.require_local(request.environ, READ, "acl")
+        told = view(result.found, params)
+    except RequestRefused as refused:
+        raise RequestRefused(refused.status, refused.text, NO_INDEX) from None
+    headers = services().access.headers(result, params)
+    if told is None:
+        raise RequestRefused(FORBIDDEN, NOT_FOUND, tuple(headers))
+    data = json(told)
+    return pretty(data) if params.pretty else data, OK, [JSON, *headers]
+
+
+def delete_record(actor: str, kind: str, id_: str) -> Answer:
+    """Delete a record. The request also succeeds if the record does not exist."""
+
+    def judge(acl: Everything) -> Draft | None:
+        known = {TOKENS: set(acl.tokens), POLICIES: set(acl.policies), ROLES: set(acl.roles)}[kind]
+        return Draft(deletes=[row_id(kind, id_)]) if id_ in known else None
+
+    change_acl(actor, judge)
+    return json_answer(b"true", indent=write_params().pretty)
+
+
+def as_stored(record: Any, old: Any, done: AclResult | None) -> Any:
+    """Return a record as it is now stored, with the indexes and times from the result ``done``."""
+    if done is None:
+        return record
+    completed = msgspec.structs.replace(
+        record, create_index=old.create_index if old else done.index, modify_index=done.index
+    )
+    return complete_times(completed, done.stamp_ms) if isinstance(completed, Token) else completed

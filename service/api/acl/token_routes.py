@@ -1,0 +1,260 @@
+"""``/v1/acl/``: creates the first token, and reads and changes tokens."""
+
+import logging
+import uuid
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from flask import Blueprint, request
+
+from service.api.acl import body, documents, links, tokens
+from service.api.acl.changes import Draft, change_acl
+from service.api.acl.guard import permission, view_checks
+from service.api.acl.permissions import secret_of
+from service.api.acl.records import (
+    READS,
+    WRITES,
+    actor_of_change,
+    as_stored,
+    change_body,
+    delete_record,
+    read_params,
+    read_records,
+    refuse_while_off,
+    required_id,
+    write_params,
+)
+from service.api.acl.resolver import FORBIDDEN, NOT_FOUND, is_expired, own_records
+from service.api.http.errors import RequestRefused
+from service.api.http.params import Params
+from service.api.http.responses import JSON, OK, json, json_answer, pretty
+from service.api.http.types import Answer
+from service.api.reads.consistency import Freshness
+from service.api.reads.queries import Query, Result, Source
+from service.api.services import services
+from service.domain.acl.authorizer import Authorizer
+from service.domain.acl.records import (
+    ANONYMOUS_ID,
+    ANONYMOUS_SECRET,
+    TOKENS,
+    Token,
+    management_token,
+    secret_hash,
+)
+from service.domain.acl.rules import WRITE
+from service.store.reader import Reader
+from service.store.rows.acl import BOOTSTRAP, TABLE, Everything, indexes
+
+log = logging.getLogger(__name__)
+
+RESET_FILE = "acl-bootstrap-reset"
+
+blueprint = Blueprint("acl_tokens", __name__, url_prefix="/v1/acl")
+blueprint.before_request(refuse_while_off)
+
+
+@blueprint.put("/bootstrap")
+@permission(view_checks("Needs no token, but works only once."))
+def bootstrap() -> Answer:
+    """Create the first management token. This works only once, unless a file on this node
+    allows another bootstrap.
+
+    If the settings contain the secret of the first management token, this request is refused,
+    because the leader creates that token without a request.
+    """
+    params = write_params()
+    secret = str(uuid.uuid4())
+    token = management_token(
+        str(uuid.uuid4()), secret, "Bootstrap Token (Global Management)", keep=_keeps_secrets()
+    )
+
+    def judge(acl: Everything) -> Draft:
+        _check_bootstrap(acl.indexes)
+        return Draft([token], bootstraps=True)
+
+    # This request needs no token, so refuse it before the whole ACL is read.
+    _check_bootstrap(services().access.reads.look(indexes, Freshness(fresh=True)))
+    acl, done = change_acl(token.accessor, judge)
+    (services().settings.data_dir / RESET_FILE).unlink(missing_ok=True)
+    told = documents.token(as_stored(token, None, done), acl, secret)
+    return json_answer(json({"ID": secret} | told), indent=params.pretty)
+
+
+def _check_bootstrap(changed_at: dict[str, int]) -> None:
+    used = changed_at.get(BOOTSTRAP, 0)
+    if not used and not services().settings.acl_initial_management:
+        return
+    wanted = _reset_index(services().settings.data_dir / RESET_FILE)
+    if not wanted:
+        raise RequestRefused(
+            FORBIDDEN,
+            f"Permission denied: ACL bootstrap no longer allowed (reset index: {used})",
+        )
+    if wanted != used:
+        raise RequestRefused(
+            500, f"Invalid bootstrap reset index (specified {wanted}, reset index: {used})"
+        )
+
+
+@blueprint.get("/tokens")
+@permission(READS)
+def list_tokens() -> Answer:
+    """List all tokens, or only the tokens with a given policy or role."""
+
+    def view(acl: Everything, params: Params) -> Any:
+        policy, role, method = (
+            params.query.get(name, ("",))[0] for name in ("policy", "role", "authmethod")
+        )
+        found = sorted(
+            acl.tokens.values(),
+            key=lambda one: (one.secret or one.secret_hash.hex(), one.accessor),
+        )
+        wanted = (
+            one
+            for one in found
+            if (not policy or policy in one.policies)
+            and (not role or role in one.roles)
+            and not method
+        )
+        return [documents.listed_token(one, acl) for one in wanted if not is_expired(one)]
+
+    return read_records(TOKENS, view)
+
+
+@blueprint.get("/token/self")
+@permission(view_checks("Shows only the token of the request."))
+def show_own_token() -> Answer:
+    """Return the token that the request was sent with."""
+    params = read_params()
+    secret = secret_of(request.environ)
+    hashed = secret_hash(secret or ANONYMOUS_SECRET)
+    result = services().access.read(Query(_OWN_TOKEN, hashed), params)
+    found = next((one for one in result.found.tokens.values() if not is_expired(one)), None)
+    headers = services().access.headers(result, params)
+    if found is None or not secret:
+        raise RequestRefused(FORBIDDEN, NOT_FOUND, tuple(headers))
+    data = json(documents.token(found, result.found, secret))
+    return pretty(data) if params.pretty else data, OK, [JSON, *headers]
+
+
+def _read_own_token(query: Query, state: Reader, _who: Authorizer) -> Result:
+    own, applied = state.tables(partial(own_records, query.key))
+    return Result(own.indexes.get(TOKENS, 1), applied, found=own)
+
+
+_OWN_TOKEN = Source(_read_own_token, TABLE)
+
+
+@blueprint.get("/token/<text:accessor>")
+@permission(READS)
+def show_token(accessor: str) -> Answer:
+    """Show a token. Its secret is hidden, unless the client may change the ACL."""
+    required_id(accessor, "token")
+    services().permissions.for_read(request.environ)  # refuse an unknown token before it waits
+
+    def view(acl: Everything, _: Params) -> Any:
+        found = acl.tokens.get(links.check_id(accessor, "token"))
+        if found is None or is_expired(found):
+            return None
+        may_write = services().permissions.local(request.environ).may(WRITE, "acl")
+        return documents.token(
+            found, acl, documents.shown_secret(found) if may_write else documents.HIDDEN
+        )
+
+    return read_records(TOKENS, view)
+
+
+@blueprint.put("/token")
+@permission(WRITES)
+def create_token() -> Answer:
+    """Create a token."""
+    return _put_token("")
+
+
+@blueprint.put("/token/<text:accessor>")
+@permission(WRITES)
+def change_token(accessor: str) -> Answer:
+    """Change a token, or clone it if the path ends with ``/clone``."""
+    if accessor.endswith("/clone"):
+        return _clone(accessor.removesuffix("/clone"))
+    return _put_token(required_id(accessor, "token"))
+
+
+@blueprint.delete("/token/<text:accessor>")
+@permission(WRITES)
+def delete_token(accessor: str) -> Answer:
+    """Delete a token."""
+    required_id(accessor, "token")
+    actor = actor_of_change()
+    if not tokens.is_uuid(accessor):
+        raise RequestRefused(500, "Accessor ID is missing or an invalid UUID")
+    id_ = accessor.lower()
+    if id_ == ANONYMOUS_ID:
+        raise RequestRefused(500, "Delete operation not permitted on the anonymous token")
+    if id_ == actor:
+        raise RequestRefused(500, "Deletion of the request's authorization token is not permitted")
+    return delete_record(actor, TOKENS, id_)
+
+
+def _put_token(accessor: str) -> Answer:
+    params = write_params()
+    given = body.token(change_body())
+    if accessor and given.get("AccessorID", accessor) not in ("", accessor):
+        raise RequestRefused(400, "Bad request: Token Accessor ID in URL and payload do not match")
+    actor = actor_of_change()
+    wanted: list[tuple[Token, str]] = []
+
+    def judge(acl: Everything) -> Draft:
+        if accessor:
+            changed = tokens.changed(accessor, given, acl)
+            wanted[:] = [(changed, documents.shown_secret(changed))]
+        else:
+            wanted[:] = [tokens.new(given, acl, keep=_keeps_secrets())]
+        return Draft([wanted[0][0]])
+
+    acl, done = change_acl(actor, judge)
+    token, secret = wanted[0]
+    return json_answer(
+        json(documents.token(as_stored(token, acl.tokens.get(token.accessor), done), acl, secret)),
+        indent=params.pretty,
+    )
+
+
+def _clone(accessor: str) -> Answer:
+    """Create a token with the same permissions as an existing token."""
+    params = write_params()
+    given = body.token(change_body())
+    actor = actor_of_change()
+    wanted: list[tuple[Token, str]] = []
+
+    def judge(acl: Everything) -> Draft:
+        old = acl.tokens.get(links.check_id(accessor, "token"))
+        if old is None or is_expired(old):
+            raise RequestRefused(FORBIDDEN, NOT_FOUND)
+        wanted[:] = [tokens.cloned(old, given.get("Description", ""), keep=_keeps_secrets())]
+        return Draft([wanted[0][0]])
+
+    acl, done = change_acl(actor, judge)
+    token, secret = wanted[0]
+    return json_answer(
+        json(documents.token(as_stored(token, None, done), acl, secret)), indent=params.pretty
+    )
+
+
+def _keeps_secrets() -> bool:
+    return services().settings.acl_secrets == "shown"
+
+
+def _reset_index(file: Path) -> int:
+    """Read the number in the file with which an operator allows another bootstrap. Return 0 if the
+    file can't be read or contains no valid number.
+    """
+    try:
+        text = file.read_text(encoding="utf-8").strip()
+    except (OSError, UnicodeDecodeError):
+        return 0
+    if not (text.isascii() and text.isdigit() and len(text) < 20):
+        log.error("ignoring %s: the file must contain only the ACL reset index, as a number", file)
+        return 0
+    return int(text)

@@ -1,0 +1,62 @@
+"""Describes a node as a member of Consul's gossip pool. kvorum has no such pool, but Consul's
+clients expect these fields.
+"""
+
+from typing import Any
+
+from service.domain.servers import Server
+from service.settings import Settings
+
+CONSUL_VERSION = "1.8.7"
+"""The version of Consul whose API kvorum implements. kvorum reports this version as its own,
+because clients depend on it.
+"""
+COORDINATE = {"Vec": [0] * 8, "Error": 1.5, "Adjustment": 0, "Height": 0.00001}
+"""The coordinates of every node. They are the same for all nodes, because kvorum does not measure
+distances.
+"""
+ALIVE, FAILED = 1, 4
+
+
+def member(server: Server, settings: Settings) -> dict[str, Any]:
+    """An element of ``/v1/agent/members``."""
+    host, port = endpoint(server)
+    tags = {
+        "acls": "1" if settings.acl_enabled else "0",
+        "build": f"{CONSUL_VERSION}:",
+        "dc": settings.datacenter,
+        "id": server.id,
+        "port": str(port),
+        "raft_vsn": "3",
+        "role": "consul",
+        "segment": "",
+        "vsn": "2",
+        "vsn_max": "3",
+        "vsn_min": "2",
+    }
+    if not server.voter:
+        tags = (
+            {name: tags[name] for name in ("acls", "build", "dc", "id")} | {"nonvoter": "1"} | tags
+        )
+    protocols = {
+        "ProtocolMin": 1,
+        "ProtocolMax": 5,
+        "ProtocolCur": 2,
+        "DelegateMin": 2,
+        "DelegateMax": 5,
+        "DelegateCur": 4,
+    }
+    return {
+        "Name": server.name,
+        "Addr": host,
+        "Port": port,
+        "Tags": tags,
+        "Status": ALIVE if server.alive else FAILED,
+        **protocols,
+    }
+
+
+def endpoint(server: Server) -> tuple[str, int]:
+    """Return the host and the port at which the other nodes reach a server."""
+    host, _, port = server.address.rpartition(":")
+    return host.strip("[]"), int(port or 0)

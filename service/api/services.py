@@ -1,0 +1,103 @@
+"""The objects that all views of a worker share, and how a view finds them."""
+
+from collections.abc import Callable
+
+from flask import current_app, request
+from flask.sansio.app import App
+
+from service.api.access import Access
+from service.api.http.compression import Compression
+from service.api.http.params import Params, parse
+from service.api.http.types import Answer, Environ
+from service.api.keys.endpoints import KeyValue
+from service.api.monitoring.log_stream import Monitoring
+from service.api.monitoring.metrics import Requests
+from service.api.monitoring.request_log import RequestLog
+from service.api.monitoring.security_log import SecurityLog
+from service.api.txn.endpoints import Transactions
+from service.ipc.client import AgentClient
+from service.ipc.protocol import Configured, NodeState
+from service.ipc.report import NodeReport, read
+from service.settings import Settings
+from service.settings.reloadable import ReloadableSettings
+from service.store.reader import Reader
+
+EXTENSION = "kvorum"
+
+
+class Services:
+    """The shared objects of a worker. They are stored in ``app.extensions["kvorum"]``.
+
+    :ivar backend: the agent of this node.
+    :ivar state: the local copy of the replicated state.
+    :ivar loops: functions that never return. The worker runs each of them in its own greenlet.
+    :ivar file_servers: functions that serve static files, which need no token. Each gets a request
+        and its undecoded target before the router does, and returns None to decline.
+    """
+
+    def __init__(self, backend: AgentClient, state: Reader, settings: Settings) -> None:
+        self.backend = backend
+        self.state = state
+        self.live = ReloadableSettings(settings)
+        self.requests = Requests()
+        self.access = Access(backend, state, self.live)
+        self.permissions = self.access.permissions
+        self.security_log = SecurityLog(self.permissions)
+        self.kv = KeyValue(self.access, self.live)
+        self.txn = Transactions(backend, self.access, self.live)
+        self.monitoring = Monitoring(backend)
+        self.compression = Compression()
+        self.request_log = RequestLog(backend)
+        self.loops: list[Callable[[], None]] = []
+        self.file_servers: list[Callable[[Environ, str], Answer | None]] = []
+        backend.on_configured = self._configure
+        backend.on_state = self._state_changed
+
+    @property
+    def settings(self) -> Settings:
+        """The settings in effect."""
+        return self.live.now
+
+    def report(self) -> NodeReport:
+        """Request the node's status from the agent.
+
+        :raises BackendError: when the agent can't be reached.
+        """
+        return read(self.backend.status())
+
+    def _state_changed(self, state: NodeState) -> None:
+        self.request_log.on = state.log_requests
+        self.access.blocking.state_changed(state)
+
+    def _configure(self, configured: Configured) -> None:
+        """Use the settings that the agent has sent."""
+        self.live.take(configured.values)
+        was_open = not self.permissions.enabled
+        epoch = self.permissions.epoch
+        self.permissions.configure(self.live.now)
+        if self.permissions.epoch != epoch:
+            self.access.blocking.permissions_changed()
+        if was_open and self.live.now.acl_enabled:
+            self.access.blocking.refuse_unchecked()
+
+
+def services(app: App = current_app) -> Services:
+    """Return the shared objects of an application; by default those of the current request."""
+    found: Services = app.extensions[EXTENSION]
+    return found
+
+
+def request_params(parser: Callable[[str], Params] = parse) -> Params:
+    """Parse the query of the current request. Flask's ``request.args`` does not follow Go's rules.
+
+    :param parser: a function of :mod:`service.api.http.params`.
+    :raises RequestRefused: when a parameter is invalid.
+    """
+    return parser(request.environ["QUERY_STRING"])
+
+
+def local_params(parser: Callable[[str], Params] = parse) -> Params:
+    """Like :func:`request_params`, but also refuse a request for another datacenter."""
+    params = request_params(parser)
+    services().access.check_datacenter(params)
+    return params

@@ -1,0 +1,28 @@
+"""The queries of the catalog. Three of them read all servers, and differ only in their index."""
+
+from collections.abc import Callable
+
+from service.api.reads.queries import Query, Result, Source
+from service.domain.acl.authorizer import Authorizer
+from service.features.catalog import rows
+from service.features.catalog.rows import Servers
+from service.store.reader import Reader
+
+
+def _servers(index_of: Callable[[Servers], int]) -> Source:
+    def read(_query: Query, state: Reader, _who: Authorizer) -> Result:
+        found, applied = state.tables(rows.read_servers)
+        return Result(index_of(found), applied, found=found.servers)
+
+    return Source(read, rows.SERVERS.name)
+
+
+def _read_autopilot(_query: Query, state: Reader, _who: Authorizer) -> Result:
+    stored, applied = state.tables(rows.read_autopilot)
+    return Result(stored.modify_index if stored else 1, applied, found=stored)
+
+
+NODES = _servers(lambda found: found.nodes_index)
+CHECKS = _servers(lambda found: found.checks_index)
+HEALTH = _servers(lambda found: max(found.nodes_index, found.checks_index))
+AUTOPILOT = Source(_read_autopilot, rows.AUTOPILOT.name)

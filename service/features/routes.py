@@ -1,0 +1,19 @@
+"""The blueprints of all features. Only ``service/wsgi.py`` imports this list.
+
+If a request for a key has the parameters of several features, the first of these features in the
+list handles it (:meth:`service.api.keys.endpoints.KeyValue.add_handler`).
+"""
+
+from service.features.backup import routes as backup
+from service.features.catalog import routes as catalog
+from service.features.events import routes as events
+from service.features.redis_cache import routes as redis_cache
+from service.features.ui import routes as ui
+
+BLUEPRINTS = (
+    backup.blueprint,
+    catalog.blueprint,
+    events.blueprint,
+    ui.blueprint,
+    redis_cache.blueprint,
+)

@@ -1,0 +1,23 @@
+"""The web UI: its files, the routes behind its pages, and the traffic for its charts."""
+
+from functools import partial
+
+from flask import Blueprint
+from flask.blueprints import BlueprintSetupState
+
+from service.api.services import services
+from service.features.ui import access_routes, browse_routes, files, overview_routes, syntax_routes
+from service.features.ui.traffic import report_traffic
+
+blueprint = Blueprint("ui", __name__)
+blueprint.register_blueprint(browse_routes.blueprint)
+blueprint.register_blueprint(access_routes.blueprint)
+blueprint.register_blueprint(syntax_routes.blueprint)
+blueprint.register_blueprint(overview_routes.blueprint)
+
+
+@blueprint.record_once
+def _set_up(setup: BlueprintSetupState) -> None:
+    shared = services(setup.app)
+    shared.file_servers.append(files.serve)
+    shared.loops.append(partial(report_traffic, shared.requests, shared.backend))
