@@ -115,7 +115,7 @@ class StateTable:
     @property
     def name(self) -> str:
         """The name of the table in SQL."""
-        return self.table.name
+        return str(self.table.name)  # msgspec can't encode SQLAlchemy's subclass of str
 
 
 kv = Table(
