@@ -18,7 +18,7 @@ import gevent
 from benchmarks.micro_case import Case, Run, over, plain, repeated
 from service.api.app import create_app
 from service.api.fast.application import FastPath
-from service.domain import commands
+from service.domain import codec
 from service.domain.commands import KvPut, Txn, TxnOperation
 from service.features.routes import BLUEPRINTS
 from service.features.state import REGISTRY
@@ -54,7 +54,7 @@ def key(number: int) -> bytes:
 
 def put(number: int) -> bytes:
     """A write as it stands in the log."""
-    return commands.stamp(commands.encode(KvPut(key(number), VALUE)), STAMP_MS)
+    return codec.stamp(codec.encode(KvPut(key(number), VALUE)), STAMP_MS)
 
 
 def txn(number: int, operations: int) -> bytes:
@@ -63,7 +63,7 @@ def txn(number: int, operations: int) -> bytes:
         TxnOperation("set", key(number * operations + offset), VALUE)
         for offset in range(operations)
     ]
-    return commands.stamp(commands.encode(Txn(made)), STAMP_MS)
+    return codec.stamp(codec.encode(Txn(made)), STAMP_MS)
 
 
 @contextmanager
@@ -131,7 +131,7 @@ def agent(directory: Path, index: int) -> Iterator[AgentClient]:
 @contextmanager
 def proposals(at_once: int, directory: Path) -> Iterator[Run]:
     """Writes from that many greenlets, there and back; nothing is done with them."""
-    command = commands.encode(KvPut(key(1), VALUE))
+    command = codec.encode(KvPut(key(1), VALUE))
     with agent(directory, 1) as client:
 
         def run(calls: int) -> None:

@@ -30,7 +30,8 @@ from pathlib import Path
 import requests
 
 from kvorum import Client
-from service.domain.commands import KvPut, encode
+from service.domain.codec import encode
+from service.domain.commands import KvPut
 from service.ipc import protocol
 from tests.support.cluster import Cluster, Node, NotInTime, wait_until
 

@@ -13,12 +13,8 @@ key. See decision 30.
 from collections.abc import Callable, Sequence
 
 from raft import Entry, EntryKind
-from service.domain.commands import (
-    Command,
-    Permitted,
-    RestoreCommit,
-    decode,
-)
+from service.domain.codec import decode
+from service.domain.commands import Command, Permitted, RestoreCommit
 from service.domain.effects import effects
 from service.domain.results import WriteResult, encode
 from service.errors import CommandInvalid, CommandUnknown

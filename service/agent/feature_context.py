@@ -21,7 +21,8 @@ from raft.transport.http_answer import SyncRoute
 from service.agent.node_context import NodeContext
 from service.agent.reloading import Reloading
 from service.agent.tasks.leader_loop import Step, repeat_on_leader
-from service.domain.commands import Command, encode
+from service.domain.codec import encode
+from service.domain.commands import Command
 from service.domain.levels import FIRST
 from service.ipc.feature_requests import Handlers
 from service.settings import Settings

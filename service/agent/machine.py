@@ -17,7 +17,7 @@ from raft.errors import EntryUnknown, StorageCorrupt, StorageFull
 from raft.ports.machine import Capture, StateMachine
 from raft.storage.driver_failures import DRIVER_ERRORS, from_driver
 from raft.storage.failures import RESTORE_HINT
-from service.domain.commands import STAMP_BYTES, is_check
+from service.domain.codec import STAMP_BYTES, is_check
 from service.domain.results import CommandFailed
 from service.errors import StateDamaged, StateUnreadable, UpgradeNeeded
 from service.store.changes import Changes

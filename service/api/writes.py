@@ -20,6 +20,7 @@ from service.api.go.numbers import parse_uint64
 from service.api.http.errors import OUTCOME, READ_METHODS, RequestRefused
 from service.api.http.responses import json
 from service.api.http.types import Answer, Headers
+from service.domain.codec import encode
 from service.domain.commands import (
     KeyCommand,
     KvConditional,
@@ -28,7 +29,6 @@ from service.domain.commands import (
     Permitted,
     SessionCreate,
     SessionDestroy,
-    encode,
 )
 from service.domain.quoting import quote
 from service.domain.results import OnceResult, Verdict, acl_moved, decode_once

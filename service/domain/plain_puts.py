@@ -9,7 +9,8 @@ from collections.abc import Iterable
 
 import msgspec
 
-from service.domain.commands import STAMP_BYTES, KvPut, Permitted, Txn
+from service.domain.codec import STAMP_BYTES
+from service.domain.commands import KvPut, Permitted, Txn
 from service.domain.effects import effects
 from service.redaction import Redacted
 

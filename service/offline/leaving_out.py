@@ -6,7 +6,7 @@ from collections.abc import Collection
 
 from raft.core.model import EntryKind
 from raft.storage.inspection import StoredEntry, read_entries
-from service.domain.commands import decode
+from service.domain.codec import decode
 from service.errors import CommandInvalid, CommandUnknown
 from service.offline.directory import DataUnusable, Inspection
 

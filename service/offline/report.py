@@ -8,7 +8,7 @@ import msgspec
 from kvorum.cli.console import columns, printable
 from raft.core.model import Configuration, EntryKind
 from raft.storage.inspection import StoredEntry
-from service.domain.commands import decode
+from service.domain.codec import decode
 from service.errors import CommandInvalid, CommandUnknown
 from service.offline.directory import Inspection
 from service.redaction import fields

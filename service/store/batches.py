@@ -4,7 +4,8 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
-from service.domain.commands import Command, KvPut, Permitted, decode
+from service.domain.codec import decode
+from service.domain.commands import Command, KvPut, Permitted
 from service.domain.effects import effects
 from service.domain.results import Result, WriteResult
 from service.errors import CommandInvalid, CommandUnknown

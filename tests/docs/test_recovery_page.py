@@ -13,7 +13,8 @@ import requests
 from raft.core.model import Entry, EntryKind, HardState
 from raft.ports import WriteBatch
 from raft.storage.sqlite import SqliteLog
-from service.domain.commands import KvPut, encode, stamp
+from service.domain.codec import encode, stamp
+from service.domain.commands import KvPut
 from service.offline.directory import inspect
 from tests.support.cluster import Cluster, Node, wait_until
 from tests.support.data_directories import data_directory

@@ -12,7 +12,8 @@ import pytest
 from raft.errors import MessageRefused
 from raft.transport.codec import decode as decode_messages
 from raft.transport.http_server import MESSAGES_PATH
-from service.domain.commands import Command, decode, stamp
+from service.domain.codec import decode, stamp
+from service.domain.commands import Command
 from service.errors import CommandInvalid, CommandUnknown
 from tests.tools.fuzz import commands, peers
 from tests.tools.fuzz.field import Field

@@ -10,7 +10,8 @@ import requests
 from raft.core.model import Entry, EntryKind
 from raft.ports import WriteBatch
 from raft.storage.sqlite import SqliteLog
-from service.domain.commands import Command, KvPut, SessionCreate, encode, stamp
+from service.domain.codec import encode, stamp
+from service.domain.commands import Command, KvPut, SessionCreate
 from service.domain.entries import Session
 from service.errors import RequestFailed, RequestRejected
 from service.ipc.client import AgentClient

@@ -9,7 +9,8 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING
 from unittest.mock import patch
 
-from service.domain.commands import KvDelete, KvDeleteTree, KvPut, ReapTombstones, encode, stamp
+from service.domain.codec import encode, stamp
+from service.domain.commands import KvDelete, KvDeleteTree, KvPut, ReapTombstones
 from service.features.state import REGISTRY
 from service.store import machine as machines
 from service.store import statements

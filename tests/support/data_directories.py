@@ -12,7 +12,8 @@ from raft.ports.storage import WriteBatch
 from raft.storage.sqlite import SqliteLog
 from service.agent.membership import identity
 from service.agent.membership.identity import IDENTITY_RECORD, Cluster, FormedMember, Identity
-from service.domain.commands import KvPut, encode, stamp
+from service.domain.codec import encode, stamp
+from service.domain.commands import KvPut
 from service.features.state import REGISTRY
 from service.store.machine import KvMachine
 

@@ -16,6 +16,7 @@ import msgspec
 
 from service.domain.acl.records import NodeIdentity, Policy, Role, Token, row_id_of, secret_hash
 from service.domain.autopilot import DEFAULT
+from service.domain.codec import encode, stamp
 from service.domain.commands import (
     AclChange,
     CheckState,
@@ -48,8 +49,6 @@ from service.domain.commands import (
     SwitchAcl,
     Txn,
     TxnOperation,
-    encode,
-    stamp,
 )
 from service.domain.conditions import Condition
 from service.domain.entries import Row, ServiceCheck, Session

@@ -13,7 +13,8 @@ from typing import Any
 
 from raft.runtime.server import RaftServer
 from service.agent.tasks.leader_loop import repeat_on_leader
-from service.domain.commands import CheckState, encode
+from service.domain.codec import encode
+from service.domain.commands import CheckState
 from service.domain.results import CommandFailed, decode
 
 log = logging.getLogger(__name__)

@@ -24,7 +24,8 @@ from service.agent.membership.node_keys import LEVEL, History, Record, facts_of
 from service.agent.membership.trust import Trust
 from service.certificates.invitation import InvitationInvalid, ticket_id, verify
 from service.certificates.invited import SECRET_FILE
-from service.domain.commands import KeepNote, encode
+from service.domain.codec import encode
+from service.domain.commands import KeepNote
 from service.errors import StateUnreadable
 from service.ipc import membership as ask
 from service.ipc.membership import Add

@@ -35,7 +35,7 @@ from service.agent.membership.bootstrap import Call
 from service.agent.membership.node_keys import History, Record, Secret, facts_of
 from service.certificates import invited
 from service.certificates.invitation import ticket_id
-from service.domain.commands import encode
+from service.domain.codec import encode
 from service.errors import SettingsInvalid, StateUnreadable
 from service.ipc import membership as asking
 from service.settings import Settings

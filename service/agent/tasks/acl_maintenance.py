@@ -21,7 +21,8 @@ from service.domain.acl.records import (
     management_token,
     secret_hash,
 )
-from service.domain.commands import AclChange, Command, ReapTokens, encode
+from service.domain.codec import encode
+from service.domain.commands import AclChange, Command, ReapTokens
 from service.settings import Settings
 from service.store.reader import Reader
 from service.store.rows import acl as acl_rows

@@ -15,7 +15,8 @@ from raft.core.model import Member
 from raft.errors import RaftError
 from raft.runtime.server import RaftServer
 from service.agent.membership.bootstrap import Call, ask_hello
-from service.domain.commands import SwitchAcl, encode
+from service.domain.codec import encode
+from service.domain.commands import SwitchAcl
 from service.errors import FormationFailed, StateUnreadable
 from service.settings import Settings
 from service.store.reader import Reader

@@ -21,7 +21,8 @@ from raft.runtime.server import RaftServer
 from service.agent.machine import ObservedMachine
 from service.agent.membership.bootstrap import Call, ask_hello
 from service.agent.tasks.leader_loop import repeat_on_leader
-from service.domain.commands import RaiseLevel, admit, encode
+from service.domain.codec import admit, encode
+from service.domain.commands import RaiseLevel
 from service.domain.levels import FEATURE_LEVEL, FIRST
 from service.errors import FormationFailed, LevelTooLow
 

@@ -21,12 +21,8 @@ from typing import NamedTuple
 from kvorum.errors import KvorumError
 from raft.runtime.server import RaftServer
 from service.agent.tasks.leader_loop import repeat_on_leader
-from service.domain.commands import (
-    EndLockDelay,
-    decode,
-    encode,
-    stamp,
-)
+from service.domain.codec import decode, encode, stamp
+from service.domain.commands import EndLockDelay
 from service.domain.effects import effects
 from service.store.changes import Changes, Timer, TimerKind
 from service.store.machine import KvMachine

@@ -23,7 +23,8 @@ from itertools import count, islice
 
 from raft.runtime.server import RaftServer
 from service.agent.tasks.leader_loop import repeat_on_leader
-from service.domain.commands import SessionExpire, encode
+from service.domain.codec import encode
+from service.domain.commands import SessionExpire
 from service.store.changes import Changes, Timer, TimerKind
 from service.store.machine import KvMachine
 

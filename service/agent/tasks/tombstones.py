@@ -10,7 +10,8 @@ from collections.abc import Callable
 
 from raft.runtime.server import RaftServer
 from service.agent.tasks.leader_loop import repeat_on_leader
-from service.domain.commands import ReapTombstones, encode
+from service.domain.codec import encode
+from service.domain.commands import ReapTombstones
 
 INTERVAL_SECONDS = 60.0
 KEEP_INTERVALS = 15

@@ -23,7 +23,8 @@ from service.domain.acl.records import (
     management_policy,
 )
 from service.domain.acl.rules import READ
-from service.domain.commands import AclChange, encode
+from service.domain.codec import encode
+from service.domain.commands import AclChange
 from service.domain.results import AclResult, decode_acl
 from service.store.reader import Reader
 from service.store.rows import acl as acl_rows

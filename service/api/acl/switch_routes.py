@@ -12,7 +12,8 @@ from service.api.access import read_body
 from service.api.acl.guard import MANAGEMENT, may_read, may_write, permission
 from service.api.http.problem_json import failed, malformed, problem_answer
 from service.api.services import services
-from service.domain.commands import SwitchAcl, encode
+from service.domain.codec import encode
+from service.domain.commands import SwitchAcl
 from service.domain.results import decode
 from service.errors import BackendError
 

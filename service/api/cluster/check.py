@@ -12,7 +12,8 @@ from flask.typing import ResponseReturnValue
 from service.api.acl.guard import may_read, may_write, permission
 from service.api.http.problem_json import failed, malformed, problem_answer
 from service.api.services import request_params, services
-from service.domain.commands import CheckState, encode
+from service.domain.codec import encode
+from service.domain.commands import CheckState
 from service.domain.results import decode
 from service.errors import BackendError
 

@@ -23,7 +23,8 @@ from service.api.http.types import Answer
 from service.api.keys.conditions import INDEX, written
 from service.api.services import Services
 from service.domain.acl.rules import WRITE
-from service.domain.commands import KvPut, Origin, Permitted, encode
+from service.domain.codec import encode
+from service.domain.commands import KvPut, Origin, Permitted
 from service.domain.results import WriteResult, acl_moved, decode
 from service.errors import BackendError
 from service.worker import parser

@@ -21,7 +21,8 @@ from service.api.sessions import body as session_body
 from service.api.writes import IDEMPOTENCY_KEY
 from service.domain.acl.authorizer import EVERYTHING, Authorizer
 from service.domain.acl.rules import READ, WRITE
-from service.domain.commands import SessionCreate, SessionDestroy, SessionRenew, encode
+from service.domain.codec import encode
+from service.domain.commands import SessionCreate, SessionDestroy, SessionRenew
 from service.domain.results import WriteResult, decode, decode_session
 from service.domain.sessions import SessionIdRefused, canonical_id
 from service.store.reader import Reader

@@ -31,14 +31,8 @@ from service.api.go.numbers import parse_duration
 from service.api.http import params as parameters
 from service.api.http.errors import SKIPPED, RequestRefused, no_room
 from service.api.http.types import Answer, Environ
-from service.domain.commands import (
-    Origin,
-    RestoreAbandon,
-    RestoreBegin,
-    RestoreCommit,
-    RestorePart,
-    encode,
-)
+from service.domain.codec import encode
+from service.domain.commands import Origin, RestoreAbandon, RestoreBegin, RestoreCommit, RestorePart
 from service.domain.entries import Row
 from service.domain.levels import needed
 from service.domain.results import decode

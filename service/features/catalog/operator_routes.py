@@ -25,7 +25,8 @@ from service.api.reads.queries import Query
 from service.api.services import local_params, services
 from service.domain.acl.rules import WRITE
 from service.domain.autopilot import DEFAULT, Stored
-from service.domain.commands import SetAutopilot, encode
+from service.domain.codec import encode
+from service.domain.commands import SetAutopilot
 from service.domain.quoting import quote
 from service.domain.results import decode
 from service.errors import NoLeader

@@ -23,7 +23,8 @@ from service.api.reads.queries import Query, Result, Source
 from service.api.services import local_params, request_params, services
 from service.domain.acl.authorizer import Authorizer
 from service.domain.acl.rules import READ, WRITE
-from service.domain.commands import FireEvent, encode
+from service.domain.codec import encode
+from service.domain.commands import FireEvent
 from service.domain.results import decode
 from service.features.events import rows
 from service.features.events.filters import FilterRefused, compile_filter

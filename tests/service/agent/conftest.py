@@ -13,7 +13,8 @@ import pytest
 import redis
 
 from service.agent.machine import ObservedMachine
-from service.domain.commands import Command, encode, stamp
+from service.domain.codec import encode, stamp
+from service.domain.commands import Command
 from service.features.redis_cache.entries import Entry, Link, Links, now_ms
 from service.features.redis_cache.writer import CacheWriter
 from service.features.state import REGISTRY

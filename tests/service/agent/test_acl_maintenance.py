@@ -24,7 +24,8 @@ from service.domain.acl.records import (
     row_id,
     secret_hash,
 )
-from service.domain.commands import AclChange, ReapTokens, decode, encode, stamp
+from service.domain.codec import decode, encode, stamp
+from service.domain.commands import AclChange, ReapTokens
 from service.features.state import REGISTRY
 from service.settings import load
 from service.store.machine import KvMachine

@@ -15,7 +15,8 @@ from raft.errors import NotLeader
 from service.agent.membership.bootstrap import VERSION, Hello
 from service.agent.tasks import acl_switch
 from service.agent.tasks.acl_switch import AclSwitch
-from service.domain.commands import SwitchAcl, decode, encode, stamp
+from service.domain.codec import decode, encode, stamp
+from service.domain.commands import SwitchAcl
 from service.features.state import REGISTRY
 from service.settings import load
 from service.store.machine import KvMachine

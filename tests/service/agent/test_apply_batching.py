@@ -10,7 +10,7 @@ from raft import Entry, EntryKind
 from raft.runtime.backlog import ENTRIES_MAX, Backlog
 from service.agent import apply_batching as module
 from service.agent.apply_batching import RANGES_MAX, STREAM_ENTRIES, ApplyBatching
-from service.domain import commands
+from service.domain import codec, commands
 from service.domain.commands import Command, KvPut, Permitted
 from service.ipc.protocol import Interest, Subscribe
 from service.store.changes import BYTES_MAX, ChangeLog
@@ -21,7 +21,7 @@ NEVER, USUAL = 1e9, 0.02
 
 def entry(command: Command) -> Entry:
     """A log entry with a command."""
-    return Entry(1, 1, EntryKind.COMMAND, commands.stamp(commands.encode(command), 1))
+    return Entry(1, 1, EntryKind.COMMAND, codec.stamp(codec.encode(command), 1))
 
 
 SET = commands.TxnOperation("set", b"t")

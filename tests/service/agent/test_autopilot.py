@@ -14,7 +14,7 @@ from raft.core.model import Configuration, Member
 from raft.core.roles import Role
 from raft.core.status import PeerStatus, Status
 from raft.errors import NotLeader
-from service.domain import commands
+from service.domain import codec
 from service.domain.autopilot import DEFAULT, AutopilotConfiguration, removable
 from service.domain.commands import SetAutopilot
 from service.features.catalog import rows as catalog_rows
@@ -98,7 +98,7 @@ class Cluster:
         """Apply at once."""
         for data in batch:
             self.entries += 1
-            self.machine.apply([(self.machine.applied_index + 1, 1, commands.stamp(data, 1))])
+            self.machine.apply([(self.machine.applied_index + 1, 1, codec.stamp(data, 1))])
 
     async def change(self, wanted: Any) -> None:
         """Remove at once."""
@@ -117,7 +117,7 @@ class Cluster:
 
     def configure(self, **fields: Any) -> None:
         """Set the autopilot's configuration."""
-        asyncio.run(self.propose([commands.encode(SetAutopilot(AutopilotConfiguration(**fields)))]))
+        asyncio.run(self.propose([codec.encode(SetAutopilot(AutopilotConfiguration(**fields)))]))
 
 
 @pytest.fixture

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from raft import Entry, EntryKind
 from service.agent.early_results import EarlyResults
-from service.domain import commands, results
+from service.domain import codec, commands, results
 from service.domain.acl.records import Token, made, secret_hash
 from service.domain.commands import (
     AclChange,
@@ -172,7 +172,7 @@ class Leader:
             (
                 Entry(index, 1, EntryKind.NOOP, b"")
                 if command is None
-                else written(index, commands.encode(command))
+                else written(index, codec.encode(command))
             )
             for index, command in enumerate(log, self.machine.applied_index + 1)
         ]
@@ -197,7 +197,7 @@ class Leader:
 
 def written(index: int, data: bytes) -> Entry:
     """An entry with a stamp."""
-    return Entry(index, 1, EntryKind.COMMAND, commands.stamp(data, 1_000 + index))
+    return Entry(index, 1, EntryKind.COMMAND, codec.stamp(data, 1_000 + index))
 
 
 @settings(max_examples=150, deadline=None, derandomize=True, print_blob=True)
@@ -255,7 +255,7 @@ def test_what_is_told_before_it_is_applied_can_not_fail(
         for write in writes:
             data = b"\x01" + msgspec.msgpack.encode([42, 0, write] if permitted else write)
             with suppress(CommandInvalid):
-                admitted.append(commands.admit(data, NEVER_MS))
+                admitted.append(codec.admit(data, NEVER_MS))
         failed: list[results.CommandFailed] = []
         leader.machine.on_failed = failed.append
         entries = [
@@ -335,7 +335,7 @@ def test_a_permission_counts_until_the_acl_changes(tmp_path: Path) -> None:
     leader.close()
 
 
-PUT = commands.encode(KvPut(b"a", b"1"))
+PUT = codec.encode(KvPut(b"a", b"1"))
 
 
 @pytest.mark.parametrize(
@@ -384,7 +384,7 @@ def test_predictions_after_a_restore(tmp_path: Path) -> None:
     assert (told, results.decode(answer).index) == (None, 502)
     ((told, answer),) = leader.commit([put])
     assert results.decode(told or b"").index == results.decode(answer).index == 503
-    assert leader.foresight([written(7, commands.encode(put))]) == [None]
+    assert leader.foresight([written(7, codec.encode(put))]) == [None]
     leader.close()
 
 
@@ -401,7 +401,7 @@ def test_the_effects_of_every_command(tmp_path: Path, kind: type) -> None:
     while tried < 15:
         data = bytes([FEATURE_LEVEL]) + msgspec.msgpack.encode(make(dice))
         try:
-            command = commands.decode(commands.stamp(data, 1))[1]
+            command = codec.decode(codec.stamp(data, 1))[1]
         except CommandInvalid:
             continue
         tried += 1

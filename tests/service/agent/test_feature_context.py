@@ -11,7 +11,8 @@ import pytest
 from raft.errors import NotLeader
 from raft.testing.servers import until
 from service.agent.tasks import leader_loop
-from service.domain.commands import KvPut, RaiseLevel, SwitchAcl, encode, stamp
+from service.domain.codec import encode, stamp
+from service.domain.commands import KvPut, RaiseLevel, SwitchAcl
 from service.domain.levels import FEATURE_LEVEL
 from service.features.state import REGISTRY
 from service.ipc import protocol

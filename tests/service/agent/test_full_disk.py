@@ -16,7 +16,8 @@ from service.agent.integrity import full_disk
 from service.agent.integrity.full_disk import DiskSpace, has_room
 from service.agent.machine import ObservedMachine, StateCorrupt, translate_errors
 from service.agent.stores import open_stores
-from service.domain.commands import KvPut, encode, stamp
+from service.domain.codec import encode, stamp
+from service.domain.commands import KvPut
 from service.errors import StateUnreadable
 from service.features.state import REGISTRY
 from service.store.disk import files

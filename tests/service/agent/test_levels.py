@@ -17,7 +17,8 @@ from service.agent.machine import ObservedMachine
 from service.agent.membership import bootstrap
 from service.agent.membership.bootstrap import VERSION, Hello
 from service.agent.tasks.feature_level import FeatureLevels, LevelledServer
-from service.domain.commands import KvPut, RaiseLevel, encode
+from service.domain.codec import encode
+from service.domain.commands import KvPut, RaiseLevel
 from service.domain.levels import FEATURE_LEVEL, FIRST
 from service.errors import LevelTooLow
 from service.features.state import REGISTRY

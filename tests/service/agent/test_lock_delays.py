@@ -10,6 +10,7 @@ import pytest
 from raft.errors import NotLeader
 from service.agent.tasks import lock_delays
 from service.agent.tasks.lock_delays import LockDelays
+from service.domain.codec import decode, encode, stamp
 from service.domain.commands import (
     EndLockDelay,
     KvConditional,
@@ -21,9 +22,6 @@ from service.domain.commands import (
     SessionDestroy,
     Txn,
     TxnOperation,
-    decode,
-    encode,
-    stamp,
 )
 from service.domain.conditions import Condition
 from service.domain.entries import Session

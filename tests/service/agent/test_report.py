@@ -22,7 +22,8 @@ from service.agent.membership.bootstrap import Bootstrap
 from service.agent.membership.identity import Cluster, FormedMember, Identity
 from service.agent.node_context import NodeContext
 from service.agent.report import create_report
-from service.domain.commands import KvPut, encode, stamp
+from service.domain.codec import encode, stamp
+from service.domain.commands import KvPut
 from service.features.state import REGISTRY
 from service.features.ui.survey import vitals_of
 from service.ipc import protocol, report

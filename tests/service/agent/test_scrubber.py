@@ -13,7 +13,8 @@ import pytest
 from raft.errors import StorageCorrupt
 from service.agent.integrity.scrubber import Scrubber
 from service.agent.machine import ObservedMachine
-from service.domain.commands import KvPut, encode, stamp
+from service.domain.codec import encode, stamp
+from service.domain.commands import KvPut
 from service.features.state import REGISTRY
 from service.store.machine import KvMachine
 

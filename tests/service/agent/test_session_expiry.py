@@ -17,15 +17,14 @@ from service.agent.tasks.session_expiry import (
     Deadlines,
     SessionExpiry,
 )
-from service.domain import commands
+from service.domain import codec
+from service.domain.codec import encode, stamp
 from service.domain.commands import (
     KvPut,
     SessionCreate,
     SessionDestroy,
     SessionExpire,
     SessionRenew,
-    encode,
-    stamp,
 )
 from service.domain.entries import Session
 from service.features.state import REGISTRY
@@ -227,7 +226,7 @@ class Server:
 
     async def propose(self, batch: Sequence[bytes]) -> None:
         """Take a batch."""
-        found = [commands.decode(stamp(data, 1))[1] for data in batch]
+        found = [codec.decode(stamp(data, 1))[1] for data in batch]
         self.proposed += found
         if self.refusing:
             raise NotLeader

@@ -16,16 +16,8 @@ from raft.errors import NotLeader
 from service.agent.integrity.state_comparison import PATH, Question, StateComparison, verdict
 from service.agent.machine import ObservedMachine
 from service.agent.node_context import NodeContext
-from service.domain.commands import (
-    CheckState,
-    Command,
-    KvDeleteTree,
-    KvPut,
-    decode,
-    encode,
-    is_check,
-    stamp,
-)
+from service.domain.codec import decode, encode, is_check, stamp
+from service.domain.commands import CheckState, Command, KvDeleteTree, KvPut
 from service.errors import StateUnreadable
 from service.features.state import REGISTRY
 from service.store.digests import KEPT, Digests, Stage, StateDigest

@@ -7,7 +7,8 @@ import pytest
 
 from raft.errors import NotLeader
 from service.agent.tasks import tombstones
-from service.domain.commands import ReapTombstones, decode, stamp
+from service.domain.codec import decode, stamp
+from service.domain.commands import ReapTombstones
 
 
 class Server:

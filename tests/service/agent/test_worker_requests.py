@@ -13,7 +13,9 @@ from raft.errors import LeadershipLost, NotLeader, ProposalTimeout, ProposalTooL
 from raft.testing.servers import Servers
 from service.agent import worker_requests as module
 from service.agent.machine import ObservedMachine
-from service.domain.results import CommandFailed, encode
+from service.domain.codec import encode, stamp
+from service.domain.commands import KvPut
+from service.domain.results import CommandFailed
 from service.features.state import REGISTRY
 from service.ipc import protocol
 from service.ipc.membership import Reply
@@ -438,7 +440,6 @@ def test_the_machine_passes_on_what_changed(tmp_path: Path) -> None:
     """Every batch's changes are laid aside for the loop, and told to listeners with the stamp of
     its last command; Raft's own entries have none.
     """
-    from service.domain.commands import KvPut, encode, stamp  # noqa: PLC0415 - the real machine is used here only
     from service.store.machine import KvMachine  # noqa: PLC0415 - the real machine is used here only
 
     machine = ObservedMachine(KvMachine(tmp_path, REGISTRY), tmp_path)

@@ -19,7 +19,7 @@ import pytest
 
 from service.api.app import create_app
 from service.api.fast.application import FastPath
-from service.domain import commands
+from service.domain import codec, commands
 from service.features.routes import BLUEPRINTS
 from service.features.state import REGISTRY
 from service.features.ui.model import News, Survey, Surveyed, Vitals
@@ -220,8 +220,8 @@ class FakeAgent:
         return protocol.Status(message.id, msgspec.to_builtins(self.report()))
 
     def _apply(self, data: bytes) -> bytes:
-        entry = commands.stamp(data, int(time.time() * 1000))
-        self.on_command(commands.decode(entry)[1])
+        entry = codec.stamp(data, int(time.time() * 1000))
+        self.on_command(codec.decode(entry)[1])
         return self.apply(entry)
 
     def apply(self, entry: bytes | None) -> bytes:

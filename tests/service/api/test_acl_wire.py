@@ -14,7 +14,8 @@ from flask import Blueprint
 from service.api.acl.guard import MANAGEMENT, permission
 from service.api.app import create_app
 from service.domain.acl.records import POLICIES, TOKENS, Policy, row_id
-from service.domain.commands import AclChange, encode, stamp
+from service.domain.codec import encode, stamp
+from service.domain.commands import AclChange
 from service.ipc import protocol
 from service.settings import load
 from service.store.rows import acl as acl_rows

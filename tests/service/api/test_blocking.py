@@ -11,7 +11,7 @@ import pytest
 from service.api.reads import blocking as module
 from service.api.reads.consistency import Freshness
 from service.api.reads.queries import KEY, NAMES, Query
-from service.domain import commands
+from service.domain import codec, commands
 from service.ipc import protocol
 
 LONG = "wait=60s"
@@ -272,7 +272,7 @@ class Landing:
         for _ in range(self._dice.randrange(3)):
             gevent.sleep(0)
         value = b"%d" % self._dice.getrandbits(64)
-        self._worker.agent.apply(commands.stamp(commands.encode(commands.KvPut(b"a", value)), 1))
+        self._worker.agent.apply(codec.stamp(codec.encode(commands.KvPut(b"a", value)), 1))
         for _ in range(self._dice.randrange(8)):
             gevent.sleep(0)
 
@@ -333,7 +333,7 @@ def test_reconnection_evaluates_everything(worker: Any) -> None:
     )
     worker.agent.stop()
     worker.until(lambda: not worker.client.connected)
-    worker.agent.apply(commands.stamp(commands.encode(commands.KvPut(b"a", b"new")), 1))
+    worker.agent.apply(codec.stamp(codec.encode(commands.KvPut(b"a", b"new")), 1))
     assert not job.ready()
     worker.agent.start()
     worker.until(job.ready)

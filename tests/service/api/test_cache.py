@@ -16,7 +16,8 @@ import gevent
 import pytest
 import redis
 
-from service.domain.commands import KvDelete, KvPut, encode, stamp
+from service.domain.codec import encode, stamp
+from service.domain.commands import KvDelete, KvPut
 from service.features.redis_cache import entries as module
 from service.features.redis_cache.entries import CacheUnavailable, Entry, Link, Links
 from service.features.redis_cache.writer import CacheWriter

@@ -8,7 +8,7 @@ from typing import Any
 import gevent
 import pytest
 
-from service.domain import commands
+from service.domain import codec
 from service.domain.commands import RecordServers, ServerRecord
 
 ONE = ServerRecord(
@@ -64,7 +64,7 @@ TEXT = "text/plain; charset=utf-8"
 
 def record(worker: Any, *servers: ServerRecord) -> None:
     """Let the leader have recorded these."""
-    worker.agent.apply(commands.stamp(commands.encode(RecordServers(list(servers))), 1))
+    worker.agent.apply(codec.stamp(codec.encode(RecordServers(list(servers))), 1))
 
 
 @pytest.mark.parametrize(

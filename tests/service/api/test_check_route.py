@@ -10,7 +10,8 @@ import pytest
 
 from service.api.app import create_app
 from service.api.cluster.check import PATH
-from service.domain.commands import CheckState, encode
+from service.domain.codec import encode
+from service.domain.commands import CheckState
 from service.domain.results import WriteResult
 from service.domain.results import encode as encode_result
 from service.errors import BackendError, NoLeader, OutcomeUnknown

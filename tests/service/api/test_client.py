@@ -8,7 +8,8 @@ from typing import Any
 import gevent
 import pytest
 
-from service.domain.commands import KvPut, encode
+from service.domain.codec import encode
+from service.domain.commands import KvPut
 from service.domain.results import decode
 from service.errors import BackendError, NoLeader, OutcomeUnknown, RequestFailed, RequestRejected
 from service.ipc import client as module

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from service.domain import commands
+from service.domain import codec
 from service.domain.commands import KvConditional, KvDelete, KvPut
 
 
@@ -242,4 +242,4 @@ def test_judged_where_it_is_applied(call: Any, worker: Any) -> None:
 
 
 def _entry(command: Any) -> bytes:
-    return commands.stamp(commands.encode(command), 1)
+    return codec.stamp(codec.encode(command), 1)

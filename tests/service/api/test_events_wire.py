@@ -8,7 +8,7 @@ from urllib.parse import quote
 import gevent
 import pytest
 
-from service.domain import commands
+from service.domain import codec
 from service.domain.commands import FireEvent
 from service.features.events.filters import compile_filter
 from service.features.events.model import KEPT, index_of
@@ -256,4 +256,4 @@ def test_bounded(worker: Any) -> None:
 
 
 def _entry(command: FireEvent) -> bytes:
-    return commands.stamp(commands.encode(command), 1)
+    return codec.stamp(codec.encode(command), 1)

@@ -12,7 +12,7 @@ import pytest
 from raft import Entry, EntryKind
 from service.agent.early_results import EarlyResults
 from service.api.reads import queries as reads
-from service.domain import commands
+from service.domain import codec, commands
 from service.domain.commands import Command, KvDelete, KvPut
 from service.ipc import protocol
 from service.ipc.shared_memory import LeasePage
@@ -44,7 +44,7 @@ class Behind:
         :returns: the index of the last one.
         """
         for command in committed:
-            self._waiting.append(commands.stamp(commands.encode(command), 1))
+            self._waiting.append(codec.stamp(codec.encode(command), 1))
             index: int = self._agent.machine.applied_index + len(self._waiting)
             self._foresight([Entry(index, 1, EntryKind.COMMAND, self._waiting[-1])])
             self._page.publish(FAR, index)

@@ -8,7 +8,7 @@ from typing import Any
 import gevent
 import pytest
 
-from service.domain import commands
+from service.domain import codec, commands
 from service.domain.acl import rules
 from service.domain.results import decode_txn
 from service.store.disk import engine
@@ -141,7 +141,7 @@ def kv(verb: str, key: str, **fields: Any) -> dict[str, Any]:
 
 def upgrade(worker: Any) -> None:
     """Raise the feature level to 3."""
-    worker.agent.apply(commands.stamp(commands.encode(commands.RaiseLevel(3)), 1))
+    worker.agent.apply(codec.stamp(codec.encode(commands.RaiseLevel(3)), 1))
     worker.agent.tell(level=3)
     worker.until(lambda: worker.client.node_state.level == 3)
 
@@ -233,7 +233,7 @@ def test_get_or_empty(acl: Any) -> None:
     assert entries(reads) == [("dg==", True), (None, False)]
     assert acl.put("/v1/txn", [*reads, kv("delete", "c")])[0] == 501
     older = commands.Txn([commands.TxnOperation("get-or-empty", b"a")])
-    result = decode_txn(acl.worker.agent.apply(commands.stamp(commands.encode(older), 1)))
+    result = decode_txn(acl.worker.agent.apply(codec.stamp(codec.encode(older), 1)))
     assert result.failures == [(0, 'unknown KV verb "get-or-empty"')]
     upgrade(acl.worker)
     assert entries([*reads, kv("delete", "c")]) == [("dg==", True), (None, False)]

@@ -18,7 +18,8 @@ from service.api.http.errors import RequestRefused
 from service.api.http.params import PARAMETERS_MAX
 from service.api.keys.conditions import TAGS_MAX
 from service.api.txn import body as txn_body
-from service.domain.commands import KvPut, RaiseLevel, encode, stamp
+from service.domain.codec import encode, stamp
+from service.domain.commands import KvPut, RaiseLevel
 from service.store.rows import txn_reads
 
 LONG = 400_000

@@ -11,7 +11,7 @@ import gevent
 import pytest
 
 from service.api.acl import resolver
-from service.domain import commands
+from service.domain import codec, commands
 from service.domain.levels import FEATURE_LEVEL
 from service.errors import OutcomeUnknown
 from service.ipc import protocol
@@ -47,7 +47,7 @@ class Doomed:
         propose = client.propose
 
         def intercept(command: bytes, *rest: float) -> Any:
-            if not isinstance(commands.decode(commands.stamp(command, 1))[1], kind):
+            if not isinstance(codec.decode(codec.stamp(command, 1))[1], kind):
                 return propose(command, *rest)
             client.propose = propose
             if lose == "response":
@@ -103,7 +103,7 @@ def test_a_slow_body(acl: Keeper, doomed: Doomed, method: str, uri: str, body: b
     assert (reply.status, reply.headers["X-Kvorum-Outcome"]) == (403, "rejected")
     assert not worker.agent.received(protocol.AskMembers)
     proposed = [one for frame in worker.agent.received(protocol.Propose) for one in frame.commands]
-    kinds = {type(commands.decode(commands.stamp(one, 1))[1]) for one in proposed}
+    kinds = {type(codec.decode(codec.stamp(one, 1))[1]) for one in proposed}
     assert kinds <= {commands.RestoreAbandon}
 
 

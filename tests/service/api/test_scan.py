@@ -8,7 +8,8 @@ from urllib.parse import quote, unquote_to_bytes
 
 import pytest
 
-from service.domain.commands import KvPut, encode
+from service.domain.codec import encode
+from service.domain.commands import KvPut
 from service.store.reader import Reader
 from service.store.rows import scans
 from tests.support.acl_keeper import Keeper

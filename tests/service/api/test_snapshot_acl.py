@@ -14,7 +14,7 @@ import pytest
 from kvorum.archive import msgpack, state_bin
 from kvorum.archive.container import Reader, Writer
 from kvorum.archive.msgpack import Unpacker
-from service.domain import commands
+from service.domain import codec, commands
 from service.domain.acl.records import (
     ANONYMOUS_ID,
     ANONYMOUS_SECRET,
@@ -176,7 +176,7 @@ def test_hashed_secrets_of_an_archive(make_worker: Callable[..., Any]) -> None:
     """
     acl = Keeper(make_worker(**ON, acl_secrets="hashed"))
     proposed: list[bytes] = []
-    acl.worker.agent.on_command = lambda command: proposed.append(commands.encode(command))
+    acl.worker.agent.on_command = lambda command: proposed.append(codec.encode(command))
     acl.worker.agent.tell(level=2)
     assert acl.put(SNAPSHOT, REAL.read_bytes())[0] == 200
     written = b"".join(proposed)
@@ -193,9 +193,7 @@ def test_a_secret_that_was_not_kept(acl: Keeper) -> None:
     machine = acl.worker.agent.machine
     lost = made(Token("11111111-aaaa-4aaa-8aaa-111111111111", secret_hash("x"), ""))
     acl.worker.agent.apply(
-        commands.stamp(
-            commands.encode(commands.AclChange(stored(acl.worker).last_index, [lost])), 1
-        )
+        codec.stamp(codec.encode(commands.AclChange(stored(acl.worker).last_index, [lost])), 1)
     )
     saved = acl.call("GET", SNAPSHOT)
     assert saved.headers["X-Kvorum-Left-Out"] == "3 ACL tokens, 1 ACL policies"
@@ -209,10 +207,8 @@ def test_secrets_that_are_known_and_not_to_be_told(make_worker: Callable[..., An
     """
     worker = make_worker(acl_secrets="hashed")
     worker.agent.apply(
-        commands.stamp(
-            commands.encode(
-                commands.AclChange(0, [made(Token(ID, secret_hash("known"), "known"))])
-            ),
+        codec.stamp(
+            codec.encode(commands.AclChange(0, [made(Token(ID, secret_hash("known"), "known"))])),
             1,
         )
     )

@@ -8,7 +8,7 @@ from urllib.parse import quote, unquote_to_bytes
 
 import pytest
 
-from service.domain import commands
+from service.domain import codec, commands
 from service.domain.acl.authorizer import EVERYTHING
 from service.domain.keys import fold
 from service.features.ui import rows as browsing
@@ -26,7 +26,7 @@ READABLE = [key for key in KEYS if (key[:2] in (b"a/", b"aB") and key != b"a/B")
 def store(worker: Any, keys: Iterable[bytes]) -> None:
     """Set keys, also those that no path can name."""
     machine = worker.agent.machine
-    puts = (commands.stamp(commands.encode(commands.KvPut(key=key, value=b"v")), 1) for key in keys)
+    puts = (codec.stamp(codec.encode(commands.KvPut(key=key, value=b"v")), 1) for key in keys)
     machine.apply([(index, 1, put) for index, put in enumerate(puts, machine.applied_index + 1)])
 
 

@@ -6,8 +6,9 @@ from contextlib import suppress
 import msgspec
 import pytest
 
-from service.domain import commands, levels
-from service.domain.commands import KvPut, Permitted, admit, decode, encode, stamp
+from service.domain import codec, commands, levels
+from service.domain.codec import admit, decode, encode, stamp
+from service.domain.commands import KvPut, Permitted
 from service.errors import CommandInvalid, CommandUnknown
 
 
@@ -60,8 +61,8 @@ def test_an_entry_can_not_claim_a_lower_level_than_it_needs(
 ) -> None:
     """A later command behind the byte of an earlier level is invalid, as it is at an older node."""
     monkeypatch.setitem(levels.COMMANDS, "SessionRenew", 2)
-    monkeypatch.setattr(commands, "_LATER", frozenset({commands.SessionRenew}))
-    monkeypatch.setattr(commands, "FEATURE_LEVEL", 2)
+    monkeypatch.setattr(codec, "_LATER", frozenset({commands.SessionRenew}))
+    monkeypatch.setattr(codec, "FEATURE_LEVEL", 2)
     command = commands.SessionRenew("s")
     written = encode(command)
     assert written == b"\x02" + msgspec.msgpack.encode(command)

@@ -61,9 +61,7 @@ class Client:
         await self.writer.drain()
 
 
-Scenario = Callable[
-    [Handler, Callable[[], Coroutine[Any, Any, Client]]], Coroutine[Any, Any, None]
-]
+Scenario = Callable[[Handler, Callable[[], Coroutine[Any, Any, Client]]], Coroutine[Any, Any, None]]
 
 
 def run(directory: Path, scenario: Scenario) -> None:

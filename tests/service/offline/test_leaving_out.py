@@ -16,7 +16,8 @@ from raft.runtime.recovery import recover as start
 from raft.storage import rows, schema, witness
 from raft.storage.snapshots import FileSnapshots
 from raft.storage.sqlite import SqliteLog
-from service.domain.commands import KvPut, encode, stamp
+from service.domain.codec import encode, stamp
+from service.domain.commands import KvPut
 from service.features.state import REGISTRY
 from service.store.disk.page_checksums import seal
 from service.store.machine import KvMachine

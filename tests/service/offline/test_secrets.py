@@ -20,7 +20,8 @@ from raft.core.model import Entry, EntryKind, HardState
 from raft.ports.storage import WriteBatch
 from raft.storage.sqlite import SqliteLog
 from service.domain import results
-from service.domain.commands import Command, decode, encode, stamp
+from service.domain.codec import decode, encode, stamp
+from service.domain.commands import Command
 from service.features.state import REGISTRY
 from service.ipc import protocol
 from service.redaction import NAMES, SECRETS, VALUES, summary

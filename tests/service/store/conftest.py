@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from service.domain import commands, results
+from service.domain import codec, results
 from service.domain.commands import Command, KvDelete, KvPut
 from service.features.state import REGISTRY
 from service.store.machine import KvMachine
@@ -53,7 +53,7 @@ class Node:
 
 def entry(command: Command | None) -> bytes | None:
     """The bytes of a stamped entry."""
-    return None if command is None else commands.stamp(commands.encode(command), STAMP_MS)
+    return None if command is None else codec.stamp(codec.encode(command), STAMP_MS)
 
 
 @pytest.fixture

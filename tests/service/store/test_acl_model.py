@@ -13,7 +13,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from service.domain import commands, results
+from service.domain import codec, results
 from service.domain.acl.records import (
     POLICIES,
     ROLES,
@@ -267,7 +267,7 @@ def apply(machine: KvMachine, entries: list[Command], cuts: set[int]) -> list[bo
     found: list[bool] = []
     for end in ends:
         batch: list[Any] = [
-            (index, 1, commands.stamp(commands.encode(command), stamp_of(index)))
+            (index, 1, codec.stamp(codec.encode(command), stamp_of(index)))
             for index, command in enumerate(entries[start:end], start + 1)
         ]
         for command, answer in zip(entries[start:end], machine.apply(batch), strict=True):

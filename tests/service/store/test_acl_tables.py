@@ -17,7 +17,8 @@ from service.domain.acl.records import (
     row_id,
     secret_hash,
 )
-from service.domain.commands import AclChange, Command, ReapTokens, encode, stamp
+from service.domain.codec import encode, stamp
+from service.domain.commands import AclChange, Command, ReapTokens
 from service.domain.results import AclResult, decode_acl
 from service.features.state import REGISTRY
 from service.store.machine import KvMachine

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from service.domain.autopilot import AutopilotConfiguration
+from service.domain.codec import encode, stamp
 from service.domain.commands import (
     KvDelete,
     KvLock,
@@ -23,8 +24,6 @@ from service.domain.commands import (
     SessionDestroy,
     SetAutopilot,
     TxnOperation,
-    encode,
-    stamp,
 )
 from service.domain.entries import Row, Session
 from service.domain.results import decode

@@ -11,7 +11,7 @@ import pytest
 
 from raft import Entry, EntryKind
 from service.agent.early_results import EarlyResults
-from service.domain import commands, levels
+from service.domain import codec, levels
 from service.domain.commands import KvPut, Permitted
 from service.domain.plain_puts import keys_of_puts
 from service.features.state import REGISTRY
@@ -49,8 +49,8 @@ def test_a_plain_put_needs_few_calls(tmp_path: Path, awaited: bool, calls_max: i
         def write(count: int) -> None:
             first, entries = machine.applied_index + 1, []
             for index in range(first, first + count):
-                data = commands.encode(Permitted(0, KvPut(b"%d" % index, b"v")))
-                entries.append(Entry(index, 1, EntryKind.COMMAND, commands.admit(data, 1)))
+                data = codec.encode(Permitted(0, KvPut(b"%d" % index, b"v")))
+                entries.append(Entry(index, 1, EntryKind.COMMAND, codec.admit(data, 1)))
             assert None not in predict(entries)
             assert keys_of_puts([entry.data for entry in entries])
             machine.apply([(entry.index, 1, entry.data) for entry in entries], awaited=awaited)

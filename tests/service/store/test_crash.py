@@ -14,15 +14,8 @@ from pathlib import Path
 
 import pytest
 
-from service.domain.commands import (
-    Command,
-    KvDelete,
-    KvDeleteTree,
-    KvPut,
-    ReapTombstones,
-    encode,
-    stamp,
-)
+from service.domain.codec import encode, stamp
+from service.domain.commands import Command, KvDelete, KvDeleteTree, KvPut, ReapTombstones
 from service.features.state import REGISTRY
 from service.store.machine import KvMachine
 

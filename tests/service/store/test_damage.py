@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from service.domain.commands import KvPut, encode, stamp
+from service.domain.codec import encode, stamp
+from service.domain.commands import KvPut
 from service.errors import StateUnreadable
 from service.features.state import REGISTRY
 from service.store.machine import KvMachine

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 from msgspec import inspect
 
-from service.domain import commands, results
+from service.domain import codec, results
 from service.domain.commands import (
     Command,
     EndLockDelay,
@@ -57,7 +57,7 @@ def entry(data: bytes | Command | None) -> bytes | None:
     """The bytes of an entry."""
     if data is None:
         return None
-    return commands.stamp(data if isinstance(data, bytes) else commands.encode(data), 1_000)
+    return codec.stamp(data if isinstance(data, bytes) else codec.encode(data), 1_000)
 
 
 def apply(machine: KvMachine, log: Log, *, awaited: bool = True) -> Sequence[bytes]:
@@ -278,11 +278,11 @@ def drawn_entries(dice: Random) -> list[bytes]:
     if dice.random() < 0.03:
         part = msgspec.structs.replace(drawn(dice, PART), id=RESTORE, number=0)
         whole = (RestoreBegin(RESTORE), part, RestoreCommit(RESTORE, 1, 1, 1))
-        return [commands.encode(command) for command in whole]
+        return [codec.encode(command) for command in whole]
     command = drawn(dice, COMMAND)
     if isinstance(command, RaiseLevel) and command.level > FEATURE_LEVEL:
         return []  # a node waits in front of it
-    data = commands.encode(command)
+    data = codec.encode(command)
     if dice.random() < 0.1:
         data = data[: dice.randrange(1, len(data))] + dice.randbytes(2)
     return [data]

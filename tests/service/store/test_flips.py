@@ -10,15 +10,8 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import pytest
 
-from service.domain.commands import (
-    Command,
-    KvDelete,
-    KvDeleteTree,
-    KvPut,
-    ReapTombstones,
-    encode,
-    stamp,
-)
+from service.domain.codec import encode, stamp
+from service.domain.commands import Command, KvDelete, KvDeleteTree, KvPut, ReapTombstones
 from service.errors import StateDamaged, StateUnreadable
 from service.features.state import REGISTRY
 from service.store.disk.digest import Digest

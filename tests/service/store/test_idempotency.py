@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from service.domain import commands, results
+from service.domain import codec, results
 from service.domain.commands import (
     Command,
     KvConditional,
@@ -48,7 +48,7 @@ def once(
     digest: bytes = b"",
 ) -> Once:
     """A command under a key, with a digest by what it says."""
-    return Once(key, digest or commands.encode(command), command, b"memo", since, entries, size)
+    return Once(key, digest or codec.encode(command), command, b"memo", since, entries, size)
 
 
 def apply(machine: KvMachine, *batch: Command | None) -> list[bytes]:
@@ -57,7 +57,7 @@ def apply(machine: KvMachine, *batch: Command | None) -> list[bytes]:
     return list(
         machine.apply(
             [
-                (index, 1, command and commands.stamp(commands.encode(command), 1))
+                (index, 1, command and codec.stamp(codec.encode(command), 1))
                 for index, command in enumerate(batch, first)
             ]
         )

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from service.domain.codec import encode, stamp
 from service.domain.commands import (
     KvDelete,
     KvPut,
@@ -14,8 +15,6 @@ from service.domain.commands import (
     RestorePart,
     Txn,
     TxnOperation,
-    encode,
-    stamp,
 )
 from service.domain.entries import Row
 from service.store.index_offset import JUMP_INDEX_MAX

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from service.domain import commands, results
+from service.domain import codec, results
 from service.domain.commands import Command, KvPut, Txn, TxnOperation
 from service.features.state import REGISTRY
 from service.store.machine import KvMachine
@@ -23,7 +23,7 @@ def apply(machine: KvMachine, *batch: Command) -> list[bytes]:
     return list(
         machine.apply(
             [
-                (index, 1, commands.stamp(commands.encode(command), 1))
+                (index, 1, codec.stamp(codec.encode(command), 1))
                 for index, command in enumerate(batch, first)
             ]
         )

@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from service.domain import commands, results
+from service.domain import codec, results
 from service.domain.commands import (
     Command,
     KvConditional,
@@ -238,7 +238,7 @@ def run(
             (
                 index,
                 1 + index // 10,
-                command and commands.stamp(commands.encode(command), 1_000 + index),
+                command and codec.stamp(codec.encode(command), 1_000 + index),
             )
             for index, command in enumerate(log[start:end], start + 1)
         ]
@@ -349,7 +349,7 @@ def test_the_version_that_a_write_tells(log: list[Command | None]) -> None:
                 numbered = list(enumerate(log[start : start + step], start + 1))
                 answers = machine.apply(
                     [
-                        (index, 1, command and commands.stamp(commands.encode(command), 1))
+                        (index, 1, command and codec.stamp(codec.encode(command), 1))
                         for index, command in numbered
                     ]
                 )

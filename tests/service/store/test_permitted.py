@@ -14,6 +14,7 @@ from hypothesis import strategies as st
 
 from service.domain import results
 from service.domain.acl.records import Token, made, secret_hash
+from service.domain.codec import encode, stamp
 from service.domain.commands import (
     AclChange,
     KvDelete,
@@ -23,8 +24,6 @@ from service.domain.commands import (
     Permitted,
     Txn,
     TxnOperation,
-    encode,
-    stamp,
 )
 from service.domain.results import WriteResult
 from service.features.state import REGISTRY

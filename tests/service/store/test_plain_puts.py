@@ -5,7 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from service.domain.commands import Command, KvDelete, KvPut, Permitted, encode, stamp
+from service.domain.codec import encode, stamp
+from service.domain.commands import Command, KvDelete, KvPut, Permitted
 from service.features.state import REGISTRY
 from service.store.machine import KvMachine
 

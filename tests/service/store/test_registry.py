@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from sqlalchemy import Column, Index, Integer, LargeBinary, MetaData, Table
 
-from service.domain import commands, results
+from service.domain import codec, commands, results
 from service.domain.autopilot import DEFAULT
 from service.domain.commands import Command, KvDelete, KvLock, KvPut, Txn, TxnOperation
 from service.domain.entries import Session
@@ -54,7 +54,7 @@ MARKING = Registry(backup.STATE, StatePart([MARKS], {commands.FireEvent: mark}))
 def apply(machine: KvMachine, *batch: Command) -> list[bytes]:
     """Apply one batch, and return the results."""
     numbered = enumerate(batch, machine.applied_index + 1)
-    return list(machine.apply([(i, 1, commands.stamp(commands.encode(c), 5)) for i, c in numbered]))
+    return list(machine.apply([(i, 1, codec.stamp(codec.encode(c), 5)) for i, c in numbered]))
 
 
 def marks(machine: KvMachine) -> list[Any]:

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from service.domain import commands, results
+from service.domain import codec, commands, results
 from service.domain.commands import KvDelete, KvLock, KvPut, Once, SessionCreate, Txn, TxnOperation
 from service.domain.entries import Row, Session
 from service.domain.results import TxnResult
@@ -28,7 +28,7 @@ _NUMBERS = count()
 
 def execute(node: Node, *operations: TxnOperation) -> TxnResult:
     """Apply one transaction as a batch of its own."""
-    entry = commands.stamp(commands.encode(Txn(list(operations))), STAMP_MS)
+    entry = codec.stamp(codec.encode(Txn(list(operations))), STAMP_MS)
     return results.decode_txn(
         node.machine.apply([(node.machine.applied_index + 1, node.term, entry)])[0]
     )
@@ -191,7 +191,7 @@ def test_conditions_inside_one_batch(node: Node) -> None:
         KvPut(b"k", b"4", cas=0),
     ]
     batch = [
-        (index, 1, commands.stamp(commands.encode(command), STAMP_MS))
+        (index, 1, codec.stamp(codec.encode(command), STAMP_MS))
         for index, command in enumerate(entries, 1)
     ]
     answers = node.machine.apply(batch)
@@ -264,7 +264,7 @@ def test_loading_keys_is_no_special_case(
                 index = node.machine.applied_index
                 term = 2 if new_term and number else 1
                 entries = [
-                    (index + 1 + at, term, commands.stamp(commands.encode(command), STAMP_MS))
+                    (index + 1 + at, term, codec.stamp(codec.encode(command), STAMP_MS))
                     for at, command in enumerate(batch)
                 ]
                 answers += node.machine.apply(entries, awaited=awaited)
@@ -297,7 +297,7 @@ def test_a_batch_that_breaks_off_leaves_nothing(
     with pytest.raises(MemoryError):
         node.machine.apply(
             [
-                (at, term, commands.stamp(commands.encode(command), STAMP_MS))
+                (at, term, codec.stamp(codec.encode(command), STAMP_MS))
                 for at, command in enumerate(load, 1)
             ]
         )

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 from raft.core.model import EntryKind
 from raft.storage.inspection import read_entries
-from service.domain import commands
+from service.domain import codec
 from service.domain.commands import (
     EndLockDelay,
     KvLock,
@@ -111,7 +111,7 @@ def read_log(directory: Path) -> Iterator[Logged]:
         if entry.problem:
             raise AssertionError(f"entry {entry.index} of {directory}: {entry.problem}")
         if entry.kind is EntryKind.COMMAND:
-            yield Logged(entry.index, *commands.decode(entry.data))
+            yield Logged(entry.index, *codec.decode(entry.data))
 
 
 class Model:

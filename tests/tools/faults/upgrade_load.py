@@ -5,7 +5,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from itertools import chain
 from typing import NamedTuple, Protocol
 
-from service.domain.commands import encode
+from service.domain.codec import encode
 from tests.support.cluster import Cluster, wait_until
 from tests.support.disturbances import ports
 from tests.support.links import Connection

@@ -12,7 +12,8 @@ from typing import Any
 import msgspec
 from msgspec import inspect
 
-from service.domain.commands import CheckState, Command, SwitchAcl, decode, encode, stamp
+from service.domain.codec import decode, encode, stamp
+from service.domain.commands import CheckState, Command, SwitchAcl
 from service.domain.entries import Row
 from service.domain.levels import FEATURE_LEVEL, FIRST
 from service.errors import CommandInvalid, CommandUnknown

@@ -109,7 +109,7 @@ MUTANTS = (
     Mutant(
         "appended as it came",
         "a leader appends bytes that it does not understand",
-        "service/domain/commands.py",
+        "service/domain/codec.py",
         "    return stamp(encode(_read(data, 0)), milliseconds)",
         "    return stamp(data, milliseconds)",
         (f"{COMMANDS}::test_a_leader_appends_only_what_it_understands",),
