@@ -10,9 +10,8 @@ import pytest
 import requests
 
 from kvorum.cli.main import run
-from service.api.openapi.schemas import ref
 from tests.support.cluster import PATIENCE_SECONDS, Cluster, Node, wait_until
-from tests.support.schemas import mismatches
+from tests.support.schemas import mismatches, ref
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow]
 
@@ -29,7 +28,7 @@ class Watcher:
         deadline = time.monotonic() + PATIENCE_SECONDS
         while True:
             line = json.loads(next(self._lines))
-            assert list(mismatches(line, ref("StreamLine"))) == []
+            assert list(mismatches(line, {"anyOf": [ref("Overview"), ref("RaftEvents")]})) == []
             self.events += line.get("events", [])
             if line["type"] == "overview" and condition(line):
                 return line

@@ -1,9 +1,14 @@
 """Compares JSON with the schemas of ``/v1/openapi.json``."""
 
 from collections.abc import Iterator
+from functools import cache
 from typing import Any
+from unittest.mock import MagicMock
 
-from service.api.openapi.schemas import SCHEMAS, Schema
+from service.api.app import create_app
+from service.api.openapi.routes import Schema, document
+from service.features.routes import BLUEPRINTS
+from service.settings import load
 
 _TYPES = {
     "string": (str,),
@@ -16,14 +21,28 @@ _TYPES = {
 }
 
 
+@cache
+def described() -> Schema:
+    """The OpenAPI document."""
+    return document(create_app(MagicMock(), MagicMock(), load({}), BLUEPRINTS))
+
+
+def ref(name: str) -> Schema:
+    """A reference to a schema of the document."""
+    return {"$ref": f"#/components/schemas/{name}"}
+
+
 def mismatches(value: Any, schema: Schema, place: str = "") -> Iterator[str]:
     """Describe each difference. Unlike in JSON Schema, a field without a schema is one, too."""
     if "$ref" in schema:
-        yield from mismatches(value, SCHEMAS[schema["$ref"].rpartition("/")[2]], place)
+        schemas = described()["components"]["schemas"]
+        yield from mismatches(value, schemas[schema["$ref"].rpartition("/")[2]], place)
     elif "anyOf" in schema:
         options = [list(mismatches(value, one, place)) for one in schema["anyOf"]]
         yield from min(options, key=len)
-    elif type(value) not in _TYPES[schema["type"]] or value not in schema.get("enum", [value]):
+    elif value not in schema.get("enum", [value]) or (
+        "type" in schema and type(value) not in _TYPES[schema["type"]]
+    ):
         yield f"{place}: {value!r} does not fit {schema}"
     elif "items" in schema:
         for item in value:

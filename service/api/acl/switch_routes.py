@@ -2,7 +2,7 @@
 Errors are problem+json (RFC 9457).
 """
 
-from typing import Literal
+from typing import Literal, TypedDict
 
 import msgspec
 from flask import Blueprint, request
@@ -11,6 +11,9 @@ from flask.typing import ResponseReturnValue
 from service.api.access import read_body
 from service.api.acl.guard import MANAGEMENT, may_read, may_write, permission
 from service.api.http.problem_json import failed, malformed, problem_answer
+from service.api.openapi.annotations import (
+    documented,
+)
 from service.api.services import services
 from service.domain.codec import encode
 from service.domain.commands import SwitchAcl
@@ -21,11 +24,18 @@ PATH = "/v1/cluster/acl"
 BODY_BYTES_MAX = 1024
 
 
-class Wanted(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The body of a request."""
+class AclSwitch(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Whether access control is on, and what happens to requests without a matching rule."""
 
     enabled: bool
     default_policy: Literal["allow", "deny"] | None = None
+
+
+class AclSwitched(TypedDict):
+    """The new state of access control, and the index of the change."""
+
+    enabled: bool
+    index: int
 
 
 blueprint = Blueprint("acl_switch", __name__)
@@ -33,6 +43,7 @@ blueprint = Blueprint("acl_switch", __name__)
 
 @blueprint.get(PATH)
 @permission(may_read("operator"))
+@documented(AclSwitch)
 def show_switch() -> ResponseReturnValue:
     """Show whether access control is on."""
     permissions = services().permissions
@@ -41,10 +52,11 @@ def show_switch() -> ResponseReturnValue:
 
 @blueprint.post(PATH)
 @permission(may_write("operator"), MANAGEMENT)
+@documented(AclSwitched, body=AclSwitch)
 def switch() -> ResponseReturnValue:
     """Turn access control on or off."""
     try:
-        wanted = msgspec.json.decode(read_body(request.environ, BODY_BYTES_MAX), type=Wanted)
+        wanted = msgspec.json.decode(read_body(request.environ, BODY_BYTES_MAX), type=AclSwitch)
     except (ValueError, RecursionError) as error:
         detail = f'the body can\'t be used; expected {{"enabled": true}}: {error}'
         return malformed(request.environ, detail)

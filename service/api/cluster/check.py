@@ -10,7 +10,12 @@ from flask import Blueprint, request
 from flask.typing import ResponseReturnValue
 
 from service.api.acl.guard import may_read, may_write, permission
+from service.api.cluster.documents import Check, CheckStarted
 from service.api.http.problem_json import failed, malformed, problem_answer
+from service.api.openapi.annotations import (
+    Parameter,
+    documented,
+)
 from service.api.services import request_params, services
 from service.domain.codec import encode
 from service.domain.commands import CheckState
@@ -26,6 +31,7 @@ blueprint = Blueprint("check", __name__)
 
 @blueprint.post(PATH)
 @permission(may_write("operator"))
+@documented(CheckStarted)
 def start_check() -> ResponseReturnValue:
     """Start to compare the state of all nodes."""
     try:
@@ -36,6 +42,7 @@ def start_check() -> ResponseReturnValue:
 
 @blueprint.get(PATH)
 @permission(may_read("operator"))
+@documented(Check, query=[Parameter("at", "The index of the comparison.", int, required=True)])
 def show_check() -> ResponseReturnValue:
     """Show the result of a comparison."""
     given = request_params().query.get("at", ("",))[0]

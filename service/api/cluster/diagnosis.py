@@ -4,9 +4,13 @@
 
 import shlex
 from collections.abc import Iterable, Sequence
+from typing import Annotated
 
 import msgspec
 
+from service.api.openapi.annotations import (
+    one_of,
+)
 from service.ipc.report import NodeReport
 
 DOWN, BEHIND = "down", "behind"
@@ -23,7 +27,7 @@ class Problem(msgspec.Struct, frozen=True):
     """
 
     kind: str
-    severity: str
+    severity: Annotated[str, one_of(DOWN, BEHIND)]
     node: str | None
     title: str
     detail: str

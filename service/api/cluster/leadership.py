@@ -19,9 +19,14 @@ from flask import Blueprint, request
 from flask.typing import ResponseReturnValue
 
 from service.api.acl.guard import may_write, permission
+from service.api.cluster.documents import Members
 from service.api.http.errors import OUTCOME, TEXT
 from service.api.http.problem_json import failed, problem_answer
 from service.api.http.types import Answer
+from service.api.openapi.annotations import (
+    Parameter,
+    documented,
+)
 from service.api.services import local_params, request_params, services
 from service.errors import BackendError, NoLeader
 from service.ipc import membership
@@ -31,6 +36,7 @@ blueprint = Blueprint("leadership", __name__)
 
 @blueprint.post("/v1/cluster/transfer")
 @permission(may_write("operator"))
+@documented(Members, query=[Parameter("to", "A name or an id. By default, the leader chooses.")])
 def transfer() -> ResponseReturnValue:
     """Transfer leadership."""
     status, told = _transfer(request_params().query.get("to", ("",))[0])

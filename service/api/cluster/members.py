@@ -5,20 +5,22 @@ Any node accepts these requests, and the leader carries out the changes. The res
 sent after the change was committed. Errors are problem+json (RFC 9457).
 """
 
-from typing import Any
-
 import msgspec
 from flask import Blueprint, request
-from flask.typing import ResponseReturnValue
 
 from service.api.access import read_body
 from service.api.acl.guard import MANAGEMENT, may_read, may_write, permission
 from service.api.acl.resolver import FORBIDDEN
 from service.api.cluster.diagnosis import margin_of, outages
+from service.api.cluster.documents import Members, NewMember, Status
 from service.api.http.errors import RequestRefused
 from service.api.http.problem_json import failed, malformed, problem_answer
 from service.api.http.responses import json_answer
 from service.api.http.types import Answer
+from service.api.openapi.annotations import (
+    STALE,
+    documented,
+)
 from service.api.services import request_params, services
 from service.errors import BackendError
 from service.ipc import membership
@@ -32,7 +34,8 @@ blueprint = Blueprint("members", __name__)
 
 @blueprint.get("/v1/cluster/status")
 @permission(may_read("operator"))
-def show_status() -> ResponseReturnValue:
+@documented(Status)
+def show_status() -> Status:
     """Show the Raft state of this node."""
     request_params()
     return _status(services().report())
@@ -40,6 +43,7 @@ def show_status() -> ResponseReturnValue:
 
 @blueprint.get(MEMBERS)
 @permission(may_read("operator"))
+@documented(Members, query=[STALE])
 def list_members() -> Answer:
     """List the members."""
     return _ask(membership.Members("stale" in request_params().query))
@@ -47,6 +51,7 @@ def list_members() -> Answer:
 
 @blueprint.post(MEMBERS)
 @permission(may_write("operator"), MANAGEMENT)  # a member can read the secrets of all tokens
+@documented(Members, body=NewMember)
 def add_member() -> Answer:
     """Add or replace a member."""
     try:
@@ -62,22 +67,34 @@ def add_member() -> Answer:
 
 @blueprint.delete(f"{MEMBERS}/<member>")
 @permission(may_write("operator"))
+@documented(Members)
 def remove_member(member: str) -> Answer:
-    """Remove a member. ``member`` is its name or id."""
+    """Remove a member.
+
+    :param member: a name or an id.
+    """
     return _ask(membership.Remove(member))
 
 
 @blueprint.post(f"{MEMBERS}/<member>/promote")
 @permission(may_write("operator"))
+@documented(Members)
 def promote(member: str) -> Answer:
-    """Give a member a vote. ``member`` is its name or id."""
+    """Give a member a vote.
+
+    :param member: a name or an id.
+    """
     return _ask(membership.Promote(member))
 
 
 @blueprint.post(f"{MEMBERS}/<member>/demote")
 @permission(may_write("operator"))
+@documented(Members)
 def demote(member: str) -> Answer:
-    """Take a member's vote away. ``member`` is its name or id."""
+    """Take a member's vote away.
+
+    :param member: a name or an id.
+    """
     return _ask(membership.Demote(member))
 
 
@@ -92,7 +109,7 @@ def _ask(operation: membership.Operation) -> Answer:
     return json_answer(body, indent=request_params().pretty)
 
 
-def _status(report: NodeReport) -> dict[str, Any]:
+def _status(report: NodeReport) -> Status:
     leader = report.leader
     return {
         "node": {

@@ -12,6 +12,7 @@ not make a page shorter, and never appear in ``next``.
 
 from functools import partial
 from sqlite3 import Connection
+from typing import NotRequired, TypedDict
 from urllib.parse import quote
 
 from flask import Blueprint, request
@@ -22,6 +23,12 @@ from service.api.http.params import Params
 from service.api.http.problem_json import bytes_of, errors_as_problems, limit_of
 from service.api.http.responses import FILTERED, JSON, OK, entries, pretty
 from service.api.http.types import Answer
+from service.api.openapi.annotations import (
+    STALE,
+    Next,
+    documented,
+    paging,
+)
 from service.api.reads.consistency import effective, evaluate
 from service.api.services import local_params, services
 from service.domain.acl.authorizer import Authorizer
@@ -32,11 +39,31 @@ LIMIT_DEFAULT = 1_000
 LIMIT_MAX = 10_000
 
 
+class Entry(TypedDict):
+    """A key, as in ``/v1/kv/``."""
+
+    Key: str
+    Value: bytes | None
+    Flags: int
+    LockIndex: int
+    Session: NotRequired[str]
+    CreateIndex: int
+    ModifyIndex: int
+
+
+class Scan(TypedDict):
+    """A page of keys."""
+
+    entries: list[Entry]
+    next: Next
+
+
 blueprint = Blueprint("scan", __name__)
 
 
 @blueprint.get("/v1/scan")
 @permission(view_checks("Shows only keys that the token may read."))
+@documented(Scan, query=[*paging(LIMIT_DEFAULT, 0, LIMIT_MAX), STALE])
 @errors_as_problems
 def scan() -> Answer:
     """List keys with their values."""

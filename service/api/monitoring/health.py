@@ -6,6 +6,11 @@ from service.api.acl.guard import OPEN, permission
 from service.api.http.errors import TEXT
 from service.api.http.types import Answer
 from service.api.monitoring.metrics import CONTENT_TYPE, exposition
+from service.api.openapi.annotations import (
+    PLAIN,
+    Parameter,
+    documented,
+)
 from service.api.services import Services, services
 from service.errors import BackendError
 
@@ -18,6 +23,7 @@ blueprint = Blueprint("health", __name__)
 
 @blueprint.route("/livez", methods=["GET", "HEAD"])
 @permission(OPEN)
+@documented(media=PLAIN)
 def livez() -> Answer:
     """Check that the web server responds."""
     return b"ok\n", 200, [TEXT]
@@ -25,6 +31,7 @@ def livez() -> Answer:
 
 @blueprint.route("/readyz", methods=["GET", "HEAD"])
 @permission(OPEN)
+@documented(query=[Parameter("verbose", "If present, each check is listed.")], media=PLAIN)
 def readyz() -> Answer:
     """Check that the node can serve requests."""
     checks = _checks(services())
@@ -45,6 +52,7 @@ def readyz() -> Answer:
 
 @blueprint.route("/metrics", methods=["GET", "HEAD"])
 @permission(OPEN)
+@documented(media=PLAIN)
 def metrics() -> Answer:
     """Show the metrics for Prometheus."""
     try:

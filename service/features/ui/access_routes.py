@@ -14,11 +14,16 @@ from service.api.acl.guard import permission, view_checks
 from service.api.acl.resolver import Grants, denied, find_by_accessor
 from service.api.http.errors import RequestRefused
 from service.api.http.problem_json import bytes_of, errors_as_problems, text_of
+from service.api.openapi.annotations import (
+    Parameter,
+    documented,
+)
 from service.api.reads.consistency import Freshness, as_available
 from service.api.services import request_params, services
 from service.domain.acl.authorizer import Authorizer
 from service.domain.acl.records import ANONYMOUS_ID
 from service.domain.acl.rules import LEVELS, READ, WRITE, Rule
+from service.features.ui import documents
 
 _VERDICTS = {
     (True, True): "The token may read and change this key.",
@@ -39,6 +44,7 @@ blueprint = Blueprint("access", __name__)
 
 @blueprint.get("/v1/ui/context")
 @permission(view_checks("Shows only the token of the request."))
+@documented(documents.Context)
 @errors_as_problems
 def context() -> dict[str, Any]:
     """Describe this node and the token."""
@@ -61,6 +67,13 @@ def context() -> dict[str, Any]:
 
 @blueprint.get("/v1/ui/access")
 @permission(view_checks("Needs acl:read for another token."))
+@documented(
+    documents.Access,
+    query=[
+        Parameter("key", "The key, which need not exist."),
+        Parameter("accessor", "The accessor id of a token other than that of the request."),
+    ],
+)
 @errors_as_problems
 def explain() -> dict[str, Any]:
     """Explain what a token may do with a key."""

@@ -18,10 +18,16 @@ from service.api.acl.guard import permission, view_checks
 from service.api.http.errors import RequestRefused
 from service.api.http.params import Params
 from service.api.http.problem_json import bytes_of, errors_as_problems, limit_of
+from service.api.openapi.annotations import (
+    Parameter,
+    documented,
+    paging,
+)
 from service.api.reads.consistency import as_available
 from service.api.services import local_params, request_params, services
 from service.domain.acl.authorizer import Authorizer
 from service.domain.acl.rules import READ, WRITE
+from service.features.ui import documents
 from service.features.ui import rows as browsing
 
 LIMIT_DEFAULT = 100
@@ -39,11 +45,14 @@ Place = tuple[bytes, bytes, int]
 
 blueprint = Blueprint("browse", __name__)
 
+_PAGING = paging(LIMIT_DEFAULT, 1, LIMIT_MAX)
+_PART = Parameter("q", "A part of the name. The case of ASCII letters is ignored.", required=True)
 _FILTERED = view_checks("Shows only keys that the token may read.")
 
 
 @blueprint.get("/v1/ui/tree")
 @permission(_FILTERED)
+@documented(documents.Tree, query=_PAGING)
 @errors_as_problems
 def tree() -> Document:
     """List a folder."""
@@ -52,6 +61,7 @@ def tree() -> Document:
 
 @blueprint.get("/v1/ui/search")
 @permission(_FILTERED)
+@documented(documents.Keys, query=[_PART, *_PAGING])
 @errors_as_problems
 def search() -> Document:
     """Search keys by name."""
@@ -64,6 +74,7 @@ def search() -> Document:
 
 @blueprint.get("/v1/ui/locks")
 @permission(_FILTERED)
+@documented(documents.Keys, query=_PAGING)
 @errors_as_problems
 def locks() -> Document:
     """List locked keys."""

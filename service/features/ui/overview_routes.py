@@ -5,7 +5,7 @@ nodes, as one response or as a stream, and the effect of a change. They work wit
 import time
 from collections.abc import Iterator
 from contextlib import suppress
-from typing import Any
+from typing import Annotated, Any
 
 import gevent
 from flask import Blueprint, current_app
@@ -16,8 +16,14 @@ from service.api.http.errors import RequestRefused
 from service.api.http.problem_json import choice_of, errors_as_problems, text_of
 from service.api.http.responses import json
 from service.api.http.types import Stream
+from service.api.openapi.annotations import (
+    Parameter,
+    documented,
+    one_of,
+)
 from service.api.services import Services, request_params, services
 from service.errors import BackendError
+from service.features.ui import documents
 from service.features.ui.model import STEPS_KEPT, AskNews, News
 from service.features.ui.overview import Overview, flat
 from service.features.ui.preview import EFFECTS, preview
@@ -29,6 +35,11 @@ RECENT_STEPS = 3
 """The number of traffic steps in each overview of a stream, except in the first one."""
 
 _CHANGES = ("role", "leader", "members")
+_PREVIEW = (
+    Parameter("action", "The change.", Annotated[str, one_of(*EFFECTS)], required=True),
+    Parameter("member", "A name or an id; for add, the name of the new node."),
+    Parameter("voter", "For add: whether the node gets a vote, which is the default.", bool),
+)
 _STREAM_HEADERS = (
     ("Content-Type", "application/x-ndjson"),
     ("Cache-Control", "no-store, no-transform"),
@@ -46,6 +57,7 @@ def _set_up(setup: BlueprintSetupState) -> None:
 
 @blueprint.get("/v1/cluster/overview")
 @permission(may_read("operator"))
+@documented(documents.Overview)
 @errors_as_problems
 def overview() -> dict[str, Any]:
     """Show all nodes, problems and traffic."""
@@ -54,6 +66,7 @@ def overview() -> dict[str, Any]:
 
 @blueprint.get("/v1/cluster/events")
 @permission(may_read("operator"))
+@documented(documents.Overview, documents.RaftEvents, media="application/x-ndjson")
 @errors_as_problems
 def events() -> Stream:
     """Stream overviews and Raft events."""
@@ -63,8 +76,9 @@ def events() -> Stream:
 
 @blueprint.get("/v1/cluster/preview")
 @permission(may_read("operator"))
+@documented(documents.Preview, query=_PREVIEW)
 @errors_as_problems
-def preview_change() -> dict[str, Any]:
+def preview_change() -> documents.Preview:
     """Predict the effect of a change of the members."""
     params = request_params()
     action = choice_of(params, "action", EFFECTS)

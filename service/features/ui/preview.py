@@ -4,9 +4,9 @@ the leader checks the change again when it is requested.
 
 import shlex
 from collections.abc import Iterator
-from typing import Any
 
 from service.api.cluster.diagnosis import Margin, margin, spell
+from service.features.ui.documents import Preview
 from service.features.ui.model import Surveyed
 from service.features.ui.overview import HEALTHY, Overview
 from service.settings.addresses import NAME, NAME_RULE
@@ -24,7 +24,7 @@ _ARGUMENTS = {"add": " ADDRESS", "replace": " NEW_NAME ADDRESS"}
 _LOSE_VOTE = ("replace", "remove", "demote")
 
 
-def preview(cluster: Overview, action: str, wanted: str, *, voter: bool) -> dict[str, Any]:
+def preview(cluster: Overview, action: str, wanted: str, *, voter: bool) -> Preview:
     """The response of ``/v1/cluster/preview``.
 
     :param action: a key of :data:`EFFECTS`.

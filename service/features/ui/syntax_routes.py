@@ -17,7 +17,11 @@ from service.api.acl.resolver import DENIED, FORBIDDEN
 from service.api.http.errors import RequestRefused
 from service.api.http.problem_json import errors_as_problems
 from service.api.http.types import Environ
+from service.api.openapi.annotations import (
+    documented,
+)
 from service.api.services import services
+from service.features.ui import documents
 
 BODY_BYTES_MAX = 2 * 1024 * 1024
 WAITING_MAX = 8
@@ -28,7 +32,9 @@ more than a few milliseconds, and so delay the worker's other requests.
 CHILD_SECONDS_MAX = 30
 
 
-class _Body(msgspec.Struct, forbid_unknown_fields=True):
+class Text(msgspec.Struct, forbid_unknown_fields=True):
+    """A text to check."""
+
     format: Literal["json", "yaml", "toml"]
     text: str
 
@@ -54,6 +60,7 @@ def _set_up(setup: BlueprintSetupState) -> None:
 
 @blueprint.post("/v1/ui/validate")
 @permission(view_checks("Needs access to any key."))
+@documented(documents.Verdict, body=Text)
 @errors_as_problems
 def validate() -> dict[str, Any]:
     """Check the syntax of a text."""
@@ -75,7 +82,7 @@ def validate() -> dict[str, Any]:
     return syntax.Verdict(*fields)._asdict()
 
 
-def _check_in_child(program: str, body: _Body) -> Any:
+def _check_in_child(program: str, body: Text) -> Any:
     """Run the module ``syntax`` as a program, and return the fields of its verdict."""
     argv, text = [sys.executable, "-P", program, body.format], body.text.encode()
     try:
@@ -85,9 +92,9 @@ def _check_in_child(program: str, body: _Body) -> Any:
         return None, "the node could not complete the check"
 
 
-def _read(environ: Environ) -> _Body:
+def _read(environ: Environ) -> Text:
     try:
-        return msgspec.json.decode(read_body(environ, BODY_BYTES_MAX), type=_Body)
+        return msgspec.json.decode(read_body(environ, BODY_BYTES_MAX), type=Text)
     except ValueError as error:
         raise RequestRefused(400, f"the body can't be used: {error}") from None
     except RequestRefused as refused:

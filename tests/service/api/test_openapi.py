@@ -4,9 +4,7 @@ import json
 import re
 from typing import Any
 
-from service.api.openapi.routes import document
-from service.api.openapi.schemas import ref
-from tests.support.schemas import mismatches
+from tests.support.schemas import mismatches, ref
 from tests.tools.pages.compatibility import endpoints
 
 
@@ -30,7 +28,7 @@ def test_responses_fit_their_schemas(acl: Any) -> None:
     """The test of the overview does the same for responses that need real nodes."""
     acl.put("/v1/kv/a", b"v")
     acl.put("/v1/kv/b/a")
-    paths = document()["paths"]
+    paths = json.loads(acl.get("/v1/openapi.json")[1])["paths"]
     for uri, body in {
         "/v1/scan": b"",
         "/v1/ui/tree": b"",
@@ -49,3 +47,18 @@ def test_responses_fit_their_schemas(acl: Any) -> None:
         schema = response["content"]["application/json"]["schema"]
         assert list(mismatches(json.loads(acl.call(method, uri, body).body), schema, uri)) == []
     assert list(mismatches(json.loads(acl.get("/v1/ui/search")[1]), ref("Error"))) == []
+
+
+def test_a_route_is_described_by_its_view(acl: Any) -> None:
+    """The path variable, the docstring, the permission and the body's struct reach the document."""
+    described = json.loads(acl.get("/v1/openapi.json")[1])
+    remove = described["paths"]["/v1/cluster/members/{member}"]["delete"]
+    assert (remove["summary"], remove["description"]) == (
+        "Remove a member",
+        "Needs operator:write.",
+    )
+    (member,) = remove["parameters"]
+    assert (member["in"], member["description"]) == ("path", "A name or an id.")
+    body = described["components"]["schemas"]["NewMember"]
+    assert body["required"] == ["name", "address"]
+    assert "host:port" in body["properties"]["address"]["description"]

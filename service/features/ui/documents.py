@@ -1,0 +1,213 @@
+"""The JSON objects of the UI's routes. The OpenAPI document shows these types."""
+
+from typing import Annotated, NotRequired, TypedDict
+
+from service.api.acl.switch_routes import AclSwitch
+from service.api.cluster.diagnosis import Margin, Problem
+from service.api.openapi.annotations import Next, Time, note, one_of
+
+_ROLES = ("leader", "follower", "pre-candidate", "candidate", "learner")
+_Rate = Annotated[float, note("Requests per second.")]
+_More = Annotated[bool, note("Counting stopped at its limit.")]
+
+
+class Node(TypedDict):
+    """A member in the overview. Unknown values are null."""
+
+    id: str
+    name: str
+    address: str
+    voter: bool
+    health: Annotated[str, one_of("healthy", "behind", "down")]
+    role: Annotated[str, one_of(*_ROLES)] | None
+    term: int | None
+    last_index: int | None
+    lag: int | None
+    last_contact_ms: int | None
+    url: str | None
+    commit_index: int | None
+    applied_index: int | None
+    disk_free_bytes: int | None
+    version: str | None
+
+
+class ClusterEvent(TypedDict):
+    """A change of a node or of the cluster."""
+
+    at_ms: Time
+    kind: Annotated[str, one_of("started", "down", "back", "elected", "members", "outage")]
+    node: str
+    term: int
+    observer: NotRequired[str]
+    members: NotRequired[str]
+    duration_ms: NotRequired[int]
+    over: NotRequired[bool]
+
+
+class TrafficPoint(TypedDict):
+    """The requests of one step, and the percentiles of their durations."""
+
+    at_ms: Time
+    reads: _Rate
+    writes: _Rate
+    read_p50_ms: float | None
+    read_p99_ms: float | None
+    write_p50_ms: float | None
+    write_p99_ms: float | None
+
+
+class Traffic(TypedDict):
+    """The recent requests to all nodes."""
+
+    step_ms: int
+    points: list[TrafficPoint]
+
+
+class Overview(TypedDict):
+    """All nodes, their problems, the events of the day, and the traffic."""
+
+    type: NotRequired[Annotated[str, one_of("overview"), note("Only in the stream.")]]
+    at_ms: Time
+    node: str
+    state: Annotated[str, one_of("healthy", "degraded", "electing", "no-quorum", "starting")]
+    summary: str
+    detail: str
+    leader: str | None
+    leader_since_ms: Time | None
+    term: int
+    last_index: int
+    commit_index: int
+    voters: int
+    quorum: int
+    spare_voters: int
+    election_timeout_ms: int
+    heartbeat_ms: int
+    nodes: list[Node]
+    problems: list[Problem]
+    events: list[ClusterEvent]
+    traffic: Traffic
+
+
+class RaftEvent(TypedDict):
+    """A Raft message, or a change of a node's role."""
+
+    at_ms: Time
+    kind: str
+    node: str
+    term: int
+    to: NotRequired[str]
+    role: NotRequired[str]
+    reason: NotRequired[str]
+    index: NotRequired[int]
+    entries: NotRequired[int]
+    granted: NotRequired[bool]
+    leader: NotRequired[str | None]
+
+
+class RaftEvents(TypedDict):
+    """A line of the stream with new Raft events."""
+
+    type: Annotated[str, one_of("raft")]
+    events: list[RaftEvent]
+
+
+class Preview(TypedDict):
+    """The effect of a change of the members."""
+
+    possible: bool
+    summary: str
+    warnings: list[str]
+    before: Margin
+    after: Margin
+    command: str
+
+
+class KeyOrFolder(TypedDict):
+    """A folder has ``count`` and ``more``. A key has the other optional fields."""
+
+    key: str
+    path: Annotated[str, note("The exact bytes, percent-encoded.")]
+    folder: bool
+    count: NotRequired[int]
+    more: NotRequired[_More]
+    size: NotRequired[int]
+    preview: NotRequired[Annotated[str | None, note("The value's start; null if it is binary.")]]
+    flags: NotRequired[Annotated[str, note("An unsigned 64-bit number.")]]
+    modify_index: NotRequired[int]
+    session: NotRequired[str | None]
+
+
+class Keys(TypedDict):
+    """A page of keys."""
+
+    entries: list[KeyOrFolder]
+    next: Next
+    stale: bool
+
+
+class Tree(Keys):
+    """A page of the keys and folders in a folder."""
+
+    count: int
+    more: _More
+    filtered: bool
+    writable: bool
+
+
+class Token(TypedDict):
+    """The token of the request."""
+
+    accessor: str
+    description: str
+    anonymous: bool
+    policies: list[str]
+
+
+class Rights(TypedDict):
+    """What the token may do with the cluster and the ACL."""
+
+    operator_read: bool
+    operator_write: bool
+    acl_read: bool
+    acl_write: bool
+
+
+class Context(TypedDict):
+    """This node and the token. ``token`` is null if access control is off."""
+
+    node: str
+    version: str
+    datacenter: str
+    value_bytes_max: int
+    acl: AclSwitch
+    token: Token | None
+    may: Rights
+
+
+class MatchingRule(TypedDict):
+    """A rule that applies to the key."""
+
+    policy: str
+    rule: str
+    level: str
+    decides: bool
+
+
+class Access(TypedDict):
+    """What a token may do with a key, and why."""
+
+    key: str
+    read: bool
+    write: bool
+    decided_by: Annotated[str, one_of("rule", "default-policy", "acl-off")]
+    explanation: str
+    rules: list[MatchingRule]
+
+
+class Verdict(TypedDict):
+    """The result of a syntax check. Lines and columns begin at 1."""
+
+    valid: Annotated[bool | None, note("Null if the text is too large or complex.")]
+    message: str
+    line: int | None
+    column: int | None
