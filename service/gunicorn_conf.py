@@ -21,8 +21,6 @@ from service.settings.reloadable import WORKER_VARIABLE
 from service.settings.rules import https_files
 from service.worker.drain import BACKLOG, STOP_SECONDS
 from service.worker.gunicorn_worker import Worker
-from service.worker.parser import FIELDS_BYTES_MAX, TARGET_LINE_BYTES_MAX
-from service.worker.stock import StockWorker
 
 _settings = load(os.environ)
 
@@ -31,7 +29,7 @@ bind = [_settings.api_bind] if _settings.api_http else []
 if _https is not None:
     bind.append(_settings.api_tls_bind)
 workers = _settings.workers
-worker_class = {"own": Worker, "gevent": StockWorker}[_settings.worker_class]
+worker_class = Worker
 worker_connections = connections_that_fit(_settings.connections_max)
 backlog = BACKLOG
 preload_app = False
@@ -39,20 +37,6 @@ keepalive = 75
 # gunicorn replaces a worker whose event loop is blocked for this number of seconds.
 timeout = 30
 graceful_timeout = STOP_SECONDS
-
-# Consul's clients may use any method and header. The application responds to unsupported ones.
-permit_unconventional_http_method = True
-http_parser = "python"
-# gunicorn's own limit is 8190; see service.worker.stock.
-limit_request_line = TARGET_LINE_BYTES_MAX
-limit_request_field_size = FIELDS_BYTES_MAX
-# No header may change the address, the path or the scheme of a request.
-forwarded_allow_ips = ""
-forwarder_headers = ""
-secure_scheme_headers: dict[str, str] = {}
-# Drop headers with an underscore, because such a header could replace another header in the WSGI
-# environment.
-header_map = "drop"
 
 
 class NoAccessLog(gunicorn.glogging.Logger):  # type: ignore[misc]  # gunicorn has no types

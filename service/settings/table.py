@@ -194,8 +194,8 @@ class Settings:
     )
     workers: int = _row(1, "The number of web worker processes.", unit="processes", range=(1, 64))
     worker_class: str = _row(
-        "own",
-        "The HTTP server in the web workers. own: kvorum's own server. gevent: gunicorn's server.",
+        "",
+        "Deprecated and ignored. The web workers always use kvorum's own HTTP server.",
         choices=("own", "gevent"),
     )
     socket_path: Path = _row(  # noqa: RUF009 - a Path is immutable

@@ -152,6 +152,8 @@ class Supervisor:
             members,
             "Redis" if s.redis_url else "off",
         )
+        if s.worker_class:
+            _log.warning("the setting worker_class is deprecated and ignored; remove it")
 
     def _start(self) -> _End | None:
         agent_environ = (

@@ -8,7 +8,5 @@ client connection, with :mod:`~service.worker.channel` and :mod:`~service.worker
 :mod:`~service.worker.buffers` limits the memory for requests and responses.
 :mod:`~service.worker.load_shedding` refuses a client that overloads the worker.
 :mod:`~service.worker.gunicorn_worker` is the worker class for gunicorn, and
-:mod:`~service.worker.drain` stops a worker without losing requests. :mod:`~service.worker.stock` is
-an alternative worker class. It uses gunicorn's own HTTP server, and also stops without losing
-requests.
+:mod:`~service.worker.drain` stops a worker without losing requests.
 """

@@ -40,8 +40,7 @@ def variables(tls: Path, url: str, token: str) -> dict[str, str]:
     }
 
 
-@pytest.mark.parametrize("server", ["own", "gevent"])
-def test_clients_with_certificates_and_tokens(tmp_path: Path, server: str) -> None:
+def test_clients_with_certificates_and_tokens(tmp_path: Path) -> None:
     """The node accepts only HTTPS. A client needs a certificate and a token."""
     port, token = free_ports(1)[0], str(uuid.uuid4())
     cluster = Cluster(
@@ -51,7 +50,6 @@ def test_clients_with_certificates_and_tokens(tmp_path: Path, server: str) -> No
             "KVORUM_API_TLS_BIND": f"127.0.0.1:{port}",
             "KVORUM_API_TLS_CLIENT_CA": str(tmp_path / "tls/authority.pem"),
             "KVORUM_API_HTTP": "false",
-            "KVORUM_WORKER_CLASS": server,
             "KVORUM_ACL_ENABLED": "true",
             "KVORUM_ACL_DEFAULT_POLICY": "deny",
             "KVORUM_ACL_INITIAL_MANAGEMENT": token,

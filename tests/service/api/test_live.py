@@ -120,18 +120,11 @@ def receive_all(sock: socket.socket) -> bytes:
 
 
 @pytest.fixture
-def node(tmp_path: Path, make_agent: Any, request: pytest.FixtureRequest) -> Iterator[Node]:
-    """A running node; a parameter names its ``worker_class``."""
-    made = Node(
-        tmp_path,
-        make_agent(tmp_path),
-        **({"KVORUM_WORKER_CLASS": request.param} if hasattr(request, "param") else {}),
-    )
+def node(tmp_path: Path, make_agent: Any) -> Iterator[Node]:
+    """A running node."""
+    made = Node(tmp_path, make_agent(tmp_path))
     yield made
     made.stop()
-
-
-both_servers = pytest.mark.parametrize("node", ["own", "gevent"], indirect=True)
 
 
 def request(method: str, target: bytes, body: bytes = b"", *, close: bool = True) -> bytes:
@@ -167,7 +160,6 @@ def test_a_worker_serves_nobody_before_it_knows_the_settings_in_force(
         node.stop()
 
 
-@both_servers
 def test_on_the_wire(node: Node) -> None:
     """Raw UTF-8, unusual methods, long keys, chunked bodies and a kept connection work through the
     real server.
@@ -195,7 +187,6 @@ def test_on_the_wire(node: Node) -> None:
     assert answers.endswith(b"abcd")
 
 
-@both_servers
 def test_headers_change_nothing(node: Node) -> None:
     """A header can't change the path or the address of a request, nor pass for another one."""
     misleading = b"SCRIPT_NAME: /v1\r\nPATH_INFO: /x\r\nX_Consul_Namespace: n\r\n"
@@ -222,7 +213,6 @@ def test_waits_and_wakes_over_tcp(node: Node) -> None:
         assert receive_all(waiting).endswith(b"\r\n\r\n2")
 
 
-@both_servers
 def test_stopping_answers_those_who_wait(node: Node) -> None:
     """SIGTERM ends the server soon, and a waiting blocking query gets its answer first."""
     assert node.send(request("PUT", b"/v1/kv/a", b"1")).endswith(b"true")
@@ -243,7 +233,6 @@ def test_a_client_that_goes_frees_its_blocking_query(node: Node) -> None:
     node.await_blocking_queries(0)
 
 
-@both_servers
 def test_long_answers(node: Node) -> None:
     """A long answer arrives whole, also at a client that reads slowly."""
     for number in range(20):

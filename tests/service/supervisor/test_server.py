@@ -230,3 +230,11 @@ def test_log_lines_are_json_away_from_a_terminal(start_node: Start) -> None:
     assert {line["node"] for line in lines} == {"n1"}
     assert lines[0]["msg"].startswith("kvorum ")
     assert lines[-1]["msg"] == "the node has stopped"
+
+
+@pytest.mark.parametrize(("value", "warnings"), [("", 0), ("gevent", 1)])
+def test_a_deprecated_setting_is_ignored(start_node: Start, value: str, warnings: int) -> None:
+    """A node with the setting ``worker_class`` starts, and warns once."""
+    node = start_node(KVORUM_WORKER_CLASS=value)
+    node.wait_started()
+    assert node.log.count("worker_class is deprecated and ignored") == warnings

@@ -3,7 +3,7 @@
 import socket
 from contextlib import closing
 
-from service.worker.stock import write_error
+from tests.support.worker.stock import write_error
 
 
 def test_what_cannot_be_read_is_refused_in_plain_text() -> None:

@@ -18,7 +18,7 @@ from service.worker.connection import Connection
 from service.worker.parser import FIELDS_BYTES_MAX
 from service.worker.response import EncodedResponse
 from service.worker.shared import Service
-from service.worker.stock import StockWorker, relax_parser, write_error
+from tests.support.worker.stock import StockWorker, relax_parser, write_error
 
 PATIENCE_SECONDS = 60.0
 GET = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"
