@@ -90,7 +90,7 @@ class AgentClient:
         self._asked: dict[int, Question] = {}
         self._lease: LeaseView | None = None
         self._frames: list[bytes] = []
-        self._watching = False
+        self._subscribed = False
         self._monitored = 0
         self._resuming = 0
         self._suspected_at = -SUSPICION_SECONDS
@@ -266,13 +266,13 @@ class AgentClient:
         """Like :meth:`ask_feature`, but without a response; see :meth:`send`."""
         self.send(feature_requests.wrap(request))
 
-    def watch(self, on: bool, timeout: float = REQUEST_SECONDS_MAX) -> int:
+    def subscribe(self, on: bool, timeout: float = REQUEST_SECONDS_MAX) -> int:
         """Subscribe to :class:`~service.ipc.protocol.Changed` messages, or end the subscription.
         After a reconnection, the client renews the subscription.
 
         :returns: a log index. The agent announces every change with a higher index.
         """
-        self._watching = on
+        self._subscribed = on
         answer: protocol.BarrierPassed = self.ask(
             lambda number: protocol.Subscribe(number, on), timeout
         )
@@ -332,7 +332,7 @@ class AgentClient:
     def _serve(self, sock: Any, buffer: bytearray) -> None:
         self.connected = self.met = True
         self.connection += 1
-        if self._watching:
+        if self._subscribed:
             self._resume_watch()
         if self._monitored:
             self.send(protocol.Monitor(self._monitored))

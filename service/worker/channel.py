@@ -30,7 +30,7 @@ log = logging.getLogger(__name__)
 HEAD_BYTES = 16 * 1024
 """The number of bytes to read at once. Most requests are shorter."""
 BYTES_PER_SECOND_MIN = 1024
-"""The lowest speed for sending a body or reading a response, in bytes per second. The watch
+"""The lowest speed for sending a body or reading a response, in bytes per second. The worker
 disconnects clients that are slower than this for too long.
 """
 

@@ -33,14 +33,14 @@ class Worker(DrainingWorker):
 
     def run(self) -> None:
         """Serve clients until SIGTERM."""
-        self._watch = ConnectionTimeouts(self.wsgi, int(self.worker_connections))
-        self._watch.start()
+        self._timeouts = ConnectionTimeouts(self.wsgi, int(self.worker_connections))
+        self._timeouts.start()
         environ = {**base_environ(self.cfg), "wsgi.multithread": True}
         self._service = Service(
             application=self.wsgi,
             environ=environ,
             is_last=self.is_last,
-            finished=self._watch.finished,
+            finished=self._timeouts.finished,
             buffers=Buffers(getattr(self.wsgi, "directory", None)),
         )
         for sock in self.sockets:  # the connections inherit the option
@@ -63,16 +63,16 @@ class Worker(DrainingWorker):
         if sock is not client:
             sock = TlsSocket(sock)
             environ["wsgi.url_scheme"] = "https"
-        # The watch and the application can find out whose request a greenlet handles.
+        # The timeouts and the application can find out whose request a greenlet handles.
         gevent.getcurrent().client = environ["REMOTE_ADDR"]  # type: ignore[attr-defined]  # gevent allows further attributes
         self.open += 1
         try:
             connection = Connection(self._service, sock, environ)
-            self._watch.add(connection)
+            self._timeouts.add(connection)
             try:
                 connection.serve()
             finally:
-                self._watch.forget(connection)
+                self._timeouts.forget(connection)
         finally:
             self.open -= 1
 
@@ -85,11 +85,11 @@ class Worker(DrainingWorker):
 
     def free_files(self) -> None:
         """See :meth:`DrainingWorker.free_files`."""
-        self._watch.make_room(len(self._watch.connections) * 15 // 16)
+        self._timeouts.make_room(len(self._timeouts.connections) * 15 // 16)
 
     def end_idle(self) -> None:
         """See :meth:`DrainingWorker.end_idle`."""
-        for connection in tuple(self._watch.connections):
+        for connection in tuple(self._timeouts.connections):
             if connection.state in _INTERRUPTED:
                 connection.end_reading()
 

@@ -1,13 +1,13 @@
-"""Watches the clients of a worker. The watch closes the connections of slow clients, and detects
+"""Watches the clients of a worker. The worker closes the connections of slow clients, and detects
 clients that disconnect during a request.
 
-Instead of a timer for each request, the watch checks all connections once a second. If a request
-has been running for more than a second, the watch asks the kernel to report the client's
-disconnection. When the client disconnects, the watch calls the application's method
+Instead of a timer for each request, the worker checks all connections once a second. If a request
+has been running for more than a second, the worker asks the kernel to report the client's
+disconnection. When the client disconnects, the worker calls the application's method
 ``gone(greenlet)``, if the application has one. The connection stays registered after its response.
 Otherwise, a change that wakes thousands of requests would cost one more system call for each.
 
-If there are too many connections, the watch closes some of them to make room for new ones. It
+If there are too many connections, the worker closes some of them to make room for new ones. It
 begins with the client that has the most connections. So one client can use all connections while
 nobody else needs them, but it can't keep others out. Of the connections of a client, those that
 have been inactive for the longest time are closed first. A connection that is in use ends after its
@@ -81,12 +81,12 @@ class ConnectionTimeouts:
         self._greenlet: Any = None
 
     def start(self) -> None:
-        """Start the watch."""
+        """Start the checks."""
         self._ready.start(self._tell)
         self._greenlet = gevent.spawn(self._look_again)
 
     def close(self) -> None:
-        """Stop the watch."""
+        """Stop the checks."""
         if self._greenlet is not None:
             self._greenlet.kill()
         self._ready.stop()

@@ -57,16 +57,16 @@ ACL = Source(_read_acl, acl_rows.TABLE)
 
 
 def change_acl(
-    actor: str, judge: Callable[[Everything], Draft | None]
+    actor: str, build: Callable[[Everything], Draft | None]
 ) -> tuple[Everything, AclResult | None]:
     """Make the change that the current request asks for.
 
     :param actor: the accessor id of the request's token.
-    :param judge: a function that takes the current ACL and returns the change, or None if there
+    :param build: a function that takes the current ACL and returns the change, or None if there
         is nothing to change. To refuse the request, the function raises an exception.
     :returns: the ACL before the change, and the result of the change. The result is None if
-        ``judge`` returned None.
-    :raises RequestRefused: when ``judge`` refuses the request, or when other requests changed
+        ``build`` returned None.
+    :raises RequestRefused: when ``build`` refuses the request, or when other requests changed
         the ACL during every attempt.
     :raises BackendError: when the change could not be made, or its outcome is unknown.
     """
@@ -77,7 +77,7 @@ def change_acl(
         builtin = _missing(found)
         for record in builtin:
             found.add(record)
-        draft = judge(found)
+        draft = build(found)
         if draft is None:
             return found, None
         puts = [*builtin, *draft.puts]

@@ -59,24 +59,24 @@ def listed_token(found: Token, acl: Everything) -> Document:
 def policy(found: Policy) -> Document:
     """Convert a policy."""
     datacenters = {"Datacenters": found.datacenters} if found.datacenters else {}
-    told = {
+    fields = {
         "ID": found.id,
         "Name": found.name,
         "Description": found.description,
         "Rules": found.rules,
     }
-    return told | datacenters | {"Hash": _base64(found.hash), **_indexes(found)}
+    return fields | datacenters | {"Hash": _base64(found.hash), **_indexes(found)}
 
 
 def listed_policy(found: Policy) -> Document:
     """Convert a policy for a list of policies, without its rules."""
-    told = {
+    fields = {
         "ID": found.id,
         "Name": found.name,
         "Description": found.description,
         "Datacenters": found.datacenters or None,
     }
-    return told | {"Hash": _base64(found.hash), **_indexes(found)}
+    return fields | {"Hash": _base64(found.hash), **_indexes(found)}
 
 
 def role(found: Role, acl: Everything) -> Document:
@@ -84,9 +84,9 @@ def role(found: Role, acl: Everything) -> Document:
     links = {"Policies": _links(found.policies, acl.policies)} | _identities(
         found.service_identities, found.node_identities
     )
-    told = {"ID": found.id, "Name": found.name, "Description": found.description}
+    fields = {"ID": found.id, "Name": found.name, "Description": found.description}
     return (
-        told
+        fields
         | {name: value for name, value in links.items() if value}
         | {"Hash": _base64(found.hash), **_indexes(found)}
     )

@@ -182,7 +182,7 @@ def _put_role(id_: str) -> Answer:
 
 
 def _put(
-    judge: Callable[[Everything], Policy | Role],
+    build: Callable[[Everything], Policy | Role],
     document: Callable[[Any, Everything], Document],
 ) -> Answer:
     params = write_params()
@@ -190,7 +190,7 @@ def _put(
     wanted: list[Policy | Role] = []
 
     def draft(acl: Everything) -> Draft:
-        wanted[:] = [judge(acl)]
+        wanted[:] = [build(acl)]
         return Draft([wanted[0]])
 
     acl, done = change_acl(actor, draft)

@@ -76,24 +76,24 @@ def read_records(kind: str, view: Callable[[Everything, Params], Any]) -> Answer
         token = services().permissions.token(request.environ)
         result = services().access.read(Query(ACL, kind.encode(), token=token), params)
         services().permissions.require_local(request.environ, READ, "acl")
-        told = view(result.found, params)
+        fields = view(result.found, params)
     except RequestRefused as refused:
         raise RequestRefused(refused.status, refused.text, NO_INDEX) from None
     headers = services().access.headers(result, params)
-    if told is None:
+    if fields is None:
         raise RequestRefused(FORBIDDEN, NOT_FOUND, tuple(headers))
-    data = json(told)
+    data = json(fields)
     return pretty(data) if params.pretty else data, OK, [JSON, *headers]
 
 
 def delete_record(actor: str, kind: str, id_: str) -> Answer:
     """Delete a record. The request also succeeds if the record does not exist."""
 
-    def judge(acl: Everything) -> Draft | None:
+    def build(acl: Everything) -> Draft | None:
         known = {TOKENS: set(acl.tokens), POLICIES: set(acl.policies), ROLES: set(acl.roles)}[kind]
         return Draft(deletes=[row_id(kind, id_)]) if id_ in known else None
 
-    change_acl(actor, judge)
+    change_acl(actor, build)
     return json_answer(b"true", indent=write_params().pretty)
 
 

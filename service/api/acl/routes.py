@@ -48,13 +48,13 @@ def replication() -> Answer:
         "LastSuccess": _NEVER,
         "LastError": _NEVER,
     }
-    told = {
+    fields = {
         "Enabled": False,
         "Running": False,
         "SourceDatacenter": "",
         "ReplicationType": "",
     } | indexes
-    return json_answer(json(told), indent=request_params(parse_for_write).pretty)
+    return json_answer(json(fields), indent=request_params(parse_for_write).pretty)
 
 
 @blueprint.get("/v1/acl/auth-methods")
@@ -121,15 +121,15 @@ def authorize() -> Answer:
     services().permissions.local(request.environ)  # refuse an unknown token before any work is done
     asked = body.questions(read_body(request.environ, BODY_BYTES_MAX))
     who = services().permissions.local(request.environ)
-    told = []
+    fields = []
     for one in asked:
         segment = {"Segment": one["Segment"]} if one["Segment"] else {}
-        told.append(
+        fields.append(
             {"Resource": one["Resource"]}
             | segment
             | {"Access": one["Access"], "Allow": _allows(who, one)}
         )
-    return json_answer(json(told), indent=request_params(parse_for_write).pretty)
+    return json_answer(json(fields), indent=request_params(parse_for_write).pretty)
 
 
 def _allows(who: Authorizer, question: dict[str, str]) -> bool:

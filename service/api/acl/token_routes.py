@@ -69,16 +69,16 @@ def bootstrap() -> Answer:
         str(uuid.uuid4()), secret, "Bootstrap Token (Global Management)", keep=_keeps_secrets()
     )
 
-    def judge(acl: Everything) -> Draft:
+    def build(acl: Everything) -> Draft:
         _check_bootstrap(acl.indexes)
         return Draft([token], bootstraps=True)
 
     # This request needs no token, so refuse it before the whole ACL is read.
-    _check_bootstrap(services().access.reads.look(indexes, Freshness(fresh=True)))
-    acl, done = change_acl(token.accessor, judge)
+    _check_bootstrap(services().access.reads.in_transaction(indexes, Freshness(fresh=True)))
+    acl, done = change_acl(token.accessor, build)
     (services().settings.data_dir / RESET_FILE).unlink(missing_ok=True)
-    told = documents.token(as_stored(token, None, done), acl, secret)
-    return json_answer(json({"ID": secret} | told), indent=params.pretty)
+    fields = documents.token(as_stored(token, None, done), acl, secret)
+    return json_answer(json({"ID": secret} | fields), indent=params.pretty)
 
 
 def _check_bootstrap(changed_at: dict[str, int]) -> None:
@@ -205,7 +205,7 @@ def _put_token(accessor: str) -> Answer:
     actor = actor_of_change()
     wanted: list[tuple[Token, str]] = []
 
-    def judge(acl: Everything) -> Draft:
+    def build(acl: Everything) -> Draft:
         if accessor:
             changed = tokens.changed(accessor, given, acl)
             wanted[:] = [(changed, documents.shown_secret(changed))]
@@ -213,7 +213,7 @@ def _put_token(accessor: str) -> Answer:
             wanted[:] = [tokens.new(given, acl, keep=_keeps_secrets())]
         return Draft([wanted[0][0]])
 
-    acl, done = change_acl(actor, judge)
+    acl, done = change_acl(actor, build)
     token, secret = wanted[0]
     return json_answer(
         json(documents.token(as_stored(token, acl.tokens.get(token.accessor), done), acl, secret)),
@@ -228,14 +228,14 @@ def _clone(accessor: str) -> Answer:
     actor = actor_of_change()
     wanted: list[tuple[Token, str]] = []
 
-    def judge(acl: Everything) -> Draft:
+    def build(acl: Everything) -> Draft:
         old = acl.tokens.get(links.check_id(accessor, "token"))
         if old is None or is_expired(old):
             raise RequestRefused(FORBIDDEN, NOT_FOUND)
         wanted[:] = [tokens.cloned(old, given.get("Description", ""), keep=_keeps_secrets())]
         return Draft([wanted[0][0]])
 
-    acl, done = change_acl(actor, judge)
+    acl, done = change_acl(actor, build)
     token, secret = wanted[0]
     return json_answer(
         json(documents.token(as_stored(token, None, done), acl, secret)), indent=params.pretty

@@ -39,8 +39,8 @@ blueprint = Blueprint("leadership", __name__)
 @documented(Members, query=[Parameter("to", "A name or an id. By default, the leader chooses.")])
 def transfer() -> ResponseReturnValue:
     """Transfer leadership."""
-    status, told = _transfer(request_params().query.get("to", ("",))[0])
-    return told if status == HTTPStatus.OK else problem_answer(request.environ, status, told)
+    status, fields = _transfer(request_params().query.get("to", ("",))[0])
+    return fields if status == HTTPStatus.OK else problem_answer(request.environ, status, fields)
 
 
 @blueprint.route("/v1/operator/raft/transfer-leader", methods=["PUT", "POST"])
@@ -48,8 +48,10 @@ def transfer() -> ResponseReturnValue:
 def transfer_like_consul() -> ResponseReturnValue:
     """Transfer leadership, and respond in Consul's form."""
     wanted = local_params().query.get("id", ("",))[0]
-    status, told = _transfer(wanted)
-    return {"Success": _leads(told, wanted)} if status == HTTPStatus.OK else _plain(status, told)
+    status, fields = _transfer(wanted)
+    return (
+        {"Success": _leads(fields, wanted)} if status == HTTPStatus.OK else _plain(status, fields)
+    )
 
 
 def _transfer(member: str) -> membership.Reply:
@@ -68,19 +70,19 @@ def _transfer(member: str) -> membership.Reply:
     return status, msgspec.json.decode(body, type=dict[str, Any])
 
 
-def _leads(told: dict[str, Any], wanted: str) -> bool:
+def _leads(fields: dict[str, Any], wanted: str) -> bool:
     """Whether the member with this name or id is the leader now."""
     leader: dict[str, Any] = next(
-        (member for member in told["members"] if member["id"] == told["id"]), {}
+        (member for member in fields["members"] if member["id"] == fields["id"]), {}
     )
-    return wanted in {"", told["id"], leader.get("name")}
+    return wanted in {"", fields["id"], leader.get("name")}
 
 
-def _plain(status: int, told: dict[str, Any]) -> Answer:
+def _plain(status: int, fields: dict[str, Any]) -> Answer:
     """Convert an error (RFC 9457) to plain text, because Consul's routes return plain text. If the
     cluster has no leader, the text is the same as in Consul.
     """
-    text = str(told["detail"])
-    if membership.kind_of(told) == membership.NO_LEADER:
+    text = str(fields["detail"])
+    if membership.kind_of(fields) == membership.NO_LEADER:
         status, text = HTTPStatus.INTERNAL_SERVER_ERROR, str(NoLeader())
-    return text.encode(), status, [TEXT, (OUTCOME, str(told["outcome"]))]
+    return text.encode(), status, [TEXT, (OUTCOME, str(fields["outcome"]))]

@@ -73,7 +73,9 @@ def scan() -> Answer:
     prefix, start = bytes_of(params, "prefix"), bytes_of(params, "start")
     read = partial(_read, prefix, start, limit, exact=params.exact_keys)
     token = access.permissions.token(request.environ)
-    found, local = evaluate(services().backend, params, partial(access.reads.look_as, token, read))
+    found, local = evaluate(
+        services().backend, params, partial(access.reads.in_transaction_as, token, read)
+    )
     page, body, filtered = found
     headers = [JSON, *access.index_headers(page.index, local), *effective(local)]
     if filtered:

@@ -45,14 +45,14 @@ def metrics() -> Answer:
     if params.query.get("format", ("",))[0] == "prometheus":
         lines = (_for_prometheus(name, value) for name, value in gauges.items())
         return "".join(lines).encode(), 200, [PROMETHEUS]
-    told = {
+    fields = {
         "Timestamp": time.strftime("%Y-%m-%d %H:%M:%S +0000 UTC", time.gmtime()),
         "Gauges": [{"Name": name, "Value": value, "Labels": {}} for name, value in gauges.items()],
         "Points": [],
         "Counters": [],
         "Samples": [],
     }
-    return json_answer(json(told), indent=params.pretty)
+    return json_answer(json(fields), indent=params.pretty)
 
 
 def _for_prometheus(name: str, value: float) -> str:

@@ -32,7 +32,7 @@ from service.api.reads.consistency import Freshness
 from service.api.reads.cut_off import CutOffAlarm
 from service.api.reads.latch import Latch
 from service.api.reads.queries import SESSIONS_TABLE, Query, Result, StateReads
-from service.api.reads.subscriptions import Interests
+from service.api.reads.subscriptions import Subscriptions
 from service.errors import BackendError, StateUnreadable
 from service.ipc.client import AgentClient
 from service.ipc.protocol import Changed, NodeState
@@ -47,7 +47,7 @@ log = logging.getLogger(__name__)
 log.addFilter(BUDGET)
 
 JITTER_FRACTION = 1 / 16
-UNWATCH_SECONDS = 10.0
+UNSUBSCRIBE_SECONDS = 10.0
 RETRY_AFTER_SECONDS = 1
 WOKEN_AT_ONCE = 50
 """The number of waiting requests that get their response in one step. A step takes the worker some
@@ -118,9 +118,9 @@ class Blocking:
         self._groups: dict[Query, _Group] = {}
         self._waiters: dict[Any, _Waiter] = {}
         self._clients: dict[str, dict[_Waiter, None]] = {}  # the oldest request comes first
-        self._watching = False
-        self._interests = Interests(backend, reads)
-        self._watch_lock = BoundedSemaphore()
+        self._subscribed = False
+        self._subscriptions = Subscriptions(backend, reads)
+        self._subscription_lock = BoundedSemaphore()
         self._generation = 0
         self._quitting = False
         backend.on_changed = self.changed
@@ -158,8 +158,8 @@ class Blocking:
         self._clients.setdefault(waiter.client, {})[waiter] = None
         group = self._register(query, waiter)
         try:
-            self._watch()
-            self._interests.update(query)  # from now on, the agent reports changes of the ACL
+            self._subscribe()
+            self._subscriptions.update(query)  # from now on, the agent reports changes of the ACL
             first = self._reads.read(query, **freshness._asdict())
             if query.is_news(first.index, index):
                 return first
@@ -248,7 +248,7 @@ class Blocking:
         if message.everything:
             self._mark(self._groups.values(), forced=REPLACED in message.tables)
             return
-        touched = self._interests.touched(message.keys, message.prefixes)
+        touched = self._subscriptions.touched(message.keys, message.prefixes)
         self._mark(self._groups[query] for query in touched)
         for table in message.tables:
             self._mark(
@@ -264,7 +264,7 @@ class Blocking:
         """Handle the agent's message that the node uses another state file, or that the node stops.
         Never blocks.
         """
-        self._interests.renew()
+        self._subscriptions.renew()
         if state.generation != self._generation:
             first, self._generation = self._generation == 0, state.generation
             try:
@@ -291,7 +291,7 @@ class Blocking:
                 forced, group.dirty, group.forced = group.forced, False, False
                 # The work counts as that of the first waiting client, like its first evaluation.
                 gevent.getcurrent().client = next(iter(group.waiters)).client  # type: ignore[attr-defined]  # gevent allows further attributes
-                self._interests.update(group.query)
+                self._subscriptions.update(group.query)
                 result = self._reads.local(group.query)
                 group.latest = _to_keep(result)
                 self._answer(group, result, forced=forced)
@@ -337,29 +337,29 @@ class Blocking:
         self._waiting -= 1
         if not group.waiters:
             del self._groups[group.query]
-            self._interests.remove(group.query)
-        if not self._waiting and self._watching:
-            gevent.spawn_later(UNWATCH_SECONDS, self._unwatch)
+            self._subscriptions.remove(group.query)
+        if not self._waiting and self._subscribed:
+            gevent.spawn_later(UNSUBSCRIBE_SECONDS, self._unsubscribe)
 
-    def _watch(self) -> None:
-        with self._watch_lock:
-            if self._watching:
+    def _subscribe(self) -> None:
+        with self._subscription_lock:
+            if self._subscribed:
                 return
             try:
-                self._backend.watch(on=True)
+                self._backend.subscribe(on=True)
             except BackendError:
                 if self._backend.connected:
                     raise
                 # All queries are evaluated again after the reconnection to the agent.
-            self._watching = True
+            self._subscribed = True
 
-    def _unwatch(self) -> None:
-        with self._watch_lock:
-            if self._waiting or not self._watching:
+    def _unsubscribe(self) -> None:
+        with self._subscription_lock:
+            if self._waiting or not self._subscribed:
                 return
-            self._watching = False
+            self._subscribed = False
             try:
-                self._backend.watch(on=False)
+                self._backend.subscribe(on=False)
             except BackendError as error:
                 log.debug("the worker could not unsubscribe from key changes: %s", error)
 

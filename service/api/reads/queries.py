@@ -123,7 +123,7 @@ class Result(Redacted, msgspec.Struct, frozen=True):
 Read = TypeVar("Read")
 
 
-class Looked(NamedTuple, Generic[Read]):
+class _Outcome(NamedTuple, Generic[Read]):
     """The result of a function that has read the state. ``applied`` is as in :class:`Result`."""
 
     found: Read
@@ -230,7 +230,7 @@ class StateReads:
 
         :raises BackendError: when the barrier failed.
         """
-        self._evaluate(lambda: Looked(None, self._state.applied()), Freshness(fresh=True))
+        self._evaluate(lambda: _Outcome(None, self._state.applied()), Freshness(fresh=True))
 
     def session(self, id_: str) -> Sessions:
         """Read a session from this node's own state, whatever the client may read.
@@ -242,34 +242,36 @@ class StateReads:
         except (StateUnreadable, TimeoutError) as error:
             raise RequestRejected(str(error)) from error
 
-    def look(self, read: Callable[[Connection], Read], freshness: Freshness) -> Read:
+    def in_transaction(self, read: Callable[[Connection], Read], freshness: Freshness) -> Read:
         """In a separate thread, call a function that reads the state in one transaction. For
         ``freshness`` see :meth:`read`.
 
         :param read: the function. Its argument is a database connection in a read transaction. The
             function is called again if the state file is replaced in the meantime.
         """
-        looked: Looked[Read] = self._evaluate(
-            partial(self._threads.apply, self._look, (read,)), freshness
+        outcome: _Outcome[Read] = self._evaluate(
+            partial(self._threads.apply, self._read_tables, (read,)), freshness
         )
-        return looked.found
+        return outcome.found
 
-    def look_as(
+    def in_transaction_as(
         self,
         token: str | None,
         read: Callable[[Authorizer, Connection], Read],
         freshness: Freshness,
     ) -> Read:
-        """Run a function on the state and on a token's permissions; see :meth:`look`.
+        """Run a function on the state and on a token's permissions; see :meth:`in_transaction`.
 
         :param token: the secret; None if access control is off, so that everything is permitted.
 
         :raises RequestRefused: when the token does not exist.
         """
 
-        def local(granted: _Granted) -> Looked[Read]:
-            looked: Looked[Read] = self._threads.apply(self._look, (partial(read, granted.may),))
-            return looked
+        def local(granted: _Granted) -> _Outcome[Read]:
+            outcome: _Outcome[Read] = self._threads.apply(
+                self._read_tables, (partial(read, granted.may),)
+            )
+            return outcome
 
         return self._evaluate(partial(self._permitted, token, local), freshness).found
 
@@ -303,8 +305,8 @@ class StateReads:
         may = self._resolver.resolve(token)
         return _Granted(may, self._resolver.as_of)
 
-    def _look(self, read: Callable[[Connection], Read]) -> Looked[Read]:
-        return Looked(*self._state.tables(read))
+    def _read_tables(self, read: Callable[[Connection], Read]) -> _Outcome[Read]:
+        return _Outcome(*self._state.tables(read))
 
     def _evaluate(
         self,

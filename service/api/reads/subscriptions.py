@@ -37,7 +37,7 @@ class _Scope:
     ranges: frozenset[Range] = frozenset()
 
 
-class Interests:
+class Subscriptions:
     """Finds the waiting queries whose results can contain a key. No method blocks."""
 
     def __init__(self, backend: AgentClient, reads: StateReads) -> None:

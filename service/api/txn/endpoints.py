@@ -157,7 +157,7 @@ class Transactions:
             status, parts, headers = _evaluate(operations, who, connection)
             return status, gather(chain([b"{"], parts), self._live.now.data_dir), headers
 
-        look = partial(self._access.reads.look_as, token, read)
+        look = partial(self._access.reads.in_transaction_as, token, read)
         (status, body, more), local = evaluate(self._backend, params, look)
         known, milliseconds = contact(self._backend) if local else ASKED
         headers = [("X-Consul-Knownleader", known), ("X-Consul-Lastcontact", str(milliseconds))]

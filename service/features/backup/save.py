@@ -49,7 +49,7 @@ def save_archive(shared: Services, params: Params, environ: Environ) -> Stream:
     may_tell_secrets = shared.settings.acl_secrets == "shown"
     spool = open_spool(shared.settings.data_dir)
     try:
-        read = partial(shared.access.reads.look, partial(_write, spool, may_tell_secrets))
+        read = partial(shared.access.reads.in_transaction, partial(_write, spool, may_tell_secrets))
         (heads, writer, left_out), local = evaluate(shared.backend, params, read)
         check_again(environ)  # here, so that a refusal closes the file
     except BaseException:

@@ -48,11 +48,11 @@ blueprint = Blueprint("operator", __name__)
 def show_health() -> Answer:
     """Show the health of the servers."""
     params = local_params()
-    status, told = _ask(membership.Health())
+    status, fields = _ask(membership.Health())
     if status != HTTPStatus.OK:
-        return _plain(told)
-    body = json(_health(told))
-    code = HTTPStatus.OK if told["healthy"] else HTTPStatus.TOO_MANY_REQUESTS
+        return _plain(fields)
+    body = json(_health(fields))
+    code = HTTPStatus.OK if fields["healthy"] else HTTPStatus.TOO_MANY_REQUESTS
     return pretty(body) if params.pretty else body, code, [JSON]
 
 
@@ -111,12 +111,12 @@ def remove_peer() -> Answer:
     ]
     if not members:
         raise unknown
-    status, told = _ask(membership.Remove(members[0].id))
+    status, fields = _ask(membership.Remove(members[0].id))
     if status == HTTPStatus.OK:
         return b"", HTTPStatus.OK, []
-    if membership.kind_of(told) == membership.NO_SUCH_MEMBER:
+    if membership.kind_of(fields) == membership.NO_SUCH_MEMBER:
         raise unknown
-    return _plain(told, (OUTCOME, str(told["outcome"])))
+    return _plain(fields, (OUTCOME, str(fields["outcome"])))
 
 
 def _ask(operation: membership.Operation) -> membership.Reply:
@@ -124,18 +124,20 @@ def _ask(operation: membership.Operation) -> membership.Reply:
     return status, msgspec.json.decode(body, type=dict[str, Any])
 
 
-def _plain(told: dict[str, Any], *headers: tuple[str, str]) -> Answer:
+def _plain(fields: dict[str, Any], *headers: tuple[str, str]) -> Answer:
     """Convert an error (RFC 9457) to plain text, because Consul's routes return plain text."""
     known = (
-        str(NoLeader()) if membership.kind_of(told) == membership.NO_LEADER else str(told["detail"])
+        str(NoLeader())
+        if membership.kind_of(fields) == membership.NO_LEADER
+        else str(fields["detail"])
     )
     return known.encode(), HTTPStatus.INTERNAL_SERVER_ERROR, [TEXT, *headers]
 
 
-def _health(told: dict[str, Any]) -> dict[str, Any]:
+def _health(fields: dict[str, Any]) -> dict[str, Any]:
     return {
-        "Healthy": told["healthy"],
-        "FailureTolerance": told["failure_tolerance"],
+        "Healthy": fields["healthy"],
+        "FailureTolerance": fields["failure_tolerance"],
         "Servers": [
             {
                 "ID": one["id"],
@@ -155,7 +157,7 @@ def _health(told: dict[str, Any]) -> dict[str, Any]:
                 "Voter": one["voter"],
                 "StableSince": _time(one["stable_since_ms"]) if one["alive"] else _NEVER,
             }
-            for one in told["servers"]
+            for one in fields["servers"]
         ],
     }
 

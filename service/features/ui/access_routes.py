@@ -94,7 +94,9 @@ def explain() -> dict[str, Any]:
 
 def _grants(accessor: str, freshness: Freshness) -> Grants:
     access = services().access
-    return access.resolver.grants(access.reads.look(partial(find_by_accessor, accessor), freshness))
+    return access.resolver.grants(
+        access.reads.in_transaction(partial(find_by_accessor, accessor), freshness)
+    )
 
 
 def _token(grants: Grants) -> dict[str, Any]:

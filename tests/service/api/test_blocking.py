@@ -256,11 +256,11 @@ class Landing:
         reads, client = worker.blocking._reads, worker.client
         reads.read = partial(self._evaluate, reads.read)
         reads.local = partial(self._evaluate, reads.local)
-        client.watch = partial(self._watch, client.watch)
+        client.subscribe = partial(self._subscribe, client.subscribe)
 
     def draw(self) -> str:
         """Draw the next moment. A worker that watches already does not begin to."""
-        begun = {"watching", "watched"} if self._worker.blocking._watching else set()
+        begun = {"watching", "watched"} if self._worker.blocking._subscribed else set()
         self.moment = self._dice.choice([one for one in MOMENTS if one not in begun])
         return self.moment
 
@@ -278,7 +278,11 @@ class Landing:
 
     def nudge(self) -> None:
         """Have the waiting query evaluated anew, if the write is to land after that."""
-        if self.moment == "evaluated anew" and not self._nudged and self._worker.blocking._watching:
+        if (
+            self.moment == "evaluated anew"
+            and not self._nudged
+            and self._worker.blocking._subscribed
+        ):
             self._nudged = True
             self._worker.agent.announce(protocol.Changed(99, [b"a"], []))
 
@@ -289,7 +293,7 @@ class Landing:
         self.reach("evaluated anew")
         return result
 
-    def _watch(self, watch: Callable[..., None], *, on: bool) -> None:
+    def _subscribe(self, watch: Callable[..., None], *, on: bool) -> None:
         self.reach("watching")
         watch(on=on)
         self.reach("watched")
@@ -308,7 +312,7 @@ def test_wa_02_no_wakeup_is_lost(make_worker: Any) -> None:
     index = worker.put("a")
     for number in range(INTERLEAVINGS):
         if dice.random() < 0.5:
-            worker.blocking._unwatch()
+            worker.blocking._unsubscribe()
         drawn = landing.draw()
         landing.reach("at once")
         query = Query(KEY, b"a") if dice.random() < 0.9 else Query(NAMES, b"")
@@ -374,7 +378,7 @@ def test_too_many_changes_to_name(worker: Any) -> None:
 
 def test_watching_follows_the_need(worker: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """The agent announces changes only while somebody waits, or did a moment ago."""
-    monkeypatch.setattr(module, "UNWATCH_SECONDS", 0.01)
+    monkeypatch.setattr(module, "UNSUBSCRIBE_SECONDS", 0.01)
     index = worker.put("a")
     assert not worker.agent.received(protocol.Subscribe)
     for _ in range(2):

@@ -259,14 +259,14 @@ def test_watching_outlives_the_socket(worker: Any) -> None:
     """
     seen: list[protocol.Changed] = []
     worker.client.on_changed = seen.append
-    assert worker.client.watch(on=True) == 3
+    assert worker.client.subscribe(on=True) == 3
     worker.client.propose(put("a"))
     worker.until(lambda: len(seen) == 1)
     assert (seen[0].index, seen[0].keys) == (4, [b"a"])
     worker.agent.drop()
     worker.until(lambda: len(seen) == 2)
     assert seen[1].everything
-    worker.client.watch(on=False)
+    worker.client.subscribe(on=False)
     worker.client.propose(put("b"))
     worker.client.barrier()
     assert len(seen) == 2

@@ -249,7 +249,7 @@ def test_idle_connections_end(begun: bytes) -> None:
     """
     own = Own(Application())
     worker = Worker.__new__(Worker)
-    worker._watch = SimpleNamespace(connections=own.connections)
+    worker._timeouts = SimpleNamespace(connections=own.connections)
     with connected(own.serve) as client:
         client.sendall(begun)
         until(
@@ -275,7 +275,7 @@ def test_who_is_being_answered_is_not_idle() -> None:
             plain(*given),
         )[1]
         worker = Worker.__new__(Worker)
-        worker._watch = SimpleNamespace(connections=own.connections)
+        worker._timeouts = SimpleNamespace(connections=own.connections)
         with connected(own.serve) as client:
             client.sendall(sent)
             until(

@@ -82,7 +82,7 @@ class Serving:
     @property
     def connections(self) -> set[Any]:
         """Those that are served."""
-        return self.worker._watch.connections if hasattr(self.worker, "_watch") else set()
+        return self.worker._timeouts.connections if hasattr(self.worker, "_timeouts") else set()
 
     def close(self) -> None:
         """End the worker and its clients."""
@@ -92,7 +92,7 @@ class Serving:
         self.worker.alive = False
         self.worker._told.set()
         self._greenlet.get(timeout=PATIENCE_SECONDS)
-        self.worker._watch.close()
+        self.worker._timeouts.close()
         self.worker.tmp.close()
 
 
@@ -189,7 +189,7 @@ def test_waiting_requests_give_way(serving: Serving) -> None:
     """If blocking queries hold the most connections, the oldest query gets its response early."""
     quiet = serving.connect(host="127.0.0.2")
     released: list[Any] = []
-    serving.worker._watch._gone = released.append
+    serving.worker._timeouts._gone = released.append
     greedy = [serving.connect(GET % b"/wait") for _ in range(PLACES)]
     assert answers(quiet)
     assert len(set(released)) == 1

@@ -92,7 +92,7 @@ GATHERING = (
         "gather: new agent",
         "a restarted agent does not learn the watched keys",
         "service/api/reads/blocking.py",
-        "self._interests.renew()",
+        "self._subscriptions.renew()",
         "pass",
         INTERESTS,
     ),

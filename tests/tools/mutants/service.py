@@ -258,16 +258,16 @@ MUTANTS = (
         """\
         group = self._register(query, waiter)
         try:
-            self._watch()
-            self._interests.update(query)  # from now on, the agent reports changes of the ACL
+            self._subscribe()
+            self._subscriptions.update(query)  # from now on, the agent reports changes of the ACL
             first = self._reads.read(query, **freshness._asdict())
 """,
         """\
-        self._watch()
+        self._subscribe()
         first = self._reads.read(query, **freshness._asdict())
         gevent.sleep(0)
         group = self._register(query, waiter)
-        self._interests.update(query)
+        self._subscriptions.update(query)
         try:
 """,
         (f"{BLOCKING}::test_wa_02_no_wakeup_is_lost",),
