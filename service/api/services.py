@@ -43,7 +43,7 @@ class Services:
         self.access = Access(backend, state, self.live)
         self.permissions = self.access.permissions
         self.security_log = SecurityLog(self.permissions)
-        self.kv = KeyValue(self.access, self.live)
+        self.kv = KeyValue(self.access, state, self.live)
         self.txn = Transactions(backend, self.access, self.live)
         self.monitoring = Monitoring(backend)
         self.compression = Compression()

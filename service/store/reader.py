@@ -55,11 +55,13 @@ class Found(NamedTuple):
     :param index: the value for the header X-Consul-Index. It is the key's ModifyIndex or, if the
         key does not exist, the highest index at which any key was changed. It is at least 1.
     :param applied: the index of the last entry in the state that was read.
+    :param extras: the columns that features have added to :attr:`Reader.key_read`.
     """
 
     row: Row | None
     index: int  # type: ignore[assignment]  # hides tuple.index, which is not needed
     applied: int
+    extras: tuple[Any, ...] = ()
 
 
 class Listing(NamedTuple):
@@ -156,10 +158,12 @@ class Reader:
     the file.
 
     :ivar data_dir: the node's directory.
+    :ivar key_read: the statement of :meth:`get`.
     """
 
     def __init__(self, data_dir: Path) -> None:
         self.data_dir = data_dir
+        self.key_read = statements.KeyRead()
         self._connections: _Connections | None = None
         self._lock = Lock()
 
@@ -171,12 +175,12 @@ class Reader:
         connections = self._connections
         if connections is not None:
             try:
-                row = connections.point.execute(statements.POINT_READ, (key,)).fetchone()
+                row = connections.point.execute(self.key_read.text, (key,)).fetchone()
             except engine.DATABASE_ERRORS:
                 row = None
             if row is not None and row[2] == 0:
                 return _found(row)
-        return self._retry(connections, lambda opened: _point_read(opened, key))
+        return self._retry(connections, partial(_point_read, self.key_read, key))
 
     def versions(self) -> tuple[int, int]:
         """Return the applied index, and the index of the ACL's last change. This takes a few
@@ -345,11 +349,12 @@ def _open_current(data_dir: Path) -> _Connections:
     raise StateUnreadable(f"there is no state in {data_dir} yet: {files.CURRENT} is missing")
 
 
-def _point_read(opened: _Connections, key: bytes) -> Found:
-    row = opened.point.execute(statements.POINT_READ, (key,)).fetchone()
-    if row is None or row[2] != 0:
-        raise _Superseded(f"{opened.path} was replaced by a newer state file")
-    return _found(row)
+def _point_read(read: statements.KeyRead, key: bytes, opened: _Connections) -> Found:
+    """Read a key in a way that also works before all tables exist."""
+    with opened.borrow() as connection:
+        _position(opened, connection)
+        statement = read.at_level(engine.level(connection))
+        return _found(connection.execute(statement, (key,)).fetchone())
 
 
 def _versions(opened: _Connections) -> tuple[int, int]:
@@ -361,14 +366,13 @@ def _versions(opened: _Connections) -> tuple[int, int]:
 
 
 def _found(columns: tuple[Any, ...]) -> Found:
-    """Convert the result of :data:`service.store.statements.POINT_READ` into a :class:`Found`. The
-    first three columns of the result describe the state. The other columns are those of a
-    :class:`Row`.
+    """Convert the result of :class:`service.store.statements.KeyRead`. Three columns describe the
+    state, seven are those of a :class:`Row`, and the others belong to features.
     """
     if columns[3] is None:
         return Found(None, columns[1] or 1, columns[0])
-    row: Row = _row_of(columns[3:])
-    return Found(row if columns[5] >= 0 else _unsigned(row), columns[9], columns[0])
+    row: Row = _row_of(columns[3:10])
+    return Found(row if columns[5] >= 0 else _unsigned(row), columns[9], columns[0], columns[10:])
 
 
 def _list(

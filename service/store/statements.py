@@ -23,12 +23,15 @@ from sqlalchemy import (
 from sqlalchemy.dialects import sqlite
 from sqlalchemy.dialects.sqlite import insert
 
-from service.store.tables import kv, meta
+from service.domain.entries import Row
+from service.domain.levels import FEATURE_LEVEL
+from service.store.tables import StateTable, kv, meta
 
 _dialect = sqlite.dialect(paramstyle="qmark")
 
 
-def _text(statement: ClauseElement) -> str:
+def sql(statement: ClauseElement) -> str:
+    """Compile a statement. Its parameters are positional, in the order of the text."""
     return " ".join(str(statement.compile(dialect=_dialect)).split())
 
 
@@ -38,7 +41,7 @@ def _upsert_one() -> str:
     }
     statement = insert(kv).values(columns | {"lock_index": literal_column("0"), "session": null()})
     new = statement.excluded
-    return _text(
+    return sql(
         statement.on_conflict_do_update(
             index_elements=[kv.c.key],
             set_={
@@ -154,26 +157,41 @@ def kept_columns(keys: int) -> str:
     )
 
 
-POINT_READ = _text(
-    select(
-        meta.c.applied_index,
-        meta.c.kv_index,
-        meta.c.superseded_by,
-        kv.c.key,
-        kv.c.value,
-        kv.c.flags,
-        kv.c.lock_index,
-        kv.c.session,
-        kv.c.create_index,
-        kv.c.modify_index,
-    )
-    .select_from(meta.outerjoin(kv, kv.c.key == bindparam("key")))
-    .where(meta.c.id == literal_column("1"))
-)
-"""Reads a key together with the applied index. The result is always one row; if the key does not
-exist, the columns of the key are NULL. All columns come from the same moment, because a single
-statement reads them.
-"""
+class KeyRead:
+    """The statement that reads a key, the features' data about it, and the applied index.
+
+    The result is always one row; if the key does not exist, the columns of the key are NULL. All
+    columns come from the same moment, because a single statement reads them.
+
+    :ivar text: the statement for a state that has all tables.
+    """
+
+    def __init__(self) -> None:
+        self._extras: list[tuple[int, ColumnElement[Any]]] = []
+        self._texts: dict[int, str] = {}
+        self.text = self.at_level(FEATURE_LEVEL)
+
+    def add(self, table: StateTable, column: str) -> None:
+        """Also read a column of a table whose primary key is the column ``key``."""
+        found = select(table.table.c[column]).where(table.table.c.key == kv.c.key)
+        self._extras.append((table.level, found.scalar_subquery()))
+        self._texts.clear()
+        self.text = self.at_level(FEATURE_LEVEL)
+
+    def at_level(self, level: int) -> str:
+        """The statement for a state at a feature level. Columns of later tables are NULL."""
+        if level not in self._texts:
+            self._texts[level] = sql(
+                select(
+                    *meta.c["applied_index", "kv_index", "superseded_by"],
+                    *kv.c[Row._fields],
+                    *(column if added <= level else null() for added, column in self._extras),
+                )
+                .select_from(meta.outerjoin(kv, kv.c.key == bindparam("key")))
+                .where(meta.c.id == literal_column("1"))
+            )
+        return self._texts[level]
+
 
 META = "SELECT applied_index, applied_term, kv_index, superseded_by FROM meta WHERE id = 1"
 VERSIONS = (

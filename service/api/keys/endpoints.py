@@ -5,6 +5,7 @@ The Flask view and the fast path both call :meth:`KeyValue.handle`.
 
 from collections.abc import Callable
 from functools import partial
+from typing import Any
 
 from service.api.access import Access, read_body
 from service.api.acl.resolver import denied
@@ -22,7 +23,7 @@ from service.api.keys.conditions import (
     refuse,
     written,
 )
-from service.api.reads.queries import KEY, NAMES, TREE, Query
+from service.api.reads.queries import KEY, NAMES, TREE, Query, Result
 from service.api.reads.response_cache import CacheDependencies
 from service.domain.acl.authorizer import EVERYTHING, Authorizer
 from service.domain.acl.rules import WRITE
@@ -35,10 +36,11 @@ from service.domain.commands import (
     Origin,
     TxnOperation,
 )
-from service.domain.entries import Row
 from service.domain.results import WriteResult, decode
 from service.errors import BackendError
 from service.settings.reloadable import ReloadableSettings
+from service.store.reader import Found, Reader
+from service.store.tables import StateTable
 
 _OfKeys = KvPut | KvDelete | KvDeleteTree | KvLock
 
@@ -54,23 +56,34 @@ class KeyValue:
 
     Features can extend the route. Their functions also run on the fast path, so they can't use
     Flask's ``request`` or ``current_app``.
-
-    :ivar key_headers: each function returns further headers for a response that shows one key. It
-        runs on the event loop, after the permission was checked. The response cache keeps the
-        headers, so they may change only with a command that writes this key.
     """
 
-    def __init__(self, access: Access, live: ReloadableSettings) -> None:
+    def __init__(self, access: Access, state: Reader, live: ReloadableSettings) -> None:
         self._access = access
+        self._state = state
         self._live = live
         self._handlers: list[tuple[str, str, Handler]] = []
-        self.key_headers: list[Callable[[Row], Headers]] = []
+        self._key_headers: list[Callable[[Any], Headers]] = []
 
     def add_handler(self, method: str, parameter: str, handler: Handler) -> None:
         """Let a feature handle the requests that have this method and this query parameter. The
         response cache and the short path never serve such a request, unless the handler declines.
         """
         self._handlers.append((method, parameter, handler))
+
+    def add_key_headers(
+        self, table: StateTable, column: str, make: Callable[[Any], Headers]
+    ) -> None:
+        """Add headers to each response that shows one key, if a feature's table has a row for it.
+
+        The row is read together with the key, so both are from the same moment. The response cache
+        keeps the headers, so the row may change only with a command that writes this key.
+
+        :param table: its primary key must be the column ``key``.
+        :param make: gets the value of ``column``.
+        """
+        self._state.key_read.add(table, column)
+        self._key_headers.append(make)
 
     def handle(
         self,
@@ -117,7 +130,7 @@ class KeyValue:
         self.check_read(key, params, environ)
         query = Query(KEY, key, token=self._access.permissions.token(environ))
         result = self._access.read(query, params, basis)
-        return self.show(result.row, self._access.headers(result, params), params, environ)
+        return self.show(result, self._access.headers(result, params), params, environ)
 
     def check_read(self, key: bytes, params: Params, environ: Environ) -> None:
         """Refuse an invalid read of one key. This method does not check the permission."""
@@ -126,13 +139,17 @@ class KeyValue:
         parameters.check_namespace(environ, params)
         self._access.check_datacenter(params)
 
-    def show(self, row: Row | None, headers: Headers, params: Params, environ: Environ) -> Answer:
-        """Create the response to a read of one key. ``row`` is None if the key does not exist."""
+    def show(
+        self, found: Found | Result, headers: Headers, params: Params, environ: Environ
+    ) -> Answer:
+        """Create the response to a read of one key."""
+        row = found.row
         if row is None:
             return b"", NOT_FOUND, headers
         headers.append(entity_tag(row.modify_index))
-        for more in self.key_headers:
-            headers += more(row)
+        for place, value in enumerate(found.extras):
+            if value is not None:
+                headers += self._key_headers[place](value)
         if IF_NONE_MATCH in environ and is_known(environ, row.modify_index):
             return b"", NOT_MODIFIED, headers
         if params.raw:

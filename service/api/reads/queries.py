@@ -108,6 +108,7 @@ class Result(Redacted, msgspec.Struct, frozen=True):
     :ivar local: whether this node read the result without asking the leader; None if the parameters
         of the request already determine this.
     :ivar filtered: whether the client's permissions cover only a part of the query.
+    :ivar extras: the features' data about a single key; see :class:`service.store.reader.Found`.
     """
 
     index: int
@@ -118,6 +119,7 @@ class Result(Redacted, msgspec.Struct, frozen=True):
     local: bool | None = None
     as_of: int = 0
     filtered: bool = False
+    extras: tuple[Any, ...] = ()
 
 
 Read = TypeVar("Read")
@@ -363,7 +365,7 @@ class StateReads:
         :raises BackendError: when the barrier failed, or the state can't be read.
         """
         result = self.read(Query(KEY, key), fresh=True)
-        return Found(result.row, result.index, result.applied)
+        return Found(result.row, result.index, result.applied, result.extras)
 
     def _catch_up(self, local: Callable[[], Answered], index: int) -> Answered:
         # The agent confirms a barrier after the COMMIT, so this only happens when the state file is
@@ -396,8 +398,8 @@ class StateReads:
 def _read_key(query: Query, state: Reader, who: Authorizer) -> Result:
     if who is not EVERYTHING and not who.may(READ, "key", query.key):
         raise denied(READ, "key", query.key)
-    row, index, applied = state.get(query.key)
-    return Result(index, applied, row)
+    row, index, applied, extras = state.get(query.key)
+    return Result(index, applied, row, extras=extras)
 
 
 def _read_tree(query: Query, state: Reader, who: Authorizer) -> Result:

@@ -59,7 +59,7 @@ class Cache:
 
     def get(self, key: bytes, params: Params, environ: Environ) -> Answer | None:
         """Respond to a read of one key. Decline listings, stale reads and blocking queries."""
-        if params.keys or params.recurse or params.stale or params.index:
+        if params.keys or params.recurse or params.stale or params.index or self._has_extras(key):
             return None
         kv, access = self._shared.kv, self._shared.access
         kv.check_read(key, params, environ)
@@ -70,7 +70,14 @@ class Cache:
         )
         require()  # the result may be newer than the permissions of the first check
         hit = len(headers) > 1
-        return kv.show(found.row, access.index_headers(found.index, hit) + headers, params, environ)
+        return kv.show(found, access.index_headers(found.index, hit) + headers, params, environ)
+
+    def _has_extras(self, key: bytes) -> bool:
+        """Whether another feature has data about a key. The entries in Redis lack these data."""
+        try:
+            return any(value is not None for value in self._state.get(key).extras)
+        except StateUnreadable:
+            return False
 
     def _read(
         self, key: bytes, age_seconds_max: float | None, fresh: Callable[[], Found]

@@ -18,7 +18,7 @@ def test_put_creates_and_overwrites(node: Node) -> None:
     """CreateIndex survives an overwrite, ModifyIndex is the entry's index, flags fall back to 0."""
     assert node.apply(KvPut(b"k", b"one", 7)) == [True]
     assert node.apply(KvPut(b"k", b"two")) == [True]
-    assert node.reader.get(b"k") == (Row(b"k", b"two", 0, 0, None, 1, 2), 2, 2)
+    assert node.reader.get(b"k")[:3] == (Row(b"k", b"two", 0, 0, None, 1, 2), 2, 2)
 
 
 def test_put_of_the_same_moves_nothing(node: Node) -> None:
@@ -28,7 +28,7 @@ def test_put_of_the_same_moves_nothing(node: Node) -> None:
     node.apply(KvPut(b"k", b"v", 7))
     node.machine.take_changes()
     assert node.apply(KvPut(b"k", b"v", 7)) == [True]
-    assert node.reader.get(b"k") == (Row(b"k", b"v", 7, 0, None, 1, 1), 1, 2)
+    assert node.reader.get(b"k")[:3] == (Row(b"k", b"v", 7, 0, None, 1, 1), 1, 2)
     assert node.reader.get(b"other").index == 1
     assert node.machine.take_changes() == Changes(2, [], [], everything=False)
 
@@ -105,7 +105,7 @@ def test_conditions_see_earlier_entries_of_the_batch(node: Node) -> None:
     assert node.apply(
         KvDelete(b"k"), KvPut(b"k", b"e", cas=5), KvPut(b"k", b"f", cas=0), KvDelete(b"k", cas=8)
     ) == [True, False, True, True]
-    assert node.reader.get(b"k") == (None, 9, 9)
+    assert node.reader.get(b"k")[:3] == (None, 9, 9)
 
 
 def test_delete(node: Node) -> None:
@@ -114,10 +114,10 @@ def test_delete(node: Node) -> None:
     """
     node.apply(KvPut(b"k", b"v"), KvPut(b"other", b"v"))
     assert node.apply(KvDelete(b"k")) == [True]
-    assert node.reader.get(b"k") == (None, 3, 3)
+    assert node.reader.get(b"k")[:3] == (None, 3, 3)
     assert node.machine.take_changes() == Changes(3, [b"k", b"other"], [], everything=False)
     assert node.apply(KvDelete(b"k")) == [True]
-    assert node.reader.get(b"k") == (None, 3, 4)
+    assert node.reader.get(b"k")[:3] == (None, 3, 4)
     node.apply(KvDelete(b"other"))
     assert node.machine.take_changes() == Changes(5, [b"other"], [], everything=False)
     node.apply(KvPut(b"k", b"v"))
@@ -241,7 +241,7 @@ def test_entries_of_raft_itself_move_the_applied_index_only(node: Node) -> None:
     node.term = 4
     assert node.apply(None, None) == [None, None]
     assert node.machine.applied() == (4, 4)
-    assert node.reader.get(b"none") == (None, 1, 4)
+    assert node.reader.get(b"none")[:3] == (None, 1, 4)
 
 
 def test_entries_must_follow_each_other(node: Node, entry_of: EntryOf) -> None:

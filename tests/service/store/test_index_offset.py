@@ -68,7 +68,7 @@ def test_a_snapshot_contains_the_offset(make_node: Callable[[str], Any]) -> None
     target.machine.restore(3, 1, file.read)
     for one in (source, target):
         one.apply(KvPut(b"a", b"1"))
-        assert one.reader.get(b"a")[1:] == (902, 4)
+        assert one.reader.get(b"a")[1:3] == (902, 4)
     assert target.machine.digest() == source.machine.digest()
 
 
@@ -76,11 +76,11 @@ def test_a_failed_restore_skips_no_indexes(node: Any) -> None:
     """The offset and the triggers are rolled back with the command."""
     _apply(node, restore("one", 900, ("unknown", b"")))
     node.apply(KvPut(b"a", b"1"))
-    assert node.reader.get(b"a")[1:] == (4, 4)
+    assert node.reader.get(b"a")[1:3] == (4, 4)
 
 
 def test_no_command_exhausts_the_indexes(node: Any) -> None:
     """Writes still work after commands that announce the highest possible index."""
     node.apply(*restore("one", 2**64 - 1), *restore("two", 2**63 - 1))
     assert node.apply(KvPut(b"a", b"1")) == [True]
-    assert node.reader.get(b"a")[1:] == (JUMP_INDEX_MAX + 5, 7)
+    assert node.reader.get(b"a")[1:3] == (JUMP_INDEX_MAX + 5, 7)

@@ -20,11 +20,11 @@ if TYPE_CHECKING:
 
 def test_index_is_never_zero(node: Node) -> None:
     """Before anything was written every read carries index 1 and applied 0."""
-    assert node.reader.get(b"k") == (None, 1, 0)
+    assert node.reader.get(b"k")[:3] == (None, 1, 0)
     assert node.reader.list(b"k") == ([], 1, 0)
     assert node.reader.keys(b"") == ([], 1, 0)
     node.apply(None)
-    assert node.reader.get(b"k") == (None, 1, 1)
+    assert node.reader.get(b"k")[:3] == (None, 1, 1)
 
 
 def test_indexes(node: Node) -> None:
