@@ -13,9 +13,9 @@ from raft.errors import LeadershipLost, NotLeader, ProposalTimeout, ProposalTooL
 from raft.testing.servers import Servers
 from service.agent import worker_requests as module
 from service.agent.machine import ObservedMachine
-from service.domain.codec import encode, stamp
+from service.domain import codec
 from service.domain.commands import KvPut
-from service.domain.results import CommandFailed
+from service.domain.results import CommandFailed, encode
 from service.features.state import REGISTRY
 from service.ipc import protocol
 from service.ipc.membership import Reply
@@ -448,8 +448,8 @@ def test_the_machine_passes_on_what_changed(tmp_path: Path) -> None:
     machine.apply([(1, 1, None)])
     machine.apply(
         [
-            (2, 1, stamp(encode(KvPut(b"a", b"")), 500)),
-            (3, 1, stamp(encode(KvPut(b"b", b"")), 600)),
+            (2, 1, codec.stamp(codec.encode(KvPut(b"a", b"")), 500)),
+            (3, 1, codec.stamp(codec.encode(KvPut(b"b", b"")), 600)),
             (4, 1, None),
         ]
     )
