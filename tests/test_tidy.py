@@ -148,14 +148,12 @@ def module(name: str) -> str:
 
 
 def imported(name: str) -> set[str]:
-    """All modules that a file imports, wherever in it, except those for type checkers only."""
-    found, passed = set(), set()
+    """All modules that a file imports, wherever in it, also those for type checkers only."""
+    found = set()
     for node in ast.walk(tree(name)):
-        if isinstance(node, ast.If) and ast.unparse(node.test) == "TYPE_CHECKING":
-            passed.update(node.body)
-        if isinstance(node, ast.Import) and node not in passed:
+        if isinstance(node, ast.Import):
             found |= {alias.name for alias in node.names}
-        elif isinstance(node, ast.ImportFrom) and node.module and node not in passed:
+        elif isinstance(node, ast.ImportFrom) and node.module:
             found |= {node.module, *(f"{node.module}.{alias.name}" for alias in node.names)}
     return found
 

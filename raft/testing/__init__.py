@@ -1,1 +1,1 @@
-"""Shipped for users too: the simulator, its checkers, and the contract suites of the ports."""
+"""A kit for testing your own code and this library; see "Test your own code" in README.md."""

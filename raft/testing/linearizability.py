@@ -1,5 +1,4 @@
-"""Whether what clients saw could have come from one copy of the data: linearizability (Herlihy and
-Wing, 1990) of registers.
+"""Checks whether the results that clients got are linearizable (Herlihy and Wing, 1990).
 
 ::
 
@@ -14,17 +13,16 @@ Wing, 1990) of registers.
     for anomaly in anomalies(history.operations()):
         print(anomaly)
 
-A history is linearizable when every operation can be given one moment between its call and its
-return such that, in the order of those moments, each read gives what was written last. An operation
-of unknown outcome has no return: it may have happened at any moment since its call, or never. Each
-key is looked at alone: linearizability is local, a history is linearizable when that of every key
-is.
+A history is linearizable if each operation can be placed at one moment between its call and its
+return, so that every read returns the last written value. An operation of unknown outcome may take
+effect at any time after its call, or never. Linearizability is a local property, so each key is
+checked separately, as a register.
 
-The search is that of Wing and Gong (1993) with the cache of Lowe (2017): take away the earliest
-operations in any order that their intervals allow, go back where a read does not fit, and never try
-the same set of operations with the same value again. Two shortcuts change no verdict. A read that
-fits is taken at once: it changes nothing, so nothing can go wrong by it. And a write of unknown
-outcome whose value nobody read is left out: had it happened, it would have been overwritten unseen.
+The search is that of Wing and Gong (1993), with the cache of Lowe (2017). It tries the orders that
+the times allow, and backtracks when a read does not fit. It never tries the same set of operations
+with the same value twice. Two shortcuts do not change the result. A read that fits is taken at
+once, because it changes nothing. A write of unknown outcome is ignored if no read returns its
+value.
 """
 
 import time
@@ -37,7 +35,7 @@ from threading import Lock
 from typing import NamedTuple
 
 Value = Hashable
-"""What a register holds; None where there is no such key, so that a write of None is a deletion."""
+"""The value of a register. None means that the key does not exist, so writing None deletes it."""
 
 
 class Kind(StrEnum):
@@ -50,9 +48,9 @@ class Kind(StrEnum):
 class Operation(NamedTuple):
     """One call of one client.
 
-    :param value: what was written or read.
-    :param called: when the client began, in seconds of one monotonic clock.
-    :param returned: when it had its answer; infinite when the outcome is unknown.
+    :param value: the value that was written or read.
+    :param called: when the call began, in seconds of one monotonic clock.
+    :param returned: when the answer arrived; infinite if the outcome is unknown.
     """
 
     client: str
@@ -71,10 +69,10 @@ class Operation(NamedTuple):
 class Anomaly:
     """A key whose history is not linearizable.
 
-    :ivar fitted: how many operations could be put into an order at best.
-    :ivar value: what the register held then.
-    :ivar stuck: the operations that had to come next, of which none fits; the one that returned
-        first stands first.
+    :ivar fitted: the largest number of operations that could be put into a valid order.
+    :ivar value: the value of the register after these operations.
+    :ivar stuck: the candidates for the next operation, in the order of their return. None of them
+        fits.
     """
 
     key: str
@@ -91,22 +89,22 @@ class Anomaly:
 
 
 class Running:
-    """An operation that has been called. Until it is told how it ended, its outcome is unknown."""
+    """An operation that has begun. Its outcome is unknown until one of its methods is called."""
 
     def __init__(self, history: "History", operation: Operation) -> None:
         self._history = history
         self.operation: Operation | None = operation
 
     def succeeded(self) -> None:
-        """A write was acknowledged."""
+        """Record that the write was acknowledged."""
         self._end(self._still_running().value)
 
     def found(self, value: Value) -> None:
-        """A read was answered; None: there is no such key."""
+        """Record the result of the read. None means that the key does not exist."""
         self._end(value)
 
     def failed(self) -> None:
-        """It certainly had no effect and never will: it is as if it had not been called."""
+        """Record that the operation was rejected, so that it can never take effect."""
         self._still_running()
         self.operation = None
 
@@ -120,9 +118,9 @@ class Running:
 
 
 class History:
-    """What clients did and saw. Any thread.
+    """The operations of all clients. Any thread may use it.
 
-    :param clock: monotonic seconds.
+    :param clock: returns monotonic seconds.
     """
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
@@ -131,18 +129,16 @@ class History:
         self._lock = Lock()
 
     def write(self, client: str, key: str, value: Value) -> Running:
-        """A client is about to write. The more the written values differ, the more a check can
-        notice.
-        """
+        """Record the start of a write. Distinct values let the check find more anomalies."""
         return self._begin(Operation(client, key, Kind.WRITE, value, self.clock(), inf))
 
     def read(self, client: str, key: str) -> Running:
-        """A client is about to read."""
+        """Record the start of a read."""
         return self._begin(Operation(client, key, Kind.READ, None, self.clock(), inf))
 
     def operations(self) -> list[Operation]:
-        """All of them as they are known by now, in the order of their calls; reads without an
-        answer and failed operations left out.
+        """Return the operations in the order of their calls, without rejected operations and
+        unanswered reads.
         """
         with self._lock:
             known = [running.operation for running in self._running]
@@ -160,9 +156,9 @@ class History:
 
 
 def anomalies(operations: Iterable[Operation], initial: Value = None) -> list[Anomaly]:
-    """The keys whose history is not linearizable.
+    """Return the keys whose history is not linearizable.
 
-    :param initial: what every key held before the first operation.
+    :param initial: the value of every key before the first operation.
     """
     by_key: dict[str, list[Operation]] = defaultdict(list)
     for operation in operations:
@@ -172,7 +168,7 @@ def anomalies(operations: Iterable[Operation], initial: Value = None) -> list[An
 
 
 def _relevant(operations: Sequence[Operation]) -> list[Operation]:
-    """Without the operations that can't make a difference; see the module's text."""
+    """Drop the writes of unknown outcome whose value was never read."""
     read = {operation.value for operation in operations if operation.kind is Kind.READ}
     return [
         one
@@ -190,7 +186,7 @@ class _Event:
         self.number = number
         self.is_call = is_call
         self.other: _Event | None = None
-        """Of a call: its return, if there was one."""
+        """For a call: its return, if it has one."""
         self.before: _Event = self
         self.after: _Event | None = None
 
@@ -212,7 +208,7 @@ class _Search:
         self._best: tuple[int, Value, tuple[Operation, ...]] = (-1, initial, ())
 
     def run(self, key: str) -> Anomaly | None:
-        """Look for an order; what is in the way when there is none."""
+        """Search for a valid order. Return the anomaly if there is none."""
         event = self._head.after
         while self._unanswered:
             if event is None or not event.is_call:
@@ -229,8 +225,8 @@ class _Search:
         return None
 
     def _link(self) -> None:
-        """Put calls and returns into the order of time; of two at one moment the call comes first,
-        so that they count as concurrent.
+        """Sort calls and returns by time. At equal times the call comes first, so that the
+        operations count as concurrent.
         """
         events = []
         for number, operation in enumerate(self._operations):
@@ -244,7 +240,7 @@ class _Search:
             last.after, event.before, last = event, last, event
 
     def _take(self, call: _Event) -> bool:
-        """Let an operation happen now, if it fits and was not tried from here before."""
+        """Append an operation to the order, if it fits and this combination is new."""
         operation = self._operations[call.number]
         is_read = operation.kind is Kind.READ
         if is_read and operation.value != self._value:
@@ -262,9 +258,7 @@ class _Search:
         return True
 
     def _go_back(self) -> _Event | None:
-        """Undo the last write that was let happen, and the reads since; the write, or None when
-        there is nothing left to undo.
-        """
+        """Undo the last write and the reads after it. Return that write, if there is one."""
         while self._trail:
             call, self._value = self._trail.pop()
             self._taken ^= 1 << call.number
@@ -277,7 +271,7 @@ class _Search:
         return None
 
     def _note(self) -> None:
-        """Remember how far the search came, for whoever must understand a failure."""
+        """Remember the longest order so far, for the report of an anomaly."""
         if len(self._trail) <= self._best[0]:
             return
         stuck, event = [], self._head.after

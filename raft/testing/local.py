@@ -1,13 +1,12 @@
-"""A cluster in one process, for trying things out and for testing a state machine of one's own:
-real servers, memory in place of disks and network.
+"""A cluster in one process, for experiments and for tests of your own state machine.
 
 ::
 
     async with LocalCluster(["one", "two", "three"], Counter) as cluster:
         await cluster["one"].propose([b"5"])
 
-A name is the id, the name and the address of its server. Disks outlive their servers; machines do
-not, unless they keep their state themselves.
+The name of a server is also its id and its address. A disk survives a restart of its server. A
+state machine survives only if it stores its state itself.
 """
 
 import asyncio
@@ -26,12 +25,12 @@ Machine = TypeVar("Machine", bound=StateMachine)
 
 
 class LocalCluster(Generic[Machine]):
-    """See the module's text.
+    """Real servers in one process, with disks and a network in memory.
 
     :param names: the voters of the first configuration.
-    :param machine: makes a machine; called at each start of a server.
-    :ivar network: cuts and heals links, drops and delays messages.
-    :ivar machines: those of the servers that run.
+    :param machine: creates a state machine; it is called whenever a server starts.
+    :ivar network: can cut and repair links, and drop and delay messages.
+    :ivar machines: the state machines of the running servers.
     """
 
     def __init__(
@@ -71,14 +70,13 @@ class LocalCluster(Generic[Machine]):
 
     @staticmethod
     def member(name: str) -> Member:
-        """What a configuration says about a server."""
+        """Return the description of a server for a configuration."""
         return Member(name, name, name)
 
     async def start(self, name: NodeId, first: Boundary | None = None) -> RaftServer:
-        """Start a server from its disk. A new one belongs to no configuration: it waits until a
-        leader adds it.
+        """Start a server from its disk. A new server waits until a leader adds it to the cluster.
 
-        :param first: what precedes the log of a new one.
+        :param first: the boundary, with the configuration, at which the log of a new server begins.
         """
         if name not in self._disks:
             log = MemoryLog()
@@ -101,6 +99,6 @@ class LocalCluster(Generic[Machine]):
         return server
 
     async def stop(self, name: NodeId) -> None:
-        """Stop a server; its disk stays."""
+        """Stop a server. Its disk is kept."""
         self.machines.pop(name, None)
         await self._servers.pop(name).stop()

@@ -1,5 +1,4 @@
-"""Several running servers on one event loop, with a network, disks and machines that a test can
-slow down, break and look into.
+"""Servers on one event loop, whose network, disks and state machines a test can delay and break.
 
 ::
 
@@ -7,8 +6,7 @@ slow down, break and look into.
         leader = await servers.led()
         await servers["b"].propose([b"x"])
 
-Nothing here waits for a time: :func:`until` waits for a condition and gives up loudly after
-:data:`PATIENCE_SECONDS`.
+No function waits for a fixed time. :func:`until` waits for a condition, with a deadline.
 """
 
 import asyncio
@@ -31,13 +29,15 @@ from raft.transport.memory import MemoryNetwork
 PATIENCE_SECONDS = 60.0
 
 BRISK = RaftConfig(tick_ms=5, heartbeat_ms=20, election_timeout_ms=100, proposal_timeout_ms=5_000)
-"""Short timeouts. On one loop a stall stops all clocks alike, so it costs nobody the leadership."""
+"""Short timeouts. All servers share one event loop, so a pause stops their clocks together and
+causes no election.
+"""
 
 
 async def until(condition: Callable[[], object], what: str) -> None:
     """Wait until a condition holds.
 
-    :raises TimeoutError: naming what was waited for.
+    :raises TimeoutError: after :data:`PATIENCE_SECONDS`; the message names the condition.
     """
     deadline = asyncio.get_running_loop().time() + PATIENCE_SECONDS
     while not condition():
@@ -47,7 +47,7 @@ async def until(condition: Callable[[], object], what: str) -> None:
 
 
 async def outcome(action: Coroutine[Any, Any, object]) -> RaftError | None:
-    """What an operation failed with, or None."""
+    """Return the exception that an operation raises, or None."""
     try:
         await action
     except RaftError as error:
@@ -56,8 +56,8 @@ async def outcome(action: Coroutine[Any, Any, object]) -> RaftError | None:
 
 
 def hear_position(server: RaftServer, leader: NodeId, term: int) -> None:
-    """Let a server that runs alone take part: a leader speaks to it, and no member remembers
-    anything that its disk lacks.
+    """Finish the start of a server that runs alone: pretend that a leader and the members confirm
+    its position.
     """
     node = server.driver.node
     server.driver.receive((Heartbeat(leader, node.node_id, term, 0, 1),))
@@ -70,7 +70,7 @@ def hear_position(server: RaftServer, leader: NodeId, term: int) -> None:
 
 
 class Gate:
-    """A place where a thread waits while a test wants it to."""
+    """A point at which a test can hold a thread."""
 
     def __init__(self) -> None:
         self._open = threading.Event()
@@ -78,15 +78,15 @@ class Gate:
         self.waiting = 0
 
     def shut(self) -> None:
-        """Let whoever comes wait."""
+        """Make arriving threads wait."""
         self._open.clear()
 
     def open(self) -> None:
-        """Let everybody through."""
+        """Let all threads pass."""
         self._open.set()
 
     def pass_through(self) -> None:
-        """Go through, when it is open."""
+        """Wait until the gate is open."""
         self.waiting += 1
         try:
             if not self._open.wait(PATIENCE_SECONDS):
@@ -96,9 +96,9 @@ class Gate:
 
 
 class SlowLog(MemoryLog):
-    """A log in memory whose writes can be held up, or made to fail.
+    """A log in memory whose writes can be delayed or made to fail.
 
-    :ivar failing: fail the next writes.
+    :ivar failing: whether the next writes fail.
     """
 
     def __init__(self) -> None:
@@ -126,17 +126,16 @@ class SlowLog(MemoryLog):
 
 
 class ListMachine:
-    """Remembers every command in order. The answer to one is ``b"<index>:<command>"``.
+    """A state machine that lists its commands. The result of each is ``b"<index>:<command>"``.
 
-    :param keeps: whether it survives its node, as one that keeps its state on a disk; the log is
-        cut after checkpoints then.
-    :ivar poison: the command that makes it raise.
-    :ivar later: a command that only a newer version of it would know.
-    :ivar restored: indexes of the snapshots that it was given.
-    :ivar awaited: of each batch, whether somebody waited for its results; where nobody did it gave
-        none.
-    :ivar wants_checkpoint: what it says when it is asked whether one is due.
-    :ivar checkpoints: how many there were.
+    :param keeps: whether the state survives a restart, like a state on disk. The log is then
+        compacted after checkpoints.
+    :ivar poison: a command that raises an error.
+    :ivar later: a command that only a newer version would know.
+    :ivar restored: the indexes of the snapshots that were restored.
+    :ivar awaited: for each batch, whether a caller waited for its results.
+    :ivar wants_checkpoint: the result of :meth:`checkpoint_due`.
+    :ivar checkpoints: the number of checkpoints so far.
     """
 
     def __init__(self, *, keeps: bool = False) -> None:
@@ -195,11 +194,11 @@ class ListMachine:
             raise self.failing_checkpoint
         return index if self.keeps else 0
 
-    def capture(self) -> "ListPicture":
+    def capture(self) -> "ListCapture":
         """See the port."""
         self.capture_gate.pass_through()
         self.captures_open += 1
-        return ListPicture(self)
+        return ListCapture(self)
 
     def check_snapshot(self, index: int, term: int, read: Callable[[int], bytes]) -> None:  # noqa: ARG002  # only the end matters
         """See the port."""
@@ -218,8 +217,8 @@ class ListMachine:
         self.restored.append(index)
 
 
-class ListPicture:
-    """The commands at one moment, a line each."""
+class ListCapture:
+    """A snapshot of the commands, with one line for each."""
 
     def __init__(self, machine: ListMachine) -> None:
         (self.index, self.term), self._commands = machine.position, list(machine.commands)
@@ -236,10 +235,9 @@ class ListPicture:
 
 
 class Servers:
-    """See the module's text. The disks outlive the servers: a server that starts again finds what
-    it wrote.
+    """Several servers on one event loop. A server that starts again finds its disk unchanged.
 
-    :param names: the members; names, ids and addresses are the same.
+    :param names: the members. Each name is also the id and the address of its server.
     :param keeps: see :class:`ListMachine`.
     """
 
@@ -281,7 +279,7 @@ class Servers:
         await asyncio.gather(*(self.stop(name) for name in tuple(self.running)))
 
     def open_gates(self) -> None:
-        """Let everything through again."""
+        """Open all gates, so that no thread is held any longer."""
         for name in self.names:
             machine = self.machines[name]
             for gate in (
@@ -295,7 +293,7 @@ class Servers:
                 gate.open()
 
     def ports(self, name: NodeId) -> Ports:
-        """What a server is made of."""
+        """Return the storage, transport and state machine of a server."""
         log = self.logs[name]
         transport = self.network.transport(name, name)
         return Ports(
@@ -307,7 +305,7 @@ class Servers:
         )
 
     async def start(self, name: NodeId) -> RaftServer:
-        """Start a server from its disk; a machine that keeps nothing begins afresh."""
+        """Start a server from its disk. Without ``keeps``, it gets a new state machine."""
         if not self.keeps:
             self.machines[name] = ListMachine()
         server = RaftServer(node_id=name, config=self.config, ports=self.ports(name))
@@ -321,14 +319,11 @@ class Servers:
         await self.running.pop(name).stop()
 
     def leaders(self) -> list[NodeId]:
-        """Everybody who leads."""
+        """Return the servers that believe that they lead."""
         return [name for name, server in self.running.items() if server.leads]
 
     async def led(self, *names: NodeId) -> NodeId:
-        """Wait until one of the servers (all by default) leads and all of them know.
-
-        :returns: the leader.
-        """
+        """Wait until the given servers (default: all) agree on one of them as leader."""
         among = names or tuple(self.running)
 
         def agreed() -> bool:
@@ -344,7 +339,7 @@ class Servers:
         return self.running[among[0]].leader or ""
 
     async def applied(self, commands: Sequence[bytes], *names: NodeId) -> None:
-        """Wait until the machines of the servers (all running by default) hold exactly these
+        """Wait until the given servers (default: all running ones) have applied exactly these
         commands.
         """
         among = names or tuple(self.running)
@@ -354,7 +349,7 @@ class Servers:
         )
 
     async def ticks(self, name: NodeId, count: int) -> None:
-        """Wait until a server's clock has ticked so often."""
+        """Wait for a number of ticks of a server's clock."""
         state = self.running[name].driver.node.state
         end = state.tick_count + count
         await until(lambda: state.tick_count >= end, f"{name} has ticked {count} times")

@@ -8,7 +8,7 @@ import pytest
 
 from raft.testing.sim import runner as sim
 from raft.testing.sim.markers import FAULTS, MARKERS
-from raft.testing.sim.summary import Summary
+from raft.testing.sim.runner import Summary
 from tests.tools.pages import testing as record_page
 from tests.tools.pages.testing import main, render
 from tests.tools.records import files as records

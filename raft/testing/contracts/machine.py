@@ -1,5 +1,4 @@
-"""The contract of the state machine's port as a suite of tests: whoever writes a machine subclasses
-it and runs pytest.
+"""Tests for your own state machine. Write a subclass, and run pytest.
 
 ::
 
@@ -15,11 +14,11 @@ from collections.abc import Sequence
 from raft.ports.machine import StateMachine
 
 PIECE_BYTES = 7
-"""Pictures are read in pieces as small as this: a machine must not count on more."""
+"""Snapshots are read in pieces of this size. A state machine must not expect larger ones."""
 
 
-def picture(machine: StateMachine) -> bytes:
-    """The bytes of a machine's state."""
+def snapshot_of(machine: StateMachine) -> bytes:
+    """Return a snapshot of a state machine as bytes."""
     capture = machine.capture()
     pieces: list[bytes] = []
     try:
@@ -30,7 +29,7 @@ def picture(machine: StateMachine) -> bytes:
 
 
 def restore(machine: StateMachine, index: int, term: int, state: bytes) -> None:
-    """Give a machine a state."""
+    """Restore a snapshot into a state machine."""
     offset = 0
 
     def read(length: int) -> bytes:
@@ -43,81 +42,83 @@ def restore(machine: StateMachine, index: int, term: int, state: bytes) -> None:
 
 
 class StateMachineContract:
-    """What every StateMachine must do.
+    """The tests that every StateMachine must pass.
 
-    :cvar commands: examples of every kind, at least two; the more they build on each other, the
-        better.
+    :cvar commands: at least two commands, of every kind. Commands that depend on each other find
+    more bugs.
     """
 
     commands: Sequence[bytes] = ()
 
     def make(self) -> StateMachine:
-        """A fresh machine."""
+        """Return a new state machine."""
         raise NotImplementedError
 
-    def look(self, machine: StateMachine) -> object:
-        """What to compare: the bytes of the state, unless equal states may have different ones."""
-        return picture(machine)
+    def state_of(self, machine: StateMachine) -> object:
+        """Return the value by which states are compared. Override this if equal states can have
+        different snapshots.
+        """
+        return snapshot_of(machine)
 
     def test_a_fresh_machine_has_applied_nothing(self) -> None:
         """Index and term of the last entry are 0 at the beginning."""
         assert tuple(self.make().applied()) == (0, 0)
 
     def test_two_machines_agree(self) -> None:
-        """The same entries give the same results and the same state, in one batch or one by one:
-        nothing depends on chance or on time.
-        """
+        """The same entries give the same results and state, in one batch or one by one."""
         entries = self._entries(1)
         one, other = self.make(), self.make()
         together = list(one.apply(entries))
         singly = [result for entry in entries for result in other.apply([entry])]
         assert len(together) == len(entries)
         assert together == singly
-        assert self.look(one) == self.look(other)
+        assert self.state_of(one) == self.state_of(other)
         assert tuple(one.applied()) == tuple(other.applied()) == (len(entries), 3)
 
     def test_results_that_nobody_awaits(self) -> None:
-        """Whether anybody waits for the results changes nothing of the state; where somebody does,
-        there is one an entry.
+        """The state does not depend on whether a caller waits for results. If one does, each entry
+        has a result.
         """
         entries = self._entries(1)
         heard, unheard = self.make(), self.make()
         heard.apply(entries)
         assert len(unheard.apply(entries, awaited=False)) in (0, len(entries))
-        assert self.look(unheard) == self.look(heard)
+        assert self.state_of(unheard) == self.state_of(heard)
         assert tuple(unheard.applied()) == tuple(heard.applied())
         assert list(unheard.apply(self._entries(len(entries) + 1))) == list(
             heard.apply(self._entries(len(entries) + 1))
         )
 
     def test_entries_of_rafts_own_move_the_index_only(self) -> None:
-        """An entry without data is taken note of, and does nothing else."""
+        """An entry without a command changes only the applied index."""
         machine = self.make()
         machine.apply(self._entries(1))
-        before = self.look(machine)
+        before = self.state_of(machine)
         last = len(self.commands)
         assert len(machine.apply([(last + 1, 4, None), (last + 2, 4, None)])) == 2
         assert tuple(machine.applied()) == (last + 2, 4)
-        assert self.look(machine) == before
+        assert self.state_of(machine) == before
 
-    def test_a_picture_makes_the_same_machine(self) -> None:
-        """A machine that takes over another's picture holds its index and its state, whatever it
-        held before, and goes on alike.
+    def test_a_snapshot_restores_the_state(self) -> None:
+        """After a restore, a machine has the index and state of the snapshot, and continues like
+        the original.
         """
         origin, heir = self.make(), self.make()
         origin.apply(self._entries(1))
         heir.apply(self._entries(1)[:1])
         last = len(self.commands)
-        restore(heir, last, 3, picture(origin))
+        restore(heir, last, 3, snapshot_of(origin))
         assert tuple(heir.applied()) == (last, 3)
-        assert self.look(heir) == self.look(origin)
+        assert self.state_of(heir) == self.state_of(origin)
         assert list(heir.apply(self._entries(last + 1))) == list(
             origin.apply(self._entries(last + 1))
         )
-        assert self.look(heir) == self.look(origin)
+        assert self.state_of(heir) == self.state_of(origin)
 
-    def test_a_picture_is_of_one_moment(self) -> None:
-        """What is applied after the capture does not show in it, although it is written later."""
+    def test_a_snapshot_shows_one_moment(self) -> None:
+        """A snapshot does not contain entries that were applied between its capture and its
+        writing.
+        """
         machine, heir, still = self.make(), self.make(), self.make()
         first, later = self._entries(1)[:1], self._entries(1)[1:]
         machine.apply(first)
@@ -129,10 +130,10 @@ class StateMachineContract:
         capture.close()
         assert (capture.index, capture.term) == (1, 3)
         restore(heir, 1, 3, b"".join(map(bytes, pieces)))
-        assert self.look(heir) == self.look(still)
+        assert self.state_of(heir) == self.state_of(still)
 
     def test_a_checkpoint_does_not_promise_too_much(self) -> None:
-        """A checkpoint names no index beyond what is applied."""
+        """A checkpoint never reports an index above the applied one."""
         machine = self.make()
         machine.apply(self._entries(1))
         assert 0 <= machine.checkpoint() <= machine.applied()[0]

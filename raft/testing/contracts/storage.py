@@ -1,5 +1,4 @@
-"""The contracts of the storage ports as suites of tests: whoever writes an adapter subclasses them
-and runs pytest.
+"""Tests for your own storage adapters. Write a subclass, and run pytest.
 
 ::
 
@@ -7,8 +6,8 @@ and runs pytest.
         def make(self) -> MyLog: ...            # a fresh store, empty
         def reopen(self, store) -> MyLog: ...   # close it, and open what it has left on disk
 
-The classes import no test framework; each test calls :meth:`make` for itself. A directory for a
-store on disk comes best from a fixture that sets an attribute before each test.
+The classes import no test framework; each test calls :meth:`make` for itself. If your store
+needs a directory, set an attribute in a fixture before each test.
 """
 
 from collections.abc import Callable
@@ -24,8 +23,8 @@ _Error = TypeVar("_Error", bound=Exception)
 
 
 class DurableLog(LogStore, StableStore, Protocol):
-    """A log and the stable records in one, as a node wants them: hard state is written by the one
-    and read by the other.
+    """A LogStore that is also a StableStore. A node writes its hard state to the first, and reads
+    it from the second.
     """
 
 
@@ -38,7 +37,7 @@ CONFIGURATION = Configuration(
 
 
 def entries_of(first: int, last: int, term: int = 1) -> tuple[Entry, ...]:
-    """Entries ``first`` to ``last`` of one term, with data that tell them apart."""
+    """Return the entries ``first`` to ``last`` of one term, each with different data."""
     return tuple(
         Entry(index, term, EntryKind.COMMAND, f"{index}/{term}".encode())
         for index in range(first, last + 1)
@@ -46,7 +45,7 @@ def entries_of(first: int, last: int, term: int = 1) -> tuple[Entry, ...]:
 
 
 def raised(error: type[_Error], call: Callable[[], object]) -> _Error:
-    """The error that the call raises; fails when it raises none."""
+    """Return the error that the call raises. Fail if it raises none."""
     try:
         call()
     except error as found:
@@ -55,18 +54,18 @@ def raised(error: type[_Error], call: Callable[[], object]) -> _Error:
 
 
 class LogStoreContract:
-    """What every LogStore (that is a StableStore too) must do."""
+    """The tests that every combined LogStore and StableStore must pass."""
 
     def make(self) -> DurableLog:
-        """A fresh, empty store."""
+        """Return a new, empty store."""
         raise NotImplementedError
 
     def reopen(self, store: DurableLog) -> DurableLog:
-        """Close the store and open what it has left."""
+        """Close the store, and open its data again."""
         raise NotImplementedError
 
     def test_a_fresh_store_is_empty(self) -> None:
-        """Nothing is found where nothing was written, not even after reopening."""
+        """A new store is empty, also after it was reopened."""
         store = self.make()
         for _ in range(2):
             assert store.load() == (Boundary(), ())
@@ -91,7 +90,7 @@ class LogStoreContract:
         store.close()
 
     def test_hard_state_and_entries_can_be_written_alone(self) -> None:
-        """A batch changes what it names and nothing else; an empty one changes nothing."""
+        """A batch changes only the parts that it contains. An empty batch changes nothing."""
         store = self.make()
         store.write(WriteBatch(hard_state=HardState(3, "a", 0)))
         store.write(WriteBatch(entries=entries_of(1, 2, term=3)))
@@ -106,7 +105,7 @@ class LogStoreContract:
         store.close()
 
     def test_no_vote_is_not_an_empty_vote(self) -> None:
-        """None and the empty name are kept apart."""
+        """The store distinguishes a vote of None from a vote for the empty name."""
         store = self.make()
         for vote in ("", None):
             store.write(WriteBatch(hard_state=HardState(1, vote, 0)))
@@ -133,7 +132,7 @@ class LogStoreContract:
         store.close()
 
     def test_a_large_batch_is_one_batch(self) -> None:
-        """There is no limit to the entries of a batch that a caller would have to know."""
+        """A batch may have any number of entries."""
         store = self.make()
         entries = entries_of(1, 1_500)
         store.write(WriteBatch(entries=entries))
@@ -164,8 +163,8 @@ class LogStoreContract:
         store.close()
 
     def test_compaction_keeps_what_is_behind_the_boundary(self) -> None:
-        """The boundary, configuration included, survives with the entries after it; older calls
-        change nothing.
+        """Compaction keeps the boundary, its configuration and all later entries. An older boundary
+        changes nothing.
         """
         store = self.make()
         store.write(WriteBatch(HardState(1, "a", 50), entries_of(1, 50)))
@@ -184,7 +183,7 @@ class LogStoreContract:
         store.close()
 
     def test_the_whole_log_can_be_compacted(self) -> None:
-        """A log that ends at its boundary goes on behind it."""
+        """A log without entries continues after its boundary."""
         store = self.make()
         store.write(WriteBatch(entries=entries_of(1, 600)))
         store.compact(Boundary(600, 1))
@@ -196,7 +195,7 @@ class LogStoreContract:
         store.close()
 
     def test_many_compactions_in_turn(self) -> None:
-        """Writing, replacing and compacting in turn never leave a gap nor bring anything back."""
+        """Repeated writing, replacing and compacting leaves no gap, and brings no entry back."""
         store = self.make()
         last = 0
         for round_number in range(1, 13):
@@ -223,8 +222,8 @@ class LogStoreContract:
         store.close()
 
     def test_reset_replaces_the_whole_log(self) -> None:
-        """After an installed snapshot nothing of the old log is left, and the new one begins behind
-        the snapshot.
+        """After a snapshot is installed, the old log is gone, and the new log begins after the
+        snapshot.
         """
         store = self.make()
         store.write(WriteBatch(HardState(1, "a", 3), entries_of(1, 20)))
@@ -292,18 +291,18 @@ class LogStoreContract:
 
 
 class SnapshotStoreContract:
-    """What every SnapshotStore must do."""
+    """The tests that every SnapshotStore must pass."""
 
     def make(self) -> SnapshotStore:
-        """A fresh, empty store."""
+        """Return a new, empty store."""
         raise NotImplementedError
 
     def reopen(self, store: SnapshotStore) -> SnapshotStore:
-        """Open what the store has left."""
+        """Open the data of the store again."""
         raise NotImplementedError
 
     def test_a_fresh_store_has_none(self) -> None:
-        """There is no latest snapshot where none was committed."""
+        """A new store has no snapshot."""
         assert self.make().latest() is None
 
     def test_a_committed_snapshot_is_found(self) -> None:
@@ -330,7 +329,7 @@ class SnapshotStoreContract:
         source.close()
 
     def test_an_unfinished_snapshot_does_not_exist(self) -> None:
-        """Until commit, and after abort, the store answers as before."""
+        """A snapshot is invisible before its commit, and after an abort."""
         store = self.make()
         store_snapshot(store, Boundary(1, 1), b"old")
         sink = store.create(Boundary(2, 1))
@@ -344,7 +343,7 @@ class SnapshotStoreContract:
         assert _index_of_latest(self.reopen(store)) == 1
 
     def test_abort_after_commit_has_no_effect(self) -> None:
-        """What exists stays; so a caller may always abort at the end."""
+        """An abort after the commit keeps the snapshot, so a caller may always abort at the end."""
         store = self.make()
         sink = store.create(Boundary(1, 1))
         sink.commit()
@@ -352,9 +351,7 @@ class SnapshotStoreContract:
         assert _index_of_latest(store) == 1
 
     def test_a_wrong_checksum_is_refused(self) -> None:
-        """Bytes that were damaged on their way never become a snapshot; the right checksum is
-        accepted.
-        """
+        """A commit fails with a wrong checksum, and succeeds with the right one."""
         store = self.make()
         sink = store.create(Boundary(1, 1))
         sink.write(b"damaged")
@@ -366,8 +363,8 @@ class SnapshotStoreContract:
         assert _index_of_latest(store) == 1
 
     def test_the_newest_is_kept(self) -> None:
-        """A newer one replaces an older one, whatever the order in which they are committed; of two
-        equal ones the later counts.
+        """The store keeps the snapshot with the highest index. At equal indexes, it keeps the last
+        one that was committed.
         """
         store = self.make()
         for index, term, expected in ((5, 1, 5), (3, 1, 5), (9, 2, 9), (9, 2, 9), (8, 1, 9)):
@@ -376,9 +373,7 @@ class SnapshotStoreContract:
         assert _index_of_latest(self.reopen(store)) == 9
 
     def test_an_open_source_outlives_its_replacement(self) -> None:
-        """A reader goes on reading the snapshot that it opened while a newer one takes its
-        place.
-        """
+        """An open snapshot stays readable when a newer one replaces it."""
         store = self.make()
         store_snapshot(store, Boundary(1, 1), b"old state")
         source = _latest(store)
@@ -388,9 +383,7 @@ class SnapshotStoreContract:
         source.close()
 
     def test_two_may_be_written_at_once(self) -> None:
-        """A snapshot of the node's own and one that is being received do not disturb each other,
-        not even at one boundary.
-        """
+        """A node can write its own snapshot while it receives one, even at the same index."""
         store = self.make()
         one, two = store.create(Boundary(4, 1)), store.create(Boundary(4, 1))
         one.write(b"one")

@@ -1,5 +1,4 @@
-"""The contract of the transport port as a suite of tests: whoever writes an adapter subclasses it
-and runs pytest.
+"""Tests for your own transport. Write a subclass, and run pytest.
 
 ::
 
@@ -33,9 +32,7 @@ from raft.testing.contracts.transport_doubles import (
 
 
 class TransportWorld(Protocol):
-    """The adapter under test with the means to disturb it. Nodes are called ``a`` and ``b`` and
-    know each other.
-    """
+    """The transport under test, with ways to disturb it. It connects two nodes, ``a`` and ``b``."""
 
     async def open(self) -> None:
         """Start both nodes."""
@@ -46,37 +43,37 @@ class TransportWorld(Protocol):
         ...
 
     def transport(self, node: NodeId) -> Transport:
-        """A node's present transport."""
+        """Return the current transport of a node."""
         ...
 
     def recorder(self, node: NodeId) -> Recorder:
-        """The handler of a node's present transport."""
+        """Return the handler of the node's current transport."""
         ...
 
     async def take_away(self, node: NodeId) -> None:
-        """The node ends, like a process that is killed."""
+        """End a node abruptly, like a process that is killed."""
         ...
 
     async def bring_back(self, node: NodeId) -> None:
-        """It begins anew at the same address, with a new transport and a new recorder."""
+        """Start a node again at the same address, with a new transport and a new recorder."""
         ...
 
     async def stall_bulk(self, sender: NodeId, to: NodeId) -> None:
-        """``to`` reads no bulk messages of ``sender`` any more, while control messages still pass.
-        Nothing was sent before.
+        """Make ``to`` stop reading the bulk messages of ``sender``; control messages still pass.
+        This is called before the first message.
         """
         ...
 
     def cut_connections(self, sender: NodeId, to: NodeId) -> None:
-        """Break what connects the two at the moment; they may connect again at once."""
+        """Break the open connections between the nodes. They may reconnect at once."""
         ...
 
 
 class TransportContract:
-    """Every transport passes these."""
+    """The tests that every Transport must pass."""
 
     def make_world(self) -> TransportWorld:
-        """Two nodes, not started yet."""
+        """Return two nodes that are not started yet."""
         raise NotImplementedError
 
     def run(self, scenario: Coroutine[Any, Any, None]) -> None:
@@ -84,7 +81,7 @@ class TransportContract:
         asyncio.run(scenario, debug=True)
 
     def check(self, scenario: Callable[[TransportWorld], Coroutine[Any, Any, None]]) -> None:
-        """Run one scenario in a world of its own, and see that it leaves no task behind."""
+        """Run one scenario with new nodes, and check that it leaves no task running."""
 
         async def whole() -> None:
             world = self.make_world()
@@ -169,8 +166,8 @@ class TransportContract:
         self.check(scenario)
 
     def test_send_drops_what_has_no_address(self) -> None:
-        """Messages to unknown nodes and to oneself are dropped without an error, and others still
-        arrive.
+        """Messages to unknown nodes and to the sender itself are dropped without an error. Others
+        still arrive.
         """
 
         async def scenario(world: TransportWorld) -> None:
@@ -206,8 +203,8 @@ class TransportContract:
         self.check(scenario)
 
     def test_absent_peer_is_reported_and_comes_back(self) -> None:
-        """Messages to a peer that is away are dropped and reported; once it is back, new ones
-        arrive without any help, and old ones don't.
+        """Messages to a stopped peer are dropped and reported. After its return, only new messages
+        arrive.
         """
 
         async def scenario(world: TransportWorld) -> None:
@@ -242,7 +239,7 @@ class TransportContract:
         self.check(scenario)
 
     def test_nothing_is_sent_twice(self) -> None:
-        """Connections that break under load lose messages and double none."""
+        """When connections break under load, messages may be lost, but none arrives twice."""
 
         async def scenario(world: TransportWorld) -> None:
             sent = 0
@@ -265,8 +262,8 @@ class TransportContract:
         self.check(scenario)
 
     def test_snapshot_arrives_whole(self) -> None:
-        """Bytes and message arrive, the message after the commit, and the disk work is not done in
-        the loop's thread.
+        """The snapshot is committed before its message is delivered. The event loop does no disk
+        work.
         """
 
         async def scenario(world: TransportWorld) -> None:
@@ -290,8 +287,8 @@ class TransportContract:
         self.check(scenario)
 
     def test_snapshot_goes_on_after_a_cut(self) -> None:
-        """Connections that break while a snapshot is sent cost no more than a piece: it arrives
-        whole, in the sink where it began.
+        """After a broken connection, the transfer of a snapshot repeats at most one piece, and uses
+        the same sink.
         """
 
         async def scenario(world: TransportWorld) -> None:
@@ -319,8 +316,8 @@ class TransportContract:
         self.check(scenario)
 
     def test_snapshot_goes_on_where_a_failed_attempt_stopped(self) -> None:
-        """A sender that had to give up in the middle and is asked once more for the same snapshot
-        goes on where it stopped, in the same sink.
+        """A second attempt to send the same snapshot continues where the first one failed, in the
+        same sink.
         """
 
         async def scenario(world: TransportWorld) -> None:
@@ -345,9 +342,7 @@ class TransportContract:
         self.check(scenario)
 
     def test_another_snapshot_begins_anew(self) -> None:
-        """What has arrived of one snapshot is no part of another: of another index, or of other
-        bytes under the same one.
-        """
+        """A partly received snapshot is not reused for one with another index or other bytes."""
 
         async def scenario(world: TransportWorld) -> None:
             half = snapshot_message("a", "b")
@@ -375,8 +370,8 @@ class TransportContract:
         self.check(scenario)
 
     def test_snapshot_with_wrong_bytes_never_exists(self) -> None:
-        """A snapshot that is not what its checksum says is not committed, the message is not
-        delivered, and the sender learns it.
+        """A snapshot with a wrong checksum is neither committed nor delivered, and the sender gets
+        an error.
         """
 
         async def scenario(world: TransportWorld) -> None:
@@ -409,7 +404,7 @@ class TransportContract:
         self.check(scenario)
 
     def test_snapshot_to_an_absent_peer_fails(self) -> None:
-        """The sender gets an OSError, for a peer that is away and for one that was never known."""
+        """The sender gets an OSError for a stopped peer, and for an unknown one."""
 
         async def scenario(world: TransportWorld) -> None:
             await world.take_away("b")
@@ -473,7 +468,7 @@ async def _fails(sending: Coroutine[Any, Any, None]) -> bool:
 
 
 def _fail_from(first: int) -> Callable[[int], None]:
-    """Lets a source fail to read at and behind an offset."""
+    """Make the reads of a source fail from an offset on."""
 
     def read(offset: int) -> None:
         if offset >= first:

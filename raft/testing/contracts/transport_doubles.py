@@ -1,5 +1,5 @@
-"""What tests of transports are made of: messages told apart by a number, a handler and a snapshot's
-two ends that remember.
+"""Test doubles for transports: numbered messages, a recording handler, and a source and a sink for
+snapshots.
 """
 
 import asyncio
@@ -19,7 +19,7 @@ CLUSTER = "the-cluster"
 async def until(condition: Callable[[], object], what: str) -> None:
     """Wait until the condition holds.
 
-    :raises AssertionError: naming ``what`` when it does not in time.
+    :raises AssertionError: if it does not hold in time; the message contains ``what``.
     """
     deadline = asyncio.get_running_loop().time() + PATIENCE_SECONDS
     while not condition():
@@ -29,7 +29,7 @@ async def until(condition: Callable[[], object], what: str) -> None:
 
 
 def bulk(sender: NodeId, to: NodeId, number: int, size: int = 0) -> ProposeRequest:
-    """A bulk message that is told apart by its number."""
+    """Return a bulk message with this number."""
     return ProposeRequest(sender, to, 1, number, (bytes(size),))
 
 
@@ -47,12 +47,12 @@ def append(sender: NodeId, to: NodeId, index: int, size: int = 0) -> AppendReque
 
 
 def control(sender: NodeId, to: NodeId, number: int) -> Heartbeat:
-    """A control message that is told apart by its number."""
+    """Return a control message with this number."""
     return Heartbeat(sender, to, 1, 0, number)
 
 
 def snapshot_message(sender: NodeId, to: NodeId, index: int = 7, term: int = 3) -> InstallSnapshot:
-    """A snapshot's message with a configuration of some size."""
+    """Return the message of a snapshot, with a configuration of several members."""
     members = (Member(sender, "one", "one.example:8300"), Member(to, "two", "[::1]:8300"))
     return InstallSnapshot(sender, to, term, Boundary(index, 2, Configuration(voters=members)))
 
@@ -86,9 +86,7 @@ class MemorySource:
 
 
 class RecordingSink:
-    """A :class:`~raft.ports.storage.SnapshotSink` that remembers what was done to it, and in which
-    threads.
-    """
+    """A :class:`~raft.ports.storage.SnapshotSink` that records its calls and their threads."""
 
     def __init__(self, message: InstallSnapshot) -> None:
         self.message = message
@@ -121,17 +119,17 @@ class RecordingSink:
         self.committed = True
 
     def abort(self) -> None:
-        """Throw away, unless committed."""
+        """Discard the bytes, unless they are committed."""
         self.aborted = not self.committed
 
 
 class Recorder:
-    """A :class:`~raft.ports.transport.TransportHandler` that remembers.
+    """A :class:`~raft.ports.transport.TransportHandler` that records its calls.
 
-    :ivar messages: all that were received, in order.
-    :ivar lost: peers that were reported unreachable, once a report.
-    :ivar sinks: of the snapshots that began to arrive.
-    :ivar fail_at: given to new sinks.
+    :ivar messages: the received messages, in order.
+    :ivar lost: the peer of each report of an unreachable peer.
+    :ivar sinks: the sinks of all snapshots that began to arrive.
+    :ivar fail_at: the offset at which new sinks fail.
     """
 
     def __init__(self) -> None:
@@ -142,7 +140,7 @@ class Recorder:
         self.threads: set[int] = set()
 
     def receive(self, messages: tuple[Message, ...]) -> None:
-        """Remember them."""
+        """Record the messages."""
         self.threads.add(threading.get_ident())
         self.messages.extend(messages)
 
@@ -154,13 +152,11 @@ class Recorder:
         return sink
 
     def unreachable(self, peer: NodeId) -> None:
-        """Remember the peer."""
+        """Record the peer."""
         self.lost.append(peer)
 
     def numbers(self, message_class: type[Message]) -> list[int]:
-        """The numbers that :func:`bulk`, :func:`append` or :func:`control` gave the received
-        messages of that class, in order.
-        """
+        """Return the numbers of the received messages of one class, in order."""
         found = []
         for message in self.messages:
             if type(message) is message_class:

@@ -1,11 +1,12 @@
-"""A few nodes in one place, moved by hand: no clock, no threads, no chance. For tests that tell a
-story step by step.
+"""A cluster that a test moves step by step, without clocks, threads or random numbers.
 
-A test says what happens (``tick``, ``propose``, ``cut``, ``hold_disk``, ``crash``) and then calls
-:meth:`Cluster.settle`, which lets everything that can happen happen: Readies are taken, disks
-written, messages delivered in the order in which they were sent. :attr:`Cluster.wire` holds the
-messages under way, for tests that drop, double or reorder them. After each step the invariants of
-every node are checked, and across nodes: one leader a term, one entry an index.
+A test causes an event (``tick``, ``propose``, ``cut``, ``hold_disk``, ``crash``), and then calls
+:meth:`Cluster.settle`. That method handles each Ready, writes the disks, and delivers the messages
+in the order in which they were sent. :attr:`Cluster.wire` holds the undelivered messages, so a test
+can drop, duplicate or reorder them.
+
+After each step, the cluster checks the invariants of every node. It also checks that each term has
+one leader, and that all nodes apply the same entry at each index.
 """
 
 from collections import deque
@@ -33,7 +34,7 @@ from raft.ports.storage import WriteBatch
 from raft.storage.memory import MemoryLog
 
 STEPS_MAX = 100_000
-"""More than this many steps in one :meth:`Cluster.settle` mean that two nodes talk for ever."""
+"""The limit for one :meth:`Cluster.settle`. More steps mean an endless exchange of messages."""
 
 QUICK = RaftConfig(tick_ms=10, heartbeat_ms=20, election_timeout_ms=100)
 """An election timeout of ten ticks, a heartbeat of two."""
@@ -45,12 +46,12 @@ def member(node: NodeId) -> Member:
 
 
 def configuration(voters: Iterable[NodeId], learners: Iterable[NodeId] = ()) -> Configuration:
-    """A configuration of such members."""
+    """Return a configuration with these members."""
     return Configuration(tuple(map(member, voters)), tuple(map(member, learners)))
 
 
 def entry(index: int, term: int, data: bytes | None = None) -> Entry:
-    """A command; by default its data name it."""
+    """Return an entry with a command. By default, its data are derived from its position."""
     return Entry(index, term, EntryKind.COMMAND, b"%d/%d" % (index, term) if data is None else data)
 
 
@@ -61,13 +62,13 @@ def entries(*terms: int, first: int = 1) -> tuple[Entry, ...]:
 
 @dataclass(slots=True)
 class Server:
-    """One machine of the cluster: a disk that survives, and a node while it runs.
+    """One machine of the cluster: a disk, and a node while the machine runs.
 
-    :ivar node: None while it is down.
-    :ivar log: the disk. Entries of a crash's last moments are what was not yet written to it.
-    :ivar unwritten: Readies that wait for the disk.
-    :ivar applied: what the state machine holds, entry by entry, a snapshot's included.
-    :ivar jitter: what the next election timeouts get on top of the base, in ticks.
+    :ivar node: None while the server is down.
+    :ivar log: the disk. A crash loses the entries that are not written to it.
+    :ivar unwritten: the Ready values that wait for the disk.
+    :ivar applied: the entries in the state machine, including those from a snapshot.
+    :ivar jitter: the ticks that are added to the next election timeouts.
     """
 
     id: NodeId
@@ -108,12 +109,12 @@ class Server:
 
 
 class Cluster:
-    """See the module's text.
+    """Several servers, and the messages between them.
 
     :param ids: the servers.
-    :param voters: who votes; all by default.
-    :param logs: what is on the disks of some, with the hard state; an empty log in term 0 for the
-        others.
+    :param voters: the servers that vote; by default, all.
+    :param logs: the initial entries and hard state of some servers. The others have an empty log in
+        term 0.
     """
 
     def __init__(
@@ -130,13 +131,10 @@ class Cluster:
         self.wire: deque[Message] = deque()
         self.sent: list[Message] = []
         self.silent_after_start = False
-        """Whether nobody votes for an election timeout after a start, as in truth. Most stories
-        begin later.
+        """Whether a node refuses to vote for an election timeout after its start, as real nodes do.
         """
         self.asks_after_start = False
-        """Whether a node asks the others for its position after a start, as in truth. Most stories
-        begin later.
-        """
+        """Whether a node asks the others for its position after its start, as real nodes do."""
         self.drop: Callable[[Message], bool] = lambda _message: False
         self.snapshots: dict[tuple[int, int], list[Entry]] = {}
         self._cut: set[tuple[NodeId, NodeId]] = set()
@@ -157,29 +155,23 @@ class Cluster:
     def __getitem__(self, node: NodeId) -> RaftNode:
         return self.servers[node].running
 
-    # What a test does to the cluster
+    # Events that a test causes
 
     def add_server(self, node: NodeId, *, first: Boundary | None = None, jitter: int = 0) -> None:
-        """Start a server. By default it knows of no configuration, as one that is to be added to
-        the cluster.
-        """
+        """Start a server. By default it has no configuration, and waits to be added."""
         server = Server(node, MemoryLog(), jitter=min(jitter, self.config.election_ticks - 1))
         server.log.reset(first or Boundary(), HardState())
         self.servers[node] = server
         self.restart(node)
 
     def tick(self, node: NodeId, count: int = 1) -> None:
-        """Let time pass at one node; nothing it wants to say leaves before the next
-        :meth:`settle`.
-        """
+        """Advance the clock of one node. Its messages wait for the next :meth:`settle`."""
         for _ in range(count):
             self[node].tick()
             self.check()
 
     def run(self, ticks: int, *nodes: NodeId) -> None:
-        """Let time pass at the named nodes, or at all, and let everything happen after each
-        tick.
-        """
+        """Advance the clocks of the named nodes (default: all), and settle after each tick."""
         for _ in range(ticks):
             for server in self.servers.values():
                 if server.node is not None and (not nodes or server.id in nodes):
@@ -187,10 +179,10 @@ class Cluster:
             self.settle()
 
     def elect(self, node: NodeId, *, frozen: Iterable[NodeId] = ()) -> None:
-        """Let time pass until ``node`` leads; the others put their campaigns off, the clocks of
-        ``frozen`` do not move.
+        """Advance time until ``node`` leads. The others postpone their campaigns, and the clocks of
+        ``frozen`` stand still.
 
-        :raises RuntimeError: when it does not come to lead.
+        :raises RuntimeError: if the node is not elected.
         """
         stopped = set(frozen)
         for _ in range(6 * self.config.election_ticks):
@@ -219,7 +211,7 @@ class Cluster:
         return self._context
 
     def write(self, node: NodeId, *commands: bytes) -> None:
-        """Propose a batch at a node and let everything happen."""
+        """Propose a batch at a node, and settle."""
         self.propose(node, *commands)
         self.settle()
 
@@ -232,7 +224,7 @@ class Cluster:
         return self._context
 
     def change(self, node: NodeId, change: Change) -> None:
-        """Change the membership at a node, and let everything happen."""
+        """Change the membership at a node, and settle."""
         self._context += 1
         self[node].change(change, self._context)
         self.settle()
@@ -243,13 +235,13 @@ class Cluster:
         self.run(2 * self.config.heartbeat_ticks)
 
     def add_voter(self, leader: NodeId, node: NodeId) -> None:
-        """Add a voter at the leader the way it is done: as a learner first."""
+        """Add a member at the leader: first as a learner, then as a voter."""
         self.add_learner(leader, node)
         self.change(leader, AddVoter(member(node)))
 
     def cut(self, one: NodeId, *others: NodeId, one_way: bool = False) -> None:
-        """Let nothing through between ``one`` and the others (all by default); one way: nothing
-        from it.
+        """Cut the links between ``one`` and the others (default: all). A one-way cut drops only the
+        messages from ``one``.
         """
         for other in others or tuple(self.servers):
             self._cut.add((one, other))
@@ -257,28 +249,28 @@ class Cluster:
                 self._cut.add((other, one))
 
     def heal(self) -> None:
-        """End all cuts."""
+        """Repair all links."""
         self._cut.clear()
 
     def hold_disk(self, node: NodeId) -> None:
-        """Let writes take for ever."""
+        """Suspend the writes to a server's disk."""
         self.servers[node].disk_held = True
 
     def release_disk(self, node: NodeId) -> None:
-        """Let writes end again, those under way at once."""
+        """Resume the writes to a server's disk."""
         self.servers[node].disk_held = False
         while self.servers[node].unwritten:
             self.persist(node)
 
     def crash(self, node: NodeId) -> None:
-        """Cut the power: what was not yet written is lost; what was sent is under way."""
+        """Stop a server. Unwritten data are lost, but sent messages still arrive."""
         server = self.servers[node]
         server.node = None
         server.unwritten.clear()
         server.unapplied.clear()
 
     def restart(self, node: NodeId) -> None:
-        """Start a server from its disk. The state machine starts from the last snapshot and is fed
+        """Start a server from its disk. The state machine restores the last snapshot, and applies
         the log again.
         """
         server = self.servers[node]
@@ -301,7 +293,7 @@ class Cluster:
         self.check()
 
     def compact(self, node: NodeId, index: int) -> Boundary:
-        """Keep a snapshot of the state at ``index`` and forget the log up to there."""
+        """Take a snapshot at ``index``, and remove the log up to this index."""
         server = self.servers[node]
         boundary = server.running.boundary_at(index)
         self.snapshots[boundary.index, boundary.term] = [
@@ -312,10 +304,10 @@ class Cluster:
         self.check()
         return boundary
 
-    # What happens
+    # Progress
 
     def settle(self) -> None:
-        """Let everything happen that can, without any time passing."""
+        """Process all Ready values, writes and messages, without advancing time."""
         for _ in range(STEPS_MAX):
             worked = [
                 self.pump(node) for node, server in self.servers.items() if server.node is not None
@@ -329,7 +321,8 @@ class Cluster:
         )
 
     def pump(self, node: NodeId) -> bool:
-        """Take one Ready and fulfil its duties as far as disk and machine are not held.
+        """Take one Ready and process it, as far as the disk and the state machine are not
+        suspended.
 
         :returns: whether there was anything to do.
         """
@@ -351,7 +344,7 @@ class Cluster:
         return True
 
     def persist(self, node: NodeId) -> None:
-        """Write the oldest waiting Ready to the disk and send what waited for it."""
+        """Write the oldest waiting Ready to the disk, and send the messages that waited for it."""
         server = self.servers[node]
         ready = server.unwritten.popleft()
         if ready.snapshot is not None:
@@ -364,13 +357,13 @@ class Cluster:
         self.check()
 
     def deliver(self, position: int = 0) -> None:
-        """Hand over one of the messages under way."""
+        """Deliver one of the waiting messages."""
         message = self.wire[position]
         del self.wire[position]
         self.hand_over(message)
 
     def hand_over(self, message: Message) -> None:
-        """Hand a message to its recipient, unless it is down or cut off."""
+        """Pass a message to its recipient, unless the recipient is down or cut off."""
         target = self.servers.get(message.to)
         arrives = (
             target is not None
@@ -388,9 +381,9 @@ class Cluster:
             sender.node.report_snapshot(message.to, message.boundary.index if arrives else 0)
 
     def check(self) -> None:
-        """Check every node by itself, and all of them together.
+        """Check the invariants of each node and of the cluster.
 
-        :raises InvariantViolation: naming what is broken.
+        :raises InvariantViolation: if one does not hold.
         """
         for server in self.servers.values():
             if server.node is None:
@@ -405,11 +398,11 @@ class Cluster:
                     f" {server.node.term}"
                 )
 
-    # What a test looks at
+    # Inspection
 
     @property
     def leaders(self) -> list[NodeId]:
-        """Everybody who leads now, in whatever term."""
+        """Return the nodes that believe that they lead, in any term."""
         return [
             server.id
             for server in self.servers.values()
@@ -426,8 +419,8 @@ class Cluster:
         return self.servers[node].commands
 
     def members(self, node: NodeId) -> str:
-        """The configuration in force at a node: incoming voters, outgoing voters, learners, and
-        learners to be; such as ``abd/abc//c``.
+        """Return a node's configuration as text, such as ``abd/abc//c``: incoming voters, outgoing
+        voters, learners and future learners.
         """
         found = self[node].state.configuration
         groups = (found.voters, found.outgoing, found.learners, found.learners_next)

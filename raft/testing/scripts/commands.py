@@ -1,8 +1,7 @@
-"""A :class:`~raft.testing.scripts.cluster.Cluster` that tells what happens in it, line by line, and
-takes its orders as text.
+"""The commands of scripts, and a cluster that prints a line for each event.
 
-Each public method of :class:`Commands` is a command of the scripts; its docstring is what ``python
--m raft.testing.scripts --help`` prints.
+Each public method of :class:`Commands` is a command. ``python -m raft.testing.scripts --help``
+prints their docstrings.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -36,16 +35,14 @@ from raft.testing.scripts.formatting import (
 
 
 class ScriptError(Exception):
-    """A command that can't be understood, or that does not fit the present state; the text says
-    why.
-    """
+    """A command is invalid, or does not fit the state of the cluster."""
 
 
-class ToldCluster(Cluster):
-    """See the module's text.
+class PrintingCluster(Cluster):
+    """A cluster that prints a line for each event.
 
-    :ivar tell: gets each line.
-    :ivar hidden: names of messages that are not told.
+    :ivar tell: is called with each line.
+    :ivar hidden: the kinds of messages that are not printed.
     """
 
     def __init__(
@@ -59,7 +56,7 @@ class ToldCluster(Cluster):
     ) -> None:
         self.tell = tell
         self._observed: dict[NodeId, int] = {}
-        self._told: dict[NodeId, int] = {}
+        self._print_failures: dict[NodeId, int] = {}
         self._answered: set[int] = set()
         self.hidden: set[str] = set()
         voters, learners = tuple(ids), tuple(learners)
@@ -70,18 +67,20 @@ class ToldCluster(Cluster):
     def restart(self, node: NodeId) -> None:
         """Start a server from its disk."""
         super().restart(node)
-        self._told[node] = self.servers[node].applied[-1].index if self.servers[node].applied else 0
+        self._print_failures[node] = (
+            self.servers[node].applied[-1].index if self.servers[node].applied else 0
+        )
 
     def persist(self, node: NodeId) -> None:
-        """Write the oldest waiting Ready; tell of a snapshot that takes its place."""
+        """Write the oldest waiting Ready, and print it if it installs a snapshot."""
         snapshot = self.servers[node].unwritten[0].snapshot
         if snapshot is not None:
             self.tell(f"{node}: takes over the state at {snapshot.index}/{snapshot.term}")
-            self._told[node] = snapshot.index
+            self._print_failures[node] = snapshot.index
         super().persist(node)
 
     def hand_over(self, message: Message) -> None:
-        """Hand a message over, and tell it; one that does not arrive is told as lost."""
+        """Deliver a message and print it, or print that it is lost."""
         target = self.servers.get(message.to)
         lost = target is None or target.node is None or (message.sender, message.to) in self._cut
         if type(message).__name__ not in self.hidden:
@@ -89,26 +88,28 @@ class ToldCluster(Cluster):
         super().hand_over(message)
 
     def request_change(self, node: NodeId, change: Change) -> None:
-        """Ask for a change of the membership; unlike :meth:`change` it lets nothing happen yet."""
+        """Request a change of the membership. Unlike :meth:`change`, this does not settle."""
         self._context += 1
         self[node].change(change, self._context)
 
     def check(self) -> None:
-        """Check the invariants, and tell what is new."""
+        """Check the invariants, and print the new events."""
         super().check()
-        self.tell_news()
+        self.print_events()
 
-    def tell_news(self) -> None:
-        """Tell what the nodes have noticed, applied and answered since."""
+    def print_events(self) -> None:
+        """Print what the nodes have observed, applied and answered since the last call."""
         for node, server in self.servers.items():
             for observation in server.observations[self._observed.get(node, 0) :]:
                 text = observation_text(observation)
                 if text:
                     self.tell(f"{node}: {text}")
             self._observed[node] = len(server.observations)
-            applied = [item for item in server.applied if item.index > self._told.get(node, 0)]
+            applied = [
+                item for item in server.applied if item.index > self._print_failures.get(node, 0)
+            ]
             if applied:
-                self._told[node] = applied[-1].index
+                self._print_failures[node] = applied[-1].index
                 self.tell(f"{node}: applies {entries_text(applied)}")
             for context, index in server.reads.items():
                 if context not in self._answered:
@@ -121,30 +122,29 @@ class ToldCluster(Cluster):
 
 
 class Commands:
-    """The commands of a script, each with its words. After each everything happens that can happen,
-    unless the script moves by hand.
+    """The commands of a script. The cluster settles after each command, except after ``by-hand``.
 
-    :param tell: gets each line of an answer.
+    :param tell: is called with each line of output.
     """
 
     def __init__(self, tell: Callable[[str], object]) -> None:
         self._listener = tell
         self._quiet = False
-        self._cluster: ToldCluster | None = None
+        self._cluster: PrintingCluster | None = None
         self._disks: dict[NodeId, tuple[Sequence[Entry], HardState]] = {}
         self._by_hand = False
 
     @property
-    def _it(self) -> ToldCluster:
+    def _it(self) -> PrintingCluster:
         if self._cluster is None:
             raise ScriptError("there is no cluster yet; begin with: cluster a b c")
         return self._cluster
 
     def __call__(self, line: str) -> None:
-        """Carry out one command. A refusal is an answer like others; after ``quietly`` a command
-        has none.
+        """Execute one command. A refusal by a node is ordinary output. The prefix ``quietly`` hides
+        the output.
 
-        :raises ScriptError: when the command is none, or can't be carried out.
+        :raises ScriptError: if the command is unknown or can't be executed.
         """
         words = line.split()
         self._quiet = words[:1] == ["quietly"]
@@ -165,7 +165,7 @@ class Commands:
         if self._cluster is not None:
             if not self._by_hand:
                 self._cluster.settle()
-            self._cluster.tell_news()
+            self._cluster.print_events()
 
     def _tell(self, line: str) -> None:
         if not self._quiet:
@@ -194,7 +194,7 @@ class Commands:
         ids, options = _options(words, "learners", *(setting.name for setting in SETTINGS))
         learners = _names(options.pop("learners", ""))
         config = replace(QUICK, **{name: _number(value) for name, value in options.items()})
-        self._cluster = ToldCluster(
+        self._cluster = PrintingCluster(
             ids, learners=learners, config=config, logs=self._disks, tell=self._tell
         )
 
@@ -213,15 +213,15 @@ class Commands:
     # Time
 
     def elect(self, node: NodeId, *words: str) -> None:
-        """``elect NODE [frozen=N,N]``: let time pass until it leads; the clocks of the frozen ones
-        stand still.
+        """``elect NODE [frozen=N,N]``: advance time until the node leads; the clocks of frozen
+        nodes stand still.
         """
         _, options = _options(words, "frozen")
         self._it.elect(node, frozen=_names(options.get("frozen", "")))
 
     def tick(self, node: NodeId, count: str = "1") -> None:
-        """``tick NODE|all [COUNT]``: let time pass; by hand, nothing it leads to leaves the node
-        yet.
+        """``tick NODE
+        all [COUNT]``: advance time; after by-hand, the resulting messages wait.
         """
         nodes = () if node == "all" else (node,)
         if self._by_hand:
@@ -231,12 +231,12 @@ class Commands:
             self._it.run(_number(count), *nodes)
 
     def by_hand(self) -> None:
-        """``by-hand``: from here on nothing happens by itself; see deliver and settle."""
+        """``by-hand``: from now on, messages wait for deliver or settle."""
         self._by_hand = True
 
     def deliver(self, count: str = "1") -> None:
-        """``deliver [COUNT]``: let the nodes work and hand over messages in turn, in the order in
-        which they were sent; 0: work only.
+        """``deliver [COUNT]``: deliver messages in the order in which they were sent; with 0, the
+        nodes only process their input.
         """
         for left in range(_number(count), -1, -1):
             for node, server in self._it.servers.items():
@@ -248,10 +248,10 @@ class Commands:
                 self._it.deliver()
 
     def settle(self) -> None:
-        """``settle``: let everything happen, and go on so after each command."""
+        """``settle``: deliver all messages, now and after each later command."""
         self._by_hand = False
 
-    # What callers ask for
+    # Requests
 
     def propose(self, node: NodeId, *commands: str) -> None:
         """``propose NODE COMMAND...``: propose a batch."""
@@ -277,11 +277,11 @@ class Commands:
         """``transfer NODE TARGET``: hand leadership over."""
         self._it[node].transfer(target)
 
-    # What goes wrong
+    # Faults
 
     def cut(self, node: NodeId, *words: str) -> None:
-        """``cut NODE [NODE...] [one-way]``: let nothing through between the first and the others
-        (all by default); one way: nothing from it.
+        """``cut NODE [NODE...] [one-way]``: cut the links between the first node and the others
+        (default: all); one-way drops only its own messages.
         """
         others = tuple(word for word in words if word != "one-way")
         self._it.cut(node, *others, one_way="one-way" in words)
@@ -291,8 +291,8 @@ class Commands:
         self._it.heal()
 
     def lose(self, *words: str) -> None:
-        """``lose MESSAGE... [from=N] [to=N]``: lose these messages as they are sent; ``lose
-        nothing``: no more.
+        """``lose MESSAGE... [from=N] [to=N]``: drop these messages from now on; ``lose nothing``
+        ends this.
         """
         names, options = _options(words, "from", "to")
         wanted = set() if names == ["nothing"] else set(map(_message_name, names))
@@ -312,18 +312,18 @@ class Commands:
         self._it.restart(node)
 
     def hold_disk(self, node: NodeId) -> None:
-        """``hold-disk NODE``: its writes take for ever."""
+        """``hold-disk NODE``: suspend the writes to its disk."""
         self._it.hold_disk(node)
 
     def release_disk(self, node: NodeId) -> None:
-        """``release-disk NODE``: its writes end."""
+        """``release-disk NODE``: resume the writes to its disk."""
         self._it.release_disk(node)
 
     def compact(self, node: NodeId, index: str) -> None:
         """``compact NODE INDEX``: keep the state at that index and forget the log up to there."""
         self._it.compact(node, _number(index))
 
-    # What can be looked at
+    # Inspection
 
     def status(self, *nodes: NodeId) -> None:
         """``status [NODE...]``: role, term, log and configuration."""
@@ -336,7 +336,7 @@ class Commands:
         self._look(nodes, lambda node: log_line(self._it[node]))
 
     def progress(self, node: NodeId) -> None:
-        """``progress NODE``: how a leader serves the others."""
+        """``progress NODE``: the state of a leader's replication to each follower."""
         for peer in self._it[node].status().peers:
             self._tell(progress_line(peer))
 
@@ -378,7 +378,7 @@ def _step(words: Sequence[str]) -> Step:
 
 
 def _options(words: Iterable[str], *known: str) -> tuple[list[str], dict[str, str]]:
-    """Tell plain words from ``name=value``."""
+    """Separate plain words from ``name=value`` options."""
     plain = [word for word in words if "=" not in word]
     options = dict(word.split("=", 1) for word in words if "=" in word)
     unknown = sorted(set(options) - set(known))

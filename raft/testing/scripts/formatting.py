@@ -1,6 +1,4 @@
-"""Messages, entries and configurations in a line for people: the language of the answers in
-:mod:`raft.testing.scripts.runner`.
-"""
+"""Formats messages, entries and configurations for the output of scripts."""
 
 from collections.abc import Iterable, Sequence
 
@@ -43,7 +41,7 @@ ENTRIES_SHOWN = 4
 
 
 def message_line(message: Message) -> str:
-    """Who says what to whom; the number after the message's name is its term."""
+    """Format a message with its sender and recipient. The number after its name is its term."""
     says = _content(message)
     return f"{message.sender} -> {message.to}  {type(message).__name__} {message.term}" + (
         f": {says}" if says else ""
@@ -51,9 +49,7 @@ def message_line(message: Message) -> str:
 
 
 def entry_text(entry: Entry) -> str:
-    """Index and term, and what the entry is for; a command that says just that needs no
-    more words.
-    """
+    """Format an entry: its index, its term, and its content unless that is the default."""
     place = f"{entry.index}/{entry.term}"
     match entry.kind:
         case EntryKind.NOOP:
@@ -66,7 +62,7 @@ def entry_text(entry: Entry) -> str:
 
 
 def entries_text(entries: Sequence[Entry]) -> str:
-    """Several entries that follow each other; many are only counted."""
+    """Format consecutive entries. A long run is only counted."""
     if len(entries) <= ENTRIES_SHOWN:
         return ", ".join(map(entry_text, entries))
     first, last = entries[0], entries[-1]
@@ -74,7 +70,7 @@ def entries_text(entries: Sequence[Entry]) -> str:
 
 
 def configuration_text(configuration: Configuration) -> str:
-    """Its members by id; parts that are empty are left out."""
+    """Format the ids of a configuration's members, without empty groups."""
     parts = [f"voters {_ids(configuration.voter_ids)}"]
     if configuration.is_joint:
         parts.append(f"outgoing {_ids(configuration.outgoing_ids)}")
@@ -91,7 +87,7 @@ def configuration_text(configuration: Configuration) -> str:
 
 
 def observation_text(observation: Observation) -> str:
-    """What a node has noticed of itself or of others; empty for what the messages show already."""
+    """Format an observation. The result is empty if the messages already show it."""
     match observation:
         case RoleChanged(role, term, reason):
             return f"{role} of term {term} ({reason})"
@@ -125,8 +121,8 @@ def status_line(node: RaftNode) -> str:
 
 
 def log_line(node: RaftNode) -> str:
-    """The terms of a node's log; what stands before the bar is committed, ``..5`` stands for what
-    is compacted away.
+    """Format the terms of a node's log. Entries before the bar are committed, and ``..5`` stands
+    for compacted entries.
     """
     log = node.state.log
     words = [f"..{log.boundary.index}"] if log.boundary.index else []
@@ -140,7 +136,7 @@ def log_line(node: RaftNode) -> str:
 
 
 def progress_line(peer: PeerStatus) -> str:
-    """How a leader serves one follower."""
+    """Format the state of a leader's replication to one follower."""
     caught_up = ", has caught up" if peer.caught_up else ""
     return (
         f"{peer.peer} {peer.state}, match {peer.match_index}, next {peer.next_index},"

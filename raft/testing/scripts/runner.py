@@ -1,5 +1,4 @@
-"""Behaviour of a cluster as text that a reviewer can read: a script is prose, commands and what
-each command led to.
+"""Runs scripts. A script contains prose, commands for a cluster, and the output of each command.
 
 ::
 
@@ -11,11 +10,10 @@ each command led to.
       a -> b  PreVoteRequest 1: log ends at 0/0
       ...
 
-A line that begins with ``> `` is a command; the indented lines after it are the answer; everything
-else is prose. A script passes when each command gives exactly the answer that stands there.
-``python -m raft.testing.scripts FILE...`` runs scripts and shows the differences; ``--update``
-writes the answers anew, for a reviewer to read in the diff of the change. Nothing in a script
-depends on time or chance.
+A line that begins with ``> `` is a command, and the indented lines after it are its output. All
+other lines are prose. A script passes if each command gives exactly this output, which depends
+neither on time nor on chance. ``python -m raft.testing.scripts FILE...`` shows the differences.
+``--update`` writes the actual output into the files, so that a reviewer sees it in the diff.
 """
 
 import argparse
@@ -32,16 +30,16 @@ PROMPT, ANSWER = "> ", "  "
 
 
 class ScriptFailed(Exception):
-    """A script that could not be run to its end; the text gives file, line and reason."""
+    """A script could not run to its end. The message gives the file, the line and the reason."""
 
 
 def run(text: str, name: str = "script") -> str:
     """Run a script.
 
-    :param text: the script, with or without answers.
-    :param name: of the file, for errors.
-    :returns: the script with the answers that the cluster gives now.
-    :raises ScriptFailed: when a command is none, or breaks an invariant.
+    :param text: the script, with or without output.
+    :param name: the name of the file, for error messages.
+    :returns: the script with the actual output of each command.
+    :raises ScriptFailed: if a command is invalid, or breaks an invariant.
     """
     return "".join(line + "\n" for line in _lines(text, name))
 
@@ -83,10 +81,8 @@ def _described(command: str) -> str:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """The command line; see the module's text.
-
-    :returns: the exit status: 0 when every script gives the answers that stand in it, or was
-        updated.
+    """Run the command line. The exit status is 0 if every script has the expected output, or was
+    updated.
     """
     parser = argparse.ArgumentParser(
         prog="python -m raft.testing.scripts",

@@ -4,34 +4,41 @@ A schedule gets one of them at its end, when the cluster is healthy again. Each 
 what the library promises in this situation.
 """
 
-from typing import TYPE_CHECKING
+from collections.abc import Callable
 
-from raft.testing.sim.node import NOBODY, SimulatedNode
+from raft.testing.sim.cluster import NO_CONTEXT, Cluster, Node
+from raft.testing.sim.node import Parts
 from raft.testing.sim.trace import Violation
-
-if TYPE_CHECKING:
-    from raft.testing.sim.world import World
 
 
 class AimedFaults:
     """The aimed fault of one schedule.
 
     :param nodes: all members. Each is a voter, runs, and has all entries.
+    :param write_and_agree: writes at some nodes, and waits until they have the same state.
     """
 
-    def __init__(self, world: "World", nodes: list[SimulatedNode]) -> None:
-        self._world = world
-        self._timeout_ms = world.plan.config.election_timeout_ms
-        self._stall_ms = world.plan.config.stall_ticks * world.plan.config.tick_ms
+    def __init__(
+        self,
+        cluster: Cluster,
+        parts: Parts,
+        nodes: list[Node],
+        write_and_agree: Callable[..., None],
+    ) -> None:
+        self._cluster = cluster
+        self._parts = parts
+        self._write_and_agree = write_and_agree
+        self._timeout_ms = cluster.plan.config.election_timeout_ms
+        self._stall_ms = cluster.plan.config.stall_ticks * cluster.plan.config.tick_ms
         self._nodes = list(nodes)
-        world.rng.shuffle(self._nodes)
+        cluster.rng.shuffle(self._nodes)
 
     def inject(self) -> None:
         """Draw a fault, inject it, and check the result.
 
         :raises Violation: when the library does not keep its promise.
         """
-        kind = self._world.rng.randrange(4 if len(self._nodes) % 2 else 2)
+        kind = self._cluster.rng.randrange(4 if len(self._nodes) % 2 else 2)
         if kind == 0:
             self._lose_large_messages()
         elif kind == 1:
@@ -43,59 +50,59 @@ class AimedFaults:
 
     def _lose_large_messages(self) -> None:
         """The leader's entries are lost, but its heartbeats arrive. Writes must work again."""
-        world = self._world
-        world.counts["leaders whose large messages are lost"] += 1
-        world.network.narrow = self._leader().id
-        world.write_and_agree(self._nodes, extra_ms=3 * self._stall_ms)
+        cluster = self._cluster
+        cluster.counts["leaders whose large messages are lost"] += 1
+        self._parts.network.narrow = self._leader().id
+        self._write_and_agree(self._nodes, extra_ms=3 * self._stall_ms)
 
     def _slow_down_the_leaders_disk(self) -> None:
         """Each sync of the leader takes three election timeouts. Another node must take over."""
-        world, leader = self._world, self._leader()
-        world.counts["leaders with a slow disk"] += 1
+        cluster, leader = self._cluster, self._leader()
+        cluster.counts["leaders with a slow disk"] += 1
         leader.sync_ms = 3 * self._timeout_ms
-        end_ms = world.now + 2 * self._stall_ms + 10 * self._timeout_ms
+        end_ms = cluster.now + 2 * self._stall_ms + 10 * self._timeout_ms
         while leader.leads:
-            if world.now > end_ms:
+            if cluster.now > end_ms:
                 raise Violation("liveness", f"{leader.id} has a slow disk, and remains the leader")
-            world.clients.propose(leader, 1)
+            self._parts.clients.propose(leader, 1)
             self._wait(1)
         leader.sync_ms = 1
-        world.write_and_agree(self._nodes)
+        self._write_and_agree(self._nodes)
 
     def _restore_with_distant_witnesses(self) -> None:
         """The only nodes that know of the loss answer last. No write may be lost."""
-        world = self._world
-        world.counts["older copies with distant witnesses"] += 1
+        cluster = self._cluster
+        cluster.counts["older copies with distant witnesses"] += 1
         restored, behind, witnesses = self._restore()
-        delay_ms = 3 + int(world.rng.random() * 0.75 * self._timeout_ms)
-        world.network.distance_ms = {node.id: delay_ms for node in witnesses}
+        delay_ms = 3 + int(cluster.rng.random() * 0.75 * self._timeout_ms)
+        self._parts.network.distance_ms = {node.id: delay_ms for node in witnesses}
         for node in (restored, *behind):
             node.start()
         self._wait(6)
-        world.network.distance_ms = {}
+        self._parts.network.distance_ms = {}
         if not restored.lost:
             raise Violation("older copy", f"{restored.id} has not noticed its older copy")
-        world.write_and_agree([*behind, *witnesses])
+        self._write_and_agree([*behind, *witnesses])
 
     def _restore_with_stopped_witnesses(self) -> None:
         """The only nodes that know of the loss start after the others have elected a leader. The
         writes are lost. The witnesses must stop with their data, and the others must continue.
         """
-        world = self._world
-        world.counts["older copies with stopped witnesses"] += 1
+        cluster = self._cluster
+        cluster.counts["older copies with stopped witnesses"] += 1
         restored, behind, witnesses = self._restore()
         for node in witnesses:
             node.crash()
         kept = [node.disk.copy() for node in witnesses]
-        world.checkers.suspended = True  # the rules of Raft can't hold from here on
+        self._parts.checkers.suspended = True  # the rules of Raft can't hold from here on
         for node in (restored, *behind):
             node.start()
         self._wait(12)
         if restored.lost:
             return  # the last message of a witness has revealed the older copy, so nothing is lost
-        for _ in range(world.rng.choice((0, 5, 150))):  # 150 entries make most logs compact
-            self._leader().propose((b"after the loss",), NOBODY)
-            world.run_until(world.now + 5)
+        for _ in range(cluster.rng.choice((0, 5, 150))):  # 150 entries make most logs compact
+            self._leader().propose((b"after the loss",), NO_CONTEXT)
+            cluster.run_until(cluster.now + 5)
         for node in witnesses:
             node.start()
         self._wait(4)
@@ -105,28 +112,28 @@ class AimedFaults:
         if any(node.lost for node in (restored, *behind)):
             raise Violation("older copy", "the nodes that lost the entries have stopped, too")
 
-    def _restore(self) -> tuple[SimulatedNode, list[SimulatedNode], list[SimulatedNode]]:
+    def _restore(self) -> tuple[Node, list[Node], list[Node]]:
         """Stop a minority, let the others commit entries, and give one of them an older copy.
 
         :returns: the stopped node with the older copy, the minority, and the remaining nodes.
         """
-        world, half = self._world, len(self._nodes) // 2
+        _cluster, half = self._cluster, len(self._nodes) // 2
         behind, restored, witnesses = self._nodes[:half], self._nodes[half], self._nodes[half + 1 :]
         for node in behind:
             node.crash()
         copy = restored.disk.copy()
         for _ in range(2):  # a node stores a commit index only together with later entries
-            world.write_and_agree([restored, *witnesses])
+            self._write_and_agree([restored, *witnesses])
         self._wait(3)  # the nodes store the positions once in each election timeout
         restored.crash()
-        world.old_copies.put_back(restored, copy)
+        self._parts.old_copies.put_back(restored, copy)
         return restored, behind, witnesses
 
-    def _leader(self) -> SimulatedNode:
-        leader = self._world.any_leader()
+    def _leader(self) -> Node:
+        leader = self._cluster.any_leader()
         if leader is None:
             raise Violation("liveness", "a healthy majority has no leader")
         return leader
 
     def _wait(self, timeouts: int) -> None:
-        self._world.run_until(self._world.now + timeouts * self._timeout_ms)
+        self._cluster.run_until(self._cluster.now + timeouts * self._timeout_ms)

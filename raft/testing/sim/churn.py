@@ -1,10 +1,7 @@
-"""Members that come and go: changes of the membership at random moments, sensible ones and others.
+"""Changes the membership at random times, with both valid and invalid requests.
 
-A schedule with churn has a few servers more than its first configuration; they start empty and wait
-to be added.
+A schedule with churn has a few spare servers. They start empty, and wait to be added.
 """
-
-from typing import TYPE_CHECKING
 
 from raft.core.membership import (
     AddLearner,
@@ -18,43 +15,41 @@ from raft.core.membership import (
 )
 from raft.core.model import Configuration, Member, NodeId
 from raft.errors import Rejected
-
-if TYPE_CHECKING:
-    from raft.testing.sim.world import World
+from raft.testing.sim.cluster import Cluster
 
 
 def member(node: NodeId) -> Member:
-    """The simulated server of that id."""
+    """Return the description of the simulated server with this id."""
     return Member(node, node, f"{node}:8300")
 
 
 class Churn:
     """The membership changes of one schedule."""
 
-    def __init__(self, world: "World") -> None:
-        self._world = world
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
 
     def begin(self) -> None:
-        """Start changing, if the plan says so."""
-        if self._world.plan.change_every_ms:
-            self._world.repeat(self._world.plan.change_every_ms, self._change_somewhere)
+        """Start the changes, if the plan has any."""
+        if self._cluster.plan.change_every_ms:
+            self._cluster.repeat(self._cluster.plan.change_every_ms, self._change_somewhere)
 
     def _change_somewhere(self) -> None:
-        world = self._world
-        leader = world.any_leader()
+        cluster = self._cluster
+        leader = cluster.any_leader()
         if leader is None or leader.core is None or leader.paused:
             return
         change = self._draw(leader.core.state.configuration)
-        world.trace.record(world.now, leader.id, "changes", change)
+        cluster.trace.record(cluster.now, leader.id, "changes", change)
         try:
             leader.change(change)
         except Rejected as error:
-            world.counts[f"changes refused: {type(error).__name__}"] += 1
+            cluster.counts[f"changes refused: {type(error).__name__}"] += 1
         else:
-            world.counts[f"changes begun: {type(change).__name__}"] += 1
+            cluster.counts[f"changes begun: {type(change).__name__}"] += 1
 
     def _draw(self, configuration: Configuration) -> Change:
-        draw = self._world.rng.random
+        draw = self._cluster.rng.random
         if configuration.is_joint and draw() < 0.8:
             return LeaveJoint()
         if draw() < 0.4:
@@ -63,11 +58,9 @@ class Churn:
         return LeaveJoint() if draw() < 0.02 else self._draw_step(configuration)
 
     def _draw_step(self, configuration: Configuration) -> Step:
-        """A step that mostly makes sense: servers come while there are few, and go while there are
-        many.
-        """
-        rng = self._world.rng
-        outside = [node for node in sorted(self._world.nodes) if node not in configuration]
+        """Draw a step that is usually valid. Small clusters grow, and large ones shrink."""
+        rng = self._cluster.rng
+        outside = [node for node in sorted(self._cluster.nodes) if node not in configuration]
         voters, learners = configuration.voter_ids, tuple(one.id for one in configuration.learners)
         if learners and rng.random() < 0.5:
             return AddVoter(member(rng.choice(learners)))

@@ -1,95 +1,95 @@
-"""What clients do: propose, read and ask for transfers at random nodes, and remember what they were
-told.
+"""Simulated clients. They propose, read and request transfers at random nodes, and check the
+answers.
 """
 
-from typing import TYPE_CHECKING, NamedTuple
+from collections.abc import Callable
+from typing import NamedTuple
 
 from raft.errors import Rejected
-from raft.testing.sim.trace import Violation
-
-if TYPE_CHECKING:
-    from raft.testing.sim.node import SimulatedNode
-    from raft.testing.sim.world import World
+from raft.testing.sim.cluster import Cluster, Node
+from raft.testing.sim.rules.clients import ClientRules
+from raft.testing.sim.trace import Violation, fail
 
 
 class PendingRead(NamedTuple):
-    """A read under way: ``floor`` is the highest index that anybody had seen when it began."""
+    """A read without an answer yet. ``floor`` is the highest index that any client had seen at its
+    start.
+    """
 
     node: str
     floor: int
 
 
 class Clients:
-    """The workload of one cluster. A batch is identified by its context, and each command is
-    unique, so that none can be taken for another.
-    """
+    """The workload of one cluster. A context identifies a batch, and each command is unique."""
 
-    def __init__(self, world: "World") -> None:
-        self._world = world
-        self._plan = world.plan
+    def __init__(self, cluster: Cluster, rules: ClientRules) -> None:
+        self._cluster = cluster
+        self._rules = rules
+        self._plan = cluster.plan
         self._contexts = 0
         self._commands = 0
         self.proposals: dict[int, tuple[bytes, ...]] = {}
         """Batches without an answer yet, by context."""
         self.reads: dict[int, PendingRead] = {}
         self.insisting = 0
-        """Clients that go on until they have succeeded (liveness phase)."""
+        """The number of clients that retry until they succeed, in the liveness phase."""
         self.acknowledged = 0
         self.served = 0
         self._succeeded: set[int] = set()
         self.quiet_until_ms = 0
-        """Nobody proposes of its own accord before."""
+        """The time before which clients make no random proposals."""
 
     def begin(self) -> None:
-        """Let the workload run, until the world says otherwise."""
+        """Start the workload. It ends together with the random faults."""
         self._every(self._plan.propose_every_ms, self.propose_somewhere)
         self._every(self._plan.read_every_ms, self.read_somewhere)
         self._every(self._plan.transfer_every_ms, self.transfer_somewhere)
 
-    def _every(self, mean_ms: int, action: object) -> None:
+    def _every(self, mean_ms: int, action: Callable[[], object]) -> None:
         if mean_ms:
-            self._world.repeat(mean_ms, action)  # type: ignore[arg-type]  # narrowed by the callers above
+            self._cluster.repeat(mean_ms, action)
 
     def propose_somewhere(self) -> None:
         """Propose a batch at any node that is up."""
-        node = self._world.any_reachable()
-        if node is not None and self._world.now >= self.quiet_until_ms:
-            rng = self._world.rng
+        node = self._cluster.any_reachable()
+        if node is not None and self._cluster.now >= self.quiet_until_ms:
+            rng = self._cluster.rng
             self.propose(node, 1 + int(rng.random() * self._plan.commands_max))
 
-    def propose(self, node: "SimulatedNode", count: int) -> int:
+    def propose(self, node: Node, count: int) -> int:
         """Propose ``count`` commands at a node.
 
         :returns: the batch's context.
         """
-        world = self._world
-        padding = b"." * int(world.rng.random() * self._plan.command_bytes_max)
+        cluster = self._cluster
+        padding = b"." * int(cluster.rng.random() * self._plan.command_bytes_max)
         commands = tuple(b"%d%s" % (self._commands + number, padding) for number in range(count))
         self._commands += count
         self._contexts += 1
         context = self._contexts
         self.proposals[context] = commands
-        world.trace.record(world.now, node.id, "proposes", context)
+        cluster.trace.record(cluster.now, node.id, "proposes", context)
         try:
             node.propose(commands, context)
         except Rejected as error:
-            world.counts[f"proposals refused: {type(error).__name__}"] += 1
+            cluster.counts[f"proposals refused: {type(error).__name__}"] += 1
             self.answered(context, (), error=str(error))
         else:
-            world.after(self._plan.config.proposal_timeout_ms, self._give_up, context)
+            cluster.after(self._plan.config.proposal_timeout_ms, self._give_up, context)
         return context
 
     def answered(
         self, context: int, results: tuple[bytes, ...], *, error: str = "", unknown: bool = False
     ) -> None:
-        """A batch was answered. Late and doubled answers find nobody waiting."""
+        """Check the answer to a batch. Late and duplicate answers are only counted."""
         commands = self.proposals.pop(context, None)
         if commands is None:
-            self._world.counts["answers nobody waited for"] += 1
+            self._cluster.counts["answers nobody waited for"] += 1
         elif error:
-            self._world.counts["proposals refused"] += 1
+            self._cluster.counts["proposals refused"] += 1
             for command in commands if not unknown else ():
-                self._world.checkers.clients.rejected(command)
+                self._rules.rejected(command)
         elif len(results) != len(commands):
             raise Violation(
                 "outcome",
@@ -97,60 +97,70 @@ class Clients:
             )
         else:
             for command, result in zip(commands, results, strict=True):
-                self._world.checkers.clients.acknowledged(command, int(result))
+                self._rules.acknowledged(command, int(result))
             self.acknowledged += len(commands)
             self._succeeded.add(context)
 
     def _give_up(self, context: int) -> None:
         if self.proposals.pop(context, None) is not None:
-            self._world.counts["proposals without an answer"] += 1
+            self._cluster.counts["proposals without an answer"] += 1
 
     def read_somewhere(self) -> None:
-        """Read at any node that is up; often at one that believes it leads, rightly or not."""
-        node = self._world.any_reachable()
-        if self._world.rng.random() < 0.4:
+        """Read at a running node; often at one that believes that it leads."""
+        node = self._cluster.any_reachable()
+        if self._cluster.rng.random() < 0.4:
             node = next(
-                (other for other in self._world.nodes.values() if other.leads and other.reachable),
+                (
+                    other
+                    for other in self._cluster.nodes.values()
+                    if other.leads and other.reachable
+                ),
                 node,
             )
         if node is not None:
-            self.read(node, lease=self._world.rng.random() < self._plan.lease_reads)
+            self.read(node, lease=self._cluster.rng.random() < self._plan.lease_reads)
 
-    def read(self, node: "SimulatedNode", *, lease: bool = False) -> int:
+    def read(self, node: Node, *, lease: bool = False) -> int:
         """Begin a linearizable read at a node.
 
-        :param lease: whether the lease will do, where the node leads and has it.
-        :returns: its context.
+        :param lease: whether a leader may answer under its lease.
+        :returns: the context of the read.
         """
-        world = self._world
+        cluster = self._cluster
         self._contexts += 1
         context = self._contexts
-        self.reads[context] = PendingRead(node.id, world.checkers.clients.floor)
-        world.trace.record(world.now, node.id, "reads", context)
+        self.reads[context] = PendingRead(node.id, self._rules.floor)
+        cluster.trace.record(cluster.now, node.id, "reads", context)
         try:
             node.read(context, lease=lease)
         except Rejected:
             self.read_refused(context)
         else:
-            world.after(self._plan.config.proposal_timeout_ms, self._give_up_read, context)
+            cluster.after(self._plan.config.proposal_timeout_ms, self._give_up_read, context)
         return context
 
-    def read_floor(self, context: int) -> int | None:
-        """What a read must at least see; None when it was given up."""
+    def read_confirmed(self, node: Node, context: int, index: int) -> None:
+        """Check the index at which the core allows a read."""
         read = self.reads.get(context)
-        return None if read is None else read.floor
+        if read is not None and index < read.floor:
+            fail(
+                "linearizability",
+                node.id,
+                f"read {context} is confirmed at {index}; {read.floor} had been seen before it"
+                " began",
+            )
 
     def read_refused(self, context: int) -> None:
-        """A read could not be confirmed."""
+        """Forget a read that the node could not confirm."""
         if self.reads.pop(context, None) is not None:
-            self._world.counts["reads refused"] += 1
+            self._cluster.counts["reads refused"] += 1
 
     def read_served(self, context: int, applied: int) -> None:
-        """A read was served from a state at ``applied``."""
+        """Check a read that was answered from the state at the index ``applied``."""
         read = self.reads.pop(context, None)
         if read is None:
             return
-        rules = self._world.checkers.clients
+        rules = self._rules
         if applied < read.floor:
             raise Violation(
                 "linearizability",
@@ -163,14 +173,14 @@ class Clients:
 
     def _give_up_read(self, context: int) -> None:
         if self.reads.pop(context, None) is not None:
-            self._world.counts["reads without an answer"] += 1
+            self._cluster.counts["reads without an answer"] += 1
 
-    def insist(self, node: "SimulatedNode") -> None:
-        """Propose and read at a node, again and again until both have succeeded."""
+    def insist(self, node: Node) -> None:
+        """Propose and read at a node, and retry until both have succeeded."""
         self.insisting += 1
         self._insist(node, self.propose(node, 1), self.read(node))
 
-    def _insist(self, node: "SimulatedNode", proposal: int, read: int) -> None:
+    def _insist(self, node: Node, proposal: int, read: int) -> None:
         if proposal in self._succeeded and read in self._succeeded:
             self.insisting -= 1
             return
@@ -178,18 +188,18 @@ class Clients:
             proposal = self.propose(node, 1)
         if read not in self._succeeded and read not in self.reads:
             read = self.read(node)
-        self._world.after(self._plan.config.heartbeat_ms, self._insist, node, proposal, read)
+        self._cluster.after(self._plan.config.heartbeat_ms, self._insist, node, proposal, read)
 
     def transfer_somewhere(self) -> None:
-        """Ask whoever leads to hand over to anybody."""
-        leader = self._world.any_leader()
+        """Ask the leader to transfer its leadership to a random node."""
+        leader = self._cluster.any_leader()
         if leader is None or leader.paused:
             return
-        target = self._world.rng.choice(sorted(self._world.nodes))
-        self._world.trace.record(self._world.now, leader.id, "transfers", target)
+        target = self._cluster.rng.choice(sorted(self._cluster.nodes))
+        self._cluster.trace.record(self._cluster.now, leader.id, "transfers", target)
         try:
             leader.transfer(target)
         except Rejected:
-            self._world.counts["transfers refused"] += 1
+            self._cluster.counts["transfers refused"] += 1
         else:
-            self._world.counts["transfers begun"] += 1
+            self._cluster.counts["transfers begun"] += 1

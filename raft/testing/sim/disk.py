@@ -1,8 +1,8 @@
-"""A disk that forgets what was not synced.
+"""A simulated disk, which loses unsynced data in a crash.
 
-Writes are transactions in a queue. A sync takes virtual time and makes the transactions durable
-that had been queued when it began (group commit). A crash loses the others; of those whose sync was
-under way a prefix may have reached the disk, although nobody was told.
+Writes are transactions in a queue. A sync takes virtual time, and makes all transactions durable
+that were queued at its start (group commit). A crash loses the others. If a sync was running, its
+first transactions may survive, although the node never learned this.
 """
 
 from collections import deque
@@ -25,18 +25,19 @@ class Copy(NamedTuple):
 
     @property
     def position(self) -> tuple[int, int]:
-        """Term and last index, as a node that starts from this copy will name them."""
+        """The term and the last index that a node reports when it starts from this copy."""
         last_term = self.entries[-1].term if self.entries else self.boundary.term
         return max(self.hard_state.term, last_term), self.boundary.index + len(self.entries)
 
 
 class Disk:
-    """What one node has on disk, and what it has asked to be written.
+    """The durable data of one node, and its queued writes.
 
-    :param boundary: what precedes the log of a fresh node.
-    :param sync_ms: draws how long a sync takes, which may hold the installation of a snapshot.
-    :param after: schedules a call; it must not come any more once the node has crashed.
-    :param persisted: told of each group that became durable, in order.
+    :param boundary: the boundary at which the log of a new node begins.
+    :param sync_ms: draws the duration of a sync; its argument says whether the sync installs a
+        snapshot.
+    :param after: schedules a call, which a crash of the node must cancel.
+    :param persisted: is called with each group of transactions that has become durable.
     """
 
     def __init__(
@@ -54,7 +55,7 @@ class Disk:
         self.state = State(boundary.index, 0)
         """The state that survives a power loss; never behind ``boundary``."""
         self.lies = False
-        """A disk that says "synced" and is not: for checking the checkers."""
+        """Whether the disk reports syncs that did not happen. The rules must notice this."""
         self._sync_ms = sync_ms
         self._after = after
         self._persisted = persisted
@@ -67,16 +68,14 @@ class Disk:
         return self.boundary.index + len(self.entries)
 
     def term_at(self, index: int) -> int | None:
-        """Term of a durable entry; None for one that is not here, or is no longer."""
+        """Return the term of a durable entry, or None if the disk does not have it."""
         offset = index - self.boundary.index
         if offset <= 0:
             return self.boundary.term if offset == 0 else None
         return self.entries[offset - 1].term if offset <= len(self.entries) else None
 
     def holds(self, index: int, term: int) -> bool:
-        """Whether the entry, which is known to be committed, is durable here: in the log or in the
-        state.
-        """
+        """Whether a committed entry is durable on this disk, in the log or in the state."""
         return index < self.boundary.index or self.term_at(index) == term
 
     @property
@@ -96,11 +95,11 @@ class Disk:
         self.boundary = boundary
 
     def copy(self) -> Copy:
-        """All that is durable now."""
+        """Return a copy of the durable data."""
         return Copy(self.boundary, tuple(self.entries), self.hard_state, self.state, self.positions)
 
     def put_back(self, copy: Copy) -> None:
-        """Become what the disk was at an earlier moment. The node is down."""
+        """Replace the contents with an earlier copy. The node must be down."""
         self.boundary, self.entries, self.hard_state, self.state, self.positions = (
             copy.boundary,
             list(copy.entries),
@@ -108,12 +107,11 @@ class Disk:
         )
 
     def crash(self, survive: Callable[[int], int]) -> tuple[int, bool]:
-        """Lose what is not durable.
+        """Discard the data that are not durable.
 
-        :param survive: draws, from the number of transactions being synced, how many of them
-            reached the disk.
-        :returns: how many transactions were lost, and whether the installation of a snapshot was
-            among them.
+        :param survive: gets the number of transactions in the running sync, and draws how many
+            survive.
+        :returns: the number of lost transactions, and whether one of them installed a snapshot.
         """
         kept = survive(self._syncing)
         for _ in range(kept):

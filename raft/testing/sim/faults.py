@@ -1,8 +1,7 @@
-"""Which faults a schedule has, and how bad they are: drawn once, from the seed (swarm testing).
+"""Draws from the seed which faults a schedule has, and how severe they are.
 
-Groce et al., "Swarm Testing" (ISSTA 2012): a schedule in which *every* fault is possible rarely
-reaches the states that need one kind of fault in abundance and the absence of another. So each
-schedule first draws which faults exist at all.
+This is swarm testing (Groce et al., ISSTA 2012). Some states need many faults of one kind and none
+of another. A schedule with every kind of fault would rarely reach them.
 """
 
 import random
@@ -13,8 +12,8 @@ from raft.config import RaftConfig
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """What one schedule is like. Zero switches a fault off. Durations in milliseconds of virtual
-    time.
+    """The settings of one schedule. Zero switches a fault off. Durations are milliseconds of
+    virtual time.
     """
 
     nodes: int
@@ -29,7 +28,7 @@ class Plan:
 
     latency_ms_max: int
     slow_chance: float
-    """The part of the messages that take up to ``slow_ms_max`` instead."""
+    """The share of messages that take up to ``slow_ms_max``."""
     slow_ms_max: int
     ordered: bool
     """Whether a link keeps the order of its messages."""
@@ -71,8 +70,8 @@ class Plan:
     command_bytes_max: int
     read_every_ms: int
     lease_reads: float
-    """The part of the reads that rely on the leader's lease; none where clocks differ by more than
-    it allows for.
+    """The share of reads that rely on the leader's lease. It is zero if the clocks differ more than
+    the lease allows.
     """
     lease_attack_every_ms: int
     transfer_every_ms: int
@@ -85,8 +84,8 @@ def draw_plan(rng: random.Random) -> Plan:
     majority = nodes // 2 + 1
     slow = rng.random() < 0.4
     skewed = rng.random() < 0.3
-    # A leader whose clock is slow, among followers whose clocks are not: as far apart as the lease
-    # allows for.
+    # A leader with a slow clock and followers with fast ones, which differ as much as the lease
+    # allows.
     attacked = not skewed and rng.random() < 0.3
     calm = attacked and rng.random() < 0.7
     config = _draw_config(rng, coarse=not attacked)
@@ -98,7 +97,7 @@ def draw_plan(rng: random.Random) -> Plan:
     plan = Plan(
         nodes=nodes,
         spares=spares,
-        # Who is needed when members have come and gone is not known beforehand: then all survive.
+        # After changes of the membership, any node may be needed for a quorum. So all survive.
         survivors=nodes + spares if churn or rng.random() < 0.6 else rng.randint(majority, nodes),
         config=config,
         duration_ms=60_000,
@@ -143,7 +142,7 @@ def draw_plan(rng: random.Random) -> Plan:
     )
     # With the shorter limit, random faults cause stalls, too.
     plan = replace(plan, config=replace(config, disk_stall_ms=base_ms * rng.choice((2, 10))))
-    return _calmed(plan) if calm else plan
+    return _with_fewer_faults(plan) if calm else plan
 
 
 def _draw_rate(rng: random.Random, slowest: float, *, attacked: bool, skewed: bool) -> float:
@@ -155,9 +154,9 @@ def _draw_rate(rng: random.Random, slowest: float, *, attacked: bool, skewed: bo
     return rng.choice((slowest, 1.0))
 
 
-def _calmed(plan: Plan) -> Plan:
-    """The same, with nothing in the way of an attack on a lease: most of them need a steady leader
-    before, and a swift election after.
+def _with_fewer_faults(plan: Plan) -> Plan:
+    """Return the plan with fewer faults. Attacks on a lease need a stable leader before them, and a
+    quick election after them.
     """
     return replace(
         plan,
@@ -175,8 +174,10 @@ def _calmed(plan: Plan) -> Plan:
 
 
 def _draw_config(rng: random.Random, *, coarse: bool) -> RaftConfig:
-    """Draw the settings. :param coarse: whether the election timeout may be a few ticks only, of
-    which a lease is a small part.
+    """Draw the settings of Raft.
+
+    :param coarse: whether the election timeout may be only a few ticks, which makes the lease
+        short.
     """
     timings = (
         (100, 500, 50),
@@ -195,8 +196,9 @@ def _draw_config(rng: random.Random, *, coarse: bool) -> RaftConfig:
         election_timeout_ms=election_timeout_ms,
         lease_drift_percent=rng.choice((10, 30, 50)),
         append_bytes_max=append_bytes_max,
-        # One entry a message and one message at a time would need more than the time that a healed
-        # cluster has for a long backlog.
+        # With one entry in a message and one message at a time, a healed cluster would need too
+        # long
+        # for a large backlog.
         inflight_appends_max=(
             rng.choice((1, 2, 8, 64)) if append_bytes_max > 1 else rng.choice((8, 64))
         ),

@@ -1,4 +1,4 @@
-"""The state machine of the simulation: a digest of everything that was ever applied, in order."""
+"""The state machine of the simulator: a digest of all applied entries, in order."""
 
 from typing import NamedTuple
 from zlib import crc32
@@ -7,9 +7,7 @@ from raft.core.model import Entry, EntryKind
 
 
 class State(NamedTuple):
-    """A whole state: it is a function of the log up to ``applied``, and two different logs have
-    different digests.
-    """
+    """The state after applying the log up to ``applied``. Different logs have different digests."""
 
     applied: int
     digest: int
@@ -20,18 +18,15 @@ class State(NamedTuple):
 
 
 class Machine:
-    """A machine that survives a power loss only as far as its last checkpoint; the log brings back
-    the rest.
+    """A state machine that can lose all changes since its last checkpoint in a crash.
 
-    :param state: what it found on its disk.
+    :param state: the state on its disk.
     """
 
     def __init__(self, state: State) -> None:
         self.state = state
         self.unsynced: list[State] = [state]
-        """The states since the last checkpoint, which is the first of them: a crash falls back to
-        any.
-        """
+        """The last checkpoint and all later states. After a crash, the disk has one of them."""
 
     def apply(self, entry: Entry) -> bytes:
         """Apply one entry. The answer to a command is its index."""
@@ -40,11 +35,11 @@ class Machine:
         return b"%d" % entry.index if entry.kind is EntryKind.COMMAND else b""
 
     def checkpoint(self) -> State:
-        """Make the present state survive."""
+        """Make the current state durable."""
         self.unsynced = [self.state]
         return self.state
 
     def restore(self, state: State) -> None:
-        """Take over a snapshot; durable already."""
+        """Replace the state with that of a durable snapshot."""
         self.state = state
         self.unsynced = [state]

@@ -1,13 +1,12 @@
-"""Rare branches: which of them a schedule really reached, noted without touching the core.
+"""Counts the rare situations that a schedule reaches, without any change to the core.
 
-A simulator that never meets a situation proves nothing about it, and nobody sees that from "no
-violations" (Antithesis calls such notes "sometimes assertions"). So each message is looked at just
-before the core gets it, beside the state that it finds there; what the core did itself is told by
-its observations. All of it goes into the counts of the world, by the names in :data:`MARKERS`.
+A run without violations says nothing about a situation that never occurred. So this module inspects
+each message and the state of its recipient, and the observations of the core. It counts the
+situations that :data:`MARKERS` lists. Antithesis calls such checks "sometimes assertions".
 
-A run that is to count as evidence must have reached every marker at least :data:`MINIMUM` times in
-:data:`MINIMUM_OF` schedules, and as often in proportion when it was shorter; the common ones at
-least once in :data:`COMMON_FROM`.
+A recorded run must reach every marker :data:`MINIMUM` times in :data:`MINIMUM_OF` schedules;
+shorter runs need proportionally fewer. A common marker must occur within :data:`COMMON_FROM`
+schedules.
 """
 
 from collections import Counter
@@ -47,17 +46,15 @@ Look = Callable[[Counts, State, Any], None]
 MINIMUM = 100
 MINIMUM_OF = 100_000
 COMMON_FROM = 100
-"""Schedules after which a common marker that was never reached is an error: it comes several times
-in ten.
-"""
+"""The number of schedules within which each common marker must occur."""
 
 
 class Marker(NamedTuple):
-    """A branch that a run must reach.
+    """A situation that a run must reach.
 
-    :ivar name: as it is counted.
-    :ivar common: whether it comes so often that a hundred schedules without it mean a fault of the
-        simulator.
+    :ivar name: its name in the counts.
+    :ivar common: whether it is so frequent that a hundred schedules without it indicate a bug in
+        the simulator.
     """
 
     name: str
@@ -183,7 +180,7 @@ FAULTS: tuple[str, ...] = (
     "transfers begun",
     "compactions",
 )
-"""What was done to the clusters, by the names that it is counted by."""
+"""The names under which the injected faults are counted."""
 
 
 def minimum(marker: Marker, schedules: int) -> int:
@@ -193,9 +190,7 @@ def minimum(marker: Marker, schedules: int) -> int:
 
 
 def missed(counts: Mapping[str, int], schedules: int) -> list[tuple[str, int, int]]:
-    """The markers that were reached too seldom: each with how often it was, and how often it had to
-    be.
-    """
+    """Return the markers that were reached too seldom, with actual and required counts."""
     wanted = [
         (marker.name, counts.get(marker.name, 0), minimum(marker, schedules)) for marker in MARKERS
     ]
@@ -272,8 +267,8 @@ def _append_accepted(counts: Counts, state: State, message: AppendAccepted) -> N
 
 
 def _withheld(counts: Counts, state: State, message: AppendAccepted) -> None:
-    """Before its first commit a leader may see a quorum hold what an earlier leader wrote; that
-    counts for nothing (paper, figure 8).
+    """Count a leader that does not commit an entry of an earlier term, although a quorum has it
+    (paper, figure 8).
     """
 
     def held(peer: str) -> int:
@@ -356,7 +351,7 @@ def _propose_request(counts: Counts, state: State, _message: ProposeRequest) -> 
 
 
 def _nothing_rare(_counts: Counts, _state: State, _message: object) -> None:
-    """What becomes of such a message shows elsewhere."""
+    """Count nothing. The effects of these messages are counted elsewhere."""
 
 
 ARRIVING: dict[type, Look] = {
@@ -378,8 +373,8 @@ ARRIVING: dict[type, Look] = {
     PositionRequest: _nothing_rare,
     PositionResponse: _nothing_rare,
 }
-"""By type of message: call it with the counts, the state and the message, before the core gets
-that.
+"""A function for each type of message. Call it with the counts, the state and the message, before
+the core gets the message.
 """
 
 
@@ -387,7 +382,7 @@ that.
 
 
 def noted(counts: Counts, state: State, observation: object) -> None:
-    """The core has told of something."""
+    """Count an observation of the core."""
     if type(observation) is RoleChanged:
         _role_changed(counts, state, observation)
     elif type(observation) is PeerContact:
@@ -405,7 +400,7 @@ def _role_changed(counts: Counts, state: State, change: RoleChanged) -> None:
     elif change.reason.endswith(" hands over"):
         counts["campaign: handed over"] += 1
     elif change.role is _LEADER and state.role is _LEADER and state.term == change.term:
-        # The change that a log held at the election is looked at, not one that the leader has
+        # Only a change that was in the log at the election counts, not one that the leader has
         # appended since.
         counts["elected in a joint change"] += state.trail.at(state.term_start).is_joint
         counts["elected with a change not committed"] += (
@@ -417,7 +412,7 @@ def _role_changed(counts: Counts, state: State, change: RoleChanged) -> None:
 
 
 def truncated(counts: Counts, removed: Sequence[Entry]) -> None:
-    """A log lost its tail to another leader's entries."""
+    """Count a log whose end was replaced by another leader's entries."""
     counts["logs truncated"] += 1
     counts["configuration truncated"] += any(
         entry.kind is EntryKind.CONFIGURATION for entry in removed
@@ -425,7 +420,7 @@ def truncated(counts: Counts, removed: Sequence[Entry]) -> None:
 
 
 def crashed(counts: Counts, state: State, durable: HardState) -> None:
-    """A node is about to lose what is not durable."""
+    """Count the situation of a node that is about to crash."""
     counts["crashes before term or vote were durable"] += (state.term, state.vote) != (
         durable.term,
         durable.vote,

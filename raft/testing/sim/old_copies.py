@@ -1,68 +1,63 @@
-"""Directories that return to an earlier moment: the fault of a volume or a virtual machine restored
-from a snapshot.
+"""Replaces disks with older copies, as when a volume or a virtual machine is restored from a
+snapshot.
 
-Now and then the whole disk of a node is copied. After a crash of that node, the copy may take the
-place of the disk.
+From time to time, the disk of a node is copied. After a crash of this node, the copy may replace
+the disk.
 
-The library promises to notice this as long as a member that is asked remembers more than the copy
-holds. So a copy is put back only when every other member remembers that on its disk; then it does
-not matter which of them crash before they are asked. A node with an older copy counts as lost from
-then on, so no more than a minority may get one. :mod:`raft.testing.sim.aimed_faults` has the
+The library promises to notice this if a member that it asks remembers a later position than the
+copy has. So a copy is used only if all other members have stored such a position. The node then
+stops for good, so only a minority may get a copy. :mod:`raft.testing.sim.aimed_faults` tests the
 cases in which only some members remember.
 """
 
-from typing import TYPE_CHECKING
-
+from raft.testing.sim.cluster import Cluster, Node
 from raft.testing.sim.disk import Copy
+from raft.testing.sim.network import Network
 from raft.testing.sim.trace import fail
-
-if TYPE_CHECKING:
-    from raft.testing.sim.node import SimulatedNode
-    from raft.testing.sim.world import World
 
 
 class OldCopies:
-    """The copies of one schedule.
+    """The older copies of one schedule.
 
-    :ivar lost: what the disks of nodes held that were given an older copy. Others had counted on
-        that.
+    :ivar lost: for each node that got an older copy, the contents of its disk before that.
     """
 
-    def __init__(self, world: "World") -> None:
-        self._world = world
+    def __init__(self, cluster: Cluster, network: Network) -> None:
+        self._cluster = cluster
+        self._network = network
         self._copies: dict[str, Copy] = {}
         self.lost: dict[str, Copy] = {}
 
     def begin(self) -> None:
         """Start copying, if the plan says so."""
-        if self._world.plan.copy_every_ms:
-            self._world.repeat(self._world.plan.copy_every_ms, self._copy_somewhere)
+        if self._cluster.plan.copy_every_ms:
+            self._cluster.repeat(self._cluster.plan.copy_every_ms, self._copy_somewhere)
 
     def _copy_somewhere(self) -> None:
-        nodes = list(self._world.nodes.values())
-        node = nodes[int(self._world.rng.random() * len(nodes))]
+        nodes = list(self._cluster.nodes.values())
+        node = nodes[int(self._cluster.rng.random() * len(nodes))]
         self._copies[node.id] = node.disk.copy()
 
-    def crashed(self, node: "SimulatedNode") -> None:
-        """A node is down: perhaps its disk returns to an earlier moment now."""
-        world, copy = self._world, self._copies.get(node.id)
+    def crashed(self, node: Node) -> None:
+        """Sometimes replace the disk of a crashed node with an older copy."""
+        cluster, copy = self._cluster, self._copies.get(node.id)
         if (
             copy is None
-            or world.network.healthy
+            or self._network.healthy
             or node.id in self.lost
-            or world.rng.random() < 0.5
+            or cluster.rng.random() < 0.5
         ):
             return
-        nodes = len(world.nodes)
+        nodes = len(cluster.nodes)
         if len(self.lost) + 1 > nodes - (nodes // 2 + 1) or not self._is_remembered(node.id, copy):
             return
         self.put_back(node, copy)
 
-    def put_back(self, node: "SimulatedNode", copy: Copy) -> None:
+    def put_back(self, node: Node, copy: Copy) -> None:
         """Replace the disk of a node that is down with an older copy."""
-        world = self._world
-        world.counts["disks that returned to an earlier moment"] += 1
-        world.trace.record(world.now, node.id, "gets an older copy", copy.position)
+        cluster = self._cluster
+        cluster.counts["disks that returned to an earlier moment"] += 1
+        cluster.trace.record(cluster.now, node.id, "gets an older copy", copy.position)
         self.lost[node.id] = node.disk.copy()
         node.disk.put_back(copy)
 
@@ -70,7 +65,7 @@ class OldCopies:
         """Whether every other member knows, durably, that the node had acknowledged more than the
         copy holds.
         """
-        for other in self._world.nodes.values():
+        for other in self._cluster.nodes.values():
             if other.id == node:
                 continue
             known = [(term, index) for name, term, index in other.disk.positions if name == node]
@@ -85,7 +80,7 @@ class OldCopies:
         """
         if node not in self.lost:
             fail("older copy", node, "takes its own disk for an older copy")
-        self._world.counts[marker] += 1
+        self._cluster.counts[marker] += 1
 
     def had(self, node: str, index: int, term: int) -> bool:
         """Whether the node held an entry before its disk returned to an earlier moment."""

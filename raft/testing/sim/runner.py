@@ -1,13 +1,8 @@
-"""``python -m raft.testing.sim``: run schedules, say what they reached, and how to see a failing
-one again.
+"""Runs simulated schedules: ``python -m raft.testing.sim``; ``--help`` lists the options.
 
-``--seed N`` runs one schedule, ``--trace`` prints each of its steps; ``--count 3000`` runs that
-many, from ``--start`` on (drawn afresh and printed when absent), ``--jobs 2`` at a time;
-``--twice`` runs each twice, in processes with different hash seeds, and compares the digests of all
-steps. ``--require-markers`` names the rare branches (:mod:`raft.testing.sim.markers`) that were
-reached too seldom for so many schedules.
-
-The exit status is 0 when every schedule passed, and no marker that is required was missed.
+The program prints how often each fault and each marker occurred. For a failed schedule, it prints
+the command that repeats it. The exit status is 0 if every schedule passed, and no required marker
+was missed.
 """
 
 import argparse
@@ -20,29 +15,82 @@ import time
 from collections import Counter, deque
 from collections.abc import Iterable, Iterator
 from concurrent.futures import Future, ProcessPoolExecutor
+from dataclasses import dataclass, field
 
 from raft.testing.sim import markers
 from raft.testing.sim.same_steps import compare_twice
-from raft.testing.sim.summary import Summary
 from raft.testing.sim.trace import Trace
 from raft.testing.sim.world import Report, ScheduleFailed, World
 
 SEEDS_A_TASK = 10
-"""Schedules that a process runs before it reports."""
+"""The number of schedules that a process runs before it reports."""
 
 TASKS_AHEAD = 3
-"""Tasks that wait for each process: enough that none is idle, few enough that a run ends soon when
-it is told to.
-"""
+"""The number of queued tasks for each process. More would delay the end of an interrupted run."""
 
 ORPHAN_CHECK_S = 1.0
-"""How often a process looks whether whoever started it still runs."""
+"""How often a process checks that its parent still runs."""
+
+
+@dataclass(slots=True)
+class Summary:
+    """The totals of many schedules."""
+
+    schedules: int = 0
+    steps: int = 0
+    simulated_ms: int = 0
+    committed: int = 0
+    acknowledged: int = 0
+    reads: int = 0
+    digests: dict[int, str] = field(default_factory=dict)
+    failures: dict[int, str] = field(default_factory=dict)
+    rules: dict[int, str] = field(default_factory=dict)
+    """The violated rule of each failed seed."""
+    cpu_s: float = 0.0
+    counts: Counter[str] = field(default_factory=Counter)
+
+    def add(self, report: Report) -> None:
+        """Add the report of one schedule."""
+        self.schedules += 1
+        self.steps += report.steps
+        self.simulated_ms += report.simulated_ms
+        self.committed += report.committed
+        self.acknowledged += report.acknowledged
+        self.reads += report.reads
+        self.counts.update(report.counts)
+        self.digests[report.seed] = report.digest
+
+    def merge(self, other: "Summary") -> None:
+        """Add the totals of another process."""
+        self.schedules += other.schedules
+        self.steps += other.steps
+        self.simulated_ms += other.simulated_ms
+        self.committed += other.committed
+        self.acknowledged += other.acknowledged
+        self.reads += other.reads
+        self.digests.update(other.digests)
+        self.failures.update(other.failures)
+        self.rules.update(other.rules)
+        self.cpu_s += other.cpu_s
+        self.counts.update(other.counts)
+
+    def text(self, elapsed_s: float) -> str:
+        """Format the totals as a table."""
+        width = max((len(name) for name in self.counts), default=0)
+        lines = [f"  {name:<{width}}  {count:>10,}" for name, count in sorted(self.counts.items())]
+        total = (
+            f"{self.schedules:,} schedules, {len(self.failures)} failed, in {elapsed_s:.1f} s"
+            f" ({self.schedules / elapsed_s:.1f}/s); {self.simulated_ms / 3_600_000:.1f} simulated"
+            f" hours, {self.steps:,} steps, {self.committed:,} entries committed,"
+            f" {self.acknowledged:,} commands acknowledged, {self.reads:,} linearizable reads"
+        )
+        return "\n".join([*lines, total])
 
 
 def run_seed(seed: int, *, digest: bool = False) -> Report:
     """Run one schedule.
 
-    :raises ScheduleFailed: when it finds something.
+    :raises ScheduleFailed: if it violates a rule.
     """
     return World(seed, trace=Trace(digest=digest)).run()
 
@@ -76,12 +124,12 @@ def run_many(start: int, count: int, *, jobs: int, digest: bool = False) -> Summ
 def run_parts(
     parts: Iterator[range], *, jobs: int, digest: bool = False
 ) -> Iterator[tuple[range, Summary]]:
-    """Run ranges of seeds, in ``jobs`` processes; each comes back in its turn, and what failed in
-    it is printed.
+    """Run ranges of seeds in ``jobs`` processes. Yield their totals in order, and print their
+    failures.
     """
     if jobs == 1:
         for part in parts:
-            yield part, _told(run_seeds(part, digest=digest))
+            yield part, _print_failures(run_seeds(part, digest=digest))
         return
     with ProcessPoolExecutor(max_workers=jobs, initializer=_serve, initargs=(os.getpid(),)) as pool:
         waiting: deque[tuple[range, Future[Summary]]] = deque()
@@ -90,15 +138,15 @@ def run_parts(
                 waiting.append((part, pool.submit(run_seeds, part, digest=digest)))
                 if len(waiting) > jobs * TASKS_AHEAD:
                     seeds, future = waiting.popleft()
-                    yield seeds, _told(future.result())
+                    yield seeds, _print_failures(future.result())
             while waiting:
                 seeds, future = waiting.popleft()
-                yield seeds, _told(future.result())
+                yield seeds, _print_failures(future.result())
         finally:
             pool.shutdown(cancel_futures=True)
 
 
-def _told(part: Summary) -> Summary:
+def _print_failures(part: Summary) -> Summary:
     for seed, text in part.failures.items():
         sys.stdout.write(f"{text}\nseed {seed} failed\n")
         sys.stdout.flush()
@@ -106,9 +154,7 @@ def _told(part: Summary) -> Summary:
 
 
 def _serve(parent: int) -> None:
-    """A process of the pool: an interruption is its parent's business, and it does not outlive
-    that.
-    """
+    """Prepare a process of the pool. It ignores Ctrl-C, and ends when its parent ends."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
 
@@ -121,7 +167,7 @@ def _serve(parent: int) -> None:
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """The command line; see the module's text."""
+    """Run the command line, and return the exit status."""
     parser = _parser()
     options = parser.parse_args(arguments)
     if options.seed is not None:
@@ -180,7 +226,7 @@ def positive(text: str) -> int:
 
 
 def report_missed_markers(counts: Counter[str], schedules: int) -> bool:
-    """Name the markers that were reached too seldom. :returns: whether there are any."""
+    """Print the markers that were reached too seldom, and return whether there are any."""
     missed = markers.missed(counts, schedules)
     for name, count, least in missed:
         sys.stdout.write(

@@ -1,6 +1,4 @@
-"""Runs of the same schedules in different processes, compared step by step: by a digest of each
-schedule's trace.
-"""
+"""Checks that the simulator is deterministic, by comparing two runs of each schedule."""
 
 import os
 import subprocess
@@ -20,10 +18,10 @@ def compare_twice(start: int, count: int, jobs: int) -> list[int]:
 
 
 def digests(start: int, count: int, jobs: int, environ: Mapping[str, str]) -> dict[int, str]:
-    """Run schedules in a process of their own.
+    """Run schedules in a new process.
 
-    :param environ: what its environment has besides that of this process.
-    :returns: the digest of all steps of each seed that held.
+    :param environ: additional environment variables.
+    :returns: the digest of the steps of each seed that passed.
     """
     argv = [
         sys.executable,

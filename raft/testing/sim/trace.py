@@ -1,4 +1,4 @@
-"""What happened in a schedule: the last steps for people, a digest of every step for machines."""
+"""Records the steps of a schedule: the last ones as text, and all of them in a digest."""
 
 import hashlib
 from collections import deque
@@ -7,10 +7,10 @@ from typing import NoReturn
 
 
 class Violation(Exception):
-    """A property of Raft did not hold.
+    """A rule of Raft was violated.
 
-    :param rule: the property's name, as in :mod:`raft.testing.sim.rules.checkers`.
-    :param detail: who did what, and what was expected.
+    :param rule: the name of the rule; see :mod:`raft.testing.sim.rules.checkers`.
+    :param detail: what happened, and what was expected.
     """
 
     def __init__(self, rule: str, detail: str) -> None:
@@ -20,7 +20,7 @@ class Violation(Exception):
 
 
 def fail(rule: str, node: str, detail: str) -> NoReturn:
-    """Say that a node has broken a rule.
+    """Report that a node has violated a rule.
 
     :raises Violation: always.
     """
@@ -30,9 +30,10 @@ def fail(rule: str, node: str, detail: str) -> NoReturn:
 class Trace:
     """The steps of one schedule.
 
-    :param digest: whether every step goes into a digest; costs more than the simulation itself.
-    :param keep: how many of the last steps are kept for people.
-    :param echo: called with each step as a line of text; None for silence.
+    :param digest: whether to compute a digest of all steps. This takes longer than the simulation
+        itself.
+    :param keep: how many of the last steps are kept for error messages.
+    :param echo: if given, is called with each step as a line of text.
     """
 
     def __init__(
@@ -44,9 +45,7 @@ class Trace:
         self.steps = 0
 
     def record(self, now_ms: int, node: str, what: str, detail: object = "") -> None:
-        """Note one step. ``detail`` must not change afterwards; it becomes text only when somebody
-        reads it.
-        """
+        """Record one step. ``detail`` is formatted later, so it must not change afterwards."""
         self.steps += 1
         step = (now_ms, node, what, detail)
         self._tail.append(step)

@@ -1,13 +1,11 @@
-"""A cluster in one process on virtual time: one seed decides everything that happens.
+"""Runs one schedule: a cluster on virtual time, in which a seed determines every event.
 
-A schedule has two phases, after the example of TigerBeetle's VOPR. In the first anything may fail
-and nothing may be wrong. Then the faults stop, a majority is healed, and within a bounded time it
-must have a leader and be of one mind. If all nodes were healed, one aimed fault follows
-(:mod:`raft.testing.sim.aimed_faults`).
+A schedule has two phases, like TigerBeetle's simulator. In the safety phase, any fault may occur,
+and no rule may be violated. In the liveness phase, the faults end and a majority is repaired. These
+nodes must elect a leader and reach the same state within a time limit. If all nodes were repaired,
+one aimed fault follows (:mod:`raft.testing.sim.aimed_faults`).
 """
 
-import heapq
-import random
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -16,17 +14,17 @@ from raft.core.model import Boundary, Configuration
 from raft.testing.sim.aimed_faults import AimedFaults
 from raft.testing.sim.churn import Churn, member
 from raft.testing.sim.clients import Clients
-from raft.testing.sim.faults import Plan, draw_plan
+from raft.testing.sim.cluster import Cluster, Node
 from raft.testing.sim.lease_attack import LeaseAttack
 from raft.testing.sim.nemesis import Nemesis
 from raft.testing.sim.network import Network
-from raft.testing.sim.node import SimulatedNode
+from raft.testing.sim.node import Parts, SimulatedNode
 from raft.testing.sim.old_copies import OldCopies
 from raft.testing.sim.rules.checkers import Checkers
 from raft.testing.sim.trace import Trace, Violation
 
 COMMITTED_MIN = 100
-"""A schedule that has committed less goes on until it has."""
+"""A schedule continues until it has committed this many entries."""
 
 ROUND_TRIP_MS = 5
 """The longest time for an append, its sync and its acknowledgement in a healed cluster."""
@@ -48,11 +46,10 @@ class Report:
 
 
 class ScheduleFailed(Exception):
-    """A schedule that found something; its text says how to see it again.
+    """A schedule has violated a rule. The message contains the command that repeats it.
 
-    :param seed: the schedule.
-    :param violation: what was found; anything but a :class:`Violation` is an error that the core
-        raised.
+    :param seed: the seed of the schedule.
+    :param violation: a :class:`Violation`, or an error that the core raised.
     """
 
     def __init__(self, seed: int, violation: Exception, tail: str) -> None:
@@ -65,13 +62,12 @@ class ScheduleFailed(Exception):
         self.violation = violation
 
 
-class World:
+class World(Cluster):
     """One schedule.
 
-    :param seed: decides everything.
-    :param trace: where the steps go.
-    :param prepare: called with the finished world before it starts; mutants of the surroundings (a
-        lying disk) are made there.
+    :param seed: determines all events.
+    :param trace: records the steps.
+    :param prepare: is called with the world before it starts, for example to plant a faulty disk.
     """
 
     def __init__(
@@ -81,30 +77,25 @@ class World:
         trace: Trace | None = None,
         prepare: Callable[["World"], None] | None = None,
     ) -> None:
-        self.seed = seed
-        self.rng = random.Random(seed)  # noqa: S311  # repeatable on purpose, no secret depends on it
-        self.plan: Plan = draw_plan(self.rng)
-        self.trace = trace if trace is not None else Trace()
-        self.now = 0
-        self.counts: Counter[str] = Counter()
-        self._queue: list[tuple[int, int, Callable[..., object], tuple[object, ...]]] = []
-        self._sequence = 0
-        self._faulty = True
+        super().__init__(seed, trace)
         self.network = Network(self)
-        self.clients = Clients(self)
-        self.nemesis = Nemesis(self)
+        self.old_copies = OldCopies(self, self.network)
+        self.nemesis = Nemesis(self, self.network, self.old_copies)
         self.churn = Churn(self)
-        self.old_copies = OldCopies(self)
         ids = [f"n{number}" for number in range(1, len(self.plan.rates) + 1)]
         genesis = Boundary(
             configuration=Configuration(
                 voters=tuple(member(node) for node in ids[: self.plan.nodes])
             )
         )
-        self.checkers = Checkers(self, genesis.configuration)
+        self.checkers = Checkers(self, self.old_copies, genesis.configuration)
+        self.clients = Clients(self, self.checkers.clients)
+        parts = Parts(self.network, self.clients, self.nemesis, self.old_copies, self.checkers)
+        self._parts = parts
         self.nodes = {
             node: SimulatedNode(
                 self,
+                parts,
                 node,
                 genesis if node in genesis.configuration else Boundary(),
                 self.plan.config.tick_ms / rate,
@@ -136,62 +127,6 @@ class World:
             counts=self.counts,
         )
 
-    # -- virtual time --
-
-    def after(self, delay_ms: int, action: Callable[..., object], *arguments: object) -> None:
-        """Call ``action`` that much later; what is due together is called in the order of the
-        asking.
-        """
-        self._sequence += 1
-        heapq.heappush(self._queue, (self.now + delay_ms, self._sequence, action, arguments))
-
-    def repeat(self, mean_ms: int, action: Callable[[], object]) -> None:
-        """Call ``action`` again and again while faults last, after times that are ``mean_ms`` on
-        average.
-        """
-        self.after(1 + int(self.rng.random() * 2 * mean_ms), self._again, mean_ms, action)
-
-    def _again(self, mean_ms: int, action: Callable[[], object]) -> None:
-        if self._faulty:
-            action()
-            self.repeat(mean_ms, action)
-
-    def tick_ms(self, of_node: float) -> int:
-        """How long the next tick of a node takes; in the liveness phase every clock is right."""
-        if self.network.healthy:
-            return self.plan.config.tick_ms
-        return int(of_node + self.rng.random())
-
-    def run_until(self, end_ms: int, done: Callable[[], bool] | None = None) -> bool:
-        """Let virtual time pass until ``end_ms``, or until ``done`` returns True.
-
-        :returns: False if ``done`` was given and never returned True.
-        """
-        queue = self._queue
-        while queue and queue[0][0] <= end_ms:
-            self.now, _, action, arguments = heapq.heappop(queue)
-            action(*arguments)
-            if done is not None and done():
-                return True
-        self.now = end_ms
-        return done is None
-
-    # -- choices --
-
-    def any_reachable(self) -> SimulatedNode | None:
-        """A random node that is up and not frozen."""
-        up = [node for node in self.nodes.values() if node.reachable]
-        return up[int(self.rng.random() * len(up))] if up else None
-
-    def any_leader(self) -> SimulatedNode | None:
-        """The leader of the latest term, if there is one."""
-        leaders = [
-            (node.core.term, node)
-            for node in self.nodes.values()
-            if node.core is not None and node.leads
-        ]
-        return max(leaders, key=lambda leader: leader[0])[1] if leaders else None
-
     # -- the two phases --
 
     def _safety_phase(self) -> None:
@@ -199,7 +134,7 @@ class World:
         for node in self.nodes.values():
             node.start()
         self.nemesis.begin()
-        LeaseAttack(self).begin()
+        LeaseAttack(self, self.network, self.clients, self.nemesis).begin()
         self.clients.begin()
         self.churn.begin()
         self.old_copies.begin()
@@ -224,13 +159,13 @@ class World:
             )
         healed = self._members_among(healed)
         self.write_and_agree(healed)
-        self._fill_up(healed)
+        self._commit_minimum(healed)
         for node in healed:
             self.checkers.finish(node)
         if len(healed) == len(self.nodes) and not self.plan.change_every_ms:
-            AimedFaults(self, healed).inject()
+            AimedFaults(self, self._parts, healed, self.write_and_agree).inject()
 
-    def write_and_agree(self, nodes: list[SimulatedNode], extra_ms: int = 0) -> None:
+    def write_and_agree(self, nodes: list[Node], extra_ms: int = 0) -> None:
         """Write and read at each of the nodes, and wait until they have the same log and state.
 
         They have 20 election timeouts and ``extra_ms``. They also get one round trip for each entry
@@ -243,36 +178,38 @@ class World:
         limit_ms = 20 * self.plan.config.election_timeout_ms + backlog * ROUND_TRIP_MS + extra_ms
         for node in nodes:
             self.clients.insist(node)
-        if not self.run_until(self.now + limit_ms, lambda: self._of_one_mind(nodes)):
+        if not self.run_until(self.now + limit_ms, lambda: self._have_same_state(nodes)):
             raise Violation(
                 "liveness", f"{limit_ms} ms after the faults had stopped: {self._describe(nodes)}"
             )
 
-    def _fill_up(self, healed: list[SimulatedNode]) -> None:
-        """Many faults leave little time for work: go on, in good health, until the schedule has
-        committed enough to mean something.
+    def _commit_minimum(self, healed: list[Node]) -> None:
+        """Continue without faults until :data:`COMMITTED_MIN` entries are committed. A schedule
+        with many faults commits few.
         """
         timeout_ms = self.plan.config.election_timeout_ms
         for number in range(COMMITTED_MIN):
             if self.checkers.committed >= COMMITTED_MIN:
                 return
             self.clients.insist(healed[number % len(healed)])
-            if not self.run_until(self.now + 10 * timeout_ms, lambda: self._of_one_mind(healed)):
+            if not self.run_until(
+                self.now + 10 * timeout_ms, lambda: self._have_same_state(healed)
+            ):
                 raise Violation(
                     "liveness",
                     "a healthy cluster does not resolve a proposal or a read:"
                     f" {self._describe(healed)}",
                 )
 
-    def _agree_on_leader(self, healed: list[SimulatedNode]) -> bool:
+    def _agree_on_leader(self, healed: list[Node]) -> bool:
         leaders = {
             node.core.leader for node in self._members_among(healed) if node.core is not None
         }
         return len(leaders) == 1 and leaders <= {node.id for node in healed if node.leads}
 
     def _changes_are_done(self) -> bool:
-        """What goes on by itself has come to its end: joint changes that leave, and learners that
-        promote themselves.
+        """Whether the automatic steps have finished: leaving a joint change, and promoting
+        learners.
         """
         leader = self.any_leader()
         if leader is None or leader.core is None:
@@ -285,9 +222,9 @@ class World:
         )
         return not going_on and leader.core.state.trail.current_index <= log.commit
 
-    def _members_among(self, nodes: list[SimulatedNode]) -> list[SimulatedNode]:
-        """Those that belong to the cluster, as far as its leader knows; who was removed is told
-        nothing any more.
+    def _members_among(self, nodes: list[Node]) -> list[Node]:
+        """Return the nodes that are in the leader's configuration. Removed nodes get no more
+        entries.
         """
         leader = self.any_leader()
         return (
@@ -296,7 +233,7 @@ class World:
             else [node for node in nodes if node.id in leader.core.state.configuration]
         )
 
-    def _of_one_mind(self, healed: list[SimulatedNode]) -> bool:
+    def _have_same_state(self, healed: list[Node]) -> bool:
         if self.clients.proposals or self.clients.reads or self.clients.insisting:
             return False
         last = {
@@ -308,7 +245,7 @@ class World:
             state.applied == index == commit for state, index, commit in last
         )
 
-    def _describe(self, healed: list[SimulatedNode]) -> str:
+    def _describe(self, healed: list[Node]) -> str:
         nodes = [
             f"{node.id} {node.core.role} term {node.core.term} last"
             f" {node.core.state.log.last_index} commit {node.core.state.log.commit} applied"

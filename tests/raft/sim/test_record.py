@@ -16,7 +16,7 @@ import pytest
 
 from raft.testing.sim import runner as sim
 from raft.testing.sim.markers import MARKERS
-from raft.testing.sim.summary import Summary
+from raft.testing.sim.runner import Summary
 from tests.tools.mutants.core import MUTANTS
 from tests.tools.records import files as records
 from tests.tools.records import schedules as sim_record

@@ -45,7 +45,7 @@ from tests.tools.crashes.plan import ROLES, Operation, Plan, State, after, plan
 from tests.tools.crashes.recording import Event, Marked, NoRecorder, build, record
 from tests.tools.crashes.script import Subject, load_subject
 
-CELLS = "raft.testing.contracts.cells:CellsSubject"
+CELLS = "tests.tools.crashes.cells:CellsSubject"
 
 
 class CrashFailed(Exception):

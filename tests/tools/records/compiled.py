@@ -30,7 +30,7 @@ PROGRAMS = ("sim", "sim-record")
 SIMULATOR = tuple(
     path.relative_to(PACKAGE / "testing").with_suffix("").as_posix()
     for path in sorted((PACKAGE / "testing" / "sim").rglob("[a-z]*.py"))
-    if path.stem not in {"runner", "same_steps", "summary"}
+    if path.stem not in {"runner", "same_steps"}
 )
 """The modules of this package in which a schedule spends its time."""
 

@@ -12,8 +12,13 @@ import threading
 import time
 from pathlib import Path
 
-from raft.testing.sim.runner import SEEDS_A_TASK, positive, report_missed_markers, run_parts
-from raft.testing.sim.summary import Summary
+from raft.testing.sim.runner import (
+    SEEDS_A_TASK,
+    Summary,
+    positive,
+    report_missed_markers,
+    run_parts,
+)
 from tests.tools.records import files, schedules
 
 

@@ -19,7 +19,7 @@ from tests.tools.records.compiled import SIMULATOR
 from tests.tools.records.files import PACKAGE, Part, RecordFile, RecordRefused
 
 if TYPE_CHECKING:
-    from raft.testing.sim.summary import Summary
+    from raft.testing.sim.runner import Summary
 
 KIND = "schedules"
 

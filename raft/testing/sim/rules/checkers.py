@@ -1,23 +1,19 @@
-"""The properties of Raft, checked after every step of every node, at a cost that depends only on
-what the step changed.
+"""Checks the rules of Raft after every step of every node. Each check looks only at what the step
+changed.
 
-The checkers keep a copy of each node's log, fed by what the node's Ready values say; facts that
-hold for the whole cluster and for all time (who led a term, who voted for whom, what was committed
-where) are kept apart from any node and survive its crashes.
+The checkers keep a copy of each node's log, which they build from its Ready values. They also
+record facts that survive crashes: the leader of each term, the votes, and the committed entries.
 
-The rules have the names that a :class:`~raft.testing.sim.trace.Violation` carries. Their source is
-figure 3 of the paper, or the dissertation, where no other is named. Each module lists its own:
-:mod:`~raft.testing.sim.rules.elections`, :mod:`~raft.testing.sim.rules.logs`,
-:mod:`~raft.testing.sim.rules.commits`, :mod:`~raft.testing.sim.rules.states` and
-:mod:`~raft.testing.sim.rules.clients`.
+The rules come from figure 3 of the paper or from the dissertation, unless they name another source.
+Each module of this package lists its own rules.
 """
-
-from typing import TYPE_CHECKING
 
 from raft.core.messages import AppendAccepted, Message, VoteResponse
 from raft.core.model import Boundary, Configuration, Entry, EntryKind
 from raft.core.ready import Ready
 from raft.core.roles import Role
+from raft.testing.sim.cluster import Cluster, Node
+from raft.testing.sim.old_copies import OldCopies
 from raft.testing.sim.rules.clients import ClientRules
 from raft.testing.sim.rules.commits import CommitRules
 from raft.testing.sim.rules.elections import ElectionRules
@@ -25,26 +21,22 @@ from raft.testing.sim.rules.logs import LogRules
 from raft.testing.sim.rules.shadow import Shadow
 from raft.testing.sim.rules.states import StateRules
 
-if TYPE_CHECKING:
-    from raft.testing.sim.node import SimulatedNode
-    from raft.testing.sim.world import World
-
 
 class Checkers:
-    """See the module's text. The world tells it of every step; it raises
+    """Passes each step of a node to the rules, which raise
     :class:`~raft.testing.sim.trace.Violation`.
 
     :ivar clients: checks the answers that clients get.
     :ivar suspended: whether the checks are off, because a fault has destroyed committed entries.
     """
 
-    def __init__(self, world: "World", genesis: Configuration) -> None:
+    def __init__(self, cluster: Cluster, old_copies: OldCopies, genesis: Configuration) -> None:
         self.suspended = False
         self._shadows: dict[str, Shadow] = {}
-        self.clients = ClientRules(world)
-        self._elections = ElectionRules(world)
-        self._logs = LogRules(world, self._shadows)
-        self._commits = CommitRules(world, self._shadows, self.clients, genesis)
+        self.clients = ClientRules()
+        self._elections = ElectionRules(cluster)
+        self._logs = LogRules(cluster, old_copies, self._shadows)
+        self._commits = CommitRules(cluster, old_copies, self._shadows, self.clients, genesis)
         self._states = StateRules(self._shadows, self._commits)
 
     @property
@@ -52,8 +44,8 @@ class Checkers:
         """How many entries the cluster has committed."""
         return len(self._commits.committed) - 1
 
-    def started(self, node: "SimulatedNode") -> None:
-        """A life begins with what the disk held."""
+    def started(self, node: Node) -> None:
+        """Check a node that has started from its disk."""
         shadow = Shadow()
         shadow.boundary, shadow.entries = node.disk.boundary, list(node.disk.entries)
         shadow.hard_state = node.disk.hard_state
@@ -63,13 +55,13 @@ class Checkers:
         if not self.suspended:
             self._states.started(node, shadow)
 
-    def ticked(self, node: "SimulatedNode") -> None:
-        """Time has passed at a node."""
+    def ticked(self, node: Node) -> None:
+        """Check a node after a tick."""
         if not self.suspended:
             self._elections.ticked(node)
 
-    def stepped(self, node: "SimulatedNode") -> None:
-        """The core was called; its Ready may not have been taken yet."""
+    def stepped(self, node: Node) -> None:
+        """Check a node after a call of its core. Its Ready may not have been taken yet."""
         core = node.core
         if core is None or self.suspended:
             return
@@ -80,8 +72,8 @@ class Checkers:
         if state.role is Role.LEADER:
             self._elections.elected(node, state)
 
-    def taken(self, node: "SimulatedNode", ready: Ready) -> None:
-        """A Ready was taken and nothing has been done with it yet."""
+    def taken(self, node: Node, ready: Ready) -> None:
+        """Check a Ready before the driver processes it."""
         if self.suspended:
             return
         shadow = self._shadows[node.id]
@@ -101,7 +93,7 @@ class Checkers:
             self._commits.changing(node, shadow)
         self._states.handed_out(node, shadow, ready.committed)
 
-    def _check_role(self, node: "SimulatedNode", shadow: Shadow) -> None:
+    def _check_role(self, node: Node, shadow: Shadow) -> None:
         state = node.core.state if node.core is not None else None
         if state is None or state.role is not Role.LEADER:
             shadow.led = 0
@@ -111,8 +103,8 @@ class Checkers:
             shadow.led, shadow.matches = state.term, {}
             self._commits.elected(node, shadow, state)
 
-    def sent(self, node: "SimulatedNode", message: Message) -> None:
-        """A message leaves a node; whatever it promises must survive a crash now."""
+    def sent(self, node: Node, message: Message) -> None:
+        """Check that everything that a message promises is durable when it is sent."""
         if self.suspended:
             return
         if type(message) is VoteResponse and message.granted:
@@ -120,26 +112,26 @@ class Checkers:
         elif type(message) is AppendAccepted:
             self._logs.acknowledged(node, message)
 
-    def applying(self, node: "SimulatedNode", entry: Entry) -> None:
-        """An entry is about to be applied."""
+    def applying(self, node: Node, entry: Entry) -> None:
+        """Check an entry before it is applied."""
         if not self.suspended:
             self._states.applying(node, entry)
 
-    def applied(self, node: "SimulatedNode") -> None:
-        """An entry has been applied."""
+    def applied(self, node: Node) -> None:
+        """Check the state after an entry was applied."""
         if not self.suspended:
             self._states.applied(node)
 
-    def restored(self, node: "SimulatedNode") -> None:
-        """A snapshot was installed."""
+    def restored(self, node: Node) -> None:
+        """Check the state after a snapshot was installed."""
         if not self.suspended:
             self._states.restored(node)
 
-    def compacted(self, node: "SimulatedNode", boundary: Boundary) -> None:
-        """A log was cut."""
+    def compacted(self, node: Node, boundary: Boundary) -> None:
+        """Check a compaction of the log."""
         if not self.suspended:
             self._states.compacted(node, boundary)
 
-    def finish(self, node: "SimulatedNode") -> None:
-        """The whole log, once, at the end of a schedule."""
+    def finish(self, node: Node) -> None:
+        """Check the whole log at the end of a schedule."""
         self._logs.finished(node)

@@ -1,34 +1,28 @@
-"""The rules about what clients are told.
+"""The rules for the answers to clients.
 
-* outcome: an acknowledged command is committed where it was said to be, once; a rejected one never
-  is.
-* linearizability: a read's index is at least every index that was acknowledged or read before the
-  read began.
+* outcome: an acknowledged command is committed once, at the reported index. A rejected command is
+  never committed.
+* linearizability: the index of a read is at least every index that was acknowledged or read before
+  it began (checked in :mod:`raft.testing.sim.clients`).
 """
 
-from typing import TYPE_CHECKING
-
 from raft.core.model import Entry
+from raft.testing.sim.cluster import Node
 from raft.testing.sim.trace import Violation, fail
-
-if TYPE_CHECKING:
-    from raft.testing.sim.node import SimulatedNode
-    from raft.testing.sim.world import World
 
 
 class ClientRules:
-    """See the module's docstring."""
+    """Compares the answers to clients with the committed entries."""
 
-    def __init__(self, world: "World") -> None:
-        self._world = world
+    def __init__(self) -> None:
         self._placed: dict[bytes, int] = {}
         """The index at which each command is committed."""
         self._rejected: set[bytes] = set()
         self.floor = 0
         """The highest index that any client has seen the effects of."""
 
-    def committed(self, node: "SimulatedNode", command: Entry) -> None:
-        """A command is committed for the first time."""
+    def committed(self, node: Node, command: Entry) -> None:
+        """Check a command when it is first committed."""
         if command.data in self._rejected:
             fail(
                 "outcome",
@@ -43,7 +37,7 @@ class ClientRules:
             )
 
     def acknowledged(self, command: bytes, index: int) -> None:
-        """A client was told that its command took effect at ``index``."""
+        """Check an answer that says that a command took effect at ``index``."""
         if self._placed.get(command) != index:
             raise Violation(
                 "outcome", f"{command!r} was acknowledged at {index}, where it was not committed"
@@ -51,20 +45,10 @@ class ClientRules:
         self.floor = max(self.floor, index)
 
     def rejected(self, command: bytes) -> None:
-        """A client was told that its command will never take effect."""
+        """Check an answer that says that a command will never take effect."""
         if command in self._placed:
             raise Violation(
                 "outcome",
                 f"{command!r} was rejected, but it is committed at {self._placed[command]}",
             )
         self._rejected.add(command)
-
-    def read_confirmed(self, node: "SimulatedNode", context: int, index: int) -> None:
-        """The core says that a read may be served at ``index``."""
-        floor = self._world.clients.read_floor(context)
-        if floor is not None and index < floor:
-            fail(
-                "linearizability",
-                node.id,
-                f"read {context} is confirmed at {index}; {floor} had been seen before it began",
-            )

@@ -11,50 +11,48 @@
   after it has committed an entry of its own term.
 """
 
-from typing import TYPE_CHECKING
-
 from raft.core.membership import decode_configuration
 from raft.core.model import Configuration, Entry, EntryKind
 from raft.core.quorum import is_quorum
 from raft.core.state import State
+from raft.testing.sim.cluster import Cluster, Node
 from raft.testing.sim.machine import State as MachineState
+from raft.testing.sim.old_copies import OldCopies
 from raft.testing.sim.rules.clients import ClientRules
 from raft.testing.sim.rules.shadow import Shadow
 from raft.testing.sim.trace import fail
 
-if TYPE_CHECKING:
-    from raft.testing.sim.node import SimulatedNode
-    from raft.testing.sim.world import World
-
 
 class CommitRules:
-    """See the module's docstring.
+    """Records the committed entries, and checks each commit.
 
-    :param shadows: what the checkers know of each node.
+    :param shadows: the checkers' copy of each node.
     :param genesis: the configuration before the first entry.
     """
 
     def __init__(
         self,
-        world: "World",
+        cluster: Cluster,
+        old_copies: OldCopies,
         shadows: dict[str, Shadow],
         clients: ClientRules,
         genesis: Configuration,
     ) -> None:
-        self._world = world
+        self._cluster = cluster
+        self._old_copies = old_copies
         self._shadows = shadows
         self._clients = clients
         self._committed_until: dict[int, int] = {}
         """By term: the last entry that was committed in it."""
         self.committed: list[Entry] = [Entry(0, 0, EntryKind.NOOP, b"")]
-        """By index: what the cluster has committed; index 0 stands for nothing."""
+        """The committed entries, by index. Index 0 is a placeholder."""
         self.states: list[MachineState] = [MachineState(0, 0)]
-        """By index: the state that is right there."""
+        """The correct state at each index."""
         self.configurations: list[tuple[int, Configuration]] = [(0, genesis)]
         """The committed configurations, with their indexes."""
 
-    def stepped(self, node: "SimulatedNode", shadow: Shadow, state: State) -> None:
-        """The core was called: its commit index may have moved."""
+    def stepped(self, node: Node, shadow: Shadow, state: State) -> None:
+        """Check the commit index after a call of the core."""
         if state.log.commit < shadow.commit:
             fail("monotonic", node.id, f"commit {state.log.commit} after {shadow.commit}")
         before = shadow.commits[-1][0] if shadow.commits else shadow.commit
@@ -63,8 +61,8 @@ class CommitRules:
                 (state.log.commit, state.trail.since(max(before + 1, state.log.boundary.index)))
             )
 
-    def elected(self, node: "SimulatedNode", shadow: Shadow, state: State) -> None:
-        """A node has begun to lead."""
+    def elected(self, node: Node, shadow: Shadow, state: State) -> None:
+        """Check that a new leader has all committed entries."""
         for term, index in self._committed_until.items():
             if term < state.term and not self._complete(shadow, index):
                 fail(
@@ -73,8 +71,8 @@ class CommitRules:
                     f"leads term {state.term} without entry {index}, which term {term} committed",
                 )
 
-    def changing(self, node: "SimulatedNode", shadow: Shadow) -> None:
-        """A configuration was appended."""
+    def changing(self, node: Node, shadow: Shadow) -> None:
+        """Check a configuration that was appended."""
         offset = max(len(self.committed) - shadow.boundary.index - 1, 0)
         pending = [
             entry for entry in shadow.entries[offset:] if entry.kind is EntryKind.CONFIGURATION
@@ -101,10 +99,10 @@ class CommitRules:
                 f" {shadow.led}",
             )
 
-    def taken(self, node: "SimulatedNode", shadow: Shadow, led: int) -> None:
-        """A Ready was taken: what it commits is compared.
+    def taken(self, node: Node, shadow: Shadow, led: int) -> None:
+        """Check the entries that a Ready commits.
 
-        :param led: the term that the node led before.
+        :param led: the term in which the node led before this Ready.
         """
         state = node.core.state if node.core is not None else None
         if state is None or state.log.commit == shadow.commit:
@@ -133,12 +131,12 @@ class CommitRules:
         shadow.commit = commit
         shadow.commits.clear()
 
-    def _newly_committed(self, node: "SimulatedNode", entry: Entry, term: int) -> None:
+    def _newly_committed(self, node: Node, entry: Entry, term: int) -> None:
         self._check_quorum(node, entry)
         if entry.kind is EntryKind.COMMAND:
             self._clients.committed(node, entry)
         if entry.term < term:
-            self._world.counts["earlier term's entries committed with a later one"] += 1
+            self._cluster.counts["earlier term's entries committed with a later one"] += 1
         self.committed.append(entry)
         self.states.append(self.states[-1].after(entry))
         self._committed_until[term] = entry.index
@@ -151,14 +149,14 @@ class CommitRules:
                     " lacks it",
                 )
 
-    def _check_quorum(self, node: "SimulatedNode", entry: Entry) -> None:
-        """A change may have followed in the same step, so any configuration since the entry was
-        appended will do.
+    def _check_quorum(self, node: Node, entry: Entry) -> None:
+        """Check that a quorum has an entry. Any configuration since the entry was appended counts,
+        because the same step may have changed it.
         """
-        had = self._world.old_copies.had
+        had = self._old_copies.had
         holders = [
             other.id
-            for other in self._world.nodes.values()
+            for other in self._cluster.nodes.values()
             if other.disk.holds(entry.index, entry.term) or had(other.id, entry.index, entry.term)
         ]
         configurations = next(
@@ -173,7 +171,7 @@ class CommitRules:
         if entry.kind is EntryKind.CONFIGURATION:
             configuration = decode_configuration(entry.data)
             self.configurations.append((entry.index, configuration))
-            self._world.counts[
+            self._cluster.counts[
                 "joint changes committed" if configuration.is_joint else "changes committed"
             ] += 1
 

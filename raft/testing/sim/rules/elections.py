@@ -1,40 +1,35 @@
-"""The rules of elections: who leads, who votes, and when a leader must give up.
+"""The rules of elections.
 
-* election safety: at most one leader a term; a quorum has voted for it in that term, and its own
-  vote is durable.
-* vote: a voter grants at most one candidate a term, over all its lives.
-* monotonic: a node's term never goes back; within a term its vote stays.
-* pre-vote: asking whether one would be elected changes no term (dissertation, section 9.6).
-* check-quorum: nobody leads on without having heard of a quorum for an election timeout
+* election safety: each term has at most one leader. A quorum has voted for it in this term, and its
+  own vote is durable.
+* vote: a node votes for at most one candidate in each term, also across restarts.
+* monotonic: a node's term never decreases, and its vote does not change within a term.
+* pre-vote: a pre-vote changes no term (dissertation, section 9.6).
+* check-quorum: a leader steps down if it hears from no quorum for an election timeout
   (dissertation, section 6.2).
-* durability: a vote leaves only when it is durable.
+* durability: a vote is sent only after it is durable.
 """
-
-from typing import TYPE_CHECKING
 
 from raft.core.messages import VoteResponse
 from raft.core.model import HardState
 from raft.core.quorum import is_quorum
 from raft.core.roles import Role
 from raft.core.state import State
+from raft.testing.sim.cluster import Cluster, Node
 from raft.testing.sim.rules.shadow import Shadow
 from raft.testing.sim.trace import fail
 
-if TYPE_CHECKING:
-    from raft.testing.sim.node import SimulatedNode
-    from raft.testing.sim.world import World
-
 
 class ElectionRules:
-    """See the module's docstring."""
+    """Records the leaders and the votes of each term, and checks them."""
 
-    def __init__(self, world: "World") -> None:
-        self._world = world
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
         self._leaders: dict[int, str] = {}
         self._votes: dict[tuple[str, int], str] = {}
 
-    def term_changed(self, node: "SimulatedNode", shadow: Shadow, state: State) -> None:
-        """A node's term has changed."""
+    def term_changed(self, node: Node, shadow: Shadow, state: State) -> None:
+        """Check the new term of a node."""
         if state.term < shadow.term:
             fail("monotonic", node.id, f"term {state.term} after {shadow.term}")
         if state.role is Role.PRE_CANDIDATE:
@@ -43,8 +38,8 @@ class ElectionRules:
             )
         shadow.term = state.term
 
-    def elected(self, node: "SimulatedNode", state: State) -> None:
-        """A node leads; it may have done so before in this term."""
+    def elected(self, node: Node, state: State) -> None:
+        """Check a leader. This may be called several times in one term."""
         term = state.term
         if self._leaders.get(term) == node.id:
             return
@@ -61,14 +56,14 @@ class ElectionRules:
             )
         voters = [
             node.id,
-            *(voter for voter in self._world.nodes if self._votes.get((voter, term)) == node.id),
+            *(voter for voter in self._cluster.nodes if self._votes.get((voter, term)) == node.id),
         ]
         voting = state.configuration
         if not is_quorum(voting.voter_ids, voting.outgoing_ids, voters):
             fail("election safety", node.id, f"leads term {term}; only {voters} have voted for it")
 
-    def ticked(self, node: "SimulatedNode") -> None:
-        """Time has passed at a node."""
+    def ticked(self, node: Node) -> None:
+        """Check after a tick that a leader still hears from a quorum."""
         state = node.core.state if node.core is not None else None
         if state is None or state.role is not Role.LEADER:
             return
@@ -90,8 +85,8 @@ class ElectionRules:
                 " timeout",
             )
 
-    def saving(self, node: "SimulatedNode", shadow: Shadow, new: HardState) -> None:
-        """Term and vote are about to be written."""
+    def saving(self, node: Node, shadow: Shadow, new: HardState) -> None:
+        """Check the term and the vote before they are written."""
         old = shadow.hard_state
         if new.term < old.term or (
             new.term == old.term and old.vote is not None and new.vote != old.vote
@@ -99,8 +94,8 @@ class ElectionRules:
             fail("monotonic", node.id, f"{new} after {old}")
         shadow.hard_state = new
 
-    def voted(self, node: "SimulatedNode", message: VoteResponse) -> None:
-        """A granted vote leaves a node."""
+    def voted(self, node: Node, message: VoteResponse) -> None:
+        """Check a vote when it is sent."""
         if self._votes.setdefault((node.id, message.term), message.to) != message.to:
             fail(
                 "vote",

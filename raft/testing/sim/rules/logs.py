@@ -1,50 +1,46 @@
-"""The rules of logs: what a node's log holds, and what others believe of it.
+"""The rules of logs.
 
 * log matching: an entry's index and term determine its content and the term before it.
-* append-only: a leader never removes from its own log.
-* truncation: nothing is removed at or below the commit index.
-* configuration: the last one in the log, or of the boundary, is in force: appended ones at once,
-  truncated ones no more.
-* match: what a leader believes that a follower holds, that one has told it in this term and has on
-  disk; it never becomes less.
-* durability: an acknowledgement leaves only when the entries are durable.
+* append-only: a leader never removes entries from its own log.
+* truncation: no entry at or below the commit index is removed.
+* configuration: the last configuration in the log, or else that of the boundary, is in force.
+* match: a leader's match index for a follower never decreases. The follower has acknowledged this
+  index in the current term, and has the entries on disk.
+* durability: an acknowledgement is sent only after the entries are durable.
 """
-
-from typing import TYPE_CHECKING
 
 from raft.core.messages import AppendAccepted
 from raft.core.model import Entry, EntryKind
 from raft.core.roles import Role
 from raft.testing.sim import markers
+from raft.testing.sim.cluster import Cluster, Node
+from raft.testing.sim.old_copies import OldCopies
 from raft.testing.sim.rules.shadow import Shadow
 from raft.testing.sim.trace import fail
 
-if TYPE_CHECKING:
-    from raft.testing.sim.node import SimulatedNode
-    from raft.testing.sim.world import World
-
 
 class LogRules:
-    """See the module's docstring.
+    """Checks the log of each node, and the leader's knowledge of it.
 
-    :param shadows: what the checkers know of each node.
+    :param shadows: the checkers' copy of each node.
     """
 
-    def __init__(self, world: "World", shadows: dict[str, Shadow]) -> None:
-        self._world = world
+    def __init__(self, cluster: Cluster, old_copies: OldCopies, shadows: dict[str, Shadow]) -> None:
+        self._cluster = cluster
+        self._old_copies = old_copies
         self._shadows = shadows
         self._contents: dict[tuple[int, int], tuple[int, EntryKind, bytes]] = {}
         self._promised: dict[tuple[str, int], int] = {}
-        """By follower and term: up to where it has told the leader that it holds the log."""
+        """For each follower and term: the last index that the follower has acknowledged."""
 
-    def writing(self, node: "SimulatedNode", shadow: Shadow, entries: tuple[Entry, ...]) -> None:
-        """Entries are about to be written, in the place of those that the log has there."""
+    def writing(self, node: Node, shadow: Shadow, entries: tuple[Entry, ...]) -> None:
+        """Check entries before they are written. They may replace existing ones."""
         last = shadow.last_index
         self._extend(node, shadow, entries)
         if entries[0].index <= last:
             self._check_configuration(node, shadow)
 
-    def _extend(self, node: "SimulatedNode", shadow: Shadow, entries: tuple[Entry, ...]) -> None:
+    def _extend(self, node: Node, shadow: Shadow, entries: tuple[Entry, ...]) -> None:
         first = entries[0].index
         if first > shadow.last_index + 1 or first <= shadow.boundary.index:
             fail(
@@ -72,7 +68,7 @@ class LogRules:
                     f"leads term {shadow.led} and replaces its entries from {first} on",
                 )
             markers.truncated(
-                self._world.counts, shadow.entries[first - shadow.boundary.index - 1 :]
+                self._cluster.counts, shadow.entries[first - shadow.boundary.index - 1 :]
             )
         del shadow.entries[first - shadow.boundary.index - 1 :]
         before = shadow.entries[-1].term if shadow.entries else shadow.boundary.term
@@ -88,10 +84,8 @@ class LogRules:
             before = entry.term
         shadow.entries.extend(entries)
 
-    def _check_configuration(self, node: "SimulatedNode", shadow: Shadow) -> None:
-        """A log was truncated: the configurations that went with its tail must be in force
-        no more.
-        """
+    def _check_configuration(self, node: Node, shadow: Shadow) -> None:
+        """Check that the configurations in a truncated part of the log are no longer in force."""
         index = next(
             (
                 entry.index
@@ -108,15 +102,15 @@ class LogRules:
                 f" at {index}",
             )
 
-    def leading(self, node: "SimulatedNode", shadow: Shadow) -> None:
-        """What a leader believes of a follower must be on that follower's disk, unless a later term
-        has overwritten it.
+    def leading(self, node: Node, shadow: Shadow) -> None:
+        """Check that each follower has the entries up to its match index on disk, unless a later
+        term has replaced them.
         """
         tracked = node.core.state.progress if node.core is not None else {}
         for removed in shadow.matches.keys() - tracked.keys():
             del shadow.matches[removed]
         for peer, progress in tracked.items():
-            match, disk = progress.match, self._world.nodes[peer].disk
+            match, disk = progress.match, self._cluster.nodes[peer].disk
             if match == shadow.matches.get(peer, 0):
                 continue
             if match < shadow.matches.get(peer, 0):
@@ -126,8 +120,8 @@ class LogRules:
                     f"match of {peer} goes back from {shadow.matches[peer]} to {match}",
                 )
             shadow.matches[peer] = match
-            if peer in self._world.old_copies.lost:
-                continue  # it did hold this
+            if peer in self._old_copies.lost:
+                continue  # its disk had the entry before it was replaced
             if match > self._promised.get((peer, shadow.led), 0):
                 fail(
                     "match",
@@ -147,8 +141,8 @@ class LogRules:
                     " on its disk",
                 )
 
-    def acknowledged(self, node: "SimulatedNode", message: AppendAccepted) -> None:
-        """An acknowledgement leaves a node."""
+    def acknowledged(self, node: Node, message: AppendAccepted) -> None:
+        """Check an acknowledgement when it is sent."""
         disk = node.disk
         if disk.hard_state.term < message.term and message.match_index > 0:
             fail("durability", node.id, f"{message} leaves; on disk is {disk.hard_state}")
@@ -158,7 +152,7 @@ class LogRules:
         if message.match_index > self._promised.get(promise, 0):
             self._promised[promise] = message.match_index
 
-    def _check_promise(self, node: "SimulatedNode", message: AppendAccepted) -> None:
+    def _check_promise(self, node: Node, message: AppendAccepted) -> None:
         index, disk = message.match_index, node.disk
         if index > disk.last_index:
             fail(
@@ -181,8 +175,8 @@ class LogRules:
                     f" {wanted}",
                 )
 
-    def finished(self, node: "SimulatedNode") -> None:
-        """The whole log, once: what the core holds is what it said and what the disk has."""
+    def finished(self, node: Node) -> None:
+        """Check that the log in the core, the checkers' copy and the disk agree."""
         shadow, core = self._shadows[node.id], node.core
         if core is None:
             return

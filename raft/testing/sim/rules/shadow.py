@@ -1,12 +1,10 @@
-"""What the checkers know of one node's present life: its log, its term and vote, and how far it has
-committed and applied, as its Ready values say.
-"""
+"""The checkers' copy of a node since its last start, built from its Ready values."""
 
 from raft.core.model import Boundary, Configuration, Entry, HardState
 
 
 class Shadow:
-    """See the module's docstring."""
+    """The log, the term, the vote, and the commit and applied indexes of one node."""
 
     __slots__ = (
         "applied",
@@ -27,14 +25,14 @@ class Shadow:
         self.term = 0
         self.commit = 0
         self.commits: list[tuple[int, tuple[Configuration, ...]]] = []
-        """Since the last Ready: each commit index, and the configurations that its entries may be
-        counted by.
+        """Each commit index since the last Ready, with the configurations whose quorums may count
+        for it.
         """
         self.applied = 0
         self.led = 0
         """The term it leads, as of its last Ready; 0 when it does not."""
         self.matches: dict[str, int] = {}
-        """While it leads: what it believes of each follower."""
+        """While the node leads: its match index for each follower."""
 
     @property
     def last_index(self) -> int:

@@ -1,36 +1,33 @@
-"""The rules of states: what nodes apply, and the snapshots that stand for it.
+"""The rules of state machines and snapshots.
 
-* apply: entries are applied in order, once, and never beyond what is committed and durable here.
-* state machine safety: two nodes never apply different entries at one index; equal index means
-  equal state.
-* snapshot: a snapshot stands for committed entries; the log begins no later than the durable state
-  allows.
+* apply: a node applies each entry once and in order, after the entry is committed and durable on
+  this node.
+* state machine safety: two nodes never apply different entries at one index, and have the same
+  state at the same index.
+* snapshot: a snapshot contains only committed entries. The log is never compacted beyond the
+  durable state.
 """
 
-from typing import TYPE_CHECKING
-
 from raft.core.model import Boundary, Entry
+from raft.testing.sim.cluster import Node
 from raft.testing.sim.rules.commits import CommitRules
 from raft.testing.sim.rules.shadow import Shadow
 from raft.testing.sim.trace import fail
 
-if TYPE_CHECKING:
-    from raft.testing.sim.node import SimulatedNode
-
 
 class StateRules:
-    """See the module's docstring.
+    """Checks the applied entries and the snapshots.
 
-    :param shadows: what the checkers know of each node.
-    :param commits: knows what is committed.
+    :param shadows: the checkers' copy of each node.
+    :param commits: has the committed entries.
     """
 
     def __init__(self, shadows: dict[str, Shadow], commits: CommitRules) -> None:
         self._shadows = shadows
         self._commits = commits
 
-    def started(self, node: "SimulatedNode", shadow: Shadow) -> None:
-        """A life begins with what the disk held."""
+    def started(self, node: Node, shadow: Shadow) -> None:
+        """Check the state with which a node starts."""
         if not shadow.boundary.index <= shadow.applied <= shadow.last_index:
             fail(
                 "snapshot",
@@ -39,8 +36,8 @@ class StateRules:
                 f" {shadow.last_index}",
             )
 
-    def handed_out(self, node: "SimulatedNode", shadow: Shadow, entries: tuple[Entry, ...]) -> None:
-        """The core says that entries may be applied."""
+    def handed_out(self, node: Node, shadow: Shadow, entries: tuple[Entry, ...]) -> None:
+        """Check the entries that the core allows to be applied."""
         for entry in entries:
             if entry.index > shadow.commit or node.disk.term_at(entry.index) != entry.term:
                 fail(
@@ -50,8 +47,8 @@ class StateRules:
                     f" durable {node.disk.last_index}",
                 )
 
-    def applying(self, node: "SimulatedNode", entry: Entry) -> None:
-        """An entry is about to be applied."""
+    def applying(self, node: Node, entry: Entry) -> None:
+        """Check an entry before it is applied."""
         shadow = self._shadows[node.id]
         if entry.index != shadow.applied + 1:
             fail("apply", node.id, f"applies {entry.index} after {shadow.applied}")
@@ -63,8 +60,8 @@ class StateRules:
             )
         shadow.applied = entry.index
 
-    def applied(self, node: "SimulatedNode") -> None:
-        """An entry has been applied."""
+    def applied(self, node: Node) -> None:
+        """Check the state after an entry was applied."""
         state = node.machine.state
         if state != self._commits.states[state.applied]:
             fail(
@@ -73,8 +70,8 @@ class StateRules:
                 f"is in {state}; right is {self._commits.states[state.applied]}",
             )
 
-    def restored(self, node: "SimulatedNode") -> None:
-        """A snapshot was installed."""
+    def restored(self, node: Node) -> None:
+        """Check the state after a snapshot was installed."""
         shadow, state = self._shadows[node.id], node.machine.state
         if state.applied < shadow.applied or state.applied != shadow.boundary.index:
             fail(
@@ -86,8 +83,8 @@ class StateRules:
         shadow.applied = state.applied
         self.applied(node)
 
-    def compacted(self, node: "SimulatedNode", boundary: Boundary) -> None:
-        """A log was cut."""
+    def compacted(self, node: Node, boundary: Boundary) -> None:
+        """Check a compaction of the log."""
         shadow = self._shadows[node.id]
         if boundary.index > node.disk.state.applied:
             fail(
@@ -100,8 +97,8 @@ class StateRules:
         del shadow.entries[: boundary.index - shadow.boundary.index]
         shadow.boundary = boundary
 
-    def labelled(self, node: "SimulatedNode", boundary: Boundary) -> None:
-        """A log is about to begin behind a snapshot."""
+    def labelled(self, node: Node, boundary: Boundary) -> None:
+        """Check the boundary of a snapshot that is about to replace the log."""
         if (
             boundary.index >= len(self._commits.committed)
             or self._commits.committed[boundary.index].term != boundary.term

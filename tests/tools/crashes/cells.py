@@ -1,9 +1,8 @@
-"""A state machine on disk, as small as one can be that keeps its state itself: numbered cells in a
-SQLite file, moved along with the applied index.
+"""A minimal state machine on disk, for the crash tests: numbered cells in a SQLite file.
 
-It follows the rules of :class:`raft.ports.machine.StateMachine` to the letter, for crash images to
-be made of it: effects and applied index are one transaction, a checkpoint proves what it reports, a
-restored picture is one transaction and durable on return.
+It follows the rules of :class:`raft.ports.machine.StateMachine`. One transaction changes the cells
+and the applied index. A checkpoint syncs what it reports. One durable transaction restores a
+snapshot.
 """
 
 import json
@@ -22,8 +21,8 @@ _CELLS = 16
 _PIECE_BYTES = 4096
 
 
-class CellsPicture:
-    """The cells of one moment, in memory."""
+class CellsCapture:
+    """A snapshot of the cells, in memory."""
 
     def __init__(self, index: int, term: int, cells: list[tuple[int, bytes]]) -> None:
         self.index = index
@@ -40,10 +39,10 @@ class CellsPicture:
 
 
 class CellsMachine:
-    """An entry changes the cell of its index: the new value is a digest of the old one and the
-    data, so an entry left out or applied twice shows.
+    """Each entry sets one cell to a digest of its old value and the entry's data. So the cells show
+    if an entry was skipped or applied twice.
 
-    :param directory: where the file lies or will lie.
+    :param directory: the folder of the file.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -88,9 +87,9 @@ class CellsMachine:
             self._durable = index
         return self._durable
 
-    def capture(self) -> CellsPicture:
+    def capture(self) -> CellsCapture:
         """See :class:`raft.ports.machine.StateMachine`."""
-        return CellsPicture(*self._position, self.cells())
+        return CellsCapture(*self._position, self.cells())
 
     def check_snapshot(self, index: int, term: int, read: Callable[[int], bytes]) -> None:
         """See :class:`raft.ports.machine.StateMachine`. Does nothing here."""
@@ -103,7 +102,7 @@ class CellsMachine:
         self.move((index, term))
         self._connection.execute("COMMIT")
         if self.checkpoint() != index:
-            raise StorageFailed("restore a picture", "the checkpoint did not move all of it")
+            raise StorageFailed("restore a snapshot", "the checkpoint did not move all of it")
 
     def cells(self) -> list[tuple[int, bytes]]:
         """All cells, in order."""
@@ -111,7 +110,7 @@ class CellsMachine:
         return self._connection.execute(select).fetchall()  # type: ignore[no-any-return]  # untyped driver
 
     def move(self, position: tuple[int, int]) -> None:
-        """Write down which entry was applied last."""
+        """Store the position of the last applied entry."""
         self._connection.execute("UPDATE position SET applied = ?, term = ?", position)
         self._position = position
 
@@ -143,16 +142,14 @@ class CellsMachine:
 
 
 class CellsSubject:
-    """The machine as crash images want it (:class:`tests.tools.crashes.script.Subject`), with the
-    faults that they must notice.
-    """
+    """Connects the machine to the crash tests (:class:`tests.tools.crashes.script.Subject`)."""
 
     def open(self, directory: Path) -> CellsMachine:
         """Open the machine, or make it."""
         return CellsMachine(directory)
 
     def command(self, index: int, term: int) -> bytes:
-        """Short ones, and now and then one that fills pages of its own."""
+        """Return a command. Most are short, and some fill several pages."""
         return f"{index}/{term};".encode() * (1 + index * 7 % 30 if index % 23 else 900)
 
     def fingerprint(self, machine: CellsMachine) -> str:
@@ -160,15 +157,19 @@ class CellsSubject:
         return sha256(repr((machine.applied(), machine.cells())).encode()).hexdigest()
 
     def planted(self, mutant: str) -> AbstractContextManager[object]:
-        """``M24``: a picture is put in place by two transactions; ``M25``: effects and position are
-        moved by two. KeyError for any other.
+        """Plant a bug that the crash tests must find.
+
+        ``M24`` restores a snapshot in two transactions. ``M25`` changes the cells and the position
+        in two transactions.
+
+        :raises KeyError: for any other name.
         """
         split = {"M24": "_replace", "M25": "_change"}[mutant]
         whole = getattr(CellsMachine, split)
 
         def split_off(machine: CellsMachine, *arguments: object) -> None:
             whole(machine, *arguments)
-            machine._connection.execute("COMMIT")  # noqa: SLF001 - a fault has to get inside
-            machine._connection.execute("BEGIN IMMEDIATE")  # noqa: SLF001 - as above
+            machine._connection.execute("COMMIT")
+            machine._connection.execute("BEGIN IMMEDIATE")
 
         return patch.object(CellsMachine, split, split_off)

@@ -1,0 +1,168 @@
+"""What all parts of the simulator share: virtual time, random numbers and the list of nodes."""
+
+import heapq
+import random
+from abc import ABC, abstractmethod
+from collections import Counter
+from collections.abc import Callable
+
+from raft.core.membership import Change
+from raft.core.messages import Message
+from raft.core.node import RaftNode
+from raft.core.roles import Role
+from raft.testing.sim.disk import Disk
+from raft.testing.sim.faults import Plan, draw_plan
+from raft.testing.sim.machine import Machine, State
+from raft.testing.sim.trace import Trace
+
+NO_CONTEXT = 0
+"""The context of a request whose result no client waits for."""
+
+
+class Node(ABC):
+    """A node, as the network, the clients, the faults and the rules see it."""
+
+    def __init__(self, node_id: str, disk: Disk) -> None:
+        self.id = node_id
+        self.disk = disk
+        self.machine = Machine(disk.state)
+        self.core: RaftNode | None = None
+        self.lost = False
+        """Whether the node has stopped for good, because its log does not fit the cluster's."""
+        self.sync_ms = 1
+        """How long a sync takes after the random faults have ended."""
+        self.life = 0
+        """The number of crashes. Events that were scheduled before the last crash are ignored."""
+        self.paused = False
+
+    @property
+    def reachable(self) -> bool:
+        """Whether the node is up and not frozen."""
+        return self.core is not None and not self.paused
+
+    @property
+    def leads(self) -> bool:
+        """Whether the node believes that it leads."""
+        return self.core is not None and self.core.role is Role.LEADER
+
+    @abstractmethod
+    def start(self) -> None:
+        """Start the process from the contents of its disk."""
+
+    @abstractmethod
+    def crash(self) -> None:
+        """End the process. Data that are not synced may be lost."""
+
+    @abstractmethod
+    def pause(self, duration_ms: int) -> None:
+        """Freeze the process. The disk and the network continue."""
+
+    @abstractmethod
+    def resume(self) -> None:
+        """End a pause, and handle all events that were due during it."""
+
+    @abstractmethod
+    def deliver(self, message: Message, state: State | None) -> None:
+        """Receive a message. ``state`` is the content of a snapshot."""
+
+    @abstractmethod
+    def propose(self, commands: tuple[bytes, ...], context: int) -> None:
+        """Propose commands.
+
+        :raises Rejected: if the core refuses them.
+        """
+
+    @abstractmethod
+    def read(self, context: int, *, lease: bool = False) -> None:
+        """Begin a linearizable read. With ``lease``, a leader may rely on its lease.
+
+        :raises Rejected: if the core refuses the read.
+        """
+
+    @abstractmethod
+    def transfer(self, target: str) -> None:
+        """Transfer the leadership.
+
+        :raises Rejected: if the core refuses the transfer.
+        """
+
+    @abstractmethod
+    def change(self, change: Change) -> None:
+        """Change the membership, without waiting for the result.
+
+        :raises Rejected: if the core refuses the change.
+        """
+
+    @abstractmethod
+    def peer_unreachable(self, peer: str) -> None:
+        """Report to the core that a message to ``peer`` was lost."""
+
+    @abstractmethod
+    def snapshot_ended(self, peer: str, index: int) -> None:
+        """Report to the core that ``peer`` got the snapshot at ``index``; 0 means a failure."""
+
+
+class Cluster:
+    """The nodes of one schedule, and the events that wait for their virtual time.
+
+    :ivar now: the virtual time in milliseconds.
+    :ivar counts: how often each fault and each marker has occurred.
+    """
+
+    def __init__(self, seed: int, trace: Trace | None) -> None:
+        self.seed = seed
+        self.rng = random.Random(seed)  # noqa: S311  # repeatable on purpose, no secret depends on it
+        self.plan: Plan = draw_plan(self.rng)
+        self.trace = trace if trace is not None else Trace()
+        self.now = 0
+        self.counts: Counter[str] = Counter()
+        self._queue: list[tuple[int, int, Callable[..., object], tuple[object, ...]]] = []
+        self._sequence = 0
+        self._faulty = True
+        self.nodes: dict[str, Node] = {}
+
+    # -- virtual time --
+
+    def after(self, delay_ms: int, action: Callable[..., object], *arguments: object) -> None:
+        """Call ``action`` after a delay. Simultaneous events run in the order of scheduling."""
+        self._sequence += 1
+        heapq.heappush(self._queue, (self.now + delay_ms, self._sequence, action, arguments))
+
+    def repeat(self, mean_ms: int, action: Callable[[], object]) -> None:
+        """Call ``action`` at random intervals, with a mean of ``mean_ms``, until the faults end."""
+        self.after(1 + int(self.rng.random() * 2 * mean_ms), self._again, mean_ms, action)
+
+    def _again(self, mean_ms: int, action: Callable[[], object]) -> None:
+        if self._faulty:
+            action()
+            self.repeat(mean_ms, action)
+
+    def run_until(self, end_ms: int, done: Callable[[], bool] | None = None) -> bool:
+        """Let virtual time pass until ``end_ms``, or until ``done`` returns True.
+
+        :returns: False if ``done`` was given and never returned True.
+        """
+        queue = self._queue
+        while queue and queue[0][0] <= end_ms:
+            self.now, _, action, arguments = heapq.heappop(queue)
+            action(*arguments)
+            if done is not None and done():
+                return True
+        self.now = end_ms
+        return done is None
+
+    # -- choices --
+
+    def any_reachable(self) -> Node | None:
+        """A random node that is up and not frozen."""
+        up = [node for node in self.nodes.values() if node.reachable]
+        return up[int(self.rng.random() * len(up))] if up else None
+
+    def any_leader(self) -> Node | None:
+        """The leader of the latest term, if there is one."""
+        leaders = [
+            (node.core.term, node)
+            for node in self.nodes.values()
+            if node.core is not None and node.leads
+        ]
+        return max(leaders, key=lambda leader: leader[0])[1] if leaders else None
