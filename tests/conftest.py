@@ -8,6 +8,7 @@ events, or start processes.
 import gc
 import sys
 from collections import Counter
+from typing import Any
 
 import pytest
 from hypothesis import Phase, settings
@@ -64,6 +65,25 @@ def pytest_collection_finish() -> None:
     """
     gc.collect()
     gc.freeze()
+
+
+@pytest.fixture(autouse=True, scope="session")
+def _compile_each_route_once() -> None:
+    """Reuse the functions that Werkzeug compiles for ``url_for``.
+
+    Each test of the API creates its own application. Compiling two functions for each route would
+    take three quarters of the time of such a test.
+    """
+    if routing := sys.modules.get("werkzeug.routing"):
+        compile_builder, builders = routing.Rule._compile_builder, {}
+
+        def cached(rule: Any, append_unknown: bool = True) -> Any:
+            key = (*rule._trace, repr(rule.defaults), append_unknown)
+            if key not in builders:
+                builders[key] = compile_builder(rule, append_unknown)
+            return builders[key]
+
+        routing.Rule._compile_builder = cached
 
 
 @pytest.fixture(autouse=True)

@@ -147,20 +147,22 @@ def module(name: str) -> str:
     return path.replace("/", ".")
 
 
-def imported(name: str) -> set[str]:
+def imported(name: str, modules: set[str]) -> set[str]:
     """All modules that a file imports, wherever in it, also those for type checkers only."""
     found = set()
     for node in ast.walk(tree(name)):
         if isinstance(node, ast.Import):
             found |= {alias.name for alias in node.names}
         elif isinstance(node, ast.ImportFrom) and node.module:
-            found |= {node.module, *(f"{node.module}.{alias.name}" for alias in node.names)}
+            named = {f"{node.module}.{alias.name}" for alias in node.names}
+            found |= {one if one in modules else node.module for one in named}
     return found
 
 
 def test_no_module_needs_itself() -> None:
     """There are no import cycles."""
-    waiting = {module(name): imported(name) for name in python("client/", "raft/", "service/")}
+    files = {module(name): name for name in python(*SHIPPED, "tests/support/", "tests/tools/")}
+    waiting = {key: imported(name, set(files)) for key, name in files.items()}
     while ready := [name for name, needs in waiting.items() if not needs & waiting.keys() - {name}]:
         for name in ready:
             del waiting[name]

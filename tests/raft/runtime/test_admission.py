@@ -103,6 +103,7 @@ def do(driver: Driver, call: tuple[str, Any, Any], settle: Callable[[Any], None]
         getattr(driver.requests, name)(argument, settle, timeout)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("who", ["leader", "follower"])
 def test_whatever_is_refused_has_changed_nothing(run: Run, who: str) -> None:
     """Any proposal, change, transfer, read or address that is refused leaves the node equal, and is

@@ -103,6 +103,7 @@ def test_st_06_torn_tails_of_every_length_open(tmp_path: Path) -> None:
     store.close()
 
 
+@pytest.mark.slow
 def test_power_losses_in_a_row(tmp_path: Path) -> None:
     """Each loss leaves any mixture of old and new sectors of the write that was under way, over the
     remains of earlier losses.

@@ -111,6 +111,7 @@ def test_bytes_on_the_wire_stay() -> None:
     ]
 
 
+@pytest.mark.slow
 @given(st.lists(messages, min_size=1, max_size=8))
 @RELAXED
 def test_round_trip(batch: list[Message]) -> None:

@@ -12,6 +12,8 @@ from service.certificates.invitation import invite, read
 from service.ipc import membership as ask
 from tests.support.agent.agent_cluster import AgentCluster, Holder, run, settled
 
+pytestmark = pytest.mark.slow
+
 
 def test_a_used_or_expired_invitation_is_worthless() -> None:
     """This includes the invitation of the first node, and one for the name of a running member.

@@ -1,8 +1,12 @@
 """A node that has lost its disk must find its own cluster, and must not live in another one."""
 
+import pytest
+
 from raft.testing.servers import until
 from service.agent.membership.other_cluster import REMEMBER_SECONDS, OtherCluster
 from tests.support.agent.agent_cluster import AgentCluster, run, settled
+
+pytestmark = pytest.mark.slow
 
 
 def test_a_node_that_formed_a_second_cluster_says_what_to_do() -> None:

@@ -29,6 +29,8 @@ from service.store.machine import KvMachine
 from tests.support.agent.agent_cluster import SECONDS, AgentCluster, Holder, Node, run, settled
 from tests.support.agent.membership_cluster import member_requests_of
 
+pytestmark = pytest.mark.slow
+
 MESSAGES, SNAPSHOT = "/raft/v1/messages", "/raft/v1/snapshot"
 FORGED_TERM = 1_000_000
 

@@ -21,6 +21,8 @@ from service.domain.autopilot import AutopilotConfiguration
 from service.domain.entries import Row, ServiceCheck, Session
 from service.features.backup import consul_acl_records, consul_records
 
+pytestmark = pytest.mark.slow
+
 SNAPSHOT = "/v1/snapshot"
 IDS = [f"{digit * 8}-aaaa-4aaa-8aaa-{digit * 12}" for digit in "1a"]
 NUMBERS = [0, 0, 1, 1, 2, 7, 1 << 62, (1 << 63) - 1, 1 << 63, (1 << 64) - 1]

@@ -135,6 +135,7 @@ def test_a_node_waits_for_a_renewal(place: Path, spoil: Spoil, reason: str) -> N
     assert found.warnings == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("spoil", "reason"), NEVER_WORKS + WRONG_TIME)
 def test_a_bad_file_never_replaces_a_good_one(place: Path, spoil: Spoil, reason: str) -> None:
     """This holds for connections between nodes and for HTTPS. The warning ends with the repair."""

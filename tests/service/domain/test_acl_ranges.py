@@ -17,6 +17,7 @@ names = st.lists(st.sampled_from("ab\x7f"), max_size=3).map("".join)
 rules = st.builds(Rule, st.just("key"), names, st.booleans(), st.sampled_from(sorted(LEVELS)))
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None, derandomize=True, print_blob=True)
 @given(rules=st.lists(rules, max_size=6), default=st.booleans(), prefix=names)
 def test_ranges_are_the_readable_keys(rules: list[Rule], default: bool, prefix: str) -> None:

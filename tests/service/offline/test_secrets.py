@@ -106,6 +106,7 @@ def test_the_text_of_an_object_tells_lengths(sample: Any) -> None:
     assert SECRET not in summary(sample, values=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", marked(*KINDS))
 def test_an_error_quotes_no_command(command: Any) -> None:
     """A command that is cut off, or has another byte anywhere, is refused without a quotation."""

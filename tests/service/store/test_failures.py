@@ -291,6 +291,7 @@ def drawn_entries(dice: Random) -> list[bytes]:
 COMMAND, PART = inspect.type_info(Command), inspect.type_info(RestorePart)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_whatever_comes_every_node_does_the_same(make_node: MakeNode, seed: int) -> None:
     """Nothing raises. Neither the cuts of the log nor who waits for results change the state."""

@@ -207,6 +207,7 @@ onces = st.builds(
 logs = st.lists(st.one_of(onces, onces, onces, onces, simple, st.none()), min_size=12, max_size=30)
 
 
+@pytest.mark.slow
 @settings(max_examples=40, deadline=None, derandomize=True, print_blob=True)
 @given(log=logs, cuts=st.sets(st.integers(1, 29)))
 def test_cl_03_replicas_agree_however_the_log_is_cut(
