@@ -17,7 +17,7 @@ from service.store.disk.page_checksums import PageSums
 from service.store.machine import KvMachine
 
 if TYPE_CHECKING:
-    from tests.service.store.conftest import Node
+    from tests.support.state_node import Node
 
 
 def test_checkpoint_moves_everything_into_the_file(node: Node, tmp_path: Path) -> None:

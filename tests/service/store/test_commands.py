@@ -11,7 +11,7 @@ from service.domain.entries import Row
 from service.store.changes import Changes
 
 if TYPE_CHECKING:
-    from tests.service.store.conftest import EntryOf, Node
+    from tests.support.state_node import EntryOf, Node
 
 
 def test_put_creates_and_overwrites(node: Node) -> None:

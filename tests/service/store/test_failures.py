@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from service.store.machine import KvMachine
-    from tests.service.store.conftest import Node
+    from tests.support.state_node import Node
 
     Log = Sequence[bytes | Command | None]
     MakeNode = Callable[[str], Node]

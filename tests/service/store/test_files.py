@@ -21,7 +21,7 @@ from service.store.tables import format_of
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from tests.service.store.conftest import Node
+    from tests.support.state_node import Node
 
 
 def opened_by_both(directory: Path, match: str) -> None:

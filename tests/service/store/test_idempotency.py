@@ -32,7 +32,7 @@ from service.store.rows import idempotency
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from tests.service.store.conftest import Node
+    from tests.support.state_node import Node
 
 MEMORY = Path("/dev/shm")
 MANY = 1_000_000

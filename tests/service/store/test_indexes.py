@@ -12,7 +12,7 @@ from service.store.machine import KvMachine
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from tests.service.store.conftest import Node
+    from tests.support.state_node import Node
 
 CREATORS = 50
 

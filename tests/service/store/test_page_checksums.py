@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
-    from tests.service.store.conftest import Node
+    from tests.support.state_node import Node
 
 PAGE = wal.PAGE_BYTES
 

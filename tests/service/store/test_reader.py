@@ -15,7 +15,7 @@ from service.store.reader import Reader, Totals
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from tests.service.store.conftest import Node
+    from tests.support.state_node import Node
 
 
 def test_index_is_never_zero(node: Node) -> None:

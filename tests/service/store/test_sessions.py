@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from service.domain.commands import Command
-    from tests.service.store.conftest import EntryOf, Node
+    from tests.support.state_node import EntryOf, Node
 
 ONE, TWO = "11111111-aaaa-4aaa-8aaa-111111111111", "22222222-bbbb-4bbb-8bbb-222222222222"
 DELAY_NS = 15 * 10**9
@@ -400,7 +400,7 @@ def test_digests_know_sessions_and_delays(make_node: Callable[[str], Node]) -> N
 
 
 def _entry(command: Command | None) -> bytes | None:
-    from tests.service.store.conftest import entry  # noqa: PLC0415 - a plain function beside the fixtures
+    from tests.support.state_node import entry  # noqa: PLC0415 - a plain function beside the fixtures
 
     return entry(command)
 

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from service.store.disk.snapshots import FileCapture
-    from tests.service.store.conftest import Node
+    from tests.support.state_node import Node
 
     MakeNode = Callable[[str], Node]
 

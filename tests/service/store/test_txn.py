@@ -20,7 +20,7 @@ from service.store.changes import Changes
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from tests.service.store.conftest import Node
+    from tests.support.state_node import Node
 
 STAMP_MS = 1_700_000_000_000
 _NUMBERS = count()

@@ -15,7 +15,9 @@ _SERVICE = {mutant.name: mutant for mutant in MUTANTS}
 FIXES = (
     _SERVICE["twice in an archive"]._replace(
         name="F1.1 repeated session",
-        tests=("tests/service/api/test_snapshot_wire.py::test_a_repeated_session_is_merged",),
+        tests=(
+            "tests/service/features/backup/test_snapshot_wire.py::test_a_repeated_session_is_merged",
+        ),
     ),
     Mutant(
         "F1.1 failed command",
@@ -80,7 +82,7 @@ FIXES = (
         "service/features/events/filters.py",
         "re2.compile(text, _OPTIONS)",
         "re.compile(text)",
-        ("tests/service/domain/test_filters.py::test_matching_does_not_go_back",),
+        ("tests/service/features/events/test_filters.py::test_matching_does_not_go_back",),
     ),
     Mutant(
         "F1.5 long filter",
@@ -88,7 +90,7 @@ FIXES = (
         "service/features/events/routes.py",
         "if not fits(event):",
         "if compile_filter(event.node_filter) and not fits(event):",
-        ("tests/service/api/test_events_wire.py::test_a_long_filter_is_not_compiled",),
+        ("tests/service/features/events/test_events_wire.py::test_a_long_filter_is_not_compiled",),
     ),
     Mutant(
         "F1.6 open files",

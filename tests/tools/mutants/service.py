@@ -43,7 +43,7 @@ FORESIGHT = "tests/service/agent/test_early_results.py"
 FORESEEN = "tests/raft/runtime/test_foresight.py"
 FAILURES = "tests/service/store/test_failures.py"
 COMMANDS = "tests/service/domain/test_levels.py"
-ARCHIVES = "tests/service/api/test_random_archives.py"
+ARCHIVES = "tests/service/features/backup/test_random_archives.py"
 UNDER_FAULTS = "tests/processes/test_under_faults.py"
 
 

@@ -33,7 +33,7 @@ from service.ipc import protocol
 from service.store.rows import acl as acl_rows
 from tests.support.acl_keeper import ON, Keeper
 
-REAL = Path(__file__).parents[1] / "archive" / "consul-1.8.7-acl.tgz"
+REAL = Path(__file__).with_name("consul-1.8.7-acl.tgz")
 REAL_FIRST, REAL_FULL = (
     "ab39e9cd-5f97-1c27-9ea4-3679a6bae43d",
     "0d3279a3-563d-3c25-b17a-1503d341e7a5",

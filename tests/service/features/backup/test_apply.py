@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from service.domain.commands import Command
-    from tests.service.store.conftest import Node
+    from tests.support.state_node import Node
 
 OLD, NEW = "11111111-aaaa-4aaa-8aaa-111111111111", "22222222-bbbb-4bbb-8bbb-222222222222"
 TTL_NS = 10 * 10**9

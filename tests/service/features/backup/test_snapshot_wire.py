@@ -19,7 +19,7 @@ from service.domain.commands import Command, RestoreCommit, RestorePart
 from service.domain.entries import Row, Session
 from service.features.backup import consul_records, restore
 
-REAL = Path(__file__).parents[1] / "archive" / "consul-1.8.7.tgz"
+REAL = Path(__file__).with_name("consul-1.8.7.tgz")
 SNAPSHOT = "/v1/snapshot"
 TEXT = "text/plain; charset=utf-8"
 

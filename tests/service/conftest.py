@@ -1,0 +1,6 @@
+"""Fixtures that the tests of the core share with those of the features."""
+
+from tests.support.api_worker import acl, make_agent, make_worker, page, worker
+from tests.support.state_node import entry_of, make_node, node
+
+__all__ = ["acl", "entry_of", "make_agent", "make_node", "make_worker", "node", "page", "worker"]

@@ -1,0 +1,56 @@
+"""How events are stored."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from service.domain.commands import (
+    FireEvent,
+    KvPut,
+)
+from service.features.events import rows as event_rows
+from service.features.events.model import KEPT
+from service.store.changes import Changes
+
+if TYPE_CHECKING:
+    from tests.support.state_node import Node
+
+
+def id_of(number: int) -> str:
+    """The id of an event."""
+    return f"00000000-0000-0000-0000-{number:012}"
+
+
+def test_events_share_a_batch_with_keys(node: Node) -> None:
+    """An event inside a batch comes in its order, moves no index of the keys, and is told to those
+    who wait.
+    """
+    assert (
+        node.apply(
+            KvPut(b"a", b"1"),
+            FireEvent(id_of(1), b"one", b"\x00"),
+            KvPut(b"b", b"2"),
+            FireEvent(id_of(2), b"two", node_filter="n"),
+        )
+        == [True] * 4
+    )
+    assert [row.modify_index for row in node.reader.list(b"").rows] == [1, 3]
+    assert node.machine.take_changes() == Changes(4, [b"a", b"b"], [], False, ["events"])
+    node.apply(FireEvent(id_of(3), b"three"))
+    assert node.reader.list(b"").index == 3
+    events, applied = node.reader.tables(event_rows.every)
+    assert [
+        (event.ltime, event.id, event.name, event.payload, event.node_filter) for event in events
+    ] == [
+        (2, id_of(1), b"one", b"\x00", ""),
+        (3, id_of(2), b"two", b"", "n"),
+        (4, id_of(3), b"three", b"", ""),
+    ]
+    assert applied == 5
+
+
+def test_events_are_bounded(node: Node) -> None:
+    """The oldest makes room for the newest; their numbers go on."""
+    node.apply(*(FireEvent(id_of(number), b"e") for number in range(KEPT + 1)))
+    events, _ = node.reader.tables(event_rows.every)
+    assert (len(events), events[0].id, events[-1].ltime) == (KEPT, id_of(1), KEPT + 2)
