@@ -1,4 +1,4 @@
-"""What was written, how each write ended, and whether what is read agrees with it."""
+"""Records the outcome of each write, and compares later reads with it."""
 
 import threading
 import time

@@ -1,13 +1,10 @@
-"""What a crash can leave on disk, made from a recording: every file as it may be found at the next
-start.
+"""Builds disk images from a recording. An image is a state of the files that a crash can leave.
 
-Three classes:
-
-* ``kill``: the process ends between two calls. The system keeps what was written, synced or not.
-* ``torn``: it ends in the middle of a write, of which a multiple of 512 bytes was done.
-* ``power``: what was not synced is gone, whole or in part: each sector of 512 bytes holds what some
-  prefix of the unsynced writes left in it, and names are those of some moment since their directory
-  was synced. Nothing is assumed to reach the disk in order but the changes of names.
+* ``kill``: the process ends between two system calls. All writes survive, synced or not.
+* ``torn``: the process ends during a write, after a multiple of 512 bytes.
+* ``power``: unsynced data are partly or wholly lost. Each sector of 512 bytes has the content after
+  some prefix of its unsynced writes. File names are those of some moment since the last sync of
+  their directory. Only changes of names are assumed to reach the disk in order.
 """
 
 import random
@@ -63,7 +60,7 @@ class Place(NamedTuple):
 
 
 class Image(NamedTuple):
-    """What is found, and how much had been acknowledged: the number of marks."""
+    """The files after a crash, and the number of operations that were acknowledged before it."""
 
     place: Place
     files: Files
@@ -159,7 +156,7 @@ class Playback:
         return found
 
     def now(self) -> Files:
-        """What a living system shows."""
+        """Return the files as a running system shows them."""
         return {
             path: None if file is None else bytes(file.current)
             for path, file in self._names.items()

@@ -1,18 +1,15 @@
-"""``python -m tests.tools crashes``: crash a node at every call that changes its files, start
-it again on what is left, and compare.
+"""Crashes a node at every call that changes its files, restarts it, and checks its data.
 
-A script of operations (:mod:`tests.tools.crashes.plan`) runs on the real adapters as leader, as
-follower and as receiver of snapshots, and is recorded (:mod:`tests.tools.crashes.recording`). From
-the recording come images of the disk (:mod:`tests.tools.crashes.images`). A node is started on
-each, the way the runtime starts one, and must hold exactly what it held after the last acknowledged
-operation, or after the one that was under way: boundary, entries, term, vote, records, newest
-snapshot, and a state that is right for its applied index. After a power loss the state may lag,
-though never behind what a checkpoint had proven and never so far that the log could not bring it up
-again.
+A plan of operations (:mod:`tests.tools.crashes.plan`) runs on the real storage, as a leader, a
+follower and a receiver of snapshots. Its system calls are recorded
+(:mod:`tests.tools.crashes.recording`), and turned into disk images
+(:mod:`tests.tools.crashes.images`).
 
-``--images 5000`` makes that many, evenly of all roles and classes (0: all there are); ``--seed``
-chooses which; ``--only kill`` one class. It prints how many were made and checked, and fails when
-one of the classes is empty or one image is wrong.
+A node starts on each image. It must have exactly the data after the last acknowledged operation, or
+after the interrupted one. After a power loss, the state machine may lag. But it must not be older
+than its last checkpoint, and the log must have the missing entries.
+
+The program fails if an image is wrong, or if one class of images is empty.
 """
 
 import argparse
@@ -49,7 +46,7 @@ CELLS = "tests.tools.crashes.cells:CellsSubject"
 
 
 class CrashFailed(Exception):
-    """A node does not find what it should; the text says where it was crashed and what is wrong."""
+    """A restarted node has wrong data. The message says where the crash was, and what is wrong."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,10 +128,10 @@ def _fingerprints(subject: Subject, chosen: Plan, directory: Path) -> list[str]:
 
 
 def check(recording: Recording, image: Image, directory: Path) -> None:
-    """Start a node on an image and hold what it finds against what was acknowledged.
+    """Start a node on an image, and compare its data with what was acknowledged.
 
-    :param directory: empty; the image is made in it.
-    :raises CrashFailed: when they do not agree.
+    :param directory: an empty folder for the image.
+    :raises CrashFailed: if they differ.
     """
     _materialise(image, directory)
     try:
@@ -331,8 +328,8 @@ def hunt(
     subject: str = CELLS,
     count: int = 0,
 ) -> str:
-    """Plant a fault and look at images of the roles, ``count`` of each, until one is wrong: what it
-    showed, or empty when none did.
+    """Plant a bug, and check up to ``count`` images of each role. Return the first failure, or an
+    empty text.
     """
     for role in roles:
         recording = record_script(library, workspace, role, subject=subject, mutant=mutant)
@@ -344,8 +341,8 @@ def hunt(
 
 
 def workspace_directory() -> tempfile.TemporaryDirectory[str]:
-    """A directory for images: in memory where the system has such a place, for what a disk forgets
-    is in the images already.
+    """Return a folder for images, in memory if possible. The images already contain the effects of
+    a disk.
     """
     memory = Path("/dev/shm")
     return tempfile.TemporaryDirectory(prefix="crashes-", dir=memory if memory.is_dir() else None)
@@ -361,9 +358,7 @@ def _lines(summary: Summary) -> Iterator[str]:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """See the module's text; 0 when every image is right and no class is empty, 2 where recording
-    is impossible.
-    """
+    """Run the command line. The exit status is 2 if this machine can't record."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
     parser.add_argument(
         "--images",

@@ -1,10 +1,9 @@
-"""What a node does to its disk, as a list of some 200 operations, and what must be there after each
-of them.
+"""A plan of about 200 disk operations of a node, and the expected data after each of them.
 
-The operations are those of :mod:`raft.runtime`, with its order of things: an entry is applied when
-it is durable, the log is cut up to what a checkpoint has proven, an installation changes the
-machine first and the log second. :func:`after` is their meaning, in a few lines that know nothing
-of files: crash images are held against it.
+The operations have the order of :mod:`raft.runtime`. An entry is applied after it is durable. The
+log is compacted up to a checkpoint. A snapshot changes the state machine first, and then the log.
+:func:`after` models the operations without any files, and the crash images are compared with this
+model.
 """
 
 import random
@@ -55,12 +54,12 @@ class Compact:
 
 @dataclass(frozen=True, slots=True)
 class Hold:
-    """A picture of the state is taken and held open."""
+    """A snapshot of the state is captured and kept open."""
 
 
 @dataclass(frozen=True, slots=True)
 class Release:
-    """It is written to the snapshots and closed."""
+    """The captured snapshot is stored and closed."""
 
 
 @dataclass(frozen=True, slots=True)

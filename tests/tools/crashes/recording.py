@@ -1,9 +1,7 @@
-"""What a program does to its files, call by call: recorded from outside, so that nothing of it is
-missed and nothing of the program changes.
+"""Records the system calls with which an unchanged program writes its files.
 
-A small library (``recorder.c``), compiled when it is first needed and loaded before the C library,
-notes every write, truncation, sync, rename and removal below one directory. It can also make one
-sync fail, as a disk does.
+A small preloaded library (``recorder.c``) logs every write, truncation, sync, rename and removal
+below one directory. It is compiled when it is first needed. It can also make one sync fail.
 """
 
 import os
@@ -20,8 +18,8 @@ _SOURCE = Path(__file__).with_name("recorder.c")
 _RECORD = Struct("=c3xiqqqq")
 
 MARKS = "marks"
-"""A file of this name in the recorded directory is no file of the program: what is written to it
-are its acknowledgements, in their place.
+"""The name of the file to which the program writes its acknowledgements, so that they appear in
+order among the other calls.
 """
 
 
@@ -35,7 +33,7 @@ class ProgramFailed(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Opened:
-    """A file was opened; ``empties`` when its content went."""
+    """A file was opened. ``empties`` says whether it was truncated."""
 
     descriptor: int
     path: str
@@ -45,7 +43,7 @@ class Opened:
 
 @dataclass(frozen=True, slots=True)
 class Closed:
-    """A descriptor may be used again."""
+    """A file descriptor was closed."""
 
     descriptor: int
 
@@ -77,7 +75,7 @@ class Synced:
 
 @dataclass(frozen=True, slots=True)
 class Renamed:
-    """A name moved."""
+    """A file was renamed."""
 
     path: str
     to: str
@@ -85,21 +83,21 @@ class Renamed:
 
 @dataclass(frozen=True, slots=True)
 class Removed:
-    """A name went."""
+    """A file was removed."""
 
     path: str
 
 
 @dataclass(frozen=True, slots=True)
 class MadeDirectory:
-    """A directory came."""
+    """A directory was created."""
 
     path: str
 
 
 @dataclass(frozen=True, slots=True)
 class Marked:
-    """The program said something: an acknowledgement."""
+    """The program acknowledged an operation."""
 
     text: str
 

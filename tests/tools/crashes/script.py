@@ -98,7 +98,7 @@ class Node:
         self.acknowledge(self.perform(operation))
 
     def acknowledge(self, proven: int) -> None:
-        """From here on the world counts on it."""
+        """Record that an operation is acknowledged, so that it must survive a crash."""
         os.write(self._marks, str(proven).encode())
 
     def perform(self, operation: Operation) -> int:
@@ -127,8 +127,8 @@ class Node:
         return 0
 
     def insist(self) -> None:
-        """Ask a log that has failed for one thing more. Whatever it does not refuse is
-        acknowledged, and so gives it away.
+        """Try one more write after the log has failed. If the log accepts it, the acknowledgement
+        reveals the bug.
         """
         with suppress(StorageFailed):
             self.step(Write(WriteBatch(HardState(TERM_AFTER_FAILURE))))

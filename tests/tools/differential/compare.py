@@ -1,7 +1,7 @@
-"""Whether two servers gave the same answer, but for the names that each gives to what it made.
+"""Compares the answers of two servers, whose session ids and indexes differ.
 
-Ids of sessions must stand for the same session. Indexes are numbers of each server's own: whatever
-is less, equal or greater on one must be so on the other, over everything that was seen.
+Corresponding ids must refer to the same session. Corresponding indexes must have the same order on
+both servers, across all answers.
 """
 
 import json

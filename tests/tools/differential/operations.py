@@ -1,10 +1,8 @@
-"""What one request of a sequence is, before it is known to which server it goes.
+"""Describes a request independently of the server that receives it.
 
-What differs between two servers that behave alike (ids of sessions, indexes) stands in a request as
-a reference, which each server's own
-:class:`Memory` resolves: ``<S2>`` is the third session that was made, ``<M1>`` the index of the
-second key as it was last read, ``<I>`` the index of the last read, ``<P>`` the prefix of this run
-of the sequence.
+Session ids and indexes differ between servers. So a request has placeholders, which each server's
+:class:`Memory` resolves. ``<S2>`` is the third session, ``<M1>`` the last seen index of the second
+key, ``<I>`` the index of the last read, and ``<P>`` the key prefix of this run.
 """
 
 import json

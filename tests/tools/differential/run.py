@@ -1,4 +1,4 @@
-"""Carry sequences out on both servers, and make a failing one short."""
+"""Runs sequences of requests on both servers, and shortens a failing sequence."""
 
 import time
 from collections import Counter

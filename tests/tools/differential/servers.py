@@ -1,4 +1,4 @@
-"""A real Consul and a node of kvorum, each alone, freshly made, with the same name."""
+"""Starts a new single Consul server and a new single kvorum node, with the same name."""
 
 import os
 import shutil

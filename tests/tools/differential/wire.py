@@ -1,6 +1,4 @@
-"""One keep-alive HTTP connection that sends whatever it is given: also what no client library would
-let through.
-"""
+"""A keep-alive HTTP connection that can also send invalid requests."""
 
 import socket
 import time

@@ -1,10 +1,9 @@
-"""Turn a node into a value and back: the explorer's way to copy, to compare and to name what it has
-seen.
+"""Converts a node into an immutable value and back, so that the explorer can copy and compare
+nodes.
 
-A frozen object is a tuple that begins with its class; what is immutable already stands for itself.
-Every attribute is taken over, one that is added later too, so that two nodes with equal frozen
-forms behave alike. Only settings and the source of jitter, which never change, are left out and put
-back (``constants``). An attribute of an unknown kind is refused rather than shared.
+A frozen object is a tuple that begins with its class. It contains every attribute, so two nodes
+with equal frozen forms behave alike. Only the settings and the source of jitter are left out,
+because they never change. An attribute of an unknown type raises an error.
 """
 
 from collections import deque
@@ -20,14 +19,17 @@ PACKAGE = "raft."
 
 
 def fingerprint(value: object) -> int:
-    """Eight bytes that name a value, the same in every process; ``repr`` must show all of it."""
+    """Return a hash of eight bytes that is the same in every process. ``repr`` must show the whole
+    value.
+    """
     return int.from_bytes(blake2b(repr(value).encode(), digest_size=8).digest(), "big")
 
 
 class Freezer:
-    """See the module's text.
+    """Freezes and thaws objects.
 
-    :param constants: by class: the attributes that are the same in every object, and their values.
+    :param constants: for each class, the attributes that are equal in all its objects, with their
+        values.
     """
 
     def __init__(self, constants: Mapping[type, Mapping[str, object]]) -> None:

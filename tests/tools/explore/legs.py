@@ -1,4 +1,4 @@
-"""The legs of an exploration: what each one is to do, and what became of it."""
+"""An exploration is divided into legs. Each leg is one search in one process."""
 
 from collections import Counter
 from typing import NamedTuple
@@ -7,10 +7,10 @@ from tests.tools.explore.search import Outcome
 
 
 class Leg(NamedTuple):
-    """What one process does at a time.
+    """The task of one search.
 
-    :param seed: of the walks; 0 for breadth-first.
-    :param states: how many distinct ones to look for.
+    :param seed: the seed of the random walks; 0 for a breadth-first search.
+    :param states: how many distinct states to find.
     """
 
     part: str
@@ -22,7 +22,7 @@ class Leg(NamedTuple):
 
 
 class Report(NamedTuple):
-    """What became of a leg."""
+    """The result of a leg."""
 
     leg: Leg
     outcome: Outcome
@@ -31,7 +31,7 @@ class Report(NamedTuple):
     cpu_s: float = 0.0
 
     def text(self) -> str:
-        """A line for people."""
+        """Format the result as one line."""
         name = f"{self.leg.part} {'walk ' + str(self.leg.seed) if self.leg.seed else 'breadth'}"
         count, ended = len(self.outcome.seen), ", all there are" if self.outcome.exhausted else ""
         return (

@@ -1,26 +1,18 @@
-"""``python -m tests.tools explore``: every state of a small cluster near its beginnings, and
-what chance finds far away; all rules hold in each.
+"""Checks the rules of Raft in every state of a small cluster, within bounds.
 
-Three nodes run the real core. From each start of a variant (:mod:`tests.tools.explore.starts`) the
-explorer tries whatever may happen next, in every state it meets, within bounds: terms, commands, a
-crash, a loss, a duplicate, a slow disk. Half of the states are looked for breadth-first, half along
-chance runs. What time and the network are here is said in :mod:`tests.tools.explore.site` and
-:mod:`tests.tools.explore.space`; the rules are in :mod:`tests.tools.explore.rules`.
+Three nodes run the real core. In each state, the explorer tries every possible next event. The
+bounds limit terms, commands, crashes, losses, duplicates and slow disks. Half of the states are
+found breadth-first, and half by random walks, which reach deeper. :mod:`tests.tools.explore.site`
+and :mod:`tests.tools.explore.space` describe the model, and :mod:`tests.tools.explore.rules` has
+the rules.
 
-``--states 1000000`` is how many distinct states are wanted, ``--variant`` which (default all),
-``--jobs 2`` how many processes, ``--seconds`` the time limit. ``--bounds terms=2,crashes=0``
-changes bounds. ``--table FOLDER`` keeps the fingerprints of all states seen, for this core and this
-explorer: later runs go on with other walks and count only what is new. ``--mutant NAME`` plants a
-fault of :mod:`tests.tools.mutants.core`.
+``--table FOLDER`` keeps the fingerprints of all states, so later runs count only new ones.
+``--record FILE`` also adds the results to a record. Both are saved after each leg, so a run that
+was killed can continue.
 
-``--record FILE --table FOLDER --until 10000000`` adds to a file of what was explored
-(:mod:`tests.tools.explore.record`) until the table has so many states. After each leg of the
-search both are written, so a run that was stopped or killed goes on from there when it is started
-again.
-
-A violation is printed with the moves that lead to it and the command that makes them again
-(``--replay``). The exit status is 0 when no rule was broken and the wanted states were seen, or all
-there are.
+For a violation, the program prints the moves that lead to it, and a command that repeats them. The
+exit status is 0 if no rule was violated, and the requested number of states, or all states, were
+seen.
 """
 
 import argparse
@@ -45,16 +37,16 @@ from tests.tools.records import files as records
 
 STATES = 100_000
 ROUNDS_MAX = 8
-"""Several searches may meet the same states; what is missing in the end is looked for again, at
-most so often.
+"""Several searches may find the same states. So further rounds make up the difference, up to this
+limit.
 """
 
 LATER_STATES_MIN = 2_000
-"""So far a walk goes at least then: all of them begin among known states."""
+"""The smallest size of a search in a later round, because every walk begins among known states."""
 
 
 def run(leg: Leg) -> Report:
-    """Do a leg."""
+    """Run one leg."""
     began, began_cpu_s = time.monotonic(), time.process_time()
     gc.disable()  # nothing here is cyclic, and there are millions of tuples to look through
     outcome, tried = Outcome(), Counter[str]()
@@ -86,7 +78,7 @@ def planted(name: str) -> AbstractContextManager[None]:
 
 @dataclass(slots=True)
 class Total:
-    """What all legs did together."""
+    """The totals of all legs."""
 
     seen: Fingerprints
     tried: Counter[str]
@@ -100,7 +92,7 @@ class Total:
         return self.found is not None
 
     def add(self, report: Report) -> None:
-        """Take in a leg."""
+        """Add the result of a leg."""
         for value in report.outcome.seen:
             self.seen.add(value)
         self.tried.update(report.tried)
@@ -145,11 +137,10 @@ def explore(
 
 
 def plan(options: argparse.Namespace, states: int, table: Table, *, first: bool) -> Iterator[Leg]:
-    """Divide the work: every variant gets the same, each of its parts the same of that, half of it
-    breadth-first.
+    """Divide the work equally among the variants, their parts, and the two kinds of search.
 
-    :param first: later, and in parts where an earlier run has searched breadth-first, everything is
-        left to the walks.
+    :param first: whether this is the first round. Only this round searches breadth-first, and only
+        in parts where no earlier run did.
     """
     variants = (
         [options.variant]
@@ -172,7 +163,7 @@ def plan(options: argparse.Namespace, states: int, table: Table, *, first: bool)
 
 
 def described(leg: Leg, found: Found) -> str:
-    """A violation, the way there, and how to see it again."""
+    """Format a violation, the moves that lead to it, and the command that repeats them."""
     numbers = []
     if found.moves:
         with planted(leg.mutant):
@@ -239,7 +230,7 @@ def replay(text: str, bounds: dict[str, int], mutant: str) -> int:
 
 
 def ordered(space: Space, state: State) -> list[Move]:
-    """What may happen in a state, in an order that is the same in every process."""
+    """Return the possible moves of a state, in an order that is the same in every process."""
     return sorted(space.moves(state), key=space.text)
 
 
@@ -247,7 +238,7 @@ def ordered(space: Space, state: State) -> list[Move]:
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """The command line; see the module's text."""
+    """Run the command line, and return the exit status."""
     parser = _parser()
     options = parser.parse_args(arguments)
     if options.replay:

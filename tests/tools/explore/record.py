@@ -1,9 +1,7 @@
-"""States that were explored, added up over many runs: how many, how far, how long, what was found.
+"""The record of explored states, summed over many runs.
 
-``python -m tests.tools explore --record FILE --table FOLDER --until N`` goes on where the
-table ends; :mod:`tests.tools.records.files` says what makes the count begin anew. Only the table
-knows which states are new, so the two belong together: a record without its table can't be
-continued.
+:mod:`tests.tools.records.files` says when a new record begins. Only the table of fingerprints shows
+which states are new, so a record can't be continued without its table.
 """
 
 import time
@@ -47,7 +45,7 @@ class Recorder:
         self._counted = time.monotonic()
 
     def add(self, report: "Report", states: int) -> None:
-        """A leg has ended. :param states: how many the table has now."""
+        """Add a finished leg. ``states`` is the size of the table after it."""
         part, outcome, now = self.part, report.outcome, time.monotonic()
         part["states"] = states
         part["looked_at"] += outcome.states

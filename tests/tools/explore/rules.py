@@ -1,14 +1,12 @@
-"""What must hold in every state that the explorer reaches. Most names are those of
-:mod:`raft.testing.sim.rules.checkers`; the core's arithmetic is not used.
+"""The rules that must hold in every explored state. They do not use the core's own arithmetic.
 
-Rules come in three kinds. What one step does to one node is held against :class:`Facts` from before
-and after (:func:`check_step`). What holds between nodes is checked in pairs (:func:`check_pair`).
-What holds over all time needs memory: :class:`History`, which is part of every state and survives
-all crashes (:func:`check_history`, :func:`check_durable_quorum`).
+:func:`check_step` compares the :class:`Facts` of one node before and after a step.
+:func:`check_pair` compares two nodes. :func:`check_history` and :func:`check_durable_quorum` use
+the :class:`History`, which is part of every state and survives crashes.
 
-One rule has no counterpart there. "membership": the configuration in force is the last in the log;
-a snapshot holds the one that was in force at its index; and no log holds two changes that are not
-committed.
+The rules have the same names as in :mod:`raft.testing.sim.rules`. Only "membership" is new: the
+last configuration in the log is in force, a snapshot has the configuration of its index, and no log
+has two uncommitted changes.
 """
 
 from collections.abc import Iterable
@@ -61,12 +59,12 @@ class Facts(NamedTuple):
 
 
 class History(NamedTuple):
-    """What has happened, whoever still remembers it.
+    """The facts that stay true even if all nodes forget them.
 
-    :param leaders: who has led, by term.
-    :param committed: what was committed, from index 1 on.
-    :param terms: the term in which each of these was committed first.
-    :param configuration: the one that was in force where the last of these was committed.
+    :param leaders: the leader of each term.
+    :param committed: the committed entries, from index 1 on.
+    :param terms: the term in which each entry was first committed.
+    :param configuration: the configuration under which the last entry was committed.
     """
 
     leaders: tuple[tuple[int, NodeId], ...] = ()

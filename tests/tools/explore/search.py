@@ -1,10 +1,8 @@
-"""How the explorer searches a space: broadly, every state at one distance before the next, or along
-chance runs that go deep.
+"""The two kinds of search: breadth-first, and random walks.
 
-Both try every move of every state they look at. A breadth-first search keeps, besides eight bytes
-for each state it has seen, the way there, so a violation comes with one of the shortest runs that
-lead to it. A walk takes any of the next states, one that nobody has seen if there is one, until it
-has gone far enough, and begins anew; it reaches what no breadth can.
+Both try every move of each state that they visit. A breadth-first search remembers the path to each
+state, so it reports a shortest path to a violation. A walk moves to a random next state, if
+possible a new one, and starts again after a number of steps. Walks reach much deeper states.
 """
 
 import time
@@ -22,15 +20,15 @@ WALK_STEPS = 120
 """A walk begins anew after so many steps."""
 
 ARRIVALS = 0.7
-"""So often a walk takes only what arrives into account: where most messages are lost to crashes and
-timeouts, little ever comes about.
+"""The share of steps in which a walk only delivers messages. With too many crashes and timeouts, a
+cluster makes no progress.
 """
 
 WALKS_IN_VAIN_MAX = 100
-"""So many walks after another that find nothing new are taken for the end."""
+"""The search ends after this many consecutive walks without a new state."""
 
 DEADLINE_EVERY = 256
-"""The clock is looked at once in so many states."""
+"""The number of states between two checks of the time limit."""
 
 
 class Fingerprints:
@@ -148,8 +146,8 @@ def breadth_first(
 
 
 class _Ways:
-    """How each state of a breadth-first search was reached: from which one, by its how-manieth
-    move. States are numbered as they were found.
+    """The path to each state of a breadth-first search: its parent, and the number of the move.
+    States are numbered in the order of their discovery.
     """
 
     def __init__(self, starts: list[str]) -> None:
@@ -189,9 +187,9 @@ def walk(
     states: int,
     deadline_s: float = float("inf"),
 ) -> Outcome:
-    """Look at everything beside chance runs; parameters as above.
+    """Search along random walks; see :func:`breadth_first` for the other parameters.
 
-    :param seed: of the choices; with the bounds and the starts it determines the search.
+    :param seed: determines the walks.
     """
     outcome, names = Outcome(), list(starts)
     rng = Random(seed)  # a search, not a secret
@@ -244,9 +242,7 @@ def _walk_once(
 
 
 def shortened(space: Space, start: State, found: Found) -> Found:
-    """Leave out of a way whatever the violation does not need, one move after the other, until
-    nothing can be left out.
-    """
+    """Remove moves from a path, one by one, as long as the violation remains."""
     position = 0
     while position < len(found.moves):
         again = attempt(space, start, (*found.moves[:position], *found.moves[position + 1 :]))
@@ -259,8 +255,8 @@ def shortened(space: Space, start: State, found: Found) -> Found:
 
 
 def attempt(space: Space, start: State, texts: Iterable[str]) -> Found | None:
-    """Make moves by their texts; what can't happen is passed over. :returns: the violation and the
-    moves up to it, if there is one.
+    """Make the moves with these texts, and skip impossible ones. Return the violation and its
+    moves, if there is one.
     """
     state, made = start, list[str]()
     for text in texts:

@@ -1,27 +1,20 @@
-"""One node of the explorer: the real core, its disk, and the driver between them, moved by one
-input at a time.
+"""One node of the explorer: the real core, its disk and a driver. It takes one input at a time.
 
-**Time.** Ticks are collapsed: the inputs are what ticks lead to. ``timeout`` lets a node tick until
-it campaigns, ``release`` until a leader it has heard of may no longer rely on its silence,
-``heartbeat`` is a leader's next tick, ``isolate`` the tick at which it gives up for want of a
-quorum. Each may happen at any moment, in any order at the nodes. Real clocks allow only some of
-these runs, so every real run is covered; and no rule that is checked speaks of time, so a run that
-no clock allows must not break one either. (Leases do speak of time: they are left to the
-simulator.) After each input the counters that only time uses are set back (:meth:`Site.normalise`):
-all that the core reads of them is whether a limit was reached, and that has become a choice of the
-explorer. For the same reason a leader counts every follower as heard of lately and every round of
-catching up as quick enough, until ``isolate``. Nobody reads, so the numbers of read rounds decide
-nothing and are set back too; Ready values are numbered anew from the oldest one that waits for the
-disk. No disk returns to an earlier moment here, so what nodes remember of each other's positions
-decides nothing either: it is not sent and not kept.
+**Time.** There are no single ticks; the inputs are their effects. ``timeout`` makes a node
+campaign, and ``release`` ends its promise not to vote. ``heartbeat`` is a leader's next tick, and
+``isolate`` makes a leader step down for lack of a quorum. Each input may happen at any moment. This
+covers all runs that real clocks allow, and more. No checked rule depends on time; leases are left
+to the simulator.
 
-**Disk.** A node is prompt at first: an input, the Ready values that follow from it, their writes
-and their applying are one step. ``slacken`` takes that away for good: from then on taking a Ready
-(``turn``), the end of the oldest write (``persist``) and applying (``apply``) are steps of their
-own, so that anything may happen between them, several inputs in one Ready included. ``crash`` loses
-what was not written and starts again from the disk, the state machine from its last snapshot. A
-node that stays down for a while is one that does nothing meanwhile; what it would have missed are
-messages that stay under way.
+After each input, :meth:`Site.normalise` resets the values that decide nothing here, so that
+equivalent states become equal. These are the timers, the numbers of read rounds and of Ready
+values, and the remembered positions of other nodes. A leader treats every follower as recently
+heard, until ``isolate``.
+
+**Disk.** At first, an input and its writes and applying are one step. After ``slacken``, taking a
+Ready (``turn``), finishing a write (``persist``) and applying (``apply``) are separate steps, and
+anything may happen between them. ``crash`` loses unwritten data and restarts the node. A node that
+stays down is modelled as one that gets no input.
 """
 
 from collections import deque
@@ -56,7 +49,7 @@ def jitter(below: int) -> int:
 
 
 class SnapshotArrived(NamedTuple):
-    """What the transport tells the sender of a snapshot; under way like a message."""
+    """The transport's report to the sender of a snapshot. It travels like a message."""
 
     sender: NodeId
     to: NodeId
@@ -81,12 +74,12 @@ class Input(NamedTuple):
 
 @dataclass(slots=True)
 class Site:
-    """See the module's text.
+    """One node with its disk.
 
-    :ivar unwritten: Ready values that wait for the disk; what was done with them already has been
-        removed.
-    :ivar unapplied: entries handed out for the state machine.
-    :ivar outgoing: what leaves in this step.
+    :ivar unwritten: the Ready values that wait for the disk, without the parts that are already
+        done.
+    :ivar unapplied: the committed entries that wait for the state machine.
+    :ivar outgoing: the messages that this step sends.
     """
 
     node: RaftNode
@@ -185,7 +178,7 @@ class Site:
     # -- disk and state machine --
 
     def slacken(self) -> None:
-        """Become slow."""
+        """Make writing and applying separate steps from now on."""
         self.slow = True
 
     def turn(self) -> bool:
@@ -246,7 +239,7 @@ class Site:
         )
 
     def normalise(self) -> None:
-        """Set back what only time uses, and what nobody looks at; see the module's text."""
+        """Reset the values that decide nothing here; see the module's docstring."""
         state = self.node.state
         state.silent_until = (
             state.config.election_ticks if state.tick_count < state.silent_until else 0

@@ -1,19 +1,16 @@
-"""The space that the explorer searches: its states, and the steps that lead from one to the next.
+"""The states of the explorer, and the moves between them.
 
-A state is three nodes, what is under way between them, what has happened
-(:class:`~tests.tools.explore.rules.History`) and what may still happen (:class:`Bounds`). All of
-these are interned: a state is a tuple of small numbers, and its fingerprint the exclusive or of
-those of its parts.
+A state consists of three nodes, the undelivered messages, the history and the remaining
+:class:`Bounds`. Each part is stored once and has a number. So a state is a tuple of numbers, and
+its fingerprint is the XOR of the fingerprints of its parts.
 
-The core is deterministic, so a step of one node depends on nothing but that node and the input.
-Each is therefore carried out once, on a thawed copy of the node, by the real core, and remembered.
-Most steps of a search are thus two look-ups, for the same few thousand nodes meet in ever new
-company.
+The core is deterministic, so a step depends only on the node and the input. Each step is run once
+with the real core, and then cached. Most moves need only two look-ups, because the same few
+thousand nodes recur.
 
-**The network** is a set: whatever is under way may arrive next, or never. So loss and reordering
-need no step of their own. ``drop`` is a loss that the transport notices and reports to the sender;
-``duplicate`` delivers a message and leaves it under way. A message that is sent again while its
-like is under way counts once. No symmetry between the nodes is used.
+**The network** is a set: any message may arrive next, or never. So loss and reordering need no
+moves. ``drop`` is a loss that the transport reports to the sender. ``duplicate`` delivers a message
+and keeps it in the set. Symmetry between nodes is not used.
 """
 
 from collections import Counter
@@ -145,9 +142,9 @@ COSTS = {
 
 
 class Space:
-    """See the module's text.
+    """Computes the moves of states, and caches the steps of nodes.
 
-    :param bounds: what may happen from a start on.
+    :param bounds: the limits for each run.
     :param genesis: the members before the first entry.
     """
 
@@ -289,9 +286,9 @@ class Space:
         """Make a move.
 
         :param print_: the fingerprint of the state.
-        :param is_new: told the fingerprint of the next state; says whether it is worth a look.
-        :returns: the next state and its fingerprint; None when it is no news.
-        :raises Broken: when it breaks a rule.
+        :param is_new: gets the fingerprint of the next state, and returns whether it is new.
+        :returns: the next state and its fingerprint; None if that state is known.
+        :raises Broken: if the move violates a rule.
         """
         left, history, sites, net = state
         name, what, position, taken, rest, left_after = move

@@ -1,12 +1,12 @@
-"""The variants of the exploration, its parts, and the states from which each begins.
+"""The variants of the exploration, and the states from which they begin.
 
-Every start is reached from nodes that have never run, by moves of the space itself; what is still
-under way then is lost, and the bounds count anew from there.
+Each start is reached from new nodes by ordinary moves. Its undelivered messages are then dropped,
+and the bounds are reset.
 
 * plain: elections and replication under faults.
-* snapshot: one node may compact its log, so that another may need its state.
-* membership: one change of the membership, single or joint, with three voters, two and a learner,
-  or two alone.
+* snapshot: one node may compact its log, so that another needs a snapshot.
+* membership: one single or joint change, with three voters, two voters and a learner, or two
+  voters.
 """
 
 from collections.abc import Callable, Iterable, Mapping

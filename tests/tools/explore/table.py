@@ -1,5 +1,5 @@
-"""What was seen over several runs: fingerprints in one file, and beside it what each run did. Both
-are bound to the code that was explored.
+"""Stores the fingerprints and the results of several runs. They are valid for one version of the
+code.
 """
 
 import json

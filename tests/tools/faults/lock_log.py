@@ -1,8 +1,7 @@
-"""Was every lock held by one session at a time, and did no session die early? Judged from the log
-and from what clients were told.
+"""Checks that each lock had one holder at a time, and that no session ended early.
 
-A plain model of its own says what the log means. Nothing of the service's own rules is used here
-but the reading of an entry: a mistake in them shows as a difference.
+It compares the log with the answers that clients got. It has its own model of sessions, and uses
+the service only to decode entries. So a bug in the service shows as a difference.
 """
 
 from collections import Counter

@@ -1,6 +1,6 @@
-"""Clients that repeat a request that fails, at another node; none may fail more often than allowed.
+"""Clients that retry a failed request at another node, and count the attempts.
 
-Each has keys of its own, so that it knows what every answer must be.
+Each client has its own keys, so it knows the right answer to every request.
 """
 
 import json

@@ -1,6 +1,4 @@
-"""Clients that hold sessions, renew them and contend for locks through any node, and note
-everything they were told.
-"""
+"""Clients that hold sessions and compete for locks through any node, and record every answer."""
 
 import json
 import random

@@ -1,4 +1,4 @@
-"""What a cluster holds after some use, and what a node shows of it, before and after an upgrade."""
+"""Fills a cluster with data, and reads them before and after an upgrade."""
 
 import json
 from typing import Any

@@ -1,4 +1,4 @@
-"""Clients of every kind that use a cluster while it is upgraded, and what the logs say of them."""
+"""Runs clients of every kind during an upgrade, and compares their answers with the logs."""
 
 import threading
 from collections.abc import Iterable, Mapping, Sequence

@@ -1,5 +1,5 @@
-"""Did every watcher see what it had to, and nothing else? Judged from the log, by a plain model of
-its own, and by the answers that watchers got.
+"""Checks that each watcher saw the changes in the log, and nothing else. It has its own model of
+the store.
 """
 
 from bisect import bisect_right

@@ -1,6 +1,4 @@
-"""Writers that ask for every kind of write, possible and impossible, through any node, and note
-what they were told; and readers.
-"""
+"""Readers, and writers that send valid and invalid writes to any node and record every answer."""
 
 import base64
 import json

@@ -1,10 +1,8 @@
-"""Writes under faults: ``python -m tests.tools write-faults --kills 40``. What was called
-failed never shows, what was acknowledged does.
+"""Checks under faults that rejected writes never appear, and that acknowledged writes stay.
 
-Writers ask for all kinds of writes, possible and impossible, through all nodes, while leaders are
-killed and paused, quorums lost, agents and workers killed, disks filled. At the end all logs and
-states are read and judged (``write_log``). Prints what was done; the exit status is 1 after a
-violation.
+Clients send valid and invalid writes to all nodes. Meanwhile leaders are killed and paused, quorums
+are lost, agents and workers are killed, and disks fill up. At the end, ``write_log`` checks all
+logs and states. The exit status is 1 after a violation.
 """
 
 import argparse

@@ -1,8 +1,7 @@
-"""Was a write carried out that had been called failed, and is every acknowledged one there? Judged
-from logs, from what was told and what was read.
+"""Checks that no rejected write took effect, and that every acknowledged write did.
 
-A plain model of its own says what the log means, as in ``lock_log``. What was read says the same
-without it: no reader may ever see a value that only failed writes brought.
+Like ``lock_log``, it interprets the log with its own model. A second check needs no log: no reader
+may see a value that only rejected writes contained.
 """
 
 from collections import Counter

@@ -1,7 +1,7 @@
-"""Archives for ``PUT /v1/snapshot``: made by the project, then damaged.
+"""Generates valid archives for ``PUT /v1/snapshot``, and damages them.
 
-Records are damaged before the sums are taken, so that the archive is whole and its content is what
-has to be judged. Damage to the bytes of the archive itself meets gzip, tar and the sums.
+Records are damaged before the checksums are computed, to test the parser of records. Damage to the
+finished archive tests gzip, tar and the checksums.
 """
 
 import io

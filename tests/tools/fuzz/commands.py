@@ -1,8 +1,7 @@
-"""Commands as a follower passes them on: the bytes of every kind of them, well-formed or damaged.
+"""Generates valid and damaged commands, as a follower forwards them to the leader.
 
-They are drawn from the types in :mod:`service.domain.commands` themselves, so a command that is new
-there is tried here at once. What a client could never send is the point: only the leader's check
-stands between these bytes and the log.
+They are derived from the types in :mod:`service.domain.commands`, so new commands are included
+automatically. No client could send most of them. Only the leader's check keeps them out of the log.
 """
 
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""A cluster that gets inputs: started, sent to, judged, restarted and removed."""
+"""Starts, checks, restarts and removes the cluster that receives the inputs."""
 
 import tempfile
 from collections.abc import Sequence

@@ -1,4 +1,4 @@
-"""Whether the processes of a cluster take more and more, the longer it gets inputs."""
+"""Checks that the processes of a cluster do not keep growing while they receive inputs."""
 
 import re
 from collections.abc import Sequence

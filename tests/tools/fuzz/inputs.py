@@ -1,7 +1,7 @@
-"""One input: bytes for one node, and the places in them that only a running cluster can fill.
+"""An input: the bytes for one node, with placeholders.
 
-The ids of a cluster, its term and its last index differ from run to run. A generator writes a
-stand-in of the same length, so that an input that was kept in a file means the same to any cluster.
+The ids, the term and the last index of a cluster differ between runs. A generator writes
+placeholders of the same length for them, so a saved input works with any cluster.
 """
 
 import json

@@ -1,4 +1,4 @@
-"""Whether a cluster is as it must be after any input: alive, led, writable, and of one state."""
+"""Checks that all nodes run, have a leader, accept writes and hold the same state."""
 
 import re
 from time import monotonic

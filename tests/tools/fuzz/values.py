@@ -1,4 +1,4 @@
-"""Numbers, texts and names that all generators share, and what damages a value or its bytes."""
+"""The numbers, texts and names that all generators share, and functions that damage them."""
 
 from collections.abc import Sequence
 from random import Random

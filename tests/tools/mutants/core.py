@@ -1,10 +1,8 @@
-"""The mutants: deliberate faults of the core, of disks and of leases, which the simulator must
-find.
+"""Plants bugs (mutants) in the core, in disks and in leases. The simulator must find each of them.
 
-``python -m tests.tools mutants-core`` runs schedules against every mutant until one fails and
-prints which rule found it, and after how many. The faults are patched in at run time: the core
-itself has no switch for them. Numbers such as M01 are those of the catalogue of scenarios; the
-others are our own.
+For each mutant, the program runs schedules until one fails, and prints the violated rule and the
+number of runs. The bugs are patched in at run time, so the core has no switches for them. Numbers
+such as M01 refer to the catalogue of scenarios.
 """
 
 import argparse

@@ -1,6 +1,4 @@
-"""What can be wrong in the core: the replacements that the mutants of
-:mod:`tests.tools.mutants.core` plant.
-"""
+"""Faulty replacements for functions of the core; :mod:`tests.tools.mutants.core` plants them."""
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace

@@ -1,8 +1,6 @@
-"""What can be wrong with a disk and what is kept on it: the replacements that the mutants of
-:mod:`tests.tools.mutants.core` plant in the simulated one.
+"""Faulty replacements for the simulated disk; :mod:`tests.tools.mutants.core` plants them.
 
-The real files have theirs in the tests of crash images; here it is the checkers of the simulation
-that must notice.
+The crash tests have their own planted bugs for real files.
 """
 
 from collections.abc import Callable

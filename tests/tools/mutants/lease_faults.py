@@ -1,6 +1,4 @@
-"""What can be wrong with a lease: the replacements that the mutants of
-:mod:`tests.tools.mutants.core` plant.
-"""
+"""Faulty replacements for the lease; :mod:`tests.tools.mutants.core` plants them."""
 
 from typing import Any
 

@@ -1,10 +1,8 @@
-"""Do the tests of the service notice? ``python -m tests.tools mutants-service`` plants deliberate
-faults of the service in a copy; a test must find each.
+"""Plants bugs (mutants) in a copy of the service. A test must find each of them.
 
-Numbers such as M34 are those of the catalogue of scenarios. A fault is a piece of text that stands
-exactly once in its file, and what stands there instead. The tests of each fault pass on the copy as
-it is, and at least one fails with the fault in it: an error before any test ran doesn't count.
-Prints a line a fault; the exit status is 1 when one survived.
+A mutant replaces a piece of text that occurs exactly once in its file. Its tests must pass without
+it, and at least one must fail with it; an error before the first test does not count. Numbers such
+as M34 refer to the catalogue of scenarios. The exit status is 1 if a mutant survives.
 """
 
 import argparse

@@ -1,9 +1,7 @@
-"""The parts of the library's pages that follow from the code: tables between markers in
-``DESIGN.md`` and ``README.md``.
+"""Generates the tables in the library's ``DESIGN.md`` and ``README.md`` from its code and
+docstrings.
 
-``python -m tests.tools library-pages`` writes them anew in the pages beside the package;
-``--check`` says which are out of date. The facts stand in the code, in tables and docstrings; here
-they are only put in order.
+``--check`` only reports the pages that are out of date.
 """
 
 import argparse

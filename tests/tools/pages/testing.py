@@ -1,9 +1,6 @@
-"""The parts of a page that follow from the records of schedules and states
-(:mod:`tests.tools.records.files`).
+"""Generates the tables of ``docs/testing.md`` from the records in the folder ``testing`` beside it.
 
-``python -m tests.tools testing-page docs/testing.md`` writes them anew, from ``schedules.json``
-and ``states.json`` in the folder ``testing`` beside the page; ``--check`` says whether the page is
-out of date.
+``--check`` only reports whether the page is out of date.
 """
 
 import argparse

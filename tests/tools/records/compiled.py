@@ -1,11 +1,8 @@
-"""``python -m tests.tools compiled sim --count 10000``: the simulator at twice its speed,
-every step the same.
+"""Runs the simulator compiled, which is twice as fast and takes the same steps.
 
-The package is copied into a folder that is named after the hash of its sources, mypyc compiles the
-core and the hot modules of the simulator there, and ``raft.testing.sim.runner`` runs from that copy
-with the arguments that follow. ``compare --count 100`` runs the same schedules compiled and
-interpreted, under different hash seeds, and compares the digests of all their steps. mypy (with
-mypyc), setuptools and a C compiler must be there; the library needs none of them.
+mypyc compiles the core and the simulator in a copy of the package, which is named after the hash of
+its sources. ``compare`` runs schedules both compiled and interpreted, with different hash seeds,
+and compares the digests of their steps. This program needs mypy, setuptools and a C compiler.
 """
 
 import argparse
@@ -32,7 +29,7 @@ SIMULATOR = tuple(
     for path in sorted((PACKAGE / "testing" / "sim").rglob("[a-z]*.py"))
     if path.stem not in {"runner", "same_steps"}
 )
-"""The modules of this package in which a schedule spends its time."""
+"""The modules of ``raft.testing`` that determine the steps of a schedule. They are compiled."""
 
 EXPANDED = ("raft/core/messages.py", "raft/core/ready.py")
 """The modules whose dataclasses are compiled as plain classes."""
@@ -82,9 +79,9 @@ def build(parent: Path) -> Path:
 
 
 def run(folder: Path, program: str, arguments: list[str]) -> NoReturn:
-    """Become the compiled simulator: a signal is for it then.
+    """Replace this process with a compiled program, so that signals reach it.
 
-    :param arguments: those of ``program``, which is one of :data:`PROGRAMS`.
+    :param program: one of :data:`PROGRAMS`.
     """
     command = [sys.executable, "-m", "tests.tools", program, *arguments]
     environ = _environment(folder) | {"PYTHONPATH": f"{folder}{os.pathsep}{TOP}"}

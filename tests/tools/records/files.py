@@ -1,15 +1,11 @@
-"""Files of evidence that is gathered over many runs: what was done to which code, added up and kept
-in the repository.
+"""Record files, which sum the results of many test runs and are kept in the repository.
 
-A file holds records. A record belongs to one core (:func:`core_digest`). When the code of
-``raft/core`` does anything else, another record begins: what was shown of one core says nothing
-about the next. Comments, docstrings and layout may change. Within a record there is a part for each
-version of the test code that did the work (and of Python). A change of that code does not unsay
-what was found, but a seed leads to the same steps only with the same version. The sums of a record
-are over its parts.
+Each record belongs to one version of ``raft/core`` (:func:`core_digest`). A change of its code
+begins a new record; comments, docstrings and formatting do not count. A record has one part for
+each version of the test code and of Python, because a seed repeats a run only with the same
+versions. The totals of a record include all its parts.
 
-A file is written whole, beside itself, and then put in place, so that a killed run leaves the last
-one. One run at a time may hold it.
+A file is replaced atomically, so a killed run leaves it intact. Only one run at a time may use it.
 """
 
 import fcntl

@@ -1,8 +1,6 @@
-"""Schedules that were run, added up over many runs: which seeds, how long, what was injected and
-reached, what was found.
+"""The record of simulated schedules: their seeds, times, faults, markers and violations.
 
-``python -m raft.testing.sim --record FILE --until N`` goes on where the file ends;
-:mod:`tests.tools.records.files` says what makes the count begin anew.
+:mod:`tests.tools.records.files` says when a new record begins.
 """
 
 import sys
@@ -29,7 +27,7 @@ SURROUNDINGS = (
     "runtime/lease.py",
     *(f"testing/{name}.py" for name in SIMULATOR),
 )
-"""Besides the core, the files that decide what a seed does and what is held against it."""
+"""The files outside the core that determine the steps of a seed and the rules."""
 
 Range = tuple[int, int]
 

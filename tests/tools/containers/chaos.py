@@ -1,5 +1,5 @@
-"""The chaos moment: real files go in, the leader's container goes down under a writer, then
-everything does; every byte must be there.
+"""Imports real files, stops containers during writes, and checks that every acknowledged
+byte is still there.
 
     python -m tests.tools chaos [--source /etc] [--kill] [--keep] [--seed N]
 
