@@ -122,7 +122,7 @@ WITH_NODES = [
     Stage(
         "explore",
         "every order of events in a small cluster",
-        "tests.tools explore --states 100000",
+        "tests.tools explore --states 200000",
         background=True,
     ),
     Stage(

@@ -149,6 +149,7 @@ steps = st.lists(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None, derandomize=True, print_blob=True)
 @given(steps=steps, cuts=st.sets(st.integers(1, 29)))
 def test_replicas_agree_however_the_log_is_cut(

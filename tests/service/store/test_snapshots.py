@@ -292,6 +292,7 @@ def test_a_listing_outlives_a_restore(node: Node, make_node: MakeNode) -> None:
     assert len(connections._idle) == 0
 
 
+@pytest.mark.slow
 def test_reads_during_restores(node: Node, make_node: MakeNode) -> None:
     """Readers in threads, through many restores and writes, see only whole states, and the applied
     index of no thread goes back.
