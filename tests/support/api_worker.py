@@ -20,6 +20,7 @@ import pytest
 from service.api.app import create_app
 from service.api.fast.application import FastPath
 from service.domain import codec, commands
+from service.domain.levels import FEATURE_LEVEL
 from service.features.routes import BLUEPRINTS
 from service.features.state import REGISTRY
 from service.features.ui.model import News, Survey, Surveyed, Vitals
@@ -297,6 +298,12 @@ class Worker:
         self.agent.stop()
         self.reader.close()
         self.agent.machine.close()
+
+    def raise_level(self, level: int = FEATURE_LEVEL) -> None:
+        """Raise the feature level of the state, and wait until the worker knows it."""
+        self.agent.apply(codec.stamp(codec.encode(commands.RaiseLevel(level)), 1))
+        self.agent.tell(level=level)
+        self.until(lambda: self.client.node_state.level == level)
 
     def until(self, condition: Callable[[], Any], seconds: float = 10.0) -> None:
         """Let greenlets run until the condition holds."""
