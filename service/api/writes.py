@@ -24,6 +24,7 @@ from service.domain.codec import encode
 from service.domain.commands import (
     KeyCommand,
     KvConditional,
+    KvExpiring,
     Once,
     Origin,
     Permitted,
@@ -181,11 +182,8 @@ def _digest(command: Write) -> bytes:
 
 def _essence(command: Write) -> Write:
     """Return the command without the parts that can change when the client repeats the request."""
-    if isinstance(command, KvConditional):
-        inner = command.command
-        return msgspec.structs.replace(
-            command, command=msgspec.structs.replace(inner, origin=Origin(inner.origin.actor))
-        )
+    if isinstance(command, KvConditional | KvExpiring):
+        return msgspec.structs.replace(command, command=_essence(command.command))
     if isinstance(command, SessionCreate):
         command = msgspec.structs.replace(command, session=command.session._replace(id=""))
     essence: Write = msgspec.structs.replace(command, origin=Origin(command.origin.actor))

@@ -279,6 +279,30 @@ class KvConditional(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=
         return self.command.operation.key if isinstance(self.command, KvLock) else self.command.key
 
 
+TTL_MS_MIN, TTL_MS_MAX = 1_000, 365 * 24 * 3_600_000
+
+
+class KvExpiring(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=70):
+    """Apply a put. If it succeeds, the key expires ``ttl_ms`` after the time stamp of the entry."""
+
+    command: KvPut | KvConditional
+    ttl_ms: Annotated[int, msgspec.Meta(ge=TTL_MS_MIN, le=TTL_MS_MAX)]
+
+    def __post_init__(self) -> None:
+        if isinstance(self.command, KvConditional) and not isinstance(self.command.command, KvPut):
+            raise ValueError("only a put can have a TTL")  # noqa: TRY004 - the decoder expects this class
+
+
+class ExpireKeys(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=71):
+    """Delete some of the keys whose deadlines have passed. Only the leader proposes this command.
+
+    :param until_ms: the time on a clock that agreed with the majority, in milliseconds since 1970.
+        The time stamp of the entry is not enough, because another leader may append the entry.
+    """
+
+    until_ms: Annotated[int, msgspec.Meta(ge=0)]
+
+
 class RestoreBegin(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=60):
     """Begin a restore. If another restore is in progress, that restore fails, and its stored parts
     are removed.
@@ -350,7 +374,9 @@ class RaiseLevel(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=50)
 
 AclCommand = AclChange | ReapTokens | SwitchAcl
 RestoreCommand = RestoreBegin | RestorePart | RestoreCommit | RestoreAbandon
-KeyCommand = KvPut | KvDelete | KvDeleteTree | KvLock | Txn | BoundedTxn | KvConditional
+KeyCommand = (
+    KvPut | KvDelete | KvDeleteTree | KvLock | Txn | BoundedTxn | KvConditional | KvExpiring
+)
 SessionCommand = SessionCreate | SessionDestroy | SessionRenew | SessionExpire | EndLockDelay
 
 
@@ -395,6 +421,13 @@ class Permitted(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=42):
 
 
 _OTHERS = (
-    ReapTombstones | CheckState | FireEvent | RecordServers | SetAutopilot | RaiseLevel | KeepNote
+    ReapTombstones
+    | CheckState
+    | FireEvent
+    | RecordServers
+    | SetAutopilot
+    | RaiseLevel
+    | KeepNote
+    | ExpireKeys
 )
 Command = KeyCommand | SessionCommand | Once | Permitted | _OTHERS | RestoreCommand | AclCommand

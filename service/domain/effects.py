@@ -44,7 +44,7 @@ def effects(command: Command) -> Effects:  # noqa: C901, PLR0911, PLR0912 - a ca
             return Effects((command.key,), always_succeeds=True)
         case commands.KvPut() | commands.KvDelete():
             return Effects((command.key,), compares=True)
-        case commands.Permitted() | commands.Once():
+        case commands.Permitted() | commands.Once() | commands.KvExpiring():
             inner = effects(command.command)
             return msgspec.structs.replace(inner, always_succeeds=False, plain_put=False)
         case commands.KvConditional():
@@ -56,7 +56,7 @@ def effects(command: Command) -> Effects:  # noqa: C901, PLR0911, PLR0912 - a ca
             return Effects((one.key,), locks=(one.key,) if one.verb == "lock" else ())
         case commands.KvDeleteTree():
             return Effects(None, always_succeeds=True)
-        case commands.SessionDestroy() | commands.SessionExpire():
+        case commands.SessionDestroy() | commands.SessionExpire() | commands.ExpireKeys():
             return Effects(None)
         case commands.RestoreCommit():
             return Effects(None, changes_acl=True)

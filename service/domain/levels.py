@@ -16,7 +16,14 @@ FIRST = 1
 FEATURE_LEVEL = 3
 """The highest level that this version supports."""
 
-COMMANDS = {"RaiseLevel": 2, "SwitchAcl": 2, "KeepNote": 2, "BoundedTxn": 3}
+COMMANDS = {
+    "RaiseLevel": 2,
+    "SwitchAcl": 2,
+    "KeepNote": 2,
+    "BoundedTxn": 3,
+    "KvExpiring": 3,
+    "ExpireKeys": 3,
+}
 """Maps the name of a command's class, or of a class that is used in commands, to the level that
 added the class.
 """

@@ -29,6 +29,15 @@ class WriteResult(Redacted, msgspec.Struct, array_like=True, frozen=True):
     unmet: bool = False
 
 
+class ExpiringResult(WriteResult, frozen=True):
+    """The result of a write that has set a deadline, in milliseconds since 1970.
+
+    :class:`WriteResult` itself can't get a field, because the state stores encoded results.
+    """
+
+    expires_ms: int = 0
+
+
 class SessionResult(Redacted, msgspec.Struct, array_like=True, frozen=True):
     """The result of a command on a session.
 
@@ -126,6 +135,7 @@ Result = WriteResult | SessionResult | TxnResult | OnceResult | AclResult | AclM
 
 _encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(WriteResult)
+_expiring_decoder = msgspec.msgpack.Decoder(ExpiringResult)
 _session_decoder = msgspec.msgpack.Decoder(SessionResult)
 _once_decoder = msgspec.msgpack.Decoder(OnceResult)
 _acl_decoder = msgspec.msgpack.Decoder(AclResult)
@@ -133,6 +143,8 @@ _txn_decoder = msgspec.msgpack.Decoder(TxnResult)
 _failed_decoder = msgspec.msgpack.Decoder(CommandFailed)
 _MAPS = range(0x80, 0x90)
 """The first bytes of short maps in msgpack."""
+_EXPIRING = _encoder.encode(ExpiringResult(ok=True, index=0))[:1]
+"""The first byte of an array, which contains the number of its fields."""
 
 
 def encode(result: Result | CommandFailed) -> bytes:
@@ -159,7 +171,7 @@ def decode(data: bytes) -> WriteResult:
     """Decode the result of a command that returns a :class:`WriteResult`. For other commands, use
     the functions below.
     """
-    return _decoder.decode(data)
+    return (_expiring_decoder if data[:1] == _EXPIRING else _decoder).decode(data)
 
 
 def decode_session(data: bytes) -> SessionResult:

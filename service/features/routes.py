@@ -8,12 +8,14 @@ from service.features.backup import routes as backup
 from service.features.catalog import routes as catalog
 from service.features.events import routes as events
 from service.features.redis_cache import routes as redis_cache
+from service.features.ttl import routes as ttl
 from service.features.ui import routes as ui
 
 BLUEPRINTS = (
     backup.blueprint,
     catalog.blueprint,
     events.blueprint,
+    ttl.blueprint,
     ui.blueprint,
     redis_cache.blueprint,
 )

@@ -3,10 +3,12 @@
 from service.features.backup import apply as backup
 from service.features.catalog import apply as catalog
 from service.features.events import apply as events
+from service.features.ttl import apply as ttl
 from service.store.registry import Registry
 
 REGISTRY = Registry(
     backup.STATE,
     catalog.STATE,
     events.STATE,
+    ttl.STATE,
 )

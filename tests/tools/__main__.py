@@ -38,6 +38,7 @@ COMMANDS = {
         "write-faults": (".faults.write_faults", "writes while leaders, workers and disks fail"),
         "session-faults": (".faults.session_faults", "sessions and locks while leaders change"),
         "watch-faults": (".faults.watch_faults", "blocking queries while leaders are killed"),
+        "expiry": (".faults.expiry", "keys with TTLs while leaders are killed"),
         "older-copies": (".faults.older_copies", "disks that return to an earlier state"),
         "renewals": (".faults.renewals", "certificates are replaced under load"),
         "greedy-client": (".faults.greedy_client", "one client opens 18,000 connections"),

@@ -4,12 +4,14 @@ import os
 import subprocess
 import sys
 from collections.abc import Callable
+from datetime import datetime
 from pathlib import Path
 
 import pytest
 import requests
 from playwright.sync_api import Route, expect
 
+from tests.support.cluster import wait_until
 from tests.support.ui.shop import DATABASE, Api
 from tests.support.ui.tab import SCRIPT, Tab
 
@@ -143,6 +145,29 @@ def test_saving_changes_only_what_was_edited(tab: Tab, api: Api, key: str) -> No
     after = api.entry(key)
     changes = {"Value": b"\xef\xbb\xbfa\r\nb\nC\r\nd\re", "ModifyIndex": after["ModifyIndex"]}
     assert after == before | changes
+
+
+def test_saving_keeps_a_deadline(tab: Tab, api: Api) -> None:
+    """The page shows the remaining time. A renewal during the edit stays, whatever the browser's
+    clock says.
+    """
+    url = f"{api.url}/v1/kv/offer"
+
+    def deadline(response: requests.Response) -> datetime:
+        return datetime.fromisoformat(response.headers["X-Kvorum-Expires"])
+
+    wait_until(lambda: requests.put(f"{url}?ttl=30d", b"old", timeout=60), "a TTL is accepted")
+    tab.page.add_init_script("Date.now = () => 0")
+    tab.open("keys/offer")
+    tab.sees("Expiresin 30 days", ".facts")
+    tab.follow("Edit")
+    review(tab, "new")
+    tab.sees("The key keeps its deadline")
+    renewed = deadline(requests.put(f"{url}?ttl=60d", b"old", timeout=60))
+    tab.press("Save offer")
+    tab.sees("Expiresin 60 days", ".facts")
+    saved = requests.get(f"{url}?raw", timeout=60)
+    assert (saved.content, (deadline(saved) - renewed).days) == (b"new", 0)
 
 
 def test_line_ends_are_shown_and_can_be_changed(tab: Tab, api: Api) -> None:

@@ -14,6 +14,7 @@ from service.domain.commands import (
     KvConditional,
     KvDelete,
     KvDeleteTree,
+    KvExpiring,
     KvLock,
     KvPut,
     Once,
@@ -73,9 +74,11 @@ def execute(
 def _inner(
     command: Once,
 ) -> KvPut | KvDelete | KvDeleteTree | KvLock | Txn | SessionCreate | SessionDestroy:
-    """Return the write of a command, without its condition."""
+    """Return the write of a command, without its condition and its TTL."""
     write = command.command
-    return write.command if isinstance(write, KvConditional) else write
+    while isinstance(write, KvConditional | KvExpiring):
+        write = write.command
+    return write
 
 
 def _settled(view: View, command: Once, result: Result) -> Result:

@@ -16,6 +16,7 @@ IGNORED_HEADERS = frozenset(
 ) | frozenset(
     {"etag"}
     | {f"x-kvorum-{name}" for name in ("consistency", "index", "outcome", "reason", "skipped")}
+    | {"x-kvorum-expires"}
 )
 """What says nothing of the answer, and our own additions, which Consul's clients pass over
 (docs/http-extensions.md).

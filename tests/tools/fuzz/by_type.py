@@ -68,6 +68,10 @@ def _record_of(kind: inspect.StructType | inspect.NamedTupleType) -> Maker:
     return lambda dice: [*tag, *(maker(dice) for maker in makers)]
 
 
+def _between(low: int, high: int) -> Maker:
+    return lambda dice: dice.choice((low, high, dice.randint(low, high), number(dice)))
+
+
 def _plain(kind: inspect.Type, name: str) -> Maker:
     match kind:
         case inspect.BytesType() if name in {"key", "prefix"}:
@@ -77,8 +81,8 @@ def _plain(kind: inspect.Type, name: str) -> Maker:
         case inspect.StrType():
             known = _TEXTS.get(name, ("", "a"))
             return lambda dice: dice.choice(known) if chance(dice, 0.9) else odd_text(dice)
-        case inspect.IntType():
-            return number
+        case inspect.IntType(ge=low, le=high):
+            return number if low is None or high is None else _between(low, high)
         case inspect.BoolType():
             return lambda dice: chance(dice, 0.5)
         case inspect.NoneType():

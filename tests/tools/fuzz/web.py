@@ -73,9 +73,10 @@ _PARAMETERS = (
         "loglevel",
         "policy",
         "reason",
+        "ttl",
     ),
 )
-_TEXTS = ("", "1", "a", "f/", "dc1", "default", "n1", "10ms", "true", "key:a", "available")
+_TEXTS = ("", "1", "a", "f/", "dc1", "default", "n1", "10ms", "2s", "true", "key:a", "available")
 _HEADERS = (
     ("X-Consul-Token", MANAGEMENT),
     ("X-Consul-Token", MANAGEMENT),

@@ -17,7 +17,7 @@ import pytest
 import redis
 
 from service.domain.codec import encode, stamp
-from service.domain.commands import KvDelete, KvPut
+from service.domain.commands import KvDelete, KvPut, RaiseLevel
 from service.features.redis_cache import entries as module
 from service.features.redis_cache.entries import CacheUnavailable, Entry, Link, Links
 from service.features.redis_cache.writer import CacheWriter
@@ -145,6 +145,19 @@ def test_miss_then_hit(cached: Any) -> None:
     for query in ("raw", "raw&consistent", "raw&stale", "raw&cached&stale"):
         reply = cached.call("GET", f"/v1/kv/a?{query}")
         assert (reply.body, "X-Cache" in reply.headers) == (b"2", False)
+
+
+def test_a_key_with_a_deadline_is_not_served_from_redis(cached: Any) -> None:
+    """Redis has the same value from before, but no deadline."""
+    cached.agent.apply(stamp(encode(RaiseLevel(3)), 0))
+    cached.agent.tell(level=3)
+    cached.put("a", b"1")
+    assert [get(cached)[0] for _ in range(2)] == ["MISS", "HIT"]
+    for query in ("ttl=1h", "ttl=2h", ""):
+        written = cached.call("PUT", f"/v1/kv/a?{query}", b"1").headers
+        read = cached.call("GET", "/v1/kv/a?cached").headers
+        assert read.get("X-Kvorum-Expires") == written.get("X-Kvorum-Expires")
+        assert ("X-Cache" in read) == (not query)
 
 
 def test_missing_keys_and_all_fields(cached: Any) -> None:

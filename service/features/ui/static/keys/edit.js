@@ -12,7 +12,7 @@ import { merge, withoutEnd } from "../values/diff.js";
 import { guessFormat, textOf } from "../values/formats.js";
 import { concealed, looksSecret } from "../values/secrets.js";
 import { TextField } from "../values/text-field.js";
-import { pathHead, reasonField, reasonInput } from "./parts.js";
+import { countdown, pathHead, reasonField, reasonInput } from "./parts.js";
 import { folderHref, keyHref, nameOf, pathOf } from "./paths.js";
 import { absentEntry, readKey, writeKey } from "./store.js";
 
@@ -117,7 +117,7 @@ class Edit {
   }
 
   #review() {
-    const { path, version, session, flags } = this.#base;
+    const { path, version, session, flags, deadline } = this.#base;
     const { lineEndsHint } = this.field;
     const before = version ? "Before your change" : "The key does not exist yet";
     this.#show(form(() => this.#save(),
@@ -125,6 +125,7 @@ class Edit {
       diffView(before, shownText(this.#base), "After saving", this.field.text),
       Boolean(lineEndsHint) && h("p.hint", lineEndsHint),
       Boolean(flags) && h("p.hint", `The key keeps its flags (${flags}).`),
+      deadline && h("p.hint", "The key keeps its deadline. It expires ", countdown(deadline), "."),
       reasonField(this.#reason),
       actions(
         submitButton(`${version ? "Save" : "Create"} ${nameOf(path)}`),
@@ -205,5 +206,6 @@ class Edit {
 
 function conflictOf(base, theirs) {
   if (!base.version) return "this key already exists";
+  if (base.deadline && !theirs.version) return "the key is gone, and a new one would not expire";
   return `the key was ${theirs.version ? "changed" : "deleted"} while you were editing`;
 }

@@ -11,7 +11,7 @@ import { codeView, hexView } from "../values/code-view.js";
 import { withoutEnd } from "../values/diff.js";
 import { FORMATS, guessFormat, indentJson, textOf } from "../values/formats.js";
 import { concealed, looksSecret } from "../values/secrets.js";
-import { keyCount, pathHead, staleNotice } from "./parts.js";
+import { countdown, keyCount, pathHead, staleNotice } from "./parts.js";
 import { folderHref, keyHref, lastName, nameOf } from "./paths.js";
 import { snippets } from "./snippets.js";
 import { listFolder } from "./store.js";
@@ -37,6 +37,7 @@ export function keyPage(entry, access, context) {
         facts({
           Format: [FORMATS[format] ?? "Binary", text?.includes("\r\n") && ", CRLF line ends"],
           Size: size(value.length),
+          ...(entry.deadline && { Expires: countdown(entry.deadline) }),
           Changed: `in log entry ${number(entry.version)}`,
           Created: `in log entry ${number(entry.created)}`,
           Flags: entry.flags,

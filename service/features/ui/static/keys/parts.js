@@ -1,7 +1,7 @@
 // What the pages about keys have in common.
 
-import { h, svg } from "../lib/dom.js";
-import { counted, number, size } from "../lib/words.js";
+import { h, patch, svg } from "../lib/dom.js";
+import { counted, duration, moment, number, size } from "../lib/words.js";
 import { field, input } from "../parts/form.js";
 import { pageHead, quiet, table } from "../parts/layout.js";
 import { notice } from "../parts/notice.js";
@@ -49,6 +49,18 @@ export function keyTable(rows, label) {
   ];
   const cells = (row) => (row.folder ? ofFolder(row) : ofKey(row));
   return table("keys", ["Name", "Value", "Size"], rows.map(cells));
+}
+
+/** "in 25 s, at 14:02:11". The text counts down while it is in the page. */
+export function countdown({ atMs, remainingMs }) {
+  const seconds = () => Math.ceil(remainingMs() / 1000);
+  const text = () => (seconds() > 0 ? `in ${duration(seconds() * 1000)}` : "by now unless renewed");
+  const element = h("span", text());
+  const timer = setInterval(() => {
+    if (element.isConnected) patch(element, text());
+    else clearInterval(timer);
+  }, 1000);
+  return [element, `, at ${moment(atMs, "medium")}`];
 }
 
 export const reasonInput = () => input({ maxlength: 200 });

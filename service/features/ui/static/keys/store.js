@@ -1,14 +1,15 @@
 // Reads and changes keys.
 //
-// An "entry" is `{ path, value, flags, session, version, created, stale }`. Its version is the
-// key's ModifyIndex; 0 stands for a key that does not exist. Keys that do not fit into a URL, such
-// as "a//b", go through /v1/txn.
+// An "entry" is `{ path, value, flags, session, version, created, stale, deadline }`. Its version
+// is the key's ModifyIndex; 0 stands for a key that does not exist. Keys that do not fit into a URL,
+// such as "a//b", go through /v1/txn.
 
 import { ApiError, get, nullIf, request, send } from "../lib/api.js";
 import { fromBase64, toBase64, toBytes, toLatin1 } from "../lib/bytes.js";
 import { exactName, fitsInUrl } from "./paths.js";
 
 const EVEN_WITHOUT_LEADER = "?consistency=available";
+const TTL_MS_MAX = 365 * 24 * 3_600_000;
 
 const headersFor = (reason) => (reason ? { "X-Change-Reason": toLatin1(toBytes(reason)) } : {});
 
@@ -39,12 +40,20 @@ export async function readKey(path) {
     version: found.ModifyIndex,
     created: found.CreateIndex,
     stale: response.headers.get("X-Kvorum-Consistency") === "stale",
+    deadline: deadlineOf(response.headers),
   };
 }
 
+/** The time at which a key expires, or null. The browser's clock may be wrong, so it is not used. */
+function deadlineOf(headers) {
+  const atMs = Date.parse(headers.get("X-Kvorum-Expires"));
+  const endMs = performance.now() + atMs - (Date.parse(headers.get("Date")) || Date.now());
+  return atMs ? { atMs, remainingMs: () => endMs - performance.now() } : null;
+}
+
 /**
- * Replace the value of an entry, and keep its flags and its lock. Return false if the key no longer
- * has the entry's version. So it is safe to repeat a call whose outcome is unknown.
+ * Replace the value of an entry, and keep its flags, its lock and its deadline. Return false if the
+ * key no longer has the entry's version. So it is safe to repeat a call whose outcome is unknown.
  */
 export async function writeKey({ path, flags, session, version }, value, reason) {
   const headers = headersFor(reason);
@@ -56,8 +65,16 @@ export async function writeKey({ path, flags, session, version }, value, reason)
       : [{ Verb: "cas", Index: version, ...write }];
     return Boolean(await transact(path, operations, { headers }));
   }
-  if (session) headers["If-Match"] = `"${version}"`;
-  const target = `kv/${path}?flags=${flags}&${session ? `acquire=${session}` : `cas=${version}`}`;
+  // A deadline can change while the version stays, so read it again.
+  const deadline = version && (await readKey(path)).deadline;
+  let query = `cas=${version}`;
+  if (deadline) {
+    query += `&ttl=${Math.min(Math.max(1000, Math.ceil(deadline.remainingMs())), TTL_MS_MAX)}ms`;
+  } else if (session) {
+    query = `acquire=${session}`;
+    headers["If-Match"] = `"${version}"`;
+  }
+  const target = `kv/${path}?flags=${flags}&${query}`;
   return Boolean(await send("PUT", target, { body: value, headers }).catch(nullIf(412)));
 }
 

@@ -28,12 +28,13 @@ export function size(bytes) {
   return `${(bytes / 1024 ** power).toFixed(1)} ${BYTE_UNITS[power - 1]}`;
 }
 
-/** "2.5 ms", "48 s", "12 min" or "3 h". */
+/** "2.5 ms", "48 s", "12 min", "3 h" or "30 days". */
 export function duration(ms) {
   if (ms < 1000) return `${Number(ms.toPrecision(2))} ms`;
   if (ms < 120_000) return `${Number((ms / 1000).toFixed(ms < 10_000 ? 1 : 0))} s`;
   if (ms < 7_200_000) return `${Math.round(ms / 60_000)} min`;
-  return `${number(Math.round(ms / 3_600_000))} h`;
+  if (ms < 172_800_000) return `${Math.round(ms / 3_600_000)} h`;
+  return `${number(Math.round(ms / 86_400_000))} days`;
 }
 
 /** "1 hour", "90 minutes" or "15 seconds": a setting, so it is not rounded. */

@@ -1,0 +1,1 @@
+"""Keys that expire: ``PUT /v1/kv/KEY?ttl=30s`` (decision 48)."""

@@ -1,0 +1,40 @@
+"""Applies the commands that set a deadline, and that delete keys after their deadlines."""
+
+from service.domain.commands import ExpireKeys, KvExpiring, KvPut
+from service.domain.results import ExpiringResult, WriteResult
+from service.features.ttl import rows
+from service.store.apply import conditions, kv
+from service.store.registry import StatePart
+from service.store.transaction import Transaction
+
+KEYS_MAX = 256
+"""The number of keys that one entry deletes at most, so that other writes don't wait long. All
+nodes need the same number, so a change needs a new feature level.
+"""
+
+
+def put(transaction: Transaction, index: int, stamp_ms: int, command: KvExpiring) -> WriteResult:
+    """Set a key. If this succeeds, the key's deadline is the entry's time stamp plus the TTL."""
+    write = command.command
+    if isinstance(write, KvPut):
+        result = kv.put(transaction, index, stamp_ms, write)
+    else:
+        result = conditions.execute(transaction, index, stamp_ms, write)
+    if not result.ok:
+        return result
+    at_ms = stamp_ms + command.ttl_ms
+    rows.add(transaction.open(), write.key, at_ms)
+    transaction.touched.append(write.key)  # caches must notice it, even if the value is the same
+    return ExpiringResult(ok=True, index=index, modify_index=result.modify_index, expires_ms=at_ms)
+
+
+def expire(transaction: Transaction, index: int, stamp_ms: int, command: ExpireKeys) -> bool:
+    """Delete keys whose deadlines have passed. The keys are selected only now, so a key survives if
+    an earlier entry has renewed it.
+    """
+    for key in rows.due(transaction.open(), min(command.until_ms, stamp_ms), KEYS_MAX):
+        transaction.delete(index, stamp_ms, key)
+    return True
+
+
+STATE = StatePart(tables=[rows.DEADLINES], commands={KvExpiring: put, ExpireKeys: expire})

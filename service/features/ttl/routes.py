@@ -1,0 +1,72 @@
+"""Adds ``?ttl=`` to ``PUT /v1/kv/KEY``, and the header ``X-Kvorum-Expires`` to the responses."""
+
+import re
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+from functools import partial
+from typing import Any
+
+from flask import Blueprint
+from flask.blueprints import BlueprintSetupState
+
+from service.api.go.numbers import parse_duration
+from service.api.http.errors import RequestRefused
+from service.api.http.params import Params, refuse_conflicts
+from service.api.http.types import Answer, Environ, Headers
+from service.api.keys.conditions import written
+from service.api.keys.endpoints import KeyValue
+from service.api.services import services
+from service.domain.commands import TTL_MS_MAX, TTL_MS_MIN, KvExpiring
+from service.domain.quoting import quote_start
+from service.domain.results import ExpiringResult
+from service.features.ttl.rows import DEADLINES
+
+_DAYS = re.compile(r"([0-9]{1,9})d")
+_EPOCH = datetime.fromtimestamp(0, UTC)
+
+blueprint = Blueprint("ttl", __name__)
+
+
+@blueprint.record_once
+def _set_up(setup: BlueprintSetupState) -> None:
+    kv = services(setup.app).kv
+    kv.add_handler("PUT", "ttl", partial(put, kv))
+    kv.add_key_headers(DEADLINES, "at_ms", deadline_headers)
+
+
+def put(kv: KeyValue, key: bytes, params: Params, environ: Environ) -> Answer:
+    """Write a key with a TTL. The permission and all conditions are those of any other PUT."""
+    refuse_conflicts(params.query, "ttl", "acquire", "release")
+    ttl_ms = parse_ttl(params.query["ttl"][0])
+
+    def with_ttl(write: Any) -> KvExpiring:
+        return KvExpiring(write, ttl_ms)
+
+    result, headers = kv.put_one(key, params, environ, with_ttl)
+    if isinstance(result, ExpiringResult):
+        headers += deadline_headers(result.expires_ms)
+    return written(result, params, headers)
+
+
+def parse_ttl(text: str) -> int:
+    """Convert a duration in Go's format, or a number of days such as ``7d``, to milliseconds.
+
+    :raises RequestRefused: when the text is not a duration, or is out of range.
+    """
+    days = _DAYS.fullmatch(text)
+    with suppress(ValueError):
+        nanoseconds = parse_duration(f"{int(days[1]) * 24}h" if days else text)
+        if TTL_MS_MIN <= nanoseconds / 1_000_000 <= TTL_MS_MAX:
+            return -(-nanoseconds // 1_000_000)  # rounded up, so that the key is never early
+    expected = "expected a duration from 1s to 365d, such as 30s, 1h30m or 7d"
+    raise RequestRefused(400, f"ttl is {quote_start(text)}; {expected}.")
+
+
+def deadline_headers(at_ms: int) -> Headers:
+    """The headers that name a deadline, which is given in milliseconds since 1970."""
+    moment = _EPOCH + timedelta(milliseconds=at_ms)
+    return [
+        ("X-Kvorum-Expires", moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")),
+        # A deadline can end while the ETag stays. An HTTP cache would then keep the old header.
+        ("Cache-Control", "no-store"),
+    ]

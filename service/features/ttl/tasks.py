@@ -1,0 +1,36 @@
+"""The leader's task that deletes keys after their deadlines."""
+
+import time
+from functools import partial
+
+from service.agent.feature_context import FeatureContext
+from service.domain.commands import ExpireKeys
+from service.domain.results import failure
+from service.features.ttl import rows
+
+PAUSE_SECONDS = 0.5
+"""This is shorter than any TTL, so the leader notices a new deadline before it has passed."""
+GATHER_MS = 100
+"""The leader waits this long after a deadline, so that one entry deletes several keys."""
+
+
+async def expire(context: FeatureContext) -> float | None:
+    """Propose one deletion if keys are due. Return the seconds until the next one."""
+    earliest_ms = context.read(rows.earliest)
+    now_ms = time.time_ns() // 1_000_000
+    if earliest_ms is None or not context.clock_agrees():
+        return None
+    if (wait_ms := earliest_ms + GATHER_MS - now_ms) > 0:
+        return wait_ms / 1000
+    (result,) = await context.propose(ExpireKeys(now_ms))
+    return None if failure(result) else 0
+
+
+def register(context: FeatureContext) -> None:
+    """Add the task."""
+    context.add_leader_task(
+        partial(expire, context),
+        purpose="delete expired keys",
+        pause_seconds=PAUSE_SECONDS,
+        level=rows.DEADLINES.level,
+    )

@@ -1,0 +1,181 @@
+"""When deadlines begin and end, and which keys an entry deletes."""
+
+import io
+from collections.abc import Callable
+from contextlib import closing
+
+import pytest
+
+from service.domain import codec, commands, results
+from service.domain.commands import (
+    Command,
+    ExpireKeys,
+    KvConditional,
+    KvDelete,
+    KvExpiring,
+    KvLock,
+    KvPut,
+    Txn,
+    TxnOperation,
+)
+from service.domain.conditions import Condition
+from service.domain.entries import Row, Session
+from service.errors import CommandInvalid
+from service.features.ttl import apply
+from tests.support.state_node import STAMP_MS, Node
+
+SESSION = "11111111-aaaa-4aaa-8aaa-111111111111"
+PUT = KvPut(b"k", b"v")
+EXPIRING = KvExpiring(PUT, 5_000)
+LOCK = TxnOperation("lock", b"k", b"v", session=SESSION)
+
+
+def at(node: Node, after_ms: int, *batch: Command, awaited: bool = True) -> list[bytes]:
+    """Apply a batch whose time stamps are ``after_ms`` after the start of the test."""
+    stamped = (codec.stamp(codec.encode(command), STAMP_MS + after_ms) for command in batch)
+    entries = [(at, 1, data) for at, data in enumerate(stamped, node.machine.applied_index + 1)]
+    return list(node.machine.apply(entries, awaited=awaited))
+
+
+def expire(node: Node, after_ms: int) -> None:
+    """Delete the keys that are due."""
+    at(node, after_ms, ExpireKeys(STAMP_MS + after_ms))
+
+
+def deadlines(node: Node) -> dict[bytes, int]:
+    """All deadlines, in milliseconds after the start of the test."""
+    found, _ = node.reader.tables(lambda db: db.execute("SELECT * FROM deadlines").fetchall())
+    return {key: at_ms - STAMP_MS for key, at_ms in found}
+
+
+def start(node: Node, behavior: str = "delete") -> None:
+    """Raise the level, and create a session."""
+    session = Session(SESSION, "", "n1", 0, behavior, "", 0, None, None)
+    at(node, 0, commands.RaiseLevel(3), commands.SessionCreate(session))
+
+
+def test_a_key_is_deleted_at_its_deadline(node: Node) -> None:
+    """Both the leader's checked time and the entry's time stamp must have reached the deadline."""
+    start(node)
+    at(node, 0, EXPIRING)
+    at(node, 4_999, ExpireKeys(2**64 - 1))
+    at(node, 9_000, ExpireKeys(STAMP_MS + 4_999))
+    assert node.reader.get(b"k").row
+    node.machine.take_changes()
+    expire(node, 5_000)
+    assert (node.reader.get(b"k").row, deadlines(node)) == (None, {})
+    assert node.machine.take_changes().keys == [b"k"]
+    assert node.reader.list(b"k").index == node.machine.applied_index
+
+
+def test_a_renewal_overtakes_a_deletion(node: Node) -> None:
+    """The key keeps its ModifyIndex, and survives a deletion that was proposed before."""
+    start(node)
+    first = results.decode(at(node, 0, EXPIRING)[0])
+    node.machine.take_changes()
+    renewed = results.decode(at(node, 5_100, EXPIRING, ExpireKeys(STAMP_MS + 5_100))[0])
+    assert renewed == results.ExpiringResult(
+        ok=True, index=first.index + 1, modify_index=first.index, expires_ms=STAMP_MS + 10_100
+    )
+    assert (node.reader.get(b"k").index, deadlines(node)) == (first.index, {b"k": 10_100})
+    assert node.machine.take_changes().keys == [b"k"]
+
+
+@pytest.mark.parametrize("awaited", [True, False])
+@pytest.mark.parametrize(
+    ("batch", "stays"),
+    [
+        ([PUT], False),
+        ([KvPut(b"other", b""), PUT, KvPut(b"last", b"")], False),
+        ([KvPut(b"k", b"new")], False),
+        ([KvPut(b"k", b"v", cas=3)], False),
+        ([KvConditional(PUT, Condition())], False),
+        ([Txn([TxnOperation("set", b"k", b"v")])], False),
+        ([Txn([TxnOperation("get", b"k"), TxnOperation("set", b"k", b"v")])], False),
+        ([Txn([TxnOperation("cas", b"k", b"v", index=3)])], False),
+        ([KvLock(LOCK)], False),
+        ([Txn([LOCK])], False),
+        ([KvDelete(b"k")], False),
+        ([commands.KvDeleteTree(b"")], False),
+        ([EXPIRING, PUT], False),
+        ([PUT, EXPIRING], True),
+        ([KvPut(b"k", b"v", cas=99)], True),
+        ([KvExpiring(KvPut(b"k", b"v", cas=0), 1_000)], True),
+        ([KvExpiring(KvConditional(PUT, Condition([0])), 1_000)], True),
+        ([Txn([TxnOperation("set", b"k", b"v"), TxnOperation("get", b"missing")])], True),
+        ([KvLock(TxnOperation("unlock", b"k", b"v", session=SESSION))], True),
+        ([commands.Permitted(99, PUT)], True),
+    ],
+)
+def test_every_successful_write_ends_a_deadline(
+    node: Node, batch: list[Command], stays: bool, awaited: bool
+) -> None:
+    """This also holds for the same value, and caches learn of it. A failed write keeps it."""
+    start(node)
+    at(node, 0, EXPIRING)
+    node.machine.take_changes()
+    at(node, 0, *batch, awaited=awaited)
+    changes = node.machine.take_changes()
+    assert deadlines(node) == ({b"k": 5_000} if stays else {})
+    assert stays or b"k" in changes.keys or changes.prefixes
+
+
+@pytest.mark.parametrize("behavior", ["delete", "release"])
+def test_the_end_of_a_session(node: Node, behavior: str) -> None:
+    """A deleted key takes its deadline along. A released key keeps it."""
+    start(node, behavior)
+    at(node, 0, KvLock(LOCK), EXPIRING, commands.SessionDestroy(SESSION))
+    assert deadlines(node) == ({} if behavior == "delete" else {b"k": 5_000})
+
+
+def test_a_locked_key_expires(node: Node) -> None:
+    """As with any deletion, the session stays."""
+    start(node)
+    at(node, 0, KvLock(LOCK), EXPIRING)
+    expire(node, 5_000)
+    assert node.reader.get(b"k").row is None
+    assert node.reader.sessions(SESSION).sessions
+
+
+def test_an_entry_deletes_only_the_earliest_keys(node: Node) -> None:
+    """The next entry continues."""
+    start(node)
+    puts = [KvExpiring(KvPut(b"%d" % at, b""), 9_000 - at) for at in range(apply.KEYS_MAX + 1)]
+    at(node, 0, *puts)
+    expire(node, 9_000)
+    assert deadlines(node) == {b"0": 9_000}
+    expire(node, 9_000)
+    assert node.reader.totals().keys == 0
+
+
+def test_digests_and_snapshots_have_the_deadlines(make_node: Callable[[str], Node]) -> None:
+    """Nodes that differ only in a deadline have different digests, until one gets a snapshot."""
+    one, other = make_node("one"), make_node("other")
+    for node, after_ms in ((one, 0), (other, 1)):
+        start(node)
+        at(node, after_ms, EXPIRING)
+    assert one.machine.digest() != other.machine.digest()
+    at(one, 0, KvPut(b"later", b""))
+    snapshot = io.BytesIO()
+    with closing(one.machine.capture()) as capture:
+        capture.write(snapshot.write)
+    snapshot.seek(0)
+    other.machine.restore(*one.machine.applied(), snapshot.read)
+    assert one.machine.digest() == other.machine.digest()
+    at(other, 0, PUT)
+    assert (deadlines(one), deadlines(other)) == ({b"k": 5_000}, {})
+
+
+def test_a_restore_leaves_no_deadline(node: Node) -> None:
+    """A restored key does not get the deadline of the key that it replaces."""
+    start(node)
+    at(node, 0, EXPIRING, KvExpiring(KvPut(b"other", b""), 5_000))
+    part = commands.RestorePart("r", 0, [Row(b"k", b"v", 0, 0, None, 1, 1)])
+    at(node, 0, commands.RestoreBegin("r"), part, commands.RestoreCommit("r", 1, 1, 1))
+    assert (node.reader.totals().keys, deadlines(node)) == (1, {})
+
+
+def test_a_leader_refuses_a_ttl_out_of_range() -> None:
+    """A larger number would not fit into the table."""
+    with pytest.raises(CommandInvalid):
+        codec.admit(codec.encode(KvExpiring(PUT, 2**63)), STAMP_MS)

@@ -1,0 +1,122 @@
+"""``?ttl=`` and ``X-Kvorum-Expires``, as clients see them."""
+
+import json
+import time
+from datetime import datetime
+from types import MappingProxyType
+from typing import Any
+
+import gevent
+import pytest
+
+from service.domain import codec
+from service.domain.commands import ExpireKeys, RaiseLevel
+from service.features.ttl.routes import deadline_headers, parse_ttl
+from service.worker.response import EncodedResponse
+from tests.support.acl_keeper import Keeper
+
+EXPIRES = "X-Kvorum-Expires"
+CLIENT = MappingProxyType({"HTTP_HOST": "x"})
+
+
+def raise_level(worker: Any) -> None:
+    """Let the cluster reach the level of TTLs."""
+    worker.agent.apply(codec.stamp(codec.encode(RaiseLevel(3)), 0))
+    worker.agent.tell(level=3)
+    worker.until(lambda: worker.client.node_state.level == 3)
+
+
+def put(worker: Any, query: str, **headers: str) -> Any:
+    """Write the key ``k``, always with the same value."""
+    return worker.call("PUT", f"/v1/kv/k?{query}", b"v", **headers)
+
+
+def test_a_write_and_its_reads_name_the_deadline(worker: Any) -> None:
+    """Below the feature level, the write is refused, and reads work without the table."""
+    worker.put("k")
+    assert put(worker, "ttl=30s").status == 501
+    assert worker.call("GET", "/v1/kv/k?raw").body == b"v"
+    raise_level(worker)
+    before, written = time.time(), put(worker, "ttl=30s&flags=7")
+    deadline = written.headers[EXPIRES]
+    assert before - 0.002 <= datetime.fromisoformat(deadline).timestamp() - 30 <= time.time()
+    for uri in ("/v1/kv/k", "/v1/kv/%6b", "/v1/kv/k?raw", "/v1/kv/k?stale", "/v1/kv/k?index=1"):
+        assert worker.call("GET", uri).headers[EXPIRES] == deadline
+    unchanged = worker.call("GET", "/v1/kv/k", If_None_Match=written.headers["ETag"])
+    assert (unchanged.status, unchanged.headers[EXPIRES]) == (304, deadline)
+    assert json.loads(worker.call("GET", "/v1/kv/k").body)[0]["Flags"] == 7
+
+
+def test_formats() -> None:
+    """A TTL is rounded up to milliseconds. HTTP caches must not keep a deadline."""
+    texts = ["1s", "1.0001s", "1h30m", "365d"]
+    assert [parse_ttl(text) for text in texts] == [1_000, 1_001, 5_400_000, 31_536_000_000]
+    headers = {EXPIRES: "1970-01-01T00:00:01.001Z", "Cache-Control": "no-store"}
+    assert dict(deadline_headers(1_001)) == headers
+
+
+def test_invalid_requests_change_nothing(worker: Any) -> None:
+    """The error names the value and the limits."""
+    raise_level(worker)
+    for text in ("", "30", "0", "-5s", "999ms", "366d", "8760h1ms", "9" * 999 + "d", "%ff"):
+        reply = put(worker, f"ttl={text}")
+        assert (reply.status, b"from 1s to 365d" in reply.body) == (400, True)
+    assert b'"999ms"' in put(worker, "ttl=999ms").body
+    assert put(worker, "ttl=5s&acquire=x").status == put(worker, "release=&ttl=5s").status == 400
+    assert worker.call("GET", "/v1/kv/k").status == 404
+
+
+def test_conditions_and_repeated_writes(worker: Any) -> None:
+    """A failed write names no deadline. A repeated write names the first one, and renews none."""
+    raise_level(worker)
+    once = {"Idempotency_Key": "1", "If_None_Match": "*"}
+    first = put(worker, "ttl=1h&cas=0", X_Request_Id="a", **once)
+    for reply, status in (
+        (put(worker, "ttl=2h&cas=0"), 200),
+        (put(worker, "ttl=2h", If_Match='"1"'), 412),
+        (put(worker, "ttl=2h&cas=0", **once), 422),
+    ):
+        assert (reply.status, EXPIRES in reply.headers) == (status, False)
+    renewed = put(worker, "ttl=3h", If_Match=first.headers["ETag"])
+    assert renewed.headers["ETag"] == first.headers["ETag"]
+    again = put(worker, "ttl=1h&cas=0", X_Request_Id="b", **once)
+    assert (again.body, again.headers[EXPIRES]) == (b"true", first.headers[EXPIRES])
+    assert worker.call("GET", "/v1/kv/k").headers[EXPIRES] == renewed.headers[EXPIRES]
+
+
+def test_permissions(acl: Keeper) -> None:
+    """A TTL needs the right to write the key. Its deadline needs the right to read it."""
+    raise_level(acl.worker)
+    token = acl.token('key "a" { policy = "write" } key "b" { policy = "read" }')["SecretID"]
+    replies = [acl.call("PUT", f"/v1/kv/{key}?ttl=5s", token=token) for key in "ab"]
+    replies.append(acl.call("GET", "/v1/kv/a", token=""))
+    found = [(reply.status, EXPIRES in reply.headers) for reply in replies]
+    assert found == [(200, True), (403, False), (403, False)]
+
+
+@pytest.mark.parametrize("query", ["ttl=2h", ""])
+def test_a_cached_response_has_no_old_deadline(worker: Any, query: str) -> None:
+    """The value and the ModifyIndex stay the same."""
+    raise_level(worker)
+
+    def recall() -> Any:
+        return worker.fast.recall(b"GET /v1/kv/k HTTP/1.1\r\nHost: x")
+
+    old = put(worker, "ttl=1h").headers[EXPIRES]
+    while not isinstance(cached := recall(), EncodedResponse):
+        worker.fast.fast("GET", "/v1/kv/k", CLIENT, b"", cached)
+    assert old.encode() in cached.lines
+    new = put(worker, query).headers.get(EXPIRES)
+    assert not isinstance(recall(), EncodedResponse)
+    assert worker.call("GET", "/v1/kv/k").headers.get(EXPIRES) == new != old
+
+
+def test_expiry_ends_a_blocking_query(worker: Any) -> None:
+    """A renewal does not end it."""
+    raise_level(worker)
+    put(worker, "ttl=1s")
+    waiting = gevent.spawn(worker.call, "GET", f"/v1/kv/k?index={worker.index('/v1/kv/k')}")
+    worker.until(lambda: worker.blocking.waiting)
+    put(worker, "ttl=2s")
+    worker.agent.apply(codec.stamp(codec.encode(ExpireKeys(2**50)), 2**50))
+    assert waiting.get(timeout=60).status == 404

@@ -1,0 +1,41 @@
+"""When the leader proposes to delete keys."""
+
+import asyncio
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from service.domain import codec
+from service.domain.commands import Command, KvExpiring, KvPut, RaiseLevel
+from service.features.ttl import tasks
+from tests.support.state_node import STAMP_MS, Node
+
+
+def test_the_leader_waits_for_the_deadline_and_for_a_right_clock(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A step proposes nothing before the deadline, and nothing if the leader's clock differs."""
+
+    def step(after_ms: int, *, clock_agrees: bool = True) -> float | None:
+        now_ms = STAMP_MS + after_ms
+
+        async def propose(command: Command) -> Any:
+            entry = codec.stamp(codec.encode(command), now_ms)
+            return node.machine.apply([(node.machine.applied_index + 1, 1, entry)])
+
+        monkeypatch.setattr(tasks, "time", SimpleNamespace(time_ns=lambda: now_ms * 1_000_000))
+        context: Any = SimpleNamespace(
+            read=lambda query: node.reader.tables(query)[0],
+            clock_agrees=lambda: clock_agrees,
+            propose=propose,
+        )
+        return asyncio.run(tasks.expire(context))
+
+    node.apply(RaiseLevel(3), KvExpiring(KvPut(b"k", b"v"), 5_000))
+    assert step(4_000) == 1.1
+    assert step(99_000, clock_agrees=False) is None
+    assert node.machine.applied_index == 2
+    assert step(5_100) == 0
+    assert node.reader.get(b"k").row is None
+    assert (step(5_100), node.machine.applied_index) == (None, 3)
