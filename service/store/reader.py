@@ -462,7 +462,9 @@ def _applied(opened: _Connections) -> int:
 
 def _position(opened: _Connections, connection: Connection) -> tuple[int, int]:
     """Read two indexes: the applied index, and the highest index at which any key was changed."""
-    applied, _, kv_index, superseded_by = connection.execute(statements.META).fetchone()
+    if (row := connection.execute(statements.META).fetchone()) is None:
+        raise StateUnreadable(f"{opened.path} has no applied index")
+    applied, _, kv_index, superseded_by = row
     if superseded_by:
         raise _Superseded(f"{opened.path} was replaced by a newer state file")
     return applied, kv_index
