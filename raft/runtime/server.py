@@ -119,13 +119,11 @@ class RaftServer:
         """Load the data from the disk and take part in the cluster. The server now owns its
         :class:`Ports`, and closes them when it stops.
 
-        If the start fails or the caller is cancelled, the server closes the ports before this
-        method raises the exception. A server can be started only once. Another attempt needs a new
-        server with new ports.
+        If the start fails or the caller is cancelled, the ports are closed before this method
+        raises. A server can be started only once; another attempt needs a new server and new ports.
 
         :raises ConfigInvalid: when the settings allow larger messages than the transport can send.
-        :raises StorageError: when the data on the disk can't be used. The text of the error says
-            what to do.
+        :raises StorageError: when the data on the disk can't be used; its text says what to do.
         :raises OSError: when the transport can't listen.
         :raises NodeStopped: when :meth:`stop` is called during the start.
         :raises RuntimeError: when this method was called before.
@@ -138,7 +136,8 @@ class RaftServer:
         self._failure = asyncio.get_running_loop().create_future()
         self._starting = asyncio.create_task(self._start())
         try:
-            await asyncio.shield(self._starting)
+            await asyncio.wait((self._starting,))
+            self._starting.result()
         except BaseException:
             await self.stop()
             raise
@@ -263,7 +262,8 @@ class RaftServer:
         """
         if self._failure is None:
             raise NodeStopped("the node is not running")
-        return await asyncio.shield(self._failure)
+        await asyncio.wait((self._failure,))  # after a cancellation, shield() would log NodeStopped
+        return self._failure.result()
 
     async def propose(
         self, commands: Sequence[bytes], within: float | None = None

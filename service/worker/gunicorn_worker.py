@@ -26,6 +26,7 @@ UNSENT_BYTES_MAX = 128 * 1024
 which count towards a container's memory but not towards the limit of the worker's buffers.
 """
 _INTERRUPTED = (State.IDLE, State.HEAD, State.ENDING)
+_TCP_NOTSENT_LOWAT = 25  # from linux/tcp.h; some builds of Python, such as conda's, lack the name
 
 
 class Worker(DrainingWorker):
@@ -44,7 +45,7 @@ class Worker(DrainingWorker):
             buffers=Buffers(getattr(self.wsgi, "directory", None)),
         )
         for sock in self.sockets:  # the connections inherit the option
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, UNSENT_BYTES_MAX)
+            sock.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, UNSENT_BYTES_MAX)
         # Read the addresses of the listening sockets now. They are still needed for open
         # connections after the sockets have been closed.
         self._names = {id(sock): server_environ(sock.getsockname()) for sock in self.sockets}

@@ -322,6 +322,22 @@ def test_failure_ends_with_the_stop(run: Run) -> None:
     run(scenario())
 
 
+def test_a_cancelled_wait_for_a_failure_logs_nothing() -> None:
+    """Python 3.14 reports the exception of a shielded future, so a normal stop logged an error."""
+    reported: list[object] = []
+
+    async def scenario() -> None:
+        asyncio.get_running_loop().set_exception_handler(lambda _, what: reported.append(what))
+        async with Servers("a") as servers:
+            waiting = asyncio.create_task(servers["a"].failure())
+            await servers.led()
+            waiting.cancel()
+            await asyncio.wait((waiting,))
+
+    asyncio.run(scenario())
+    assert reported == []
+
+
 def test_an_observer_that_raises_disturbs_nobody() -> None:
     """What observers and the callback for applied indexes raise goes to the loop's exception
     handler; the node, and other observers, go on.
