@@ -79,11 +79,9 @@ class Outcome:
     verdict: str
     detail: str
     seconds: float = 0
-    cpu_seconds: float = 0
 
     def __str__(self) -> str:
-        times = f"{self.seconds:5.0f} s {self.cpu_seconds:5.0f} s CPU"
-        return f"{self.stage.name:<13}{self.verdict:<8}{times}  {self.detail[:120]}"
+        return f"{self.stage.name:<13}{self.verdict:<8}{self.seconds:5.0f} s  {self.detail[:120]}"
 
 
 # The stages with pytest select each test exactly once; tests/test_tools.py checks this.
@@ -188,12 +186,10 @@ def run(stage: Stage, *, echo: bool) -> Outcome:
             log.write(output)
             sys.stdout.buffer.write(output)
             sys.stdout.flush()
-        _, status, used = os.wait4(process.pid, 0)
     last_line = "".join(_last_lines(stage, 1))
     # pytest also succeeds if it skips every test.
-    good = status == 0 and (not is_pytest or " passed" in last_line)
-    seconds, cpu_seconds = time.monotonic() - started, used.ru_utime + used.ru_stime
-    outcome = Outcome(stage, "ok" if good else "FAILED", last_line, seconds, cpu_seconds)
+    good = process.returncode == 0 and (not is_pytest or " passed" in last_line)
+    outcome = Outcome(stage, "ok" if good else "FAILED", last_line, time.monotonic() - started)
     print(f"=== {outcome}", flush=True)
     return outcome
 

@@ -15,7 +15,7 @@ from operator import attrgetter
 from typing import Any
 
 PLAIN: frozenset[type] = frozenset((int, bool, str, bytes, type(None)))
-PACKAGE = "raft."
+PACKAGES = ("raft.", "tests.tools.explore.")
 
 
 def fingerprint(value: object) -> int:
@@ -100,7 +100,7 @@ class Freezer:
             return None
         if is_dataclass(kind) and kind.__dataclass_params__.frozen:  # type: ignore[attr-defined]  # of every dataclass
             return None
-        if type(kind) is not type or not kind.__module__.startswith(PACKAGE):
+        if type(kind) is not type or not kind.__module__.startswith(PACKAGES):
             raise TypeError(
                 f"the explorer can't copy a {kind.__module__}.{kind.__qualname__}: {value!r}"
             )
