@@ -3,6 +3,7 @@
 * A path variable contains the exact bytes of the decoded path, even if they are not UTF-8.
 * The path alone selects a route. If the route lacks the method, no other route is tried.
 * A route has only the methods that it names. Flask would add HEAD and OPTIONS.
+* Methods are case-sensitive.
 """
 
 from collections import defaultdict
@@ -43,6 +44,12 @@ class _ExactRule(Rule):
         self.methods = None if methods is None else set(methods)
 
 
+class _ExactRequest(Request):
+    def __init__(self, environ: dict[str, Any]) -> None:
+        super().__init__(environ)
+        self.method = environ["REQUEST_METHOD"]  # Flask would convert it to upper case
+
+
 class PlainResponse(Response):
     """A response without a default Content-Type."""
 
@@ -52,6 +59,7 @@ class PlainResponse(Response):
 class Application(Flask):
     """A Flask application with the rules of this module."""
 
+    request_class = _ExactRequest
     response_class = PlainResponse
     url_rule_class = _ExactRule  # type: ignore[assignment]  # Flask's hook for a subclass
 
@@ -65,8 +73,9 @@ class Application(Flask):
         """Let the router read the path as Latin-1. Its default, UTF-8, would lose invalid bytes."""
         if request is None:
             return None
-        path = request.environ["PATH_INFO"]
-        return self.url_map.bind("", path_info=path, default_method=request.method)
+        # The router ignores the case of a method, so don't let it see one such as ``get``.
+        method = request.method if request.method in _METHODS else "OTHER"
+        return self.url_map.bind("", path_info=request.environ["PATH_INFO"], default_method=method)
 
     def refuse_other_methods(self) -> None:
         """Let each path raise ``MethodNotAllowed`` for the methods that it lacks, including

@@ -214,3 +214,12 @@ def test_metrics(worker: Any) -> None:
     worker.agent.stop()
     worker.until(lambda: not worker.client.connected)
     assert "kvorum_agent_up 0.0" in worker.call("GET", "/metrics").body.decode()
+
+
+@pytest.mark.parametrize("method", ["get", "put", "Delete", "options"])
+def test_methods_are_case_sensitive(worker: Any, method: str) -> None:
+    """As in Consul, a method in another case is unknown, and changes nothing."""
+    index = worker.put("a")
+    reply = worker.call(method, "/v1/kv/a", b"other")
+    assert (reply.status, reply.body) == (405, f"method {method} not allowed".encode())
+    assert worker.index("/v1/kv/a") == index
