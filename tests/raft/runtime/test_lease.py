@@ -352,6 +352,11 @@ def test_a_transfer_revokes_the_lease_first(run: Run) -> None:
         async with Servers("abc") as servers:
             leader = await led(servers)
             target = next(name for name in "abc" if name != leader)
+            status = servers[leader].status
+            await until(
+                lambda: all(peer.match_index == status().last_index for peer in status().peers),
+                "the target has the whole log, so the leader calls it at once",
+            )
             transfer = asyncio.create_task(servers[leader].transfer(target))
             await asyncio.sleep(0)
             assert (servers[leader].leads, servers[leader].holds_lease) == (True, False)
