@@ -46,6 +46,15 @@ is_ready() { docker exec "$1" bash -c "$(<docker/healthcheck.sh)" healthcheck --
 
 is_healthy() { [[ $(docker inspect --format '{{.State.Health.Status}}' "$1") == healthy ]]; }
 
+# Each service with the hash that a new container would get. Compose 2 leaves an env_file out of the hashes that it
+# prints, but not out of those of its containers. So it gets a file in which the variables are already resolved.
+expected_hashes() (
+  if [[ $(docker/compose.sh version --short) == 1.* ]]; then exec docker/compose.sh config --hash '*'; fi
+  resolved=$(mktemp)
+  trap 'rm -f "$resolved"' EXIT
+  docker/compose.sh config >"$resolved" && docker/compose.sh --file "$resolved" --project-directory . config --hash '*'
+)
+
 # is_current SERVICE: whether the container of SERVICE has the present image and the present settings.
 is_current() {
   local hash image expected
@@ -138,7 +147,7 @@ fi
 docker/compose.sh build authority
 project=$(find_project)
 hashes=
-if [[ -n $project ]]; then hashes=$(docker/compose.sh config --hash '*'); fi
+if [[ -n $project ]]; then hashes=$(expected_hashes); fi
 survey
 if ((${#ready[@]} > 0)); then
   roll

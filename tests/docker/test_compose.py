@@ -213,8 +213,10 @@ def test_chaos(cluster: Cluster, options: list[str]) -> None:
 def test_changed_settings_restart_one_node_at_a_time(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """No request fails twice during the change. Invalid settings replace no container."""
+    """No request fails twice during the change. Unchanged or invalid settings replace nothing."""
     before = Cluster().nodes  # an earlier test may have replaced a container
+    run(["make", "up"], UP_SECONDS_MAX)
+    assert Cluster().nodes == before
     monkeypatch.setenv("KVORUM_LOG_LEVEL", "loud")
     with pytest.raises(ClusterError, match="the new settings are invalid"):
         run(["make", "upgrade"], UP_SECONDS_MAX)
