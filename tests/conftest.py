@@ -1,13 +1,7 @@
-"""What applies to all tests.
-
-``--quick`` selects a part of the tests that takes less than two minutes, for daily work.
-It runs the first cases of each test, and no tests that draw many random cases, try all orders of
-events, or start processes.
-"""
+"""What applies to all tests."""
 
 import gc
 import sys
-from collections import Counter
 from typing import Any
 
 import pytest
@@ -15,46 +9,6 @@ from hypothesis import Phase, settings
 
 # A mutant only needs one failing case. The search for the smallest one can take minutes.
 settings.register_profile("mutants", phases=(Phase.explicit, Phase.generate))
-
-CASES = 2
-"""How many cases of a parametrized test are run."""
-THOROUGH = (
-    "tests/docs/",
-    "tests/processes/",
-    "tests/raft/docs/",
-    "tests/raft/exploration/",
-    "tests/raft/sim/",
-    "tests/raft/test_scenarios.py",
-    "tests/raft/transport/test_http_failures.py",
-    "tests/service/agent/test_early_results.py",
-    "tests/service/agent/test_bootstrap_random.py",
-    "tests/service/store/test_acl_model.py",
-    "tests/service/store/test_model.py",
-    "tests/service/worker/test_fuzz.py",
-    "tests/benchmarks/test_micro.py",
-    "tests/test_mutants_service.py",
-)
-MARKERS = ("docker", "processes", "slow")
-
-
-def pytest_addoption(parser: pytest.Parser) -> None:
-    """Add the option."""
-    parser.addoption("--quick", action="store_true", help="run a part that takes two minutes")
-
-
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Leave out what takes long."""
-    if not config.getoption("--quick"):
-        return
-    seen: Counter[str] = Counter()
-    kept, left_out = [], []
-    for item in items:
-        function = item.nodeid.partition("[")[0]
-        seen[function] += 1
-        long = function.startswith(THOROUGH) or any(map(item.get_closest_marker, MARKERS))
-        (left_out if long or seen[function] > CASES else kept).append(item)
-    config.hook.pytest_deselected(items=left_out)
-    items[:] = kept
 
 
 def pytest_collection_finish() -> None:

@@ -18,6 +18,7 @@ from raft.transport.security import Security
 from raft.transport.versions import VERSIONS_PATH, answer_versions
 
 QUICK = HttpLimits(
+    connect_seconds=5.0,  # on a busy machine, a TLS handshake can take more than the default
     snapshot_chunk_bytes=50_000,
     client_idle_seconds=60.0,
     control=LaneLimits(
