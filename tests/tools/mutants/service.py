@@ -39,6 +39,7 @@ PERMISSIONS = "tests/service/api/test_acl_wire.py"
 LEVELS = "tests/service/agent/test_levels.py"
 FORESIGHT = "tests/service/agent/test_early_results.py"
 FORESEEN = "tests/raft/runtime/test_foresight.py"
+TTL = "tests/service/features/ttl"
 FAILURES = "tests/service/store/test_failures.py"
 COMMANDS = "tests/service/domain/test_levels.py"
 ARCHIVES = "tests/service/features/backup/test_random_archives.py"
@@ -111,6 +112,22 @@ MUTANTS = (
         "    return stamp(encode(_read(data, 0)), milliseconds)",
         "    return stamp(data, milliseconds)",
         (f"{COMMANDS}::test_a_leader_appends_only_what_it_understands",),
+    ),
+    Mutant(
+        "deadline kept",
+        "a key expires although it was written again without a TTL",
+        "service/features/ttl/rows.py",
+        "BEFORE INSERT ON kv",
+        "AFTER UPDATE ON kv",
+        (f"{TTL}/test_apply.py::test_every_successful_write_ends_a_deadline",),
+    ),
+    Mutant(
+        "expired by a wrong clock",
+        "a leader whose clock is ahead deletes keys early",
+        "service/features/ttl/tasks.py",
+        " or not context.clock_agrees()",
+        "",
+        (f"{TTL}/test_tasks.py::test_the_leader_waits_for_the_deadline_and_for_a_right_clock",),
     ),
     Mutant(
         "twice in an archive",
