@@ -45,7 +45,7 @@ def test_a_failing_comparison_is_told(
         str(compiled.PACKAGE.parent): {1: "a", 2: "b", 3: "c"},
         str(tmp_path): {1: "a", 2: "x"},
     }
-    monkeypatch.setattr(compiled, "build", lambda _parent: tmp_path)
+    monkeypatch.setattr(compiled, "build", lambda _parent, _level: tmp_path)
     monkeypatch.setattr(
         compiled, "digests", lambda _start, _count, _jobs, environ: digests[environ["PYTHONPATH"]]
     )

@@ -45,14 +45,15 @@ def sources_hash() -> str:
     return digest.hexdigest()
 
 
-def build(parent: Path) -> Path:
+def build(parent: Path, level: int) -> Path:
     """Compile, unless these very sources have been compiled before.
 
     :param parent: where such builds are kept.
+    :param level: the optimisation level of the C compiler, from 0 to 3.
     :returns: the folder to import ``raft`` from.
     :raises subprocess.CalledProcessError: when the compiler refuses; it has said why.
     """
-    target = parent.absolute() / sources_hash()
+    target = parent.absolute() / f"{sources_hash()}-O{level}"
     if target.exists():
         return target
     parent.mkdir(parents=True, exist_ok=True)
@@ -70,7 +71,8 @@ def build(parent: Path) -> Path:
             "import sys; from mypyc.__main__ import main; sys.exit(main())",
             *_modules(copy),
         ]
-        subprocess.run(argv, cwd=copy, env=_environment(copy), stdout=subprocess.PIPE, check=True)
+        environ = _environment(copy) | {"MYPYC_OPT_LEVEL": str(level), "MYPYC_DEBUG_LEVEL": "0"}
+        subprocess.run(argv, cwd=copy, env=environ, stdout=subprocess.PIPE, check=True)
         for path, source in originals.items():
             path.write_text(source)  # a record names the core by the digest of its sources
         shutil.rmtree(copy / "build", ignore_errors=True)
@@ -136,7 +138,8 @@ def main(arguments: list[str] | None = None) -> int:
     comparison.add_argument("--jobs", type=int, default=1, help="processes (default 1)")
     options, rest = parser.parse_known_args(arguments)
     try:
-        folder = build(options.into)
+        # Optimising takes minutes, which a comparison of a few schedules never wins back.
+        folder = build(options.into, 0 if options.command == "compare" else 3)
     except subprocess.CalledProcessError as error:
         sys.stdout.write(error.stdout.decode(errors="replace"))
         return 1
