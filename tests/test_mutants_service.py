@@ -7,7 +7,8 @@ import ast
 import pytest
 
 from tests.tools.mutants.fixes import FIXES
-from tests.tools.mutants.service import MUTANTS, TOP, Mutant, hunt
+from tests.tools.mutants.service import TOP, hunt
+from tests.tools.mutants.service_faults import MUTANTS, Mutant
 
 pytestmark = pytest.mark.slow
 

@@ -97,7 +97,7 @@ def test_the_command_line_without_the_server(node: Any, tmp_path: Path) -> None:
     (tmp_path / "more.yaml").write_text("a: {b: 1}\n")
     assert environment.kvorum("kv", "import", "more.yaml").returncode == 0
     assert node.data[b"a/b"].value == b"1"
-    archive = TOP / "tests" / "service" / "archive" / "consul-1.8.7.tgz"
+    archive = TOP / "tests" / "service/features/backup" / "consul-1.8.7.tgz"
     assert "keys" in environment.kvorum("snapshot", "inspect", str(archive)).stdout
     done = environment.kvorum("server")
     assert done.returncode == 1

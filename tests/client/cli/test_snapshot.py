@@ -17,7 +17,7 @@ from kvorum.cli.main import run
 from service.domain.entries import Row
 from service.features.backup import consul_records
 
-REAL = Path(__file__).parents[2] / "service" / "archive" / "consul-1.8.7.tgz"
+REAL = Path(__file__).parents[2] / "service/features/backup" / "consul-1.8.7.tgz"
 REAL_ACL = REAL.with_name("consul-1.8.7-acl.tgz")
 
 

@@ -12,7 +12,7 @@ from kvorum import Client
 
 Run = Callable[..., Any]
 FILTERED = {"X_Consul_Results_Filtered_By_ACLs": "true"}
-WITH_ACL = Path(__file__).parents[2] / "service" / "archive" / "consul-1.8.7-acl.tgz"
+WITH_ACL = Path(__file__).parents[2] / "service/features/backup" / "consul-1.8.7-acl.tgz"
 
 
 @pytest.fixture(autouse=True)

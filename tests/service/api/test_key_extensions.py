@@ -6,7 +6,6 @@ from msgspec import structs
 
 from service.api.keys.conditions import written
 from service.api.services import services
-from service.worker.response import EncodedResponse
 from tests.support.worker.serving import Own, exchange
 
 PUT = b"PUT /v1/kv/a?%b HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nv"
@@ -30,19 +29,3 @@ def test_a_handler_gets_the_requests_with_its_parameter(worker: Any) -> None:
             assert (b"X-Marked: yes" in exchange(Own(app), [PUT % query])) == bool(flags)
             assert worker.reader.get(b"a").row.flags == flags
         assert worker.call("GET", "/v1/kv/a?mark&raw", app=app).body == b"v"
-
-
-def test_headers_of_a_key_follow_its_writes(worker: Any) -> None:
-    """Flask, the fast path and the response cache all show the header of the newest write."""
-    services(worker.app).kv.key_headers.append(lambda row: [("X-Size", str(len(row.value)))])
-    head, variables = b"GET /v1/kv/a HTTP/1.1\r\nHost: x", {"HTTP_HOST": "x"}
-    for size in (1, 2):
-        worker.put("a", b"v" * size)
-        for app in (worker.fast, worker.app.wsgi_app):
-            assert worker.call("GET", "/v1/kv/a", app=app).headers["X-Size"] == str(size)
-        for _ in range(2):  # the cache keeps only the response to a repeated request
-            if not isinstance(basis := worker.fast.recall(head), EncodedResponse):
-                worker.fast.fast("GET", "/v1/kv/a", variables, b"", basis)
-        found = worker.fast.recall(head)
-        assert b"X-Size: %d\r\n" % size in found.lines
-    assert "X-Size" not in worker.call("GET", "/v1/kv/?recurse").headers

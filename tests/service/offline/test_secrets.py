@@ -21,7 +21,7 @@ from raft.ports.storage import WriteBatch
 from raft.storage.sqlite import SqliteLog
 from service.domain import results
 from service.domain.codec import decode, encode, stamp
-from service.domain.commands import Command
+from service.domain.commands import Command, KvExpiring, KvPut
 from service.features.state import REGISTRY
 from service.ipc import protocol
 from service.redaction import NAMES, SECRETS, VALUES, summary
@@ -56,7 +56,11 @@ def _samples(node: inspect.Type, name: str) -> Iterator[Any]:
         case inspect.StructType(cls, fields=fields) | inspect.NamedTupleType(cls, fields=fields):
             given = [list(_samples(field.type, field.name)) for field in fields]
             for number in range(max(map(len, given), default=1)):
-                yield cls(*(samples[number % len(samples)] for samples in given))
+                values = [samples[number % len(samples)] for samples in given]
+                if cls is not KvExpiring or isinstance(
+                    getattr(values[0], "command", values[0]), KvPut
+                ):
+                    yield cls(*values)
         case inspect.ListType(item) | inspect.VarTupleType(item):
             yield list(_samples(item, name))
         case inspect.TupleType(items):

@@ -55,7 +55,7 @@ class Application:
             start_response("200 OK", [])
             return (LONG[: 128 * KIB] for _ in range(8))
         try:
-            answer = 200, [], b"%d" % len(read_body(environ, len(LONG)))
+            answer = b"%d" % len(read_body(environ, len(LONG))), 200, []
         except RequestRefused as refused:
             answer = refused.answer("PUT")
         return respond(environ, start_response, answer)

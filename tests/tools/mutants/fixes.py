@@ -8,7 +8,7 @@ fault. The groups are input that stops nodes (F1), exposed secrets (F2), nodes t
 """
 
 from tests.tools.mutants import service
-from tests.tools.mutants.service import MUTANTS, Mutant
+from tests.tools.mutants.service_faults import MUTANTS, Mutant
 
 _SERVICE = {mutant.name: mutant for mutant in MUTANTS}
 
