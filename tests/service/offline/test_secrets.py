@@ -83,7 +83,7 @@ def _plain(node: inspect.Type, name: str) -> Any:
         if node.pattern:
             return next(text for text in FORMS if re.search(node.pattern, text))
         return SECRET if name in SECRETS else "harmless"
-    return isinstance(node, inspect.BoolType) or 1
+    return isinstance(node, inspect.BoolType) or max(1, getattr(node, "ge", None) or 1)
 
 
 def gives_away(text: str) -> bool:
