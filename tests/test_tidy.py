@@ -7,6 +7,7 @@ import re
 import subprocess
 import sys
 import tomllib
+from collections import Counter
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
@@ -20,6 +21,7 @@ from tests.tools.__main__ import PROGRAMS
 TOP = Path(__file__).resolve().parent.parent
 FUNCTION_LINES_MAX = 70
 FILE_LINES_MAX = 500
+FOLDER_ENTRIES_MAX = 20
 TEXT_SUFFIXES = {".py", ".md", ".sh", ".toml", ".yml", ".yaml", ".ini", ".lock", ""}
 DISTRIBUTIONS = {
     "client/pyproject.toml": "client/kvorum",
@@ -179,6 +181,16 @@ def test_functions_are_short() -> None:
         and (node.end_lineno or 0) - node.lineno >= FUNCTION_LINES_MAX
     ]
     assert long == []
+
+
+def test_folders_are_short() -> None:
+    """A folder of the library or the service can be read at a glance."""
+    entries = {path for name in tracked() for path in (Path(name), *Path(name).parents)}
+    sizes = Counter(
+        str(path.parent) for path in entries if path.parts[:1] in {("raft",), ("service",)}
+    )
+    long = {folder for folder, size in sizes.items() if size > FOLDER_ENTRIES_MAX}
+    assert long == {"raft/core", "raft/runtime"}
 
 
 def test_files_are_short() -> None:

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from service.redaction import Redacted
+from service.domain.redaction import Redacted
 
 
 class AutopilotConfiguration(Redacted, msgspec.Struct, array_like=True, frozen=True):

@@ -16,8 +16,8 @@ from service.domain.acl.records import Record
 from service.domain.autopilot import AutopilotConfiguration
 from service.domain.conditions import Condition
 from service.domain.entries import Row, Session
+from service.domain.redaction import Redacted
 from service.domain.servers import ServerRecord
-from service.redaction import Redacted
 
 
 class Origin(Redacted, msgspec.Struct, array_like=True, frozen=True):

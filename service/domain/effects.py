@@ -13,7 +13,7 @@ import msgspec
 
 from service.domain import commands
 from service.domain.commands import Command, TxnOperation
-from service.redaction import Redacted
+from service.domain.redaction import Redacted
 
 
 class Effects(Redacted, msgspec.Struct, frozen=True, gc=False):

@@ -2,7 +2,7 @@
 
 from typing import NamedTuple
 
-from service.redaction import summary
+from service.domain.redaction import summary
 
 
 class Row(NamedTuple):

@@ -12,7 +12,7 @@ import msgspec
 from service.domain.codec import STAMP_BYTES
 from service.domain.commands import KvPut, Permitted, Txn
 from service.domain.effects import effects
-from service.redaction import Redacted
+from service.domain.redaction import Redacted
 
 
 class _PermittedPut(Redacted, msgspec.Struct, array_like=True, tag=Permitted.__struct_config__.tag):

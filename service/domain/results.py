@@ -5,7 +5,7 @@ from enum import IntEnum
 import msgspec
 
 from service.domain.entries import Row, Session
-from service.redaction import Redacted
+from service.domain.redaction import Redacted
 
 
 class WriteResult(Redacted, msgspec.Struct, array_like=True, frozen=True):

@@ -6,7 +6,7 @@ from typing import Annotated, NamedTuple
 
 import msgspec
 
-from service.redaction import Redacted
+from service.domain.redaction import Redacted
 
 
 class Server(NamedTuple):

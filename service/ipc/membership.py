@@ -13,7 +13,7 @@ import msgspec
 
 from kvorum.addresses import parse_address
 from kvorum.errors import REJECTED
-from service.redaction import Redacted
+from service.domain.redaction import Redacted
 from service.settings.addresses import NAME, NAME_RULE, PEER_PORT
 
 Reply = tuple[int, dict[str, Any]]

@@ -16,6 +16,7 @@ from typing import Any
 import msgspec
 
 from service.domain.levels import FIRST
+from service.domain.redaction import Redacted
 from service.errors import (
     BackendError,
     NoLeader,
@@ -23,7 +24,6 @@ from service.errors import (
     RequestFailed,
     RequestRejected,
 )
-from service.redaction import Redacted
 
 VERSION = 7
 FRAME_BYTES_MAX = 64 * 1024 * 1024

@@ -9,9 +9,9 @@ from kvorum.cli.console import columns, printable
 from raft.core.model import Configuration, EntryKind
 from raft.storage.inspection import StoredEntry
 from service.domain.codec import decode
+from service.domain.redaction import fields
 from service.errors import CommandInvalid, CommandUnknown
 from service.offline.directory import Inspection
-from service.redaction import fields
 from service.store.tables import level_of
 
 UNREAD = "can't be read"

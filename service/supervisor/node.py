@@ -66,7 +66,7 @@ WEB_ARGV = (
     "-m",
     "service.supervisor.gunicorn_main",
     "--config",
-    "python:service.gunicorn_conf",
+    "python:service.supervisor.gunicorn_conf",
     "service.wsgi:application",
 )
 

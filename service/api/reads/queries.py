@@ -31,10 +31,10 @@ from service.api.reads.required_index import RequiredIndex, unreadable
 from service.domain.acl.authorizer import EVERYTHING, Authorizer
 from service.domain.acl.rules import READ
 from service.domain.entries import Row
+from service.domain.redaction import Redacted, summary
 from service.errors import BackendError, NoLeader, RequestRejected, StateUnreadable
 from service.ipc.client import REQUEST_SECONDS_MAX, AgentClient
 from service.ipc.shared_memory import place_of
-from service.redaction import Redacted, summary
 from service.store.reader import Collect, Found, Reader, Sessions
 from service.worker.spool import Spool
 

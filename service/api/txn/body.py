@@ -18,7 +18,7 @@ from service.api.http.errors import RequestRefused
 from service.api.http.long_input import in_thread_when_long
 from service.domain.commands import TxnOperation
 from service.domain.quoting import quote_start
-from service.redaction import Redacted
+from service.domain.redaction import Redacted
 
 VALUES_PER_OPERATION = 16
 """The maximum number of (name, value) pairs in an operation. Consul's own client writes eleven

@@ -7,7 +7,7 @@ from hashlib import blake2b, sha256
 
 import msgspec
 
-from service.redaction import Redacted
+from service.domain.redaction import Redacted
 
 MANAGEMENT_ID = "00000000-0000-0000-0000-000000000001"
 ANONYMOUS_ID = "00000000-0000-0000-0000-000000000002"

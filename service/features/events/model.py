@@ -10,8 +10,8 @@ registered services.
 from typing import NamedTuple
 
 from service.domain.commands import FireEvent
+from service.domain.redaction import summary
 from service.features.events.filters import FilterRefused, compile_filter
-from service.redaction import summary
 
 KEPT = 256
 """The maximum number of stored events. Each further event replaces the oldest one."""

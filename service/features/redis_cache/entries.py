@@ -38,7 +38,7 @@ import redis.backoff
 import redis.exceptions
 import redis.retry
 
-from service.redaction import Redacted
+from service.domain.redaction import Redacted
 
 MILLISECONDS = 1000
 PAUSE_SECONDS_MIN = 0.5

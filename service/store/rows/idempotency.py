@@ -23,7 +23,7 @@ from sqlalchemy import (
     Text,
 )
 
-from service.redaction import summary
+from service.domain.redaction import summary
 from service.store.tables import OnRestore, StateTable
 
 REQUESTS = StateTable(

@@ -53,7 +53,7 @@ class Node:
             "-m",
             "gunicorn",
             "--config",
-            "python:service.gunicorn_conf",
+            "python:service.supervisor.gunicorn_conf",
             "service.wsgi:application",
         ]
         self.log = directory / "web.log"

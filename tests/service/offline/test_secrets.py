@@ -22,9 +22,9 @@ from raft.storage.sqlite import SqliteLog
 from service.domain import results
 from service.domain.codec import decode, encode, stamp
 from service.domain.commands import Command, KvExpiring, KvPut
+from service.domain.redaction import NAMES, SECRETS, VALUES, summary
 from service.features.state import REGISTRY
 from service.ipc import protocol
-from service.redaction import NAMES, SECRETS, VALUES, summary
 from service.store.machine import KvMachine
 
 VALUE, SECRET = "VALUE-of-a-key", "SECRET-of-a-token"

@@ -15,7 +15,7 @@ def test_no_record_is_made_of_a_request(monkeypatch: pytest.MonkeyPatch) -> None
     the same settings.
     """
     monkeypatch.setenv("KVORUM_NAME", "n1")
-    from service import gunicorn_conf  # noqa: PLC0415 - it reads the environment when it is imported
+    from service.supervisor import gunicorn_conf  # noqa: PLC0415 - it reads the environment
 
     settings = Config()
     settings.set("accesslog", gunicorn_conf.accesslog)

@@ -124,7 +124,7 @@ FIXES = (
     Mutant(
         "F2.6 values",
         "data inspect shows values without --values",
-        "service/redaction.py",
+        "service/domain/redaction.py",
         "(values and name in VALUES)",
         "name in VALUES",
         ("tests/service/offline/test_secrets.py::test_inspection",),
@@ -132,7 +132,7 @@ FIXES = (
     Mutant(
         "F2.6 secrets",
         "data inspect shows the secrets of tokens",
-        "service/redaction.py",
+        "service/domain/redaction.py",
         "if name in SECRETS and value else",
         "if False else",
         ("tests/service/offline/test_secrets.py::test_inspection",),
