@@ -114,7 +114,8 @@ survey() {
 update() {
   remove_outdated "$1"
   if [[ -z $(container_of "$1" --filter status=running) ]]; then
-    docker/compose.sh up --detach --no-deps --no-build --no-recreate "$1"
+    # With --no-deps, Compose 2 would give the container another hash, so it would always look outdated.
+    docker/compose.sh up --detach --no-build --no-recreate "$1"
   fi
   if [[ $1 == node* ]]; then
     await_ready "$1"

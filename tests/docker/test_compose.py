@@ -215,8 +215,6 @@ def test_changed_settings_restart_one_node_at_a_time(
 ) -> None:
     """No request fails twice during the change. Unchanged or invalid settings replace nothing."""
     before = Cluster().nodes  # an earlier test may have replaced a container
-    run(["make", "up"], UP_SECONDS_MAX)
-    assert Cluster().nodes == before
     monkeypatch.setenv("KVORUM_LOG_LEVEL", "loud")
     with pytest.raises(ClusterError, match="the new settings are invalid"):
         run(["make", "upgrade"], UP_SECONDS_MAX)
@@ -235,6 +233,8 @@ def test_changed_settings_restart_one_node_at_a_time(
     assert client.repeated > 0
     for node in cluster.nodes.values():
         assert run(["docker", "exec", node.container, "printenv", "KVORUM_LOG_LEVEL"]) == "warning"
+    run(["make", "up"], UP_SECONDS_MAX)
+    assert Cluster().nodes == cluster.nodes
 
 
 def test_another_user_can_run_the_image(cluster: Cluster) -> None:

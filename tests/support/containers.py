@@ -194,7 +194,7 @@ class Cluster:
         for mount in mounts:
             if mount["Type"] == "volume" and mount["Destination"] == "/data":
                 run(["docker", "volume", "rm", mount["Name"]])
-        compose("up", "--detach", "--no-build", "--no-deps", node.name)
+        compose("up", "--detach", "--no-build", "--no-recreate", node.name)
         self.nodes[node.name] = self._find(node.name)
         return self.nodes[node.name]
 
