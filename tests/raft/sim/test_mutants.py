@@ -20,7 +20,7 @@ FIRST_SEEDS = {
     "M24 install in two": 16,
     "appends blindly": 17,
     "applied on arrival": 45,
-    "late ticks caught up": 8,
+    "late ticks caught up": 100,
     "lease after a transfer": 204,
     "lease before a commit": 41,
     "lease from the answers": 8,
