@@ -2,6 +2,7 @@
 
 from service.domain.commands import ExpireKeys, KvExpiring, KvPut
 from service.domain.results import ExpiringResult, WriteResult
+from service.errors import CommandInvalid
 from service.features.ttl import rows
 from service.store.apply import conditions, kv
 from service.store.registry import StatePart
@@ -15,6 +16,7 @@ nodes need the same number, so a change needs a new feature level.
 
 def put(transaction: Transaction, index: int, stamp_ms: int, command: KvExpiring) -> WriteResult:
     """Set a key. If this succeeds, the key's deadline is the entry's time stamp plus the TTL."""
+    _check_level(transaction)
     write = command.command
     if isinstance(write, KvPut):
         result = kv.put(transaction, index, stamp_ms, write)
@@ -32,9 +34,16 @@ def expire(transaction: Transaction, index: int, stamp_ms: int, command: ExpireK
     """Delete keys whose deadlines have passed. The keys are selected only now, so a key survives if
     an earlier entry has renewed it.
     """
+    _check_level(transaction)
     for key in rows.due(transaction.open(), min(command.until_ms, stamp_ms), KEYS_MAX):
         transaction.delete(index, stamp_ms, key)
     return True
+
+
+def _check_level(transaction: Transaction) -> None:
+    """No leader appends these commands too early. If one did, only the entry would fail."""
+    if transaction.level < rows.DEADLINES.level:
+        raise CommandInvalid(f"deadlines need feature level {rows.DEADLINES.level}")
 
 
 STATE = StatePart(tables=[rows.DEADLINES], commands={KvExpiring: put, ExpireKeys: expire})

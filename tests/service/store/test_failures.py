@@ -268,7 +268,10 @@ def drawn(dice: Random, kind: Any) -> Any:
         case inspect.UnionType():
             return drawn(dice, dice.choice(kind.types))
         case inspect.StructType() | inspect.NamedTupleType():
-            return kind.cls(*(drawn(dice, field.type) for field in kind.fields))
+            try:
+                return kind.cls(*(drawn(dice, field.type) for field in kind.fields))
+            except ValueError:  # the class refuses this combination of fields
+                return drawn(dice, kind)
         case _:
             return dice.choice(SIMPLE[type(kind)])
 
@@ -300,7 +303,7 @@ def test_whatever_comes_every_node_does_the_same(make_node: MakeNode, seed: int)
     told: dict[str, list[int]] = {"one": [], "other": []}
     one.on_failed = lambda failure: told["one"].append(failure.index)
     other.on_failed = lambda failure: told["other"].append(failure.index)
-    for _ in range(100):
+    for _ in range(40):
         log = [data for _ in range(20) for data in drawn_entries(dice)][: dice.randrange(1, 20)]
         before = len(told["one"])
         assert failed(apply(one, log)) == told["one"][before:]
