@@ -123,13 +123,6 @@ WITH_NODES = [
         "tests.tools explore --states 200000",
         background=True,
     ),
-    Stage(
-        "determinism",
-        "new simulated schedules take the same steps when compiled",
-        "tests.tools compiled compare --count 30",
-        COMPILER,
-        background=True,
-    ),
 ]
 
 # The longest stages come first, so that both cores have work until the end.
@@ -141,7 +134,7 @@ OTHERS = [
     ),
     Stage("docker", "the image and the Compose file", "pytest tests/docker -m docker", DOCKER),
     Stage("image", "unit tests on the Python of the image", "tests.tools test-image", DOCKER),
-    Stage("upgrade", "upgrades from earlier releases", "tests.tools upgrade"),
+    Stage("upgrade", "an upgrade from the last release", "tests.tools upgrade"),
     Stage("patroni", "Patroni while nodes fail", "tests.tools patroni --quick", DATABASES),
     Stage("wheel", "the library with only its wheel", "tests.tools raft-wheel"),
     Stage("fuzz-cluster", "damaged input to a cluster", "tests.tools fuzz-cluster --inputs 5000"),

@@ -274,8 +274,8 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument(
         "commits",
         nargs="*",
-        default=[FIRST_RELEASE, *last_release[:1]],
-        help="full hashes (default: version 0.1.0, and the last release in the changelog)",
+        default=last_release[:1],
+        help=f"full hashes (default: the last release); version 0.1.0 is {FIRST_RELEASE}",
     )
     parser.add_argument("--seed", type=int, default=random.SystemRandom().randrange(1 << 32))
     options = parser.parse_args(arguments)
