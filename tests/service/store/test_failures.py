@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from random import Random
 from typing import TYPE_CHECKING, Any
 
@@ -268,12 +269,16 @@ def drawn(dice: Random, kind: Any) -> Any:
         case inspect.UnionType():
             return drawn(dice, dice.choice(kind.types))
         case inspect.StructType() | inspect.NamedTupleType():
-            try:
-                return kind.cls(*(drawn(dice, field.type) for field in kind.fields))
-            except ValueError:  # the class refuses this combination of fields
-                return drawn(dice, kind)
+            return drawn_object(dice, kind)
         case _:
             return dice.choice(SIMPLE[type(kind)])
+
+
+def drawn_object(dice: Random, kind: Any) -> Any:
+    """Any object of a class. Some classes refuse certain combinations of fields."""
+    while True:
+        with suppress(ValueError):
+            return kind.cls(*(drawn(dice, field.type) for field in kind.fields))
 
 
 def drawn_entries(dice: Random) -> list[bytes]:
