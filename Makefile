@@ -36,7 +36,7 @@ consul: ## a real Consul in .consul, for the tests that compare with one (from D
 run: $(RUN_STAMP) ## a three-node cluster of real processes on 127.0.0.1:8501-8503 (NODES, PORT, DATA); Ctrl-C stops it
 	@$(BIN)/kvorum dev --nodes $(NODES) --data-dir $(DATA) --port $(PORT)
 
-test: $(STAMP) ## the unit tests and a few real clusters, in less than five minutes
+test: $(STAMP) ## the unit tests and a few real clusters, in a few minutes
 	@$(TOOLS) test
 
 test-all: $(STAMP) ## `make test`, and then all other tests; up to an hour
