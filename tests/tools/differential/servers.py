@@ -13,7 +13,7 @@ from typing import Self
 import requests
 
 from tests.support.cluster import Cluster, free_ports, wait_until
-from tests.support.consul_server import find_consul  # noqa: F401  (whoever makes a Pair asks here for the program)
+from tests.support.consul_server import find_consul  # noqa: F401  (users of Pair import it from here)
 
 NODE = "n1"
 CONSUL_VERSION = "1.8.7"

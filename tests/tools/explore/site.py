@@ -264,7 +264,7 @@ class Site:
         """
         state, log = self.node.state, self.node.state.log
         numbers = {ready.number: position for position, ready in enumerate(self.unwritten, 1)}
-        self.node._number = len(numbers)  # nobody but the driver is meant to know it
+        self.node._number = len(numbers)  # normally only the driver sets it
         log._writes = deque(
             (numbers.get(number, 0), last) for number, last in log._writes
         )  # as above

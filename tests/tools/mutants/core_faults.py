@@ -159,7 +159,7 @@ def replace_always(log: RaftLog, entries: tuple[Entry, ...]) -> tuple[Entry, ...
     """The log is replaced from the first entry of an append on, conflict or not."""
     entries = tuple(entry for entry in entries if entry.index > log.boundary.index)
     if entries and entries[0].index <= log.last_index:
-        log._truncate(entries[0].index)  # a mutant does what nobody may
+        log._truncate(entries[0].index)  # mutants use private state
     log.append(entries)
     return entries
 
@@ -233,8 +233,8 @@ def apply_before_durable(log: RaftLog, bytes_max: int) -> tuple[Entry, ...]:
 def confirm_at_once(queue: ReadQueue, round_: int) -> list[ReadRound]:
     """Reads are confirmed without the answers of a quorum."""
     del round_
-    rounds = list(queue._rounds)  # a mutant does what nobody may
-    queue._rounds.clear()  # a mutant does what nobody may
+    rounds = list(queue._rounds)  # mutants use private state
+    queue._rounds.clear()  # mutants use private state
     return rounds
 
 
@@ -323,7 +323,7 @@ def label_with_what_is_in_force(node: RaftNode, index: int) -> Boundary:
     return replace(_boundary_at(node, index), configuration=node.state.configuration)
 
 
-_ask_around = elections._ask_around  # a mutant does what nobody may
+_ask_around = elections._ask_around  # mutants use private state
 
 
 def ask_in_a_new_term(state: State, reason: str) -> None:

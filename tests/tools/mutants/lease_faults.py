@@ -15,12 +15,12 @@ _resume = SimulatedNode.resume
 
 def count_from_the_answers(lease: Lease, term: int, round_: int) -> bool:
     """The lease begins when the leader looks at the answers."""
-    if term != lease._term or not round_:  # a mutant does what nobody may
+    if term != lease._term or not round_:  # mutants use private state
         return False
-    while lease._sent and lease._sent[0][0] <= round_:  # a mutant does what nobody may
-        lease._sent.popleft()  # a mutant does what nobody may
-        lease._end_ns = lease._clock() + lease._length_ns  # a mutant does what nobody may
-    return lease._clock() < lease._end_ns  # a mutant does what nobody may
+    while lease._sent and lease._sent[0][0] <= round_:  # mutants use private state
+        lease._sent.popleft()  # mutants use private state
+        lease._end_ns = lease._clock() + lease._length_ns  # mutants use private state
+    return lease._clock() < lease._end_ns  # mutants use private state
 
 
 def whole_timeout(config: RaftConfig) -> int:
@@ -43,13 +43,13 @@ def catch_up_late_ticks(node: SimulatedNode) -> None:
     """Whoever was frozen handles what came meanwhile, and then has all the ticks that it missed, at
     once.
     """
-    before = node._pauses._last_ns  # a mutant does what nobody may
-    tick_ns = node._plan.config.tick_ms * MS  # a mutant does what nobody may
+    before = node._pauses._last_ns  # mutants use private state
+    tick_ns = node._plan.config.tick_ms * MS  # mutants use private state
     _resume(node)
-    for _ in range((node._clock_ns() - before) // tick_ns - 1):  # a mutant does what nobody may
+    for _ in range((node._clock_ns() - before) // tick_ns - 1):  # mutants use private state
         if node.core is not None:
             node.core.tick()
-            node._step_done()  # a mutant does what nobody may
+            node._step_done()  # mutants use private state
 
 
 def any_round(node: RaftNode) -> int:
