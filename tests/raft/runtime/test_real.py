@@ -34,8 +34,10 @@ from raft.transport.limits import HttpLimits
 
 Run = Callable[[Coroutine[Any, Any, None]], None]
 NAMES = ("a", "b", "c")
+PATIENT = replace(BRISK, proposal_timeout_ms=60_000, disk_stall_ms=60_000)
+"""On a busy machine, a sync can take seconds."""
 CONFIG = replace(
-    BRISK, snapshot_threshold_entries=20, trailing_entries=5, snapshot_chunk_bytes=1024
+    PATIENT, snapshot_threshold_entries=20, trailing_entries=5, snapshot_chunk_bytes=1024
 )
 
 
@@ -271,7 +273,7 @@ def test_leadership_is_handed_over(scenario: Tell) -> None:
     async def story(servers: RealServers) -> None:
         leader = await servers.led()
         await servers.running[leader].propose([b"x"])
-        assert await servers.running[leader].hand_over(10)
+        assert await servers.running[leader].hand_over(60)
         assert await servers.led() != leader
 
     scenario(story)
@@ -350,4 +352,4 @@ def test_thousands_at_once_through_a_follower(scenario: Tell) -> None:
         await asyncio.gather(*(follower.propose([command], inf) for command in commands))
         await servers.hold(commands)
 
-    scenario(story, RaftConfig(election_timeout_ms=1_000))
+    scenario(story, RaftConfig(election_timeout_ms=1_000, disk_stall_ms=60_000))

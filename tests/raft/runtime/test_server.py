@@ -239,7 +239,7 @@ def test_a_lost_forwarded_proposal_is_unknown_and_not_sent_again(run: Run) -> No
                 error = await outcome(servers[follower].propose([lost.__name__.encode()]))
                 assert isinstance(error, OutcomeUnknown)
                 assert seen == ["request"]
-                assert servers.machines[leader].commands == effect
+                await servers.applied(effect, leader)
             servers.network.drop = lambda _message: False
 
     run(scenario())

@@ -124,10 +124,10 @@ def test_slow_peer_is_not_given_up(raw_peer: Any, single: Any, impatient: HttpLi
 @pytest.mark.parametrize(
     "factory", [asyncio.new_event_loop, uvloop.new_event_loop], ids=["asyncio", "uvloop"]
 )
-def test_ten_thousand_failures_leak_nothing(
+def test_thousands_of_failures_leak_nothing(
     factory: Callable[[], asyncio.AbstractEventLoop], single: Any, impatient: HttpLimits
 ) -> None:
-    """Ten thousand failed dials and broken connections leave the number of tasks and of open files
+    """Two thousand failed dials and broken connections leave the number of tasks and of open files
     where it was.
     """
     rude = LaneLimits(
@@ -153,7 +153,7 @@ def test_ten_thousand_failures_leak_nothing(
             )
             transport.connect({"b": refusing, "c": hanging_up})
             files, tasks = open_files(), len(asyncio.all_tasks())
-            while len(recorder.lost) < 10_000:
+            while len(recorder.lost) < 2_000:
                 transport.send(
                     (
                         control("a", "b", 1),

@@ -209,21 +209,19 @@ def test_stranger_is_answered_at_once(open_http_world: OpenWorld) -> None:
     asyncio.run(scenario(), debug=True)
 
 
-def test_no_answer_is_held_back_for_long(
-    open_http_world: OpenWorld, impatient: Any, run: Run
-) -> None:
+def test_no_answer_is_held_back_for_long(open_http_world: OpenWorld, run: Run) -> None:
     """A request that nobody replies to is answered long before its sender takes the silence for an
     end; a later reply goes over the lane.
     """
 
     async def scenario() -> None:
-        async with open_http_world(impatient) as world:
+        async with open_http_world() as world:
             reader, writer = await connect(world, "b")
-            loop = asyncio.get_running_loop()
-            began = loop.time()
             writer.write(request(control("a", "b", 1)))
+            await until(lambda: world.recorder("b").messages, "the request arrives")
+            halfway = asyncio.get_running_loop().time() + world.limits.control.request_seconds / 2
+            world.transports["b"]._peers["a"].sweep(halfway)
             assert await read_answer(reader) == (b"204", ())
-            assert loop.time() - began < impatient.control.request_seconds
             world.transport("b").send((HeartbeatResponse("b", "a", 1, 1),))
             await until(lambda: world.recorder("a").messages, "the reply arrives")
             writer.transport.abort()

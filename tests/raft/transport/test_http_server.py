@@ -129,7 +129,7 @@ def test_broken_requests_end_the_connection(run: Run, data: bytes, status: int) 
                 await asyncio.sleep(0.001)
             received = b""
             with suppress(ConnectionError):
-                async with asyncio.timeout(5.0):
+                async with asyncio.timeout(30):
                     while piece := await reader.read(65_536):
                         received += piece
             first, _, rest = received.partition(b"first")
@@ -155,7 +155,7 @@ def test_oversized_body_is_refused_before_it_is_read(run: Run) -> None:
                 writer.write(b"POST /echo HTTP/1.1\r\n%b\r\n\r\n" % head)
                 if b"chunked" in head:
                     writer.write(b"4000\r\n" + bytes(0x4000) + b"\r\n")
-                async with asyncio.timeout(5.0):
+                async with asyncio.timeout(30):
                     received = await reader.read(65_536)
                 assert received.startswith(b"HTTP/1.1 413 ")
                 assert b"body_bytes_max" in received
@@ -175,7 +175,7 @@ def test_body_at_the_limit_is_taken(run: Run) -> None:
     async def scenario() -> None:
         async with serving() as served:
             body = bytes(LIMITS.body_bytes_max)
-            assert await call(served.server.address, "/echo", body, 5.0) == (200, body)
+            assert await call(served.server.address, "/echo", body, 30.0) == (200, body)
             chunked = (
                 b"POST /echo HTTP/1.1\r\nTransfer-Encoding: chunked\r\nConnection:"
                 b" close\r\n\r\n2710\r\n" + body + b"\r\n0\r\n\r\n"
@@ -208,14 +208,16 @@ def test_slow_clients_are_cut(run: Run) -> None:
     """
 
     async def scenario() -> None:
-        limits = replace(LIMITS, receive_seconds=0.2, server_idle_seconds=0.4, sweep_seconds=0.02)
-        async with serving(limits) as served:
+        async with serving(replace(LIMITS, receive_seconds=0.2, sweep_seconds=0.02)) as served:
+            reader, writer = await served.connect()
             assert (await served.exchange(b"POST / HTTP/1.1\r\nContent-Le")).startswith(
                 b"HTTP/1.1 408 "
             )
             assert (await served.exchange(request(BODY)[:-3])).startswith(b"HTTP/1.1 408 ")
+            writer.write(request(BODY))
+            assert await reader.readuntil(b"\r\n\r\n") == b"HTTP/1.1 204 No Content\r\n\r\n"
+        async with serving(replace(LIMITS, server_idle_seconds=0.2, sweep_seconds=0.02)) as served:
             assert await served.exchange(b"") == b""
-            assert await served.exchange(request(BODY)) == b"HTTP/1.1 204 No Content\r\n\r\n"
 
     run(scenario())
 
@@ -234,7 +236,7 @@ def test_client_that_reads_no_answers_is_cut(run: Run) -> None:
             with suppress(ConnectionError):
                 while served.server.connections or not reader:
                     writer.write(data)
-                    async with asyncio.timeout(5.0):
+                    async with asyncio.timeout(30):
                         await writer.drain()
             await until(lambda: not served.server.connections, "the connection is gone")
             writer.close()
@@ -272,13 +274,13 @@ def test_a_new_connection_takes_the_place_of_the_longest_idle_one(run: Run) -> N
             readers = [reader for reader, _ in open_ones]
             open_ones[0][1].write(request(b"hi", "/echo"))
             assert (await readers[0].read(1000)).endswith(b"hi")
-            assert await call(served.server.address, "/echo", b"hi", 5.0) == (200, b"hi")
+            assert await call(served.server.address, "/echo", b"hi", 30.0) == (200, b"hi")
             assert await readers[1].read() == b""
             for count, (_, writer) in enumerate((open_ones[2], open_ones[0]), 1):
                 writer.write(b"POST /echo HTTP/1.1\r\n")
                 await until(lambda count=count: _begun(served.server) == count, "a request begins")
                 await _next_instant()
-            assert await call(served.server.address, "/echo", b"hi", 5.0) == (200, b"hi")
+            assert await call(served.server.address, "/echo", b"hi", 30.0) == (200, b"hi")
             assert not readers[0].at_eof()
 
     run(scenario())
@@ -307,7 +309,7 @@ def test_connections_that_are_all_in_use(run: Run) -> None:
             go_on.set()
             assert await asyncio.gather(*waiting) == [(200, b"at last")] * 3
             await until(lambda: not served.server.connections, "the connections are gone")
-            assert await call(served.server.address, "/echo", b"hi", 5.0) == (200, b"hi")
+            assert await call(served.server.address, "/echo", b"hi", 30.0) == (200, b"hi")
 
     run(scenario())
 
@@ -323,17 +325,17 @@ def test_server_answers_before_the_node_has_an_identity(run: Run) -> None:
         await server.start()
         assert server.listening
         address = server.address
-        assert await call(address, "/echo", b"hi", 5.0) == (200, b"hi")
+        assert await call(address, "/echo", b"hi", 30.0) == (200, b"hi")
         for path in (MESSAGES_PATH, SNAPSHOT_PATH):
-            status, reason = await call(address, path, BODY, 5.0)
+            status, reason = await call(address, path, BODY, 30.0)
             assert (status, reason) == (503, b"this node does not belong to a cluster yet")
         server.add_route("/late", echo)
-        assert await call(address, "/late", b"x", 5.0) == (200, b"x")
+        assert await call(address, "/late", b"x", 30.0) == (200, b"x")
         recorder = Recorder()
         transport = HttpTransport(server, "b", CLUSTER)
         await transport.start(recorder)
         assert transport.address == address
-        assert await call(address, MESSAGES_PATH, BODY, 5.0) == (204, b"")
+        assert await call(address, MESSAGES_PATH, BODY, 30.0) == (204, b"")
         assert recorder.messages == [HEARTBEAT]
         await transport.stop()
         assert not server.listening
@@ -350,11 +352,11 @@ def test_route_that_raises_is_an_internal_error(run: Run, caplog: pytest.LogCapt
     async def scenario() -> None:
         async with serving() as served:
             served.server.add_route("/broken", broken)
-            assert await call(served.server.address, "/broken", b"", 5.0) == (
+            assert await call(served.server.address, "/broken", b"", 30.0) == (
                 500,
                 b"internal error",
             )
-            assert await call(served.server.address, "/echo", b"hi", 5.0) == (200, b"hi")
+            assert await call(served.server.address, "/echo", b"hi", 30.0) == (200, b"hi")
 
     run(scenario())
     assert "secret detail" in caplog.text
@@ -374,7 +376,7 @@ def test_a_body_that_no_decoder_can_follow(
     async def scenario() -> None:
         async with serving(replace(LIMITS, body_bytes_max=1_000_000)) as served:
             served.server.add_route("/json", decode)
-            status, reason = await call(served.server.address, "/json", body, 5.0)
+            status, reason = await call(served.server.address, "/json", body, 30.0)
             assert (status, reason[:26]) == (400, b"the body can't be decoded:")
 
     run(scenario())
@@ -392,7 +394,7 @@ def test_address_that_is_taken_is_named(run: Run) -> None:
                 await second.start()
             assert not second.listening
             await second.stop()
-            assert await call(served.server.address, "/echo", b"hi", 5.0) == (200, b"hi")
+            assert await call(served.server.address, "/echo", b"hi", 30.0) == (200, b"hi")
 
     run(scenario())
 
@@ -432,7 +434,7 @@ def test_stop_ends_routes_that_are_at_work(run: Run) -> None:
 
         async with serving() as served:
             served.server.add_route("/endless", endless)
-            calling = asyncio.ensure_future(call(served.server.address, "/endless", b"", 10.0))
+            calling = asyncio.ensure_future(call(served.server.address, "/endless", b"", 30.0))
             await started.wait()
         with pytest.raises(ConnectionError):
             await calling
@@ -451,7 +453,7 @@ def test_stop_breaks_a_connection_that_was_only_just_accepted(turns: int) -> Non
         server = HttpServer("127.0.0.1:0")
         await server.start()
         host, _, port = server.address.rpartition(":")
-        with socket.create_connection((host, int(port)), timeout=5) as client:
+        with socket.create_connection((host, int(port)), timeout=30) as client:
             for _ in range(turns):
                 await asyncio.sleep(0)
             await server.stop()

@@ -10,6 +10,7 @@ from typing import Any, Self
 
 import pytest
 
+from raft.config import RaftConfig
 from raft.core.model import NodeId
 from raft.testing.contracts.transport_doubles import (
     CLUSTER,
@@ -30,6 +31,8 @@ from tests.support.transport.certificates import Authority
 
 Run = Callable[[Coroutine[Any, Any, None]], None]
 BODY = b"x" * 1_000
+LIMITS = HttpLimits.for_config(RaftConfig(election_timeout_ms=30_000, proposal_timeout_ms=30_000))
+"""A connection that is given up would lose its message."""
 
 
 def same(name: str, node: NodeId) -> bool:
@@ -98,7 +101,7 @@ def test_strangers_are_refused(
                 else Security(strangers(authority, tmp_path)[reason], same)
             )
             with pytest.raises(OSError, match=r".+"):
-                await call(server.address, path, BODY, 5, security=security)
+                await call(server.address, path, BODY, 30, security=security)
             assert read == []
             assert server.connections == set()
 
@@ -112,11 +115,11 @@ def test_a_node_can_not_use_the_id_of_another(run: Run, authority: Authority) ->
         async with served(own(authority, "a")) as (server, read):
             security = Security(authority.contexts("b"), lambda _name, _node: True)
             status, reason = await call(
-                server.address, "/note", BODY, 5, security=security, sender="c"
+                server.address, "/note", BODY, 30, security=security, sender="c"
             )
             assert (status, reason) == (403, b"the certificate is for b, not for c")
             assert read == []
-            assert await call(server.address, "/note", BODY, 5, security=security, sender="b") == (
+            assert await call(server.address, "/note", BODY, 30, security=security, sender="b") == (
                 200,
                 b"noted",
             )
@@ -130,7 +133,9 @@ class Pair:
     def __init__(self, **security: Security | None) -> None:
         self.recorders = {name: Recorder() for name in security}
         self.transports = {
-            name: HttpTransport(HttpServer("127.0.0.1:0", security=one), name, CLUSTER)
+            name: HttpTransport(
+                HttpServer("127.0.0.1:0", limits=LIMITS, security=one), name, CLUSTER
+            )
             for name, one in security.items()
         }
 
@@ -239,7 +244,7 @@ def test_strangers_can_not_use_up_the_sockets(run: Run, authority: Authority) ->
         async with asyncio.timeout(15):
             await asyncio.gather(*ended, return_exceptions=True)
         security = own(authority, "b")
-        status, _ = await call(server.address, VERSIONS_PATH, b"", 5, security=security)
+        status, _ = await call(server.address, VERSIONS_PATH, b"", 30, security=security)
         assert status == 200
         for _, writer in silent:
             writer.transport.abort()

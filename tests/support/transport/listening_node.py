@@ -54,12 +54,12 @@ class Served:
                 await writer.wait_closed()
 
     async def exchange(self, data: bytes) -> bytes:
-        """Send bytes on a new connection and read until the server closes or stays quiet."""
+        """Send bytes on a new connection and read until the server closes it."""
         reader, writer = await self.connect()
         writer.write(data)
         received = b""
-        with suppress(TimeoutError, ConnectionResetError):
-            async with asyncio.timeout(2.0):
+        with suppress(ConnectionResetError):
+            async with asyncio.timeout(30):
                 while piece := await reader.read(65_536):
                     received += piece
         writer.close()
