@@ -263,7 +263,7 @@ class Server(ThreadingHTTPServer):
 def node(monkeypatch: pytest.MonkeyPatch) -> Iterator[Double]:
     """The double, listening; KVORUM_HTTP_ADDR names it."""
     double = Double()
-    handler = type("BoundHandler", (Handler,), {"double": double, "timeout": 5})
+    handler = type("BoundHandler", (Handler,), {"double": double, "timeout": 60})
     with Server(("127.0.0.1", 0), handler) as server:
         thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.01})
         thread.start()

@@ -42,7 +42,7 @@ class Environment:
         locked = (TOP / "requirements/dev.lock").read_text(encoding="utf-8")
         versions = re.findall(r"^[a-z0-9-]+==[^ ;\\]+", locked, re.MULTILINE)
         (folder / "constraints.txt").write_text("\n".join(versions))
-        self.pip("install", "--constraint", "constraints.txt", f"./client{extras}")
+        self.pip("install", "--no-compile", "--constraint", "constraints.txt", f"./client{extras}")
 
     def pip(self, *arguments: str) -> str:
         """Run pip for this environment, and return its output."""

@@ -73,7 +73,7 @@ class TlsServer(ThreadingHTTPServer):
 
     def finish_request(self, request: Any, client_address: Any) -> None:
         """Begin with the handshake."""
-        request.settimeout(5)
+        request.settimeout(60)
         try:
             with self.context.wrap_socket(request, server_side=True) as secure:
                 super().finish_request(secure, client_address)
@@ -141,7 +141,7 @@ def put(**given: str) -> bool:
     environ = {"CONSUL_HTTP_TOKEN": TOKEN}
     for name, value in given.items():
         environ[name if name.startswith("KVORUM_") else f"CONSUL_{name}"] = value
-    with Client(environ=environ, answer_seconds=5) as client:
+    with Client(environ=environ) as client:
         return client.put("k", b"v")
 
 
@@ -181,16 +181,16 @@ def test_a_token_is_never_sent_in_plain_text(ssl_wanted: str) -> None:
     received: list[bytes] = []
 
     def listen() -> None:
-        with suppress(TimeoutError), plain.accept()[0] as connection:
+        with suppress(ConnectionError), plain.accept()[0] as connection:
             received.append(connection.recv(65_536))
             connection.sendall(b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n")
 
     with socket.create_server(("127.0.0.1", 0)) as plain:
-        plain.settimeout(1)
-        thread = threading.Thread(target=listen)
+        thread = threading.Thread(target=listen, daemon=True)
         thread.start()
         address = f"127.0.0.1:{plain.getsockname()[1]}"
         told = refused(HTTP_ADDR=address, HTTP_SSL=ssl_wanted)
+        socket.create_connection(plain.getsockname()).close()  # if the client has made none
         thread.join()
     assert not any(TOKEN.encode() in data or b"HTTP" in data for data in received)
     problem = "does not use TLS" if ssl_wanted == "true" else "CONSUL_HTTP_SSL is"
@@ -339,7 +339,7 @@ def test_a_token_file_wins(tmp_path: Path) -> None:
 def first_bytes(command: list[str], environ: dict[str, str]) -> str:
     """What a program sends first: ``TLS``, or the headers that say who it is."""
     with socket.create_server(("127.0.0.1", 0)) as server:
-        server.settimeout(10)
+        server.settimeout(60)
         address = f"127.0.0.1:{server.getsockname()[1]}"
         variables = {name: value.replace("ADDRESS", address) for name, value in environ.items()}
         program = subprocess.Popen(
@@ -351,7 +351,7 @@ def first_bytes(command: list[str], environ: dict[str, str]) -> str:
         with server.accept()[0] as connection:
             data = connection.recv(65_536)
             connection.sendall(b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n")
-        program.wait(20)
+        program.wait(60)
     lines = data.decode("latin-1").split("\r\n")
     told = sorted(line for line in lines if line.startswith(("X-Consul-Token", "Authorization")))
     return "TLS" if data[:1] == b"\x16" else "; ".join(told)

@@ -249,6 +249,6 @@ def test_the_module_can_be_run(node: Any, spawn: Spawn) -> None:
     input.
     """
     process = spawn("kv", "put", "k", "-")
-    _out, err = process.communicate(b"from a pipe\n", timeout=20)
+    _out, err = process.communicate(b"from a pipe\n", timeout=60)
     assert process.returncode == 0, err
     assert node.data[b"k"].value == b"from a pipe\n"

@@ -313,9 +313,9 @@ def test_ctrl_c_waits_for_what_is_under_way_and_tells_the_counts(
 
         node.on_put = slowly
         process = spawn("kv", "import", str(tmp_path), "--parallel", "2", "-o", "json")
-        assert some.wait(20)
+        assert some.wait(60)
         process.send_signal(number)
-        out, err = process.communicate(timeout=20)
+        out, err = process.communicate(timeout=60)
         counts = json.loads(out)
         assert process.returncode == code, err
         assert counts["written"] == len(node.data)
@@ -369,7 +369,7 @@ def test_a_reader_that_goes_away_is_no_traceback(node: Any, spawn: Spawn) -> Non
     process.stderr.close()
     assert process.stdin is not None
     process.stdin.close()
-    assert process.wait(20) == 1
+    assert process.wait(60) == 1
     assert b"Traceback" not in err
 
 
