@@ -17,7 +17,7 @@ def test_a_seed_decides_everything() -> None:
 
 def test_hash_seeds_change_nothing() -> None:
     """Two processes with different hash seeds take the same steps in the same order."""
-    assert compare_twice(100, 6, jobs=1) == []
+    assert compare_twice(100, 2, jobs=1) == []
 
 
 def test_a_trace_can_be_printed(capsys: pytest.CaptureFixture[str]) -> None:

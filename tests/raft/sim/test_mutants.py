@@ -15,23 +15,39 @@ tests.tools mutants-core`` hunts these too.
 """
 
 FIRST_SEEDS = {
+    "M06 vote unwritten": 3,
     "M13 own sync": 10,
+    "M15 early reads": 3,
+    "M18 early change": 3,
     "M19 change stays": 21,
+    "M20 union": 3,
+    "M21 learners count": 6,
     "M24 install in two": 16,
     "appends blindly": 17,
     "applied on arrival": 45,
+    "half a quorum": 3,
+    "label too new": 4,
     "late ticks caught up": 100,
-    "lease after a transfer": 204,
+    "lease after a transfer": 244,
     "lease before a commit": 41,
     "lease from the answers": 8,
     "lease without margin": 21,
+    "leaves early": 3,
     "old acknowledgements": 13,
     "old snapshots": 29,
-    "old votes": 15,
-    "terms used again": 29,
+    "old votes": 61,
+    "older copy": 5,
+    "terms used again": 33,
+    "truncates always": 3,
+    "two changes": 6,
+    "vote forgotten": 5,
     "votes after a start": 27,
+    "votes twice": 5,
 }
-"""The first seed to try for faults that few schedules show. Other seeds follow."""
+"""The first seed to try for faults that few schedules show. Other seeds follow.
+
+After a change of the simulator, ``python -m tests.tools mutants-core`` prints seeds for this table.
+"""
 
 QUICK = [mutant for mutant in MUTANTS if mutant.name not in RARE]
 

@@ -279,17 +279,9 @@ def until_it_works(process: int) -> None:
 
 def test_a_run_that_is_told_to_stop_keeps_its_work(file: Path) -> None:
     """On SIGTERM what has been run so far is written, and no process is left behind."""
-    argv = [
-        sys.executable,
-        "-m",
-        "tests.tools",
-        "sim-record",
-        str(file),
-        "--until",
-        "1000000",
-        "--jobs",
-        "2",
-    ]
+    # The run finishes the tasks that have begun, so each task gets only one schedule.
+    program = "from tests.tools.records import main; main.SEEDS_A_TASK = 1; main.main()"
+    argv = [sys.executable, "-c", program, str(file), "--until", "1000000", "--jobs", "2"]
     with subprocess.Popen(argv, stdout=subprocess.PIPE, text=True) as run:
         assert run.stdout is not None
         assert "0 schedules of core" in run.stdout.readline()
@@ -298,5 +290,5 @@ def test_a_run_that_is_told_to_stop_keeps_its_work(file: Path) -> None:
         told, _ = run.communicate(timeout=120)
     assert "stopped" in told
     (part,) = parts(file)
-    assert part["schedules"] >= sim.SEEDS_A_TASK
+    assert part["schedules"] >= 1
     assert part["seeds"] == [[1, part["schedules"]]]

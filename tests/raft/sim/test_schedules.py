@@ -1,16 +1,17 @@
-"""Schedules that must pass: fresh ones each time, and every one that has ever found something."""
+"""Schedules that must pass: the first ones, and every one that has ever found something.
 
-import secrets
+``python -m tests.tools sim`` runs schedules with fresh seeds.
+"""
 
 import pytest
 
 from raft.testing.sim.markers import FAULTS, MARKERS
-from raft.testing.sim.runner import run_many, run_seed
+from raft.testing.sim.runner import run_seed
 from raft.testing.sim.world import COMMITTED_MIN
 
 pytestmark = pytest.mark.slow
 
-FRESH = 40
+SCHEDULES_MAX = 60
 
 FOUND = {
     16: (
@@ -34,31 +35,24 @@ planted again (:mod:`tests.tools.mutants.core`).
 """
 
 
-def test_fresh_schedules_hold_every_property() -> None:
-    """Schedules nobody has run before violate nothing, and each has run long enough to mean
-    something.
-    """
-    start = secrets.randbelow(1 << 40)
-    print(f"python -m raft.testing.sim --start {start} --count {FRESH}")  # noqa: T201  # pytest shows it when the test fails
-    summary = run_many(start, FRESH, jobs=1)
-    assert summary.failures == {}
-    assert summary.schedules == FRESH
-    assert summary.simulated_ms >= FRESH * 60_000
-    assert summary.committed >= FRESH * COMMITTED_MIN
-
-
 def test_the_faults_really_happen() -> None:
-    """Sixty schedules inject every kind of fault and reach the branches that only faults reach, the
-    common ones at least.
+    """The first schedules violate nothing, inject every kind of fault, and reach the common ones of
+    the branches that only faults reach.
     """
-    counts = run_many(1, 60, jobs=1).counts
-    wanted = [
+    missing = {
         *FAULTS,
         *(marker.name for marker in MARKERS if marker.common),
         "crashes in the middle of an install",
         "configuration truncated",
-    ]
-    assert [name for name in wanted if not counts[name]] == []
+    }
+    for seed in range(1, SCHEDULES_MAX + 1):
+        report = run_seed(seed)
+        assert report.simulated_ms >= 60_000
+        assert report.committed >= COMMITTED_MIN
+        missing = {name for name in missing if not report.counts[name]}
+        if not missing:
+            break
+    assert missing == set()
 
 
 @pytest.mark.parametrize("seed", sorted(FOUND))
