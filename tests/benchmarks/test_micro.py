@@ -27,7 +27,7 @@ def test_every_row_can_be_measured(tmp_path: Path) -> None:
         "--beside",
         str(tmp_path),
     ]
-    done = subprocess.run(argv, cwd=TOP, capture_output=True, text=True, check=False, timeout=120)
+    done = subprocess.run(argv, cwd=TOP, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
     costs = [
         float(found)

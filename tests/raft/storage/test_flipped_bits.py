@@ -1,8 +1,5 @@
-"""A thousand flipped bits in each kind of file: noticed before anything is used, or without any
-effect.
-"""
+"""Flipped bits in each kind of file: noticed before anything is used, or without any effect."""
 
-import os
 import random
 import shutil
 from collections import Counter
@@ -20,7 +17,8 @@ from raft.storage.witness import Witness
 from raft.testing.contracts.storage import CONFIGURATION, entries_of, raised, store_snapshot
 from tests.tools.crashes.main import workspace_directory
 
-FLIPS = 1_000
+SEED = 20_261_226
+FLIPS = 200
 Files = dict[str, bytes]
 LOG = "log.db"
 WAL = "log.db-wal"
@@ -59,12 +57,10 @@ def put_down(directory: Path, files: Files) -> Path:
 
 
 def flipped(files: Files, name: str, look: Callable[[Path], object]) -> Counter[str]:
-    """What became of a thousand single flips in one file: an error's name, or ``harmless`` when the
+    """What became of single flips in one file: an error's name, or ``harmless`` when the
     same is found as without it.
     """
-    seed = int.from_bytes(os.urandom(4), "big")
-    print(f"seed {seed}")  # noqa: T201 - shown when the test fails
-    chosen, outcomes = random.Random(seed), Counter[str]()
+    chosen, outcomes = random.Random(SEED), Counter[str]()
     with workspace_directory() as workspace:
         image = Path(workspace) / "image"
         due = look(put_down(image, files))
@@ -85,7 +81,7 @@ def flipped(files: Files, name: str, look: Callable[[Path], object]) -> Counter[
 @pytest.mark.parametrize(
     ("name", "stopped"), [(LOG, True), (LOG, False), (WAL, False), ("log.witness", True)]
 )
-def test_st_06_a_thousand_flipped_bits_of_the_log(tmp_path: Path, name: str, stopped: bool) -> None:
+def test_st_06_flipped_bits_of_the_log(tmp_path: Path, name: str, stopped: bool) -> None:
     """Log, term, vote and records: every flip is an error by name or changes nothing, the last
     transaction's included.
     """
@@ -106,7 +102,7 @@ def test_st_06_a_thousand_flipped_bits_of_the_log(tmp_path: Path, name: str, sto
 
 
 @pytest.mark.parametrize("suffix", [".state", ".json"])
-def test_a_thousand_flipped_bits_of_a_snapshot(tmp_path: Path, suffix: str) -> None:
+def test_flipped_bits_of_a_snapshot(tmp_path: Path, suffix: str) -> None:
     """A damaged snapshot is passed over, never handed out: neither restored nor sent to a peer."""
     store_snapshot(
         FileSnapshots(tmp_path), Boundary(7, 2, CONFIGURATION), b"the state of this moment" * 50

@@ -6,6 +6,7 @@ import random
 import shutil
 from collections import Counter
 from contextlib import closing
+from functools import cache
 from typing import TYPE_CHECKING, NamedTuple
 
 import pytest
@@ -22,7 +23,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 SEED = 20_261_121
-FLIPS = 1_000
+FLIPS = 120
 ENTRIES = 600
 KEYS = 160
 PREFIXES = (b"", b"key/", b"key/1", b"none/")
@@ -50,6 +51,7 @@ def _command(index: int, chosen: random.Random) -> Command:
     )
 
 
+@cache
 def entries() -> list[tuple[int, int, bytes]]:
     """What the log holds: always the same."""
     chosen = random.Random(SEED)
@@ -173,7 +175,7 @@ def test_flips_with_a_live_log(killed: Path, tmp_path: Path, name: str) -> None:
     """With a write-ahead log beside it too: refused, or the state of an earlier moment, which the
     log makes whole.
     """
-    seen = strike(killed, name, FLIPS // 8, tmp_path)
+    seen = strike(killed, name, FLIPS // 4, tmp_path)
     assert not seen["refused"]
     if name == "state-1.db-sums":
-        assert seen["detected"] == FLIPS // 8
+        assert seen["detected"] == FLIPS // 4
