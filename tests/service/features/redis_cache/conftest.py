@@ -2,12 +2,9 @@
 
 import shutil
 import signal
-import socket
 import subprocess
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 import redis
@@ -21,20 +18,10 @@ from service.features.state import REGISTRY
 from service.settings import Settings, load
 from service.store.machine import KvMachine
 from tests.support.caching import SPACE, fill_by_writes, share_secret
+from tests.support.cluster import PATIENCE_SECONDS, free_ports, wait_until
 
 CLUSTER = "c1"
 TTL_MS = 60_000
-PATIENCE_SECONDS = 15.0
-
-
-def wait_until(condition: Callable[[], Any], what: str, seconds: float = PATIENCE_SECONDS) -> Any:
-    """Ask again and again until the answer is true."""
-    deadline = time.monotonic() + seconds
-    while time.monotonic() < deadline:
-        if answer := condition():
-            return answer
-        time.sleep(0.005)
-    raise AssertionError(f"not within {seconds:g} s: {what}")
 
 
 class RedisServer:
@@ -43,8 +30,7 @@ class RedisServer:
     def __init__(self, directory: Path) -> None:
         self.directory = directory
         directory.mkdir(exist_ok=True)
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            self.port: int = free.getsockname()[1]
+        [self.port] = free_ports(1)
         self.url = f"redis://127.0.0.1:{self.port}/0"
         self.process: subprocess.Popen[bytes] | None = None
         self.client = redis.Redis.from_url(self.url)
@@ -82,7 +68,7 @@ class RedisServer:
 
     def ask(self, key: bytes, ttl_ms: int = TTL_MS) -> Entry | None:
         """What may be served for a key now."""
-        links = Links(self.url, 5.0, 1)
+        links = Links(self.url, PATIENCE_SECONDS, 1)
         try:
             with links.borrow() as link:
                 return link.get(SPACE, key, ttl_ms)
@@ -120,6 +106,7 @@ class State:
             "KVORUM_NAME": "n1",
             "KVORUM_DATA_DIR": str(directory),
             "KVORUM_REDIS_URL": redis_url,
+            "KVORUM_CACHE_TIMEOUT_MS": "10000",  # so the writer waits 200 seconds for Redis
         }
         self.settings: Settings = load(environ | settings)
         self.machine = ObservedMachine(KvMachine(directory, REGISTRY), directory)
@@ -145,7 +132,7 @@ class State:
     def close(self) -> None:
         """End the writer and release the files."""
         if self.writer._thread.ident is not None:
-            self.writer.stop(5.0)
+            self.writer.stop(PATIENCE_SECONDS)
         self.machine.store.close()
 
 
@@ -182,5 +169,5 @@ def state(make_state: Callable[..., State]) -> State:
     """A node's state with a running writer that has raised the floor already."""
     made = make_state()
     made.writer.start()
-    wait_until(lambda: not made.writer._doubtful, "the writer has raised the floor")
+    wait_until(lambda: made.writer.met, "the writer has raised the floor")
     return made

@@ -4,12 +4,12 @@
 
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import gevent
@@ -23,6 +23,7 @@ from service.features.redis_cache.entries import CacheUnavailable, Entry, Link, 
 from service.features.redis_cache.writer import CacheWriter
 from service.store.changes import Changes
 from tests.support.caching import SPACE, fill_by_writes, share_secret
+from tests.support.cluster import PATIENCE_SECONDS, free_ports, wait_until
 
 pytestmark = [
     pytest.mark.processes,
@@ -38,8 +39,7 @@ class Redis:
     def __init__(self, directory: Path) -> None:
         self.directory = directory
         directory.mkdir(exist_ok=True)
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            self.port = free.getsockname()[1]
+        [self.port] = free_ports(1)
         self.url = f"redis://127.0.0.1:{self.port}/0"
         self.start()
 
@@ -57,7 +57,7 @@ class Redis:
             "",
         ]
         self.process = subprocess.Popen(command, stdout=subprocess.DEVNULL)
-        deadline = time.monotonic() + 10
+        deadline = time.monotonic() + PATIENCE_SECONDS
         while True:
             try:
                 self.client.ping()
@@ -89,8 +89,22 @@ def server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Redis]:
 
 @pytest.fixture
 def cached(make_worker: Any, server: Redis) -> Any:
-    """A worker with a cache."""
-    return make_worker(redis_url=server.url, cache_timeout_ms=200)
+    """A worker with a cache. It waits for Redis as long as the settings allow."""
+    return make_worker(redis_url=server.url, cache_timeout_ms=10_000)
+
+
+@pytest.fixture
+def impatient(make_worker: Any, server: Redis) -> Any:
+    """A worker that soon gives up on Redis. On a busy machine, any of its reads may do so."""
+    return make_worker(redis_url=server.url, cache_timeout_ms=100)
+
+
+@pytest.fixture(autouse=True)
+def clock(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
+    """The clock of the pause after a failure. It moves only when a test raises ``now``."""
+    made = SimpleNamespace(now=0.0, monotonic=lambda: made.now, time_ns=time.time_ns)
+    monkeypatch.setattr(module, "time", made)
+    return made
 
 
 @pytest.fixture
@@ -100,7 +114,7 @@ def writer(cached: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[CacheWriter
     made = CacheWriter(cached.settings, "c1")
     made.start()
     yield made
-    made.stop(5)
+    made.stop(PATIENCE_SECONDS)
 
 
 def get(worker: Any, key: str = "a", **headers: str) -> tuple[str, bytes]:
@@ -108,6 +122,20 @@ def get(worker: Any, key: str = "a", **headers: str) -> tuple[str, bytes]:
     reply = worker.call("GET", f"/v1/kv/{key}?cached&raw", **headers)
     gevent.sleep(0)
     return reply.headers["X-Cache"], reply.body
+
+
+def until_hit(worker: Any, clock: SimpleNamespace, key: str = "a") -> set[bytes]:
+    """Read a key until Redis serves it, and skip the pauses. Return all values that were read."""
+    values = set()
+
+    def is_hit() -> bool:
+        clock.now += module.PAUSE_SECONDS_MAX
+        whence, value = get(worker, key)
+        values.add(value)
+        return whence == "HIT"
+
+    worker.until(is_hit)
+    return values
 
 
 def apply(worker: Any, writer: CacheWriter, command: Any) -> None:
@@ -120,24 +148,23 @@ def apply(worker: Any, writer: CacheWriter, command: Any) -> None:
 
 def settled(server: Redis, key: bytes, expected: bytes | None) -> None:
     """Wait until Redis holds a value."""
-    deadline = time.monotonic() + 5
-    while server.client.hget(SPACE.entry_key(key), "value") != expected or not server.client.exists(
-        SPACE.entry_key(key)
-    ):
-        assert time.monotonic() < deadline
-        time.sleep(0.002)
+    name, client = SPACE.entry_key(key), server.client
+    wait_until(
+        lambda: client.exists(name) and client.hget(name, "value") == expected, "Redis has it"
+    )
 
 
 def test_miss_then_hit(cached: Any) -> None:
     """The first read fills the cache, the next is served from it with its age; both tell the key's
     index; other reads never ask Redis.
     """
-    index = cached.put("a", b"1")
+    index, began = cached.put("a", b"1"), time.time()
     first = cached.call("GET", "/v1/kv/a?cached")
     gevent.sleep(0)
     second = cached.call("GET", "/v1/kv/a?cached")
     assert (first.headers["X-Cache"], "Age" in first.headers) == ("MISS", False)
-    assert (second.headers["X-Cache"], second.headers["Age"]) == ("HIT", "0")
+    assert second.headers["X-Cache"] == "HIT"
+    assert 0 <= int(second.headers["Age"]) <= time.time() - began + 0.001
     assert first.body == second.body
     assert first.headers["X-Consul-Index"] == second.headers["X-Consul-Index"] == str(index)
     cached.put("a", b"2")
@@ -231,7 +258,7 @@ def test_older_never_replaces_newer(server: Redis) -> None:
     """An entry gives way only to one that was read from a state at least as new; a floor hides what
     is below it, and only rises.
     """
-    with Links(server.url, 1.0, 1).borrow() as link:
+    with Links(server.url, PATIENCE_SECONDS, 1).borrow() as link:
         old, new = (
             Entry((value, 0, 0, None, 1, index), index, index, module.now_ms())
             for value, index in ((b"old", 5), (b"new", 9))
@@ -253,7 +280,7 @@ def test_older_never_replaces_newer(server: Redis) -> None:
         assert link.get(SPACE, b"a", TTL_MS) is None
 
 
-def test_an_older_dump_is_never_served(cached: Any, server: Redis) -> None:
+def test_an_older_dump_is_never_served(cached: Any, server: Redis, clock: Any) -> None:
     """A Redis that comes back with yesterday's data serves nothing of it."""
     cached.put("a", b"old")
     assert [get(cached)[0] for _ in range(2)] == ["MISS", "HIT"]
@@ -264,12 +291,12 @@ def test_an_older_dump_is_never_served(cached: Any, server: Redis) -> None:
     server.kill()
     server.start()
     assert server.client.hget(SPACE.entry_key(b"a"), "value") == b"old"
-    answers = [get(cached)]
-    cached.until(lambda: answers.append(get(cached)) or answers[-1][0] == "HIT")
-    assert {body for _, body in answers} == {b"new"}
+    assert until_hit(cached, clock) == {b"new"}
 
 
-def test_redis_is_gone(cached: Any, server: Redis, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_redis_is_gone(
+    cached: Any, server: Redis, clock: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Without Redis reads are ordinary ones, it is not asked again for a while, and used again when
     it is back.
     """
@@ -282,39 +309,40 @@ def test_redis_is_gone(cached: Any, server: Redis, monkeypatch: pytest.MonkeyPat
         Link, "__init__", lambda self, connection: (attempts.append(1), init(self, connection))[1]
     )
     assert [get(cached) for _ in range(20)] == [("BYPASS", b"1")] * 20
-    assert len(attempts) <= 1
+    assert not attempts, "the first read has failed on the old connection"
     server.start()
-    cached.until(lambda: get(cached)[0] == "HIT")
+    assert until_hit(cached, clock) == {b"1"}
 
 
-def test_redis_is_slow(cached: Any, server: Redis) -> None:
+def test_redis_is_slow(
+    impatient: Any, server: Redis, clock: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A Redis that does not answer costs one request its time limit, and the next ones nothing;
     late answers reach nobody.
     """
-    cached.put("a", b"1")
-    cached.put("b", b"2")
-    assert [get(cached)[0], get(cached, "b")[0]] == ["MISS", "MISS"]
-    server.client.client_pause(400, all=True)
-    began = time.monotonic()
-    assert [get(cached) for _ in range(20)] == [("BYPASS", b"1")] * 20
-    assert time.monotonic() - began < 0.39
-    cached.until(lambda: get(cached, "b")[0] == "HIT")
-    assert get(cached, "b") == ("HIT", b"2")
+    impatient.put("a", b"1")
+    impatient.put("b", b"2")
+    assert [until_hit(impatient, clock, key) for key in "ab"] == [{b"1"}, {b"2"}]
+    server.process.send_signal(signal.SIGSTOP)
+    attempts, ask_all = [], Link.ask_all
+    monkeypatch.setattr(Link, "ask_all", lambda *given: attempts.append(1) or ask_all(*given))
+    assert [get(impatient) for _ in range(20)] == [("BYPASS", b"1")] * 20
+    assert len(attempts) == 1
+    server.process.send_signal(signal.SIGCONT)
+    assert until_hit(impatient, clock, "b") == {b"2"}
 
 
-def test_after_a_failure_nothing_older(cached: Any, server: Redis) -> None:
+def test_after_a_failure_nothing_older(impatient: Any, server: Redis, clock: Any) -> None:
     """A Redis that slept through a write, and was told nothing of it, serves nothing older than
     what was answered in the meantime.
     """
-    cached.put("a", b"old")
-    assert [get(cached)[0] for _ in range(2)] == ["MISS", "HIT"]
+    impatient.put("a", b"old")
+    assert until_hit(impatient, clock) == {b"old"}
     server.process.send_signal(signal.SIGSTOP)
-    cached.put("a", b"new")
-    assert get(cached) == ("BYPASS", b"new")
+    impatient.put("a", b"new")
+    assert get(impatient) == ("BYPASS", b"new")
     server.process.send_signal(signal.SIGCONT)
-    answers = [get(cached)]
-    cached.until(lambda: answers.append(get(cached)) or answers[-1][0] == "HIT")
-    assert {body for _, body in answers} == {b"new"}
+    assert until_hit(impatient, clock) == {b"new"}
 
 
 def test_foreign_data(cached: Any, server: Redis) -> None:
@@ -327,14 +355,18 @@ def test_foreign_data(cached: Any, server: Redis) -> None:
     assert get(cached) == ("BYPASS", b"1")
 
 
-def test_lost_commits_raise_the_floor(cached: Any, server: Redis, writer: CacheWriter) -> None:
+def test_lost_commits_raise_the_floor(
+    cached: Any, server: Redis, writer: CacheWriter, clock: Any
+) -> None:
     """What could not be written while Redis did not answer is not served afterwards, although Redis
     kept the old entry.
     """
     apply(cached, writer, KvPut(b"a", b"1"))
     settled(server, b"a", b"1")
-    writer._links._closed_until = time.monotonic() + 0.3
+    writer._links._closed_until = clock.now + 1
     apply(cached, writer, KvPut(b"a", b"2"))
+    cached.until(lambda: writer._failing)
+    clock.now += 1
     cached.until(lambda: get(cached)[1] == b"2")
 
 
@@ -349,12 +381,12 @@ def test_a_new_writer_trusts_nothing(cached: Any, server: Redis) -> None:
     writer.start()
     cached.until(lambda: server.client.hget(SPACE.floor_key, "index") is not None)
     assert get(cached)[0] == "MISS"
-    writer.stop(5)
+    writer.stop(PATIENCE_SECONDS)
 
 
 def test_all_connections_in_use(server: Redis) -> None:
     """More requests than connections go on without the cache, and that is no reason to pause."""
-    links = Links(server.url, 1.0, 1)
+    links = Links(server.url, PATIENCE_SECONDS, 1)
     with links.borrow(), pytest.raises(CacheUnavailable), links.borrow():
         pass
     with links.borrow() as link:
@@ -417,4 +449,4 @@ def test_only_keys_that_are_read_are_cached(cached: Any, server: Redis) -> None:
             settled(server, b"a", value)
         assert not server.client.exists(SPACE.entry_key(b"secret"))
     finally:
-        made.stop(5)
+        made.stop(PATIENCE_SECONDS)

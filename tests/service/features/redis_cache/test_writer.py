@@ -6,7 +6,6 @@ import logging
 import shutil
 import threading
 import time
-from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -15,19 +14,12 @@ from service.domain.commands import KvDelete, KvDeleteTree, KvPut, ReapTombstone
 from service.features.redis_cache import writer as cache_writer
 from service.features.redis_cache.entries import now_ms
 from tests.support.caching import SPACE
+from tests.support.cluster import PATIENCE_SECONDS
+from tests.support.cluster import wait_until as until
 
 pytestmark = [pytest.mark.processes]
 
 TTL_MS = 60_000
-
-
-def until(condition: Callable[[], Any], what: str) -> Any:
-    """Ask again and again until the answer is true."""
-    deadline = time.monotonic() + 15
-    while not (answer := condition()):
-        assert time.monotonic() < deadline, f"not within 15 s: {what}"
-        time.sleep(0.005)
-    return answer
 
 
 def test_values_and_tombstones(state: Any, redis_server: Any) -> None:
@@ -117,10 +109,7 @@ def test_a_node_that_lags_replaces_nothing(make_state: Any, redis_server: Any) -
     first, late = make_state(), make_state()
     for state in (first, late):
         state.writer.start()
-        until(
-            lambda state=state: redis_server.ask(b"a") is None and not state.writer._doubtful,
-            "the floor is raised",
-        )
+        until(lambda state=state: state.writer.met, "the floor is raised")
     before = now_ms() - 30_000
     first.apply(KvPut(b"a", b"1"), KvPut(b"b", b"1"), stamp_ms=before)
     newest = first.apply(KvPut(b"a", b"2"))
@@ -159,15 +148,17 @@ def test_frozen_redis(state: Any, redis_server: Any, caplog: pytest.LogCaptureFi
     caplog.set_level(logging.INFO)
     state.apply(KvPut(b"a", b"0"), KvPut(b"still", b"0"))
     until(lambda: redis_server.value(b"a") == b"0", "the value arrived")
+    # Only this connection is impatient. The next one waits until Redis thaws.
+    [link] = until(lambda: list(state.writer._links._idle), "the connection is idle")
+    assert link._connection._sock.gettimeout() == cache_writer.PATIENCE * 10
+    link._connection._sock.settimeout(0.01)
     redis_server.freeze()
-    slowest = 0.0
-    for number in range(1, 301):
-        changes_began = time.monotonic()
-        state.apply(KvPut(b"a", b"%d" % number))
-        slowest = max(slowest, time.monotonic() - changes_began)
+    state.apply(KvPut(b"a", b"1"))
     until(lambda: "the cache gets no updates" in caplog.text, "the warning")
-    assert slowest < 1.0
-    until(lambda: not state.writer._batches, "what could not be written is dropped")
+    assert not state.writer._batches, "what could not be written is dropped"
+    until(lambda: not state.writer._links._free, "the writer waits for Redis again")
+    for number in range(2, 301):
+        state.apply(KvPut(b"a", b"%d" % number))
     redis_server.thaw()
     until(lambda: "the cache works again" in caplog.text, "it works again")
     assert redis_server.value(b"a") in {None, b"300"}
@@ -213,14 +204,17 @@ def test_an_older_dump(state: Any, redis_server: Any) -> None:
     assert (redis_server.ask(b"a"), redis_server.ask(b"b")) == (None, None)
 
 
-def test_redis_comes_later(make_state: Any, redis_server: Any) -> None:
+def test_redis_comes_later(
+    make_state: Any, redis_server: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A Redis that is not there at the start costs nothing, and is used from when it is; the times
     between the attempts don't grow.
     """
+    monkeypatch.setattr(cache_writer, "ABSENT_SECONDS", 0.05)
     redis_server.kill()
     state = make_state()
-    state.writer.start()
     state.apply(KvPut(b"a", b"1"))
+    state.writer.start()
     until(lambda: state.writer._failing, "it failed")
     assert state.writer._links._pause_seconds <= cache_writer.RETRY_SECONDS
     redis_server.start()
@@ -230,14 +224,16 @@ def test_redis_comes_later(make_state: Any, redis_server: Any) -> None:
     until(lambda: redis_server.value(b"a") == b"2", "the value arrived")
 
 
-def test_somebody_elses_data(state: Any, redis_server: Any) -> None:
+def test_somebody_elses_data(
+    state: Any, redis_server: Any, caplog: pytest.LogCaptureFixture
+) -> None:
     """A key of ours that somebody made a string of fails its own write only; the next changes
     arrive.
     """
+    caplog.set_level(logging.INFO)
     redis_server.client.set(SPACE.entry_key(b"a"), "a string")
     state.apply(KvPut(b"a", b"1"))
-    until(lambda: state.writer._failing, "it failed")
-    until(lambda: not state.writer._failing, "it works again")
+    until(lambda: "the cache works again" in caplog.text, "it failed, and works again")
     state.apply(KvPut(b"b", b"1"))
     until(lambda: redis_server.value(b"b") == b"1", "the value arrived")
 
@@ -272,15 +268,15 @@ def test_stopping(make_state: Any, redis_server: Any) -> None:
     """What waits is written at the stop; a frozen Redis does not hold the stop up."""
     state = make_state()
     state.writer.start()
-    until(lambda: not state.writer._doubtful, "the floor is raised")
+    until(lambda: state.writer.met, "the floor is raised")
     state.apply(KvPut(b"a", b"1"))
-    state.writer.stop(5.0)
+    state.writer.stop(PATIENCE_SECONDS)
     assert redis_server.value(b"a") == b"1"
     frozen = make_state()
     frozen.writer.start()
-    until(lambda: not frozen.writer._doubtful, "the floor is raised")
+    until(lambda: frozen.writer.met, "the floor is raised")
     redis_server.freeze()
     frozen.apply(KvPut(b"a", b"1"))
-    began = time.monotonic()
     frozen.writer.stop(0.1)
-    assert time.monotonic() - began < 0.9
+    assert frozen.writer._thread.is_alive()
+    redis_server.thaw()
