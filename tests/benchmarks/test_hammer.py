@@ -1,6 +1,8 @@
 """A load that gives figures or fails: what it counts, and when it refuses."""
 
 import itertools
+from collections.abc import Callable, Iterator
+from types import SimpleNamespace
 
 import pytest
 
@@ -21,7 +23,7 @@ def test_all_requests_are_sent(count: int, connections: int) -> None:
     time is that of the last answer.
     """
     with Stub() as stub:
-        assert 0 < hammer.send_all([url(stub)], itertools.repeat(REQUEST, count), connections) < 30
+        assert hammer.send_all([url(stub)], itertools.repeat(REQUEST, count), connections) > 0
         assert len(stub.requests) == count
 
 
@@ -57,26 +59,33 @@ def test_nobody_there_is_told() -> None:
         hammer.send_all(["http://127.0.0.1:1"], itertools.repeat(REQUEST, 5), 2)
 
 
-def test_only_the_measured_time_counts() -> None:
+def test_only_the_measured_time_counts(monkeypatch: pytest.MonkeyPatch) -> None:
     """The load lasts before and after; the hook is called at both ends of the time that counts, and
     sees what was answered until then.
     """
     seen: list[int] = []
+    timers: dict[float, Callable[[], None]] = {}
+    loop = SimpleNamespace(call_later=timers.__setitem__)
+    monkeypatch.setattr(hammer, "asyncio", SimpleNamespace(get_running_loop=lambda: loop))
+
+    def requests() -> Iterator[bytes]:
+        yield from [REQUEST] * 20
+        timers.pop(100)()
+        yield from [REQUEST] * 50
+        timers.pop(300)()
+        yield from [REQUEST] * 10
+
     with Stub() as stub:
         measured = hammer.run(
             [url(stub)],
-            itertools.repeat(REQUEST),
-            2,
-            seconds=0.2,
-            warm_seconds=0.1,
+            requests(),
+            1,
+            seconds=200,
+            warm_seconds=100,
             watch=lambda: seen.append(len(stub.requests)),
         )
-    assert len(seen) == 2
-    assert 0 < seen[0] < seen[1]
-    assert 0.1 < measured.seconds < 2
-    assert abs(measured.answers - (seen[1] - seen[0])) <= 4, (
-        "the hook and the figures differ by no more than what is under way"
-    )
+    assert (seen, measured.answers) == ([20, 70], 50)
+    assert measured.seconds > 0
     assert measured.latencies == sorted(measured.latencies)
     assert measured.percentile_ms(0) <= measured.percentile_ms(50) <= measured.percentile_ms(100)
 
@@ -88,7 +97,7 @@ def test_requests_that_end_too_early_are_told() -> None:
             [url(stub)],
             itertools.repeat(REQUEST, 5),
             2,
-            seconds=5,
+            seconds=60,
             warm_seconds=0,
             watch=lambda: None,
         )

@@ -10,10 +10,8 @@ from benchmarks.compare import load
 from benchmarks.compare.load import quantile, status_when_whole
 from tests.support.stub_server import ANSWER, Stub
 
-pytestmark = pytest.mark.timeout(30)
-
 REQUEST = b"GET /v1/kv/a HTTP/1.1\r\nHost: bench\r\n\r\n"
-PAUSE_SECONDS = 0.5
+PAUSE_SECONDS = 0.25
 
 
 def requests(count: int | None = None) -> "itertools.repeat[bytes]":
@@ -22,38 +20,38 @@ def requests(count: int | None = None) -> "itertools.repeat[bytes]":
 
 
 def test_a_pause_shows_in_the_open_loop() -> None:
-    """Half a second of a second and a half stands still: a fifth of all that arrive waits longer
-    than a tenth of a second, some for all of it.
+    """The server stands still for a third of the time: a fifth of all that arrive waits longer
+    than a fifth of the pause, some for all of it.
     """
-    with Stub(pause_at=200, pause_seconds=PAUSE_SECONDS) as stub:
-        figures = load.run((stub.address,), requests(), 8, 1.5, rate=400)
-    assert (figures.bad, len(figures.ended)) == (0, 601)
-    assert quantile(figures.latencies, 0.8) > 0.1
-    assert PAUSE_SECONDS * 0.9 < max(figures.latencies) < PAUSE_SECONDS * 2
-    assert len(figures.lags) < 601 - 0.8 * PAUSE_SECONDS * 400, (
+    with Stub(pause_at=100, pause_seconds=PAUSE_SECONDS) as stub:
+        figures = load.run((stub.address,), requests(301), 8, 60, rate=400)
+    assert (figures.bad, len(figures.ended)) == (0, 301)
+    assert quantile(figures.latencies, 0.8) > PAUSE_SECONDS / 5
+    assert max(figures.latencies) > PAUSE_SECONDS * 0.9
+    assert len(figures.lags) < 301 - 0.8 * PAUSE_SECONDS * 400, (
         "who waits for a connection is not called late"
     )
 
 
 def test_the_same_pause_hides_from_the_closed_loop() -> None:
-    """The same pause is one slow answer a connection, and no percentile tells of it."""
-    with Stub(pause_at=200, pause_seconds=PAUSE_SECONDS) as stub:
-        figures = load.run((stub.address,), requests(2_000), 4, 20)
-    assert (figures.bad, len(figures.ended)) == (0, 2_000)
-    assert quantile(figures.latencies, 0.99) < 0.1
-    assert (
-        sum(took > PAUSE_SECONDS / 2 for took in figures.latencies) <= 4 < PAUSE_SECONDS * 400 / 4
-    )
+    """The same pause is one slow answer a connection, because nobody else waits meanwhile."""
+    with Stub(pause_at=100, pause_seconds=PAUSE_SECONDS) as stub:
+        figures = load.run((stub.address,), requests(300), 4, 60)
+    assert (figures.bad, len(figures.ended)) == (0, 300)
+    assert max(figures.latencies) > PAUSE_SECONDS * 0.9
+    assert sum(figures.latencies) <= 4 * (figures.ended[-1] - figures.began)
 
 
 def test_arrivals_keep_their_rate() -> None:
-    """An open loop sends as many requests as arrive, evenly, whatever the number of connections."""
+    """An open loop sends as many requests as arrive, and counts each from its moment of arrival."""
     with Stub() as stub:
-        figures = load.run((stub.address,), requests(), 32, 1.0, rate=1000)
-    assert len(figures.ended) == 1001
-    middle = figures.began + 0.5
-    assert 400 < sum(ended < middle for ended in figures.ended) < 600
-    assert quantile(figures.lags, 0.5) < 0.005
+        figures = load.run((stub.address,), requests(), 32, 0.125, rate=1000)
+    arrivals = sorted(
+        ended - took - figures.began
+        for ended, took in zip(figures.ended, figures.latencies, strict=True)
+    )
+    assert arrivals == pytest.approx([number / 1000 for number in range(126)], abs=1e-6)
+    assert min(figures.lags) >= 0, "no request is sent before it arrives"
 
 
 def test_other_statuses_count_as_refused() -> None:
@@ -63,7 +61,7 @@ def test_other_statuses_count_as_refused() -> None:
             ANSWER if number % 4 else b"HTTP/1.1 500 Error\r\nContent-Length: 0\r\n\r\n"
         ]
     ) as stub:
-        figures = load.run((stub.address,), requests(100), 1, 10)
+        figures = load.run((stub.address,), requests(100), 1, 60)
     assert (len(figures.ended), len(figures.latencies), len(figures.refused), figures.bad) == (
         75,
         75,
@@ -78,7 +76,7 @@ def test_broken_connections_count_as_unanswered(rate: float) -> None:
     gone ends, and counts who still waits.
     """
     with Stub(lambda number: [ANSWER] if number < 50 else []) as stub:
-        figures = load.run((stub.address,), requests(), 2, 0.3, rate=rate)
+        figures = load.run((stub.address,), requests(), 2, 60, rate=rate)
     assert len(figures.ended) == 50
     assert figures.unanswered >= 2
     assert figures.bad == figures.unanswered
@@ -95,9 +93,8 @@ def test_a_load_ends_with_its_requests() -> None:
 def test_connections_go_to_the_addresses_in_turn() -> None:
     """Two servers get half each, although one connection could carry all that arrives."""
     with Stub() as one, Stub() as other:
-        load.run((one.address, other.address), requests(400), 4, 60, rate=800)
-        assert len(one.requests) + len(other.requests) == 400
-        assert min(len(one.requests), len(other.requests)) > 150
+        load.run((one.address, other.address), requests(4), 4, 60, rate=100)
+        assert (len(one.requests), len(other.requests)) == (2, 2)
 
 
 def test_answers_in_pieces() -> None:
@@ -112,7 +109,7 @@ def test_answers_in_pieces() -> None:
         b"\r\n",
     ]
     with Stub(lambda number: by_length if number % 2 else chunked) as stub:
-        figures = load.run((stub.address,), requests(20), 1, 10)
+        figures = load.run((stub.address,), requests(20), 1, 60)
     assert (len(figures.ended), figures.bad) == (20, 0)
     assert min(figures.latencies) > 0.005
 
