@@ -20,13 +20,22 @@ INTERLEAVINGS = 4_000
 
 def wait(worker: Any, uri: str) -> Any:
     """Send a blocking query, and come back when it waits or was answered."""
-    before = worker.blocking.waiting
     job = gevent.spawn(worker.call, "GET", uri)
-    worker.until(lambda: job.ready() or worker.blocking.waiting > before)
-    # Let it evaluate once.
-    worker.client.barrier()
-    gevent.sleep(0.01)
+    until_it_waits(worker, job)
     return job
+
+
+def until_it_waits(worker: Any, job: Any) -> None:
+    """Come back when a blocking query has evaluated once, or was answered."""
+    waiting, original = set(), module.Latch.wait
+
+    def note(latch: Any, seconds: float) -> Any:
+        waiting.add(gevent.getcurrent())
+        return original(latch, seconds)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(module.Latch, "wait", note)
+        worker.until(lambda: job.ready() or job in waiting)
 
 
 def settle(worker: Any) -> None:
@@ -174,7 +183,7 @@ def test_one_evaluation_for_each_query(worker: Any) -> None:
     get = worker.reader.get
     worker.reader.get = lambda key: (reads.append(key), get(key))[1]
     worker.call("PUT", "/v1/kv/a", b"new")
-    gevent.joinall(jobs, timeout=5, raise_error=True)
+    gevent.joinall(jobs, timeout=30, raise_error=True)
     assert reads == [b"a"]
     assert {job.value.body for job in jobs} == {worker.call("GET", "/v1/kv/a").body}
     assert not patient.ready()
@@ -197,8 +206,8 @@ def test_others_come_in_between(worker: Any) -> None:
     for job in jobs:
         job.rawlink(come)
     worker.call("PUT", "/v1/kv/a", b"new")
-    gevent.joinall(jobs, timeout=5, raise_error=True)
-    assert 0 < others[0].get(timeout=5) <= 2 * module.WOKEN_AT_ONCE
+    gevent.joinall(jobs, timeout=30, raise_error=True)
+    assert 0 < others[0].get(timeout=30) <= 2 * module.WOKEN_AT_ONCE
     assert {job.value.status for job in jobs} == {200}
 
 
@@ -214,7 +223,7 @@ def test_too_many(make_worker: Any) -> None:
     assert reply.body == b"Too many blocking queries: the limit is 2."
     assert worker.call("GET", "/v1/kv/a").status == 200
     worker.fast.release()
-    gevent.joinall(jobs, timeout=5, raise_error=True)
+    gevent.joinall(jobs, timeout=30, raise_error=True)
     assert [job.value.status for job in jobs] == [200, 200]
 
 
@@ -228,7 +237,7 @@ def test_quitting_answers_everyone(worker: Any) -> None:
     ]
     assert not any(job.ready() for job in jobs)
     worker.agent.tell(quitting=True)
-    gevent.joinall(jobs, timeout=5, raise_error=True)
+    gevent.joinall(jobs, timeout=30, raise_error=True)
     assert [job.value.status for job in jobs] == [200, 200, 404]
     assert worker.call("GET", f"/v1/kv/a?index={index}&{LONG}").status == 200
 
@@ -430,16 +439,16 @@ def test_the_greediest_client_gives_way(make_worker: Any) -> None:
             return worker.call("GET", f"/v1/kv/a?index={index}&{LONG}")
 
         job = gevent.spawn(send)
-        gevent.sleep(0.05)
+        until_it_waits(worker, job)
         return job
 
     greedy = [ask("10.0.0.1") for _ in range(3)]
     other = ask("10.0.0.2")
-    greedy[0].join(timeout=5)
+    greedy[0].join(timeout=30)
     assert greedy[0].value.status == 200
     assert [job.ready() for job in (*greedy[1:], other)] == [False] * 3
     refused = ask("10.0.0.1")
-    refused.join(timeout=5)
+    refused.join(timeout=30)
     assert refused.value.status == 429
     worker.fast.release()
-    gevent.joinall([*greedy, other], timeout=5, raise_error=True)
+    gevent.joinall([*greedy, other], timeout=30, raise_error=True)

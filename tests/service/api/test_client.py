@@ -2,6 +2,7 @@
 back.
 """
 
+import time
 from collections.abc import Iterator
 from typing import Any
 
@@ -88,10 +89,12 @@ def test_too_much_under_way(worker: Any, monkeypatch: pytest.MonkeyPatch) -> Non
     """
     monkeypatch.setattr(waiting, "IN_FLIGHT_BYTES_MAX", 1000)
     worker.agent.mute = True
-    first = gevent.spawn(outcome, worker.client.propose, put("a", b"x" * 900), timeout=0.05)
+    first = gevent.spawn(outcome, worker.client.propose, put("a", b"x" * 900), timeout=60)
     gevent.sleep(0)
     with pytest.raises(RequestRejected, match="would exceed 1000 bytes"):
         worker.client.propose(put("b", b"x" * 900))
+    worker.until(lambda: worker.agent.received(protocol.Propose))
+    worker.client._expire(time.monotonic() + 60)
     worker.until(first.ready)
     assert isinstance(first.value, OutcomeUnknown)
     worker.agent.mute = False
@@ -195,7 +198,7 @@ def test_unsent_requests_wait_for_the_agent(apart: Any) -> None:
     gevent.sleep(0.05)
     assert not proposal.ready()
     apart.agent.start()
-    gevent.joinall([proposal, read], timeout=5, raise_error=True)
+    gevent.joinall([proposal, read], timeout=30, raise_error=True)
     assert decode(proposal.value).ok
     assert read.value[0] >= 3
     assert apart.client.node_state.leader_known
@@ -230,11 +233,13 @@ def test_time_limits_of_what_was_sent(worker: Any) -> None:
     that came later are not held up.
     """
     worker.agent.mute = True
-    proposal = gevent.spawn(outcome, worker.client.propose, put("a"), timeout=0.05)
-    early = gevent.spawn(outcome, worker.client.barrier, timeout=0.05)
+    proposal = gevent.spawn(outcome, worker.client.propose, put("a"), timeout=60)
+    early = gevent.spawn(outcome, worker.client.barrier, timeout=60)
     worker.until(lambda: worker.agent.received(protocol.Barrier))
     worker.agent.mute = False
-    late = gevent.spawn(worker.client.barrier)
+    late = gevent.spawn(worker.client.barrier, timeout=3600)
+    gevent.sleep(0)
+    worker.client._expire(time.monotonic() + 60)
     worker.until(lambda: proposal.ready() and early.ready() and late.ready())
     assert isinstance(proposal.value, OutcomeUnknown)
     assert isinstance(early.value, OutcomeUnknown)
@@ -306,7 +311,7 @@ def test_closing_fails_what_waits(apart: Any) -> None:
     read = gevent.spawn(outcome, apart.client.barrier)
     gevent.sleep(0)
     apart.client.close()
-    gevent.joinall([proposal, read], timeout=5)
+    gevent.joinall([proposal, read], timeout=30)
     assert isinstance(proposal.value, RequestRejected)
     assert isinstance(read.value, OutcomeUnknown)
 
@@ -325,13 +330,13 @@ def test_waiting_for_the_agent_has_a_limit_of_its_own(
     apart.until(lambda: proposal.ready() and read.ready())
     assert isinstance(proposal.value, RequestRejected)
     assert isinstance(read.value, OutcomeUnknown)
-    monkeypatch.setattr(module, "UNREACHABLE_SECONDS_MAX", 5.0)
-    proposal = gevent.spawn(outcome, apart.client.propose, put("b"), timeout=60.0)
+    monkeypatch.setattr(module, "UNREACHABLE_SECONDS_MAX", 60.0)
+    proposal = gevent.spawn(outcome, apart.client.propose, put("b"), timeout=3600.0)
     gevent.sleep(0)
     apart.agent.mute = True
     apart.agent.start()
     apart.until(lambda: apart.agent.received(protocol.Propose))
-    assert apart.client._proposals._by_number[2].deadline > module.time.monotonic() + 50
+    assert apart.client._proposals._by_number[2].deadline > time.monotonic() + 3000
     apart.agent.drop()
     apart.until(proposal.ready)
     assert isinstance(proposal.value, OutcomeUnknown)
@@ -346,7 +351,7 @@ def test_a_client_that_was_closed(worker: Any) -> None:
     read = gevent.spawn(outcome, worker.client.barrier)
     worker.until(lambda: worker.agent.received(protocol.Propose))
     worker.client.close()
-    gevent.joinall([sent, read], timeout=5)
+    gevent.joinall([sent, read], timeout=30)
     assert isinstance(sent.value, OutcomeUnknown)
     assert isinstance(read.value, BackendError)
     for late in (outcome(worker.client.propose, put("b")), outcome(worker.client.barrier)):

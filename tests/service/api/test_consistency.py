@@ -4,10 +4,12 @@ none.
 
 import time
 from typing import Any
+from unittest import mock
 
 import gevent
 import pytest
 
+from service.api.reads import consistency
 from service.ipc import protocol
 
 EFFECTIVE = "X-Kvorum-Consistency"
@@ -50,8 +52,11 @@ def test_modes_that_have_a_flag(worker: Any, mode: str, flag: str, asked: int) -
 @pytest.mark.parametrize(
     "uri", ["/v1/kv/a?raw", "/v1/kv/a?recurse&x", "/v1/session/list?x", "/v1/catalog/nodes?x"]
 )
-def test_available_asks_the_leader_while_there_is_one(worker: Any, uri: str) -> None:
+def test_available_asks_the_leader_while_there_is_one(
+    worker: Any, uri: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """With a leader ``available`` is a default read, and says so."""
+    monkeypatch.setattr(consistency, "AVAILABLE_SECONDS", 60)
     worker.put("a", b"v")
     before = barriers(worker)
     reply = worker.call("GET", uri + "&consistency=available")
@@ -79,16 +84,20 @@ def test_available_gives_what_there_is_without_a_leader(worker: Any, uri: str) -
     assert (refused.status, refused.body) == NO_LEADER
 
 
-def test_available_does_not_wait_long_for_a_leader_that_is_gone(worker: Any) -> None:
+def test_available_does_not_wait_long_for_a_leader_that_is_gone(
+    worker: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A leader that is known and does not answer is given up soon, not after the time that a
     default read would wait.
     """
     worker.put("a", b"v")
+    monkeypatch.setattr(consistency, "AVAILABLE_SECONDS", 0.01)
     following(worker, 0.5)
     worker.agent.mute = True
-    job = gevent.spawn(worker.call, "GET", "/v1/kv/a?raw&consistency=available")
-    worker.until(job.ready, 10)
-    assert (job.value.status, job.value.body, job.value.headers[EFFECTIVE]) == (200, b"v", "stale")
+    with mock.patch.object(worker.client, "barrier", wraps=worker.client.barrier) as barrier:
+        reply = worker.call("GET", "/v1/kv/a?raw&consistency=available")
+    assert (reply.status, reply.body, reply.headers[EFFECTIVE]) == (200, b"v", "stale")
+    assert barrier.call_args_list[0].kwargs["timeout"] == 0.01
 
 
 def test_available_waits_for_changes_too(worker: Any) -> None:
@@ -118,7 +127,7 @@ def test_available_transactions(worker: Any) -> None:
 
 @pytest.mark.parametrize(
     ("age", "limit", "asked"),
-    [(5, "1s", 1), (5, "1m", 0), (5, "0s", 0), (5, "-1s", 0), (0, "10s", 0)],
+    [(5, "1s", 1), (5, "1m", 0), (5, "0s", 0), (5, "-1s", 0), (0, "1m", 0)],
 )
 def test_what_is_too_old_goes_to_the_leader(
     worker: Any, age: float, limit: str, asked: int

@@ -5,6 +5,7 @@ it allows.
 import time
 from collections.abc import Callable
 from typing import Any
+from unittest import mock
 
 import gevent
 import pytest
@@ -74,8 +75,10 @@ def waited(worker: Any, behind: Behind, uri: str) -> Any:
 
 
 @pytest.fixture
-def behind(worker: Any, page: LeasePage) -> Behind:
+def behind(worker: Any, page: LeasePage, monkeypatch: pytest.MonkeyPatch) -> Behind:
     """The worker's agent; the key ``a`` is there."""
+    assert reads.OWN_WRITES_SECONDS <= 1
+    monkeypatch.setattr(reads, "OWN_WRITES_SECONDS", 60)  # the test may be slow to catch up
     return Behind(worker, page)
 
 
@@ -189,14 +192,15 @@ def test_a_stale_listing_sees_what_was_acknowledged(worker: Any, behind: Behind)
     assert waited(worker, behind, "/v1/kv/?keys&stale").body == b'["a","b"]'
 
 
-def test_a_stale_read_does_not_wait_for_long(worker: Any, behind: Behind) -> None:
-    """When the machine does not get on it answers what there is, after a second."""
+def test_a_stale_read_does_not_wait_for_long(
+    worker: Any, behind: Behind, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """When the machine does not get on it answers what there is, after a short time of its own."""
+    monkeypatch.setattr(reads, "OWN_WRITES_SECONDS", 0.01)
     behind.commit(KvPut(b"a", b"new"))
-    began = time.monotonic()
-    assert worker.call("GET", "/v1/kv/a?raw&stale").body == b"v"
-    assert reads.OWN_WRITES_SECONDS <= 1
-    assert len(behind.barriers) == 1
-    assert time.monotonic() - began < 10
+    with mock.patch.object(worker.client, "barrier", wraps=worker.client.barrier) as barrier:
+        assert worker.call("GET", "/v1/kv/a?raw&stale").body == b"v"
+    assert [call.kwargs["timeout"] for call in barrier.call_args_list] == [0.01]
 
 
 class Changing:

@@ -11,6 +11,7 @@ import gevent
 import pytest
 
 from service.api.access import read_body
+from service.api.acl import policies
 from service.api.acl.body import QUESTIONS_MAX
 from service.api.go import json as gojson
 from service.api.http import params, responses
@@ -165,18 +166,23 @@ def test_others_have_their_turn(worker: Any, path: str, monkeypatch: pytest.Monk
     assert job.get().status == 400
 
 
-def test_others_have_their_turn_while_rules_are_read(acl: Any) -> None:
-    """The same for long rules of the ACL, which are text inside of a body."""
-    body = json.dumps(
-        {"Name": "long", "Rules": 'key "a" { policy = "read" }\n' * (LONG // 30) + "x"}
-    ).encode()
-    job = gevent.spawn(acl.call, "PUT", "/v1/acl/policy", body)
-    turns = 0
-    while not job.ready():
-        gevent.sleep(0.000_1)
-        turns += 1
-    assert job.get().body.startswith(b"Failed to parse ACL rules: At ")
-    assert turns > 10
+def test_others_have_their_turn_while_rules_are_read(
+    acl: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Long rules of the ACL, which are text inside of a body, are read in another thread too."""
+    rules = 'key "a" { policy = "read" }\n' * 200 + "x"
+    read, threads = policies.read, set()
+
+    def note(text: str, **options: Any) -> Any:
+        if text == rules:
+            threads.add(threading.get_ident())
+        return read(text, **options)
+
+    monkeypatch.setattr(policies, "read", note)
+    _, answer = acl.put("/v1/acl/policy", {"Name": "long", "Rules": rules})
+    assert answer.startswith("Failed to parse ACL rules: At ")
+    assert threads
+    assert threading.get_ident() not in threads
 
 
 @pytest.mark.parametrize("head", [{"CONTENT_LENGTH": "5"}, {"HTTP_TRANSFER_ENCODING": "chunked"}])

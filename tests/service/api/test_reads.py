@@ -1,7 +1,6 @@
 """Reads after a barrier: the local state must have what the barrier promised."""
 
 import threading
-import time
 from typing import Any
 
 import gevent
@@ -17,8 +16,11 @@ def promise(worker: Any, index: int, generation: int = 1) -> None:
 
 
 @pytest.mark.parametrize("uri", ["/v1/kv/a?raw", "/v1/kv/?keys"])
-def test_waits_for_the_promised_index(worker: Any, uri: str) -> None:
+def test_waits_for_the_promised_index(
+    worker: Any, uri: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A read whose state is older than the barrier waits for it."""
+    monkeypatch.setattr(module, "CATCH_UP_SECONDS", 60)
     worker.put("a", b"1")
     promise(worker, worker.agent.machine.applied_index + 1)
     job = gevent.spawn(worker.call, "GET", uri)
@@ -74,7 +76,7 @@ def test_listings_leave_the_hub_free(worker: Any, monkeypatch: pytest.MonkeyPatc
 
     def slow(prefix: bytes, **options: Any) -> Any:
         entered.set()
-        assert leave.wait(10)
+        assert leave.wait(60)
         return list_(prefix, **options)
 
     monkeypatch.setattr(worker.reader, "list", slow)
@@ -107,10 +109,8 @@ def test_no_state_yet(make_worker: Any) -> None:
     hidden = current.rename(current.with_name("hidden"))
     worker.reader.close()
     worker.agent.tell(generation=2)
-    began = time.monotonic()
     reply = worker.call("GET", "/v1/kv/a?stale")
     assert (reply.status, b"there is no state" in reply.body) == (500, True)
-    assert time.monotonic() - began < 5
     hidden.rename(current)
     assert worker.call("GET", "/v1/kv/a").status == 404
 

@@ -49,9 +49,9 @@ class Watched(Own):
         self.service.finished = self.watch.finished
 
     def look(self, seconds: float) -> None:
-        """Look as if that much time had gone by."""
+        """Look as if the connection had been in its state for that long."""
         self.watch.connections = set(self.connections)
-        self.watch.look(time.monotonic() + seconds)
+        self.watch.look(self.connections[0].since + seconds)
 
     def until(self, state: State) -> None:
         """Wait until the connection does that."""

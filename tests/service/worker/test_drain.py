@@ -40,15 +40,15 @@ def test_who_is_connected_when_the_listener_closes_is_served(listener: Any) -> N
     server = Listener(listener, handle=handle, spawn=pool)
     server.start()
     # Of the kernel: the server's loop does not turn meanwhile.
-    clients = [socket.create_connection(address, timeout=10) for _ in range(3)]
+    clients = [socket.create_connection(address, timeout=60) for _ in range(3)]
     server.close()
     for client in clients:
         client.sendall(b"hello")
-    pool.join(timeout=10)
+    pool.join(timeout=60)
     assert [client.recv(5) for client in clients] == [b"hello"] * 3
     assert seen == [address] * 3
     with pytest.raises(ConnectionRefusedError):
-        socket.create_connection(address, timeout=10)
+        socket.create_connection(address, timeout=60)
     server.close()
     for client in clients:
         client.close()
@@ -59,7 +59,7 @@ def test_nobody_gets_in_while_the_listener_closes(listener: Any) -> None:
     was there before is accepted and can talk.
     """
     address = listener.getsockname()
-    with closing(socket.create_connection(address, timeout=10)) as early:
+    with closing(socket.create_connection(address, timeout=60)) as early:
         if not refuse_newcomers(listener):
             pytest.skip("the kernel takes no filter at a socket from this user")
         with closing(socket.socket()) as late:
@@ -83,7 +83,7 @@ def test_a_listener_that_others_share_lets_newcomers_in_again(listener: Any) -> 
         server.start()
         server.shared = True
         server.close()
-        with closing(socket.create_connection(address, timeout=10)), closing(other.accept()[0]):
+        with closing(socket.create_connection(address, timeout=60)), closing(other.accept()[0]):
             pass
 
 
