@@ -23,21 +23,23 @@ def pytest_collection_finish() -> None:
 
 @pytest.fixture(autouse=True, scope="session")
 def _compile_each_route_once() -> None:
-    """Reuse the functions that Werkzeug compiles for ``url_for``.
+    """Reuse what Werkzeug compiles for a route.
 
-    Each test of the API creates its own application. Compiling two functions for each route would
-    take three quarters of the time of such a test.
+    Each test of the API creates its own application. Compiling all routes again would take most of
+    the time of such a test.
     """
     if routing := sys.modules.get("werkzeug.routing"):
-        compile_builder, builders = routing.Rule._compile_builder, {}
+        compile_rule, compiled = routing.Rule.compile, {}
+        results = ("arguments", "_parts", "_trace", "_converters", "_build", "_build_unknown")
 
-        def cached(rule: Any, append_unknown: bool = True) -> Any:
-            key = (*rule._trace, repr(rule.defaults), append_unknown)
-            if key not in builders:
-                builders[key] = compile_builder(rule, append_unknown)
-            return builders[key]
+        def cached(rule: Any) -> None:
+            key = (rule.rule, rule.merge_slashes, repr(rule.defaults))
+            if key not in compiled:
+                compile_rule(rule)
+                compiled[key] = {name: getattr(rule, name) for name in results}
+            vars(rule).update(compiled[key])
 
-        routing.Rule._compile_builder = cached
+        routing.Rule.compile = cached
 
 
 @pytest.fixture(autouse=True)

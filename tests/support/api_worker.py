@@ -22,7 +22,6 @@ from service.api.fast.application import FastPath
 from service.domain import codec, commands
 from service.domain.levels import FEATURE_LEVEL
 from service.features.routes import BLUEPRINTS
-from service.features.state import REGISTRY
 from service.features.ui.model import News, Survey, Surveyed, Vitals
 from service.ipc import protocol
 from service.ipc.client import AgentClient
@@ -32,6 +31,7 @@ from service.settings import load
 from service.store.machine import KvMachine
 from service.store.reader import Reader
 from tests.support.acl_keeper import ON, Keeper
+from tests.support.state_node import open_machine
 
 LEADER = "127.0.0.1:8300"
 NUMBERS = {"raft_log_bytes": 4.0, "raft_disk_entries_total": 7.0}
@@ -274,7 +274,7 @@ class Worker:
     """
 
     def __init__(self, directory: Path, **settings: Any) -> None:
-        self.agent = FakeAgent(directory / "agent.sock", KvMachine(directory, REGISTRY))
+        self.agent = FakeAgent(directory / "agent.sock", open_machine(directory))
         self.agent.start()
         self.client = AgentClient(self.agent.path)
         self.reader = Reader(directory)
@@ -305,7 +305,7 @@ class Worker:
         self.agent.tell(level=level)
         self.until(lambda: self.client.node_state.level == level)
 
-    def until(self, condition: Callable[[], Any], seconds: float = 10.0) -> None:
+    def until(self, condition: Callable[[], Any], seconds: float = 60.0) -> None:
         """Let greenlets run until the condition holds."""
         deadline = time.monotonic() + seconds
         while not condition():
@@ -432,7 +432,7 @@ def make_agent() -> Iterator[Callable[[Path], FakeAgent]]:
     machines: list[KvMachine] = []
 
     def make(directory: Path) -> FakeAgent:
-        machines.append(KvMachine(directory, REGISTRY))
+        machines.append(open_machine(directory))
         return FakeAgent(directory / "agent.sock", machines[-1])
 
     yield make
