@@ -2,11 +2,12 @@
 
 import gc
 import sys
-from typing import Any
 
 import pytest
 from hypothesis import Phase, settings
 
+# On a busy machine, any example may be slow. In CI, Hypothesis has no deadline anyway.
+settings.register_profile("default", settings.get_profile("default"), deadline=None)
 # A mutant only needs one failing case. The search for the smallest one can take minutes.
 settings.register_profile("mutants", phases=(Phase.explicit, Phase.generate))
 
@@ -19,27 +20,6 @@ def pytest_collection_finish() -> None:
     """
     gc.collect()
     gc.freeze()
-
-
-@pytest.fixture(autouse=True, scope="session")
-def _compile_each_route_once() -> None:
-    """Reuse what Werkzeug compiles for a route.
-
-    Each test of the API creates its own application. Compiling all routes again would take most of
-    the time of such a test.
-    """
-    if routing := sys.modules.get("werkzeug.routing"):
-        compile_rule, compiled = routing.Rule.compile, {}
-        results = ("arguments", "_parts", "_trace", "_converters", "_build", "_build_unknown")
-
-        def cached(rule: Any) -> None:
-            key = (rule.rule, rule.merge_slashes, repr(rule.defaults))
-            if key not in compiled:
-                compile_rule(rule)
-                compiled[key] = {name: getattr(rule, name) for name in results}
-            vars(rule).update(compiled[key])
-
-        routing.Rule.compile = cached
 
 
 @pytest.fixture(autouse=True)

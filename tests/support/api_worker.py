@@ -8,8 +8,10 @@ import io
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
+from functools import cache
 from pathlib import Path
 from typing import Any, NamedTuple
+from unittest import mock
 from urllib.parse import unquote_to_bytes
 
 import gevent
@@ -19,6 +21,7 @@ import pytest
 
 from service.api.app import create_app
 from service.api.fast.application import FastPath
+from service.api.http.routing import Application
 from service.domain import codec, commands
 from service.domain.levels import FEATURE_LEVEL
 from service.features.routes import BLUEPRINTS
@@ -268,6 +271,23 @@ class Reply(NamedTuple):
     body: bytes
 
 
+@cache
+def _routed() -> Any:
+    with mock.patch("service.api.app.Application", Application):
+        return create_app(mock.MagicMock(), mock.MagicMock(), load({}), BLUEPRINTS)
+
+
+class _SharedRoutes(Application):
+    """Takes the routes of another application. Compiling them takes longer than most tests."""
+
+    def add_url_rule(self, *_arguments: Any, **_options: Any) -> None:
+        """Ignore a route."""
+
+    def refuse_other_methods(self) -> None:
+        """Take all routes."""
+        self.url_map, self.view_functions = _routed().url_map, dict(_routed().view_functions)
+
+
 class Worker:
     """One worker without a web server: the whole application, the short cut before it, and their
     agent.
@@ -286,7 +306,8 @@ class Worker:
         self.settings = load(
             environment | {"KVORUM_" + name.upper(): str(value) for name, value in settings.items()}
         )
-        self.app = create_app(self.client, self.reader, self.settings, BLUEPRINTS)
+        with mock.patch("service.api.app.Application", _SharedRoutes):
+            self.app = create_app(self.client, self.reader, self.settings, BLUEPRINTS)
         self.fast = FastPath(self.app)
         self.blocking = self.app.extensions["kvorum"].access.blocking
         self.client.start()
