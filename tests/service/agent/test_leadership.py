@@ -19,6 +19,7 @@ from tests.support.agent.membership_cluster import (
     others_than,
     run,
 )
+from tests.support.steady_loop import no_pauses  # noqa: F401 - a fixture
 
 
 @pytest.fixture(autouse=True)

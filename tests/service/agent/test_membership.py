@@ -30,6 +30,7 @@ from tests.support.agent.membership_cluster import (
     run,
     wanted,
 )
+from tests.support.steady_loop import no_pauses  # noqa: F401 - a fixture
 
 A, B, C = Member("a", "a", "a:1"), Member("b", "b", "b:1"), Member("c", "c", "c:1")
 NEW = Member("new", "b", "b:1")
@@ -234,7 +235,7 @@ def test_a_name_is_not_taken_from_the_living() -> None:
     ],
 )
 def test_a_leader_that_does_not_answer(
-    failure: OSError, operation: ask.Operation, expected: str
+    failure: OSError, operation: ask.Operation, expected: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A change that may have reached the leader has an unknown outcome and is sent once; what
     certainly did not is rejected.
@@ -243,6 +244,13 @@ def test_a_leader_that_does_not_answer(
     async def scenario(world: MembershipCluster) -> None:
         [leader] = world.servers.leaders()
         asked = []
+        # Each attempt takes a second.
+        clock = SimpleNamespace(time=lambda: len(asked))
+        monkeypatch.setattr(
+            member_requests,
+            "asyncio",
+            SimpleNamespace(get_running_loop=lambda: clock, sleep=asyncio.sleep),
+        )
 
         async def broken(body: bytes) -> tuple[int, bytes]:
             asked.append(body)
@@ -450,10 +458,11 @@ def test_a_later_self_shows_an_older_copy() -> None:
         check_disk(me, "a:1", [MemberView("b", "b", "b:1"), MemberView("second", "a", "a:1")])
 
 
-def test_a_stopped_server_rejects_requests() -> None:
+def test_a_stopped_server_rejects_requests(monkeypatch: pytest.MonkeyPatch) -> None:
     """A request can arrive while the server stops for a repair. The route must not raise."""
 
     async def scenario(world: MembershipCluster) -> None:
+        monkeypatch.setattr(member_requests, "PATIENCE_SECONDS", 0)
         await world.servers["a"].stop()
         members = world.members["a"]
         status, body = await members.answer_peer(b'{"operation": {"type": "members"}}')

@@ -24,9 +24,8 @@ OURS = "c1"
 
 
 def be_impatient(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let nothing wait for long."""
+    """Shorten the pauses between attempts."""
     for module in (changes, member_requests):
-        monkeypatch.setattr(module, "PATIENCE_SECONDS", 1.0)
         monkeypatch.setattr(module, "PAUSE_SECONDS", 0.01)
     monkeypatch.setattr(joining, "PAUSE_SECONDS", 0.01)
     monkeypatch.setattr(removal, "PAUSE_SECONDS", 0.01)
