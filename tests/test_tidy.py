@@ -11,6 +11,7 @@ from collections import Counter
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
+from typing import Any, NamedTuple
 
 import click
 import pytest
@@ -109,10 +110,40 @@ def text(name: str) -> str:
     return (TOP / name).read_text(encoding="utf-8")
 
 
+def statements(node: ast.AST) -> Iterator[Any]:
+    """All statements below a node. This is much faster than a walk through all expressions."""
+    for part in ("body", "handlers", "cases", "orelse", "finalbody"):
+        for child in getattr(node, part, ()):
+            yield child
+            yield from statements(child)
+
+
+class Outline(NamedTuple):
+    """What the rules need of a file. Whole trees would slow down each garbage collection.
+
+    :ivar functions: the name, the first line and the last line of each.
+    :ivar assertions: their lines.
+    """
+
+    docstring: str | None
+    imports: list[ast.Import | ast.ImportFrom]
+    functions: list[tuple[str, int, int]]
+    assertions: list[int]
+
+
 @cache
-def tree(name: str) -> ast.Module:
-    """A file's syntax."""
-    return ast.parse(text(name), name)
+def outline(name: str) -> Outline:
+    """Parse a file."""
+    tree = ast.parse(text(name), name)
+    found = Outline(ast.get_docstring(tree), [], [], [])
+    for node in statements(tree):
+        if isinstance(node, ast.Import | ast.ImportFrom):
+            found.imports.append(node)
+        elif isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
+            found.functions.append((node.name, node.lineno, node.end_lineno or 0))
+        elif isinstance(node, ast.Assert):
+            found.assertions.append(node.lineno)
+    return found
 
 
 def pages() -> list[str]:
@@ -120,20 +151,23 @@ def pages() -> list[str]:
     return [name for name in tracked() if name.endswith(".md")]
 
 
-def calls(name: str) -> Iterator[tuple[int, str]]:
+@cache
+def calls(name: str) -> list[tuple[int, str]]:
     """Line and full name of every call, as far as the imports of the file tell it."""
     known: dict[str, str] = {}
-    for node in ast.walk(tree(name)):
+    for node in outline(name).imports:
         if isinstance(node, ast.Import):
             known |= {alias.asname or alias.name: alias.name for alias in node.names}
         elif isinstance(node, ast.ImportFrom) and node.module:
             known |= {
                 alias.asname or alias.name: f"{node.module}.{alias.name}" for alias in node.names
             }
-    for node in ast.walk(tree(name)):
+    found = []
+    for node in ast.walk(ast.parse(text(name), name)):
         if isinstance(node, ast.Call):
             first, dot, rest = ast.unparse(node.func).partition(".")
-            yield node.lineno, known.get(first, first) + dot + rest
+            found.append((node.lineno, known.get(first, first) + dot + rest))
+    return found
 
 
 def test_the_tree_is_there() -> None:
@@ -152,7 +186,7 @@ def module(name: str) -> str:
 def imported(name: str, modules: set[str]) -> set[str]:
     """All modules that a file imports, wherever in it, also those for type checkers only."""
     found = set()
-    for node in ast.walk(tree(name)):
+    for node in outline(name).imports:
         if isinstance(node, ast.Import):
             found |= {alias.name for alias in node.names}
         elif isinstance(node, ast.ImportFrom) and node.module:
@@ -174,11 +208,10 @@ def test_no_module_needs_itself() -> None:
 def test_functions_are_short() -> None:
     """No function is longer than 70 lines."""
     long = [
-        f"{name}:{node.lineno} {node.name} has {node.end_lineno - node.lineno + 1} lines"
+        f"{name}:{first} {function} has {last - first + 1} lines"
         for name in python()
-        for node in ast.walk(tree(name))
-        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)
-        and (node.end_lineno or 0) - node.lineno >= FUNCTION_LINES_MAX
+        for function, first, last in outline(name).functions
+        if last - first >= FUNCTION_LINES_MAX
     ]
     assert long == []
 
@@ -201,9 +234,7 @@ def test_files_are_short() -> None:
 
 def test_modules_say_what_they_are_for() -> None:
     """Every module begins with a docstring; a package's empty file may be silent."""
-    assert [
-        name for name in python() if text(name).strip() and not ast.get_docstring(tree(name))
-    ] == []
+    assert [name for name in python() if text(name).strip() and not outline(name).docstring] == []
 
 
 def test_banned_calls() -> None:
@@ -233,11 +264,10 @@ def test_printing() -> None:
 def test_safety_does_not_rest_on_assertions() -> None:
     """The distributions raise errors: ``python -O`` would remove assertions."""
     found = [
-        f"{name}:{node.lineno} assert; raise an error with a text"
+        f"{name}:{line} assert; raise an error with a text"
         for name in python()
         if not name.startswith(ASSERTING)
-        for node in ast.walk(tree(name))
-        if isinstance(node, ast.Assert)
+        for line in outline(name).assertions
     ]
     assert found == []
 
@@ -248,7 +278,7 @@ def test_the_core_is_deterministic() -> None:
     """
     found = []
     for name in [*python("raft/core/"), "raft/config.py", "raft/errors.py"]:
-        for node in ast.walk(tree(name)):
+        for node in outline(name).imports:
             modules = [alias.name for alias in node.names] if isinstance(node, ast.Import) else []
             if isinstance(node, ast.ImportFrom):
                 modules = [node.module or "."]
