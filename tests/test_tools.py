@@ -70,7 +70,7 @@ def test_a_failure_hides_no_later_stage(  # noqa: PLR0917  # parameters and fixt
     monkeypatch.setattr(suite, "RESULTS", tmp_path / "results")
     monkeypatch.setattr(suite, "NEEDS", {"a moon": lambda: False})
     monkeypatch.setattr(suite, "basic_stages", lambda **_: [Stage("one", "", first)])
-    monkeypatch.setattr(suite, "WITH_NODES", [Stage("two", "", "platform", background=True)])
+    monkeypatch.setattr(suite, "WITH_NODES", [Stage("two", "", "platform")])
     monkeypatch.setattr(suite, "OTHERS", [Stage("three", "", "platform", "a moon")])
     fails = first == "no_such_module"
     assert suite.main(["--all"]) == (1 if fails else status)
