@@ -99,6 +99,7 @@ class Handler(BaseHTTPRequestHandler):
     """Answers like a node does."""
 
     protocol_version = "HTTP/1.1"
+    disable_nagle_algorithm = True  # otherwise a body waits 40 ms after its head
     double: Double
 
     def log_message(self, *_arguments: object) -> None:

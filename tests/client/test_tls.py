@@ -385,6 +385,7 @@ def first_bytes(command: list[str], environ: dict[str, str]) -> str:
     ],
     ids=str,
 )
+@pytest.mark.slow
 def test_as_consuls_own_client(environ: dict[str, str], tmp_path: Path) -> None:
     """Under the same variables the command lines of Consul and kvorum use TLS alike, and send the
     same token and user.

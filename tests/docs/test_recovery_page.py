@@ -246,6 +246,7 @@ def test_most_nodes_are_lost(cluster: Cluster, page: Page) -> None:
     check(cluster)
 
 
+@pytest.mark.slow
 def test_going_back(tmp_path: Path, page: Page) -> None:
     """The commands for going back leave the node as it was before its recovery."""
     cluster = Cluster(tmp_path)

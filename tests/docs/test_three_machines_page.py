@@ -28,6 +28,7 @@ def test_systemd_accepts_the_unit(tmp_path: Path) -> None:
     assert unit.name not in done.stderr
 
 
+@pytest.mark.slow
 def test_the_first_node_stores_its_invitation(tmp_path: Path) -> None:
     """``--print-config`` stores the printed invitation. The first node has no member to join."""
     environ = {name: value for name, value in os.environ.items() if not name.startswith("KVORUM_")}

@@ -8,10 +8,12 @@ import threading
 import time
 from collections.abc import Callable
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
+from kvorum.cli import bulk
 from kvorum.cli.bulk import MANY, TOGETHER_MAX
 
 Run = Callable[..., Any]
@@ -256,6 +258,7 @@ def test_what_stays_unknown_is_counted_as_that(
     node: Any,
     kvorum: Run,
     tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
     first: tuple[int, str, str],
     then: tuple[int, str, str] | None,
     is_made_again: bool,
@@ -263,6 +266,7 @@ def test_what_stays_unknown_is_counted_as_that(
     """When no attempt has an answer, or the node has forgotten the key, the record is unknown,
     whatever its last attempt was told.
     """
+    monkeypatch.setattr(bulk, "time", SimpleNamespace(monotonic=lambda: len(puts(node))))
     (tmp_path / "one.json").write_text('{"k": "v"}')
     node.status = {"node": {"applied_index": 7}}
     node.fail(*first, method="PUT")

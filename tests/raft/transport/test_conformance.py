@@ -96,13 +96,17 @@ class TestHttpTransportWithTls(TestHttpTransport):
         """Two nodes that authenticate each other."""
         return self._make(security=self._security)
 
+    def run(self, scenario: Coroutine[Any, Any, None]) -> None:
+        """Run without the loop's debugging, which would take most of the time."""
+        asyncio.run(scenario)
+
 
 class TestHttpTransportOnUvloop(TestHttpTransport):
     """The HTTP adapter on the loop that the agent uses."""
 
     def run(self, scenario: Coroutine[Any, Any, None]) -> None:
         """Run on uvloop."""
-        with asyncio.Runner(loop_factory=uvloop.new_event_loop, debug=True) as runner:
+        with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
             runner.run(scenario)
 
 
