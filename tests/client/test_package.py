@@ -73,6 +73,7 @@ def test_public_names() -> None:
     ("missing", "arguments"),
     [("click", ["version"]), ("yaml", ["kv", "get", "k"]), ("msgspec", ["snapshot", "--help"])],
 )
+@pytest.mark.slow
 def test_a_missing_package_is_named(missing: str, arguments: list[str]) -> None:
     """Without a package of the extra ``cli``, the command says what to install, without a
     traceback.

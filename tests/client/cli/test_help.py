@@ -93,6 +93,7 @@ def test_results_as_json(kvorum: Run, tmp_path: Path, monkeypatch: pytest.Monkey
 
 
 @pytest.mark.parametrize(("typed", "offered"), [("sn", "snapshot"), ("kv put k v --fl", "--flags")])
+@pytest.mark.slow
 def test_shell_completion(spawn: Run, typed: str, offered: str) -> None:
     """The command answers the requests of the completion script for bash."""
     process = spawn(

@@ -301,6 +301,7 @@ def test_a_node_that_stays_away_ends_the_import(
     assert node.requests == []
 
 
+@pytest.mark.slow
 def test_ctrl_c_waits_for_what_is_under_way_and_tells_the_counts(
     node: Any, spawn: Spawn, tmp_path: Path
 ) -> None:

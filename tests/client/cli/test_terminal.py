@@ -27,6 +27,7 @@ def on_a_terminal(*arguments: str, **environ: str) -> subprocess.Popen[bytes]:
 
 
 @pytest.mark.parametrize("colours", [True, False])
+@pytest.mark.slow
 def test_progress_is_shown_on_a_terminal(node: Any, tmp_path: Path, colours: bool) -> None:
     """An import shows a bar and then the counts; with NO_COLOR nothing is coloured."""
     for number in range(30):

@@ -52,6 +52,7 @@ def _open_and_load(directory: Path) -> None:
 @pytest.mark.parametrize(
     "pattern", [b"25/2", b"voted-for", b"the identity", b"identity", b"one.example"]
 )
+@pytest.mark.slow
 def test_every_flipped_bit_is_detected(directory: Path, pattern: bytes) -> None:
     """One flipped bit in the data of any table, at any place, keeps the log from being used."""
     pristine = (directory / "log.db").read_bytes()

@@ -19,6 +19,7 @@ VALUE_BYTES, KEYS = 100_000, 120
 
 
 @pytest.mark.parametrize("uri", ["/v1/kv/k?recurse", "/v1/kv/%6b?recurse&pretty", "/v1/snapshot"])
+@pytest.mark.slow
 def test_a_long_response_needs_little_memory(worker: Any, uri: str) -> None:
     """A response with 12 MB of values needs less than a third of that."""
     for number in range(KEYS):

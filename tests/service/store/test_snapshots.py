@@ -332,6 +332,7 @@ def test_reads_during_restores(node: Node, make_node: MakeNode) -> None:
     assert other.machine.generation == 26
 
 
+@pytest.mark.slow
 def test_a_crash_at_any_step_leaves_one_whole_state(
     node: Node, make_node: MakeNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -313,6 +313,7 @@ def test_a_snapshot_carries_what_is_laid_aside(make_node: Callable[[str], Node])
     assert len(two.reader.list(b"").rows) == 4
 
 
+@pytest.mark.slow
 def test_a_restore_needs_little_memory(node: Node) -> None:
     """The last command moves 48 MB of values, but the process does not grow by half of that."""
 
