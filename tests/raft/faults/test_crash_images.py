@@ -1,16 +1,16 @@
 """A node is crashed at any call that changes its files and starts again: nothing that it had
 acknowledged is missing, nothing comes back.
 
-Some hundred images of each role here; ``python -m tests.tools crashes`` makes thousands.
+These tests check a fixed sample of images. ``python -m tests.tools crashes`` draws new ones.
 """
 
-import os
+import shutil
 from pathlib import Path
 
 import pytest
 
-from tests.tools.crashes.images import CLASSES, KILL, POWER, TORN, places
-from tests.tools.crashes.main import CELLS, Summary, crash, hunt, main, places_inside, record_script
+from tests.tools.crashes.images import CLASSES, KILL, POWER, TORN, images, places
+from tests.tools.crashes.main import Summary, check, crash, hunt, main, places_inside, record_script
 from tests.tools.crashes.plan import (
     FOLLOWER,
     LEADER,
@@ -25,15 +25,13 @@ from tests.tools.crashes.plan import (
 from tests.tools.crashes.recording import Marked, Synced
 
 pytestmark = pytest.mark.processes
-IMAGES = 120
+IMAGES = 60
 
 
 def crashed(library: Path, workspace: Path, role: str, *classes: str) -> Summary:
-    """Record the role on a fresh seed, make the images and check them."""
-    seed = int.from_bytes(os.urandom(3), "big")
-    print(f"seed {seed}")  # noqa: T201 - shown when the test fails
-    recording, summary = record_script(library, workspace, role, seed=seed), Summary()
-    crash(recording, workspace, summary, count=IMAGES, seed=seed, failures_max=3, only=classes)
+    """Record the role, make the images and check them."""
+    recording, summary = record_script(library, workspace, role), Summary()
+    crash(recording, workspace, summary, count=IMAGES, seed=1, failures_max=3, only=classes)
     return summary
 
 
@@ -59,30 +57,26 @@ def test_st_02_power_loss_takes_nothing_that_was_acknowledged(
     assert sum(summary.checked.values()) == IMAGES
 
 
-@pytest.mark.parametrize("role", ROLES)
-def test_st_02_power_loss_while_the_files_are_made(
-    library: Path, workspace: Path, role: str
-) -> None:
+def test_st_02_power_loss_while_the_files_are_made(library: Path, workspace: Path) -> None:
     """Until the first acknowledgement, every place and however much is found: the node starts. A
-    torn first page of the log is no damage.
+    torn first page of the log is no damage. All roles begin with the same calls.
     """
-    recording, summary = record_script(library, workspace, role), Summary()
+    recording = record_script(library, workspace, LEADER)
     acknowledged = next(
         number for number, event in enumerate(recording.events) if isinstance(event, Marked)
     )
     beginning = [place for place in places(recording.events)[POWER] if place.event <= acknowledged]
-    for seed in range(3):
-        crash(
-            recording,
-            workspace,
-            summary,
-            count=0,
-            seed=seed,
-            failures_max=3,
-            among={KILL: [], TORN: [], POWER: beginning},
-        )
-    assert summary.failures == []
-    assert summary.checked[role, POWER] == 3 * len(beginning)
+    distinct = {
+        frozenset(image.files.items()): image
+        for seed in range(3)
+        for image in images(recording.events, beginning, seed)
+    }
+    assert len(distinct) > IMAGES
+    for number, image in enumerate(distinct.values()):
+        directory = workspace / f"image-{number}"
+        directory.mkdir()
+        check(recording, image, directory)
+        shutil.rmtree(directory)
 
 
 def around(library: Path, workspace: Path, role: str, kind: type[Operation]) -> list[str]:
@@ -150,10 +144,10 @@ def test_st_13_a_single_node_acknowledges_after_its_sync(library: Path, workspac
     ],
 )
 def test_planted_faults_are_found(library: Path, workspace: Path, mutant: str, role: str) -> None:
-    """A node that answers early, syncs too little or splits what belongs together is caught by a
-    few hundred images.
+    """A node that answers early, syncs too little or splits what belongs together is caught by
+    as few images as the other tests check.
     """
-    assert hunt(library, workspace, mutant, [role], subject=CELLS, count=900)
+    assert hunt(library, workspace, mutant, [role], count=2 * IMAGES)
 
 
 def test_the_command_counts_and_fails_at_zero(

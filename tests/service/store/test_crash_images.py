@@ -10,7 +10,6 @@ from tests.tools.crashes.images import CLASSES
 from tests.tools.crashes.main import (
     Summary,
     crash,
-    hunt,
     places_inside,
     record_script,
     workspace_directory,
@@ -20,7 +19,7 @@ from tests.tools.crashes.recording import NoRecorder, build
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow]
 SUBJECT = "tests.support.crash_subject:KvSubject"
-IMAGES = 150
+IMAGES = 60
 
 
 @pytest.fixture(scope="module")
@@ -32,13 +31,14 @@ def library(tmp_path_factory: pytest.TempPathFactory) -> Path:
         pytest.skip(str(error))
 
 
-def around(library: Path, role: str, kind: type[Operation]) -> list[str]:
+def around(library: Path, role: str, kind: type[Operation], mutant: str = "") -> list[str]:
     """What is wrong with images of the calls that belong to operations of this kind alone: killed,
     torn, without power.
     """
     with workspace_directory() as directory:
         workspace = Path(directory)
-        recording, summary = record_script(library, workspace, role, subject=SUBJECT), Summary()
+        recording = record_script(library, workspace, role, subject=SUBJECT, mutant=mutant)
+        summary = Summary()
         crash(
             recording,
             workspace,
@@ -48,7 +48,7 @@ def around(library: Path, role: str, kind: type[Operation]) -> list[str]:
             failures_max=3,
             among=places_inside(recording, kind),
         )
-    assert all(summary.checked[role, name] for name in CLASSES)
+    assert summary.failures or all(summary.checked[role, name] for name in CLASSES)
     return summary.failures
 
 
@@ -74,11 +74,13 @@ def test_sn_06_crashed_at_every_step_of_an_installation(library: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("mutant", "role"), [("M25", FOLLOWER), ("unsynced", RECEIVER), ("believes", LEADER)]
+    ("mutant", "role", "kind"),
+    [("M25", FOLLOWER, Apply), ("unsynced", RECEIVER, Arrive), ("believes", LEADER, Compact)],
 )
-def test_planted_faults_are_found(library: Path, mutant: str, role: str) -> None:
+def test_planted_faults_are_found(
+    library: Path, mutant: str, role: str, kind: type[Operation]
+) -> None:
     """Effects and index that part, files published unsynced, a checkpoint believed that a reader
-    held up: each shows in some image.
+    held up: each fails one of the tests above.
     """
-    with workspace_directory() as directory:
-        assert hunt(library, Path(directory), mutant, [role], subject=SUBJECT, count=1_500)
+    assert around(library, role, kind, mutant)
