@@ -9,6 +9,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -39,17 +40,25 @@ def alive(pid: int) -> bool:
         return False
 
 
-_draws = itertools.count()
+@cache
+def _own_ports() -> Iterator[int]:
+    """Reserve 400 ports for this process, and return an endless cycle over the upper half.
+
+    A port looks free until its node has started, so test processes must not share ports. A process
+    owns a block while it listens on the block's first port.
+    """
+    for first in range(20_000, 30_800, 400):
+        with contextlib.suppress(OSError):
+            socket.create_server(("127.0.0.1", first)).detach()
+            return itertools.cycle(range(first + 205, first + 400, 5))
+    pytest.fail("no free block of ports")
 
 
 def free_port() -> int:
     """A port that nobody listens on at the moment, nor on those of a whole cluster from there on,
     away from the range the kernel gives to clients.
     """
-    # Test processes that run at the same time begin far from each other, and no test begins where
-    # the one before it did.
-    start = 20_000 + (os.getpid() * 37 + next(_draws)) % 400 * 25
-    for port in [*range(start, 31_000, 5), *range(20_000, start, 5)]:
+    for port in itertools.islice(_own_ports(), 40):
         with contextlib.suppress(OSError), contextlib.ExitStack() as probes:
             for first in (port, port - 200):
                 for number in range(first, first + NODES):
@@ -74,6 +83,7 @@ class Node:
             "KVORUM_DATA_DIR": str(directory / "data"),
             "KVORUM_API_BIND": f"127.0.0.1:{port}",
             "KVORUM_PEER_BIND": f"127.0.0.1:{port - 200}",
+            "KVORUM_STOP_DEADLINE_MS": "600000",
             **environ,
         }
         self.log_path = directory / "log"
@@ -142,6 +152,12 @@ def wait_for_fixture() -> Callable[..., None]:
 def alive_fixture() -> Callable[[int], bool]:
     """Whether a process exists and is no zombie."""
     return alive
+
+
+@pytest.fixture(scope="session", name="free_port")
+def free_port_fixture() -> Callable[[], int]:
+    """Find a port, for a fixture that several tests share."""
+    return free_port
 
 
 @pytest.fixture

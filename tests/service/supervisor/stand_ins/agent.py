@@ -4,11 +4,11 @@ import os
 import signal
 import socket
 import sys
-import time
+import threading
 from pathlib import Path
-from types import FrameType
 
 BEHAVIOUR = os.environ.get("STAND_IN_AGENT", "")
+SIGNALS = {signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2, signal.SIGTERM}
 events = Path(os.environ["STAND_IN_EVENTS"])
 
 
@@ -18,7 +18,7 @@ def note(text: str) -> None:
         file.write(f"agent {text}\n")
 
 
-def on_signal(number: int, _frame: FrameType | None) -> None:
+def on_signal(number: int) -> None:
     """Write the signal down; end on SIGTERM."""
     note(signal.Signals(number).name)
     if number == signal.SIGHUP and BEHAVIOUR == "tells on SIGHUP":
@@ -34,12 +34,17 @@ def on_signal(number: int, _frame: FrameType | None) -> None:
         sys.exit(0)
 
 
-signal.signal(signal.SIGTERM, on_signal)
-signal.signal(signal.SIGUSR2, on_signal)
-signal.signal(signal.SIGUSR1, on_signal)
-signal.signal(signal.SIGHUP, signal.SIG_DFL if BEHAVIOUR.startswith("waits") else on_signal)
-if BEHAVIOUR.startswith("waits"):
-    signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGUSR1})
+def accept(listener: socket.socket) -> None:
+    """Accept connections, and close them."""
+    while True:
+        listener.accept()[0].close()
+
+
+# The signals are taken one after the other. A handler could be interrupted by the next one.
+signal.signal(signal.SIGHUP, signal.SIG_DFL)
+signal.pthread_sigmask(
+    signal.SIG_SETMASK, SIGNALS - {signal.SIGHUP} if BEHAVIOUR.startswith("waits") else SIGNALS
+)
 note(f"pid {os.getpid()}")
 if BEHAVIOUR.startswith("exit "):
     sys.exit(int(BEHAVIOUR.split()[1]))
@@ -51,19 +56,14 @@ if BEHAVIOUR == "orphan":
             os._exit(0)
         os._exit(0)
     os.wait()
-if BEHAVIOUR == "never listens":
-    while True:
-        time.sleep(1)
 if BEHAVIOUR.startswith("waits"):
-    signal.sigwait({signal.SIGUSR1})
-    note("SIGUSR1")
-    signal.signal(signal.SIGHUP, on_signal)
-path = Path(os.environ["KVORUM_SOCKET_PATH"])
-path.parent.mkdir(parents=True, exist_ok=True)
-path.unlink(missing_ok=True)
-with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as listener:
-    listener.bind(str(path))
-    listener.listen()
-    while True:
-        connection, _address = listener.accept()
-        connection.close()
+    on_signal(signal.sigwait({signal.SIGUSR1}))
+    signal.pthread_sigmask(signal.SIG_SETMASK, SIGNALS)
+if BEHAVIOUR != "never listens":
+    path = Path(os.environ["KVORUM_SOCKET_PATH"])
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.unlink(missing_ok=True)
+    server = socket.create_server(str(path), family=socket.AF_UNIX)
+    threading.Thread(target=accept, args=(server,), daemon=True).start()
+while True:
+    on_signal(signal.sigwait(SIGNALS))
