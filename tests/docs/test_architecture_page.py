@@ -5,13 +5,15 @@ from typing import Any
 
 import pytest
 
-from raft import RaftServer
+from raft import RaftConfig, RaftServer
 from raft.testing.servers import Servers
 from tests.support.walk import followed, unnamed
 
 pytestmark = pytest.mark.slow
 
 NOT_IN_A_NODE = "raft/transport/memory.py"
+PATIENT = RaftConfig(election_timeout_ms=1_000, proposal_timeout_ms=60_000, disk_stall_ms=60_000)
+"""Following the calls slows the servers down. This must cause no election and no timeout."""
 
 
 async def write(server: RaftServer) -> None:
@@ -29,7 +31,7 @@ def test_the_page_names_every_file(step: Any) -> None:
     """From a follower to the leader and back."""
 
     async def scenario() -> None:
-        async with Servers("ab") as servers:
+        async with Servers("ab", config=PATIENT) as servers:
             leader = await servers.led()
             follower = servers["b" if leader == "a" else "a"]
             await write(follower)

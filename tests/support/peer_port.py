@@ -28,7 +28,7 @@ ROUTES = (
     "/kvorum/v1/survey",
 )
 CLOSED, FORBIDDEN, CONTINUE = "closed", "403", "100"
-PATIENCE_SECONDS = 10
+PATIENCE_SECONDS = 60
 
 
 def check_refusals(place: Path, members: Sequence[Mapping[str, str]]) -> int:

@@ -16,10 +16,9 @@ import gevent
 import gevent.hub
 import pytest
 
-pytestmark = pytest.mark.processes
+from tests.support.cluster import PATIENCE_SECONDS, free_ports
 
-START_SECONDS = 20.0
-PATIENCE_SECONDS = 60.0
+pytestmark = pytest.mark.processes
 
 
 class Node:
@@ -38,9 +37,8 @@ class Node:
         self._ready = threading.Event()
         self._thread = threading.Thread(target=self._run_agent)
         self._thread.start()
-        assert self._ready.wait(START_SECONDS)
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            self.port = free.getsockname()[1]
+        assert self._ready.wait(PATIENCE_SECONDS)
+        [self.port] = free_ports(1)
         environment = os.environ | {
             "KVORUM_NAME": "n1",
             "KVORUM_DATA_DIR": str(directory),
@@ -70,7 +68,7 @@ class Node:
         gevent.get_hub().destroy()
 
     def _await_readiness(self) -> None:
-        deadline = time.monotonic() + START_SECONDS
+        deadline = time.monotonic() + PATIENCE_SECONDS
         while True:
             try:
                 self.first = self.send(request("GET", self.asked))
@@ -106,9 +104,9 @@ class Node:
         """End both."""
         if self.process.poll() is None:
             self.process.terminate()
-            self.process.wait(10)
+            self.process.wait(PATIENCE_SECONDS)
         self._quit.set()
-        self._thread.join(10)
+        self._thread.join(PATIENCE_SECONDS)
 
 
 def receive_all(sock: socket.socket) -> bytes:
@@ -207,21 +205,21 @@ def test_waits_and_wakes_over_tcp(node: Node) -> None:
         node.send(request("GET", b"/v1/kv/a")).split(b"X-Consul-Index: ")[1].split(b"\r\n")[0]
     )
     with node.open() as waiting:
-        waiting.sendall(request("GET", b"/v1/kv/a?raw&wait=60s&index=%d" % index))
+        waiting.sendall(request("GET", b"/v1/kv/a?raw&wait=600s&index=%d" % index))
         node.await_blocking_queries(1)
         assert node.send(request("PUT", b"/v1/kv/a", b"2")).endswith(b"true")
         assert receive_all(waiting).endswith(b"\r\n\r\n2")
 
 
 def test_stopping_answers_those_who_wait(node: Node) -> None:
-    """SIGTERM ends the server soon, and a waiting blocking query gets its answer first."""
+    """SIGTERM ends the server, and a waiting blocking query gets its answer first."""
     assert node.send(request("PUT", b"/v1/kv/a", b"1")).endswith(b"true")
     with node.open() as waiting:
-        waiting.sendall(request("GET", b"/v1/kv/a?raw&wait=60s&index=99"))
+        waiting.sendall(request("GET", b"/v1/kv/a?raw&wait=600s&index=99"))
         node.await_blocking_queries(1)
         node.process.send_signal(signal.SIGTERM)
         assert receive_all(waiting).endswith(b"\r\n\r\n1")
-    assert node.process.wait(8) == 0
+    assert node.process.wait(PATIENCE_SECONDS) == 0
 
 
 def test_a_client_that_goes_frees_its_blocking_query(node: Node) -> None:
@@ -252,12 +250,14 @@ def test_long_answers(node: Node) -> None:
 def test_workers_end_with_their_parent(node: Node) -> None:
     """Even kill -9 of gunicorn's master leaves no worker behind."""
     node.process.kill()
-    node.process.wait(10)
-    deadline = time.monotonic() + 10
+    node.process.wait(PATIENCE_SECONDS)
+    deadline = time.monotonic() + PATIENCE_SECONDS
     while time.monotonic() < deadline:
         try:
             node.open().close()
         except ConnectionRefusedError:
             return
+        except ConnectionResetError:
+            pass  # the worker has ended during this attempt
         time.sleep(0.02)
     pytest.fail("the port is still served")

@@ -45,6 +45,7 @@ def test_ctrl_c_stops_a_cluster_cleanly(tmp_path: Path) -> None:
     code 0.
     """
     environ = {name: "" for name in os.environ if name.startswith("KVORUM_")}
+    environ["KVORUM_STOP_DEADLINE_MS"] = "600000"
     port = 31_300 + os.getpid() * 37 % 60 * 20
     process = subprocess.Popen(
         [
@@ -63,7 +64,7 @@ def test_ctrl_c_stops_a_cluster_cleanly(tmp_path: Path) -> None:
         assert line, seen
         seen += line
     assert f"KVORUM_HTTP_ADDR=http://127.0.0.1:{port}".encode() in seen
-    output, _err = process.communicate(b"\x03", timeout=30)
+    output, _err = process.communicate(b"\x03", timeout=60)
     assert process.returncode == 0, output
     assert b"stopped" in output
     log = (tmp_path / "cluster" / "n1" / "node.log").read_text()

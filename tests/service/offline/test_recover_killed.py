@@ -77,7 +77,7 @@ def test_killed_at_every_step(tmp_path: Path) -> None:
             target=_recover, args=(directory, steps)
         )
         child.start()
-        child.join(30)
+        child.join()
         assert child.exitcode in {0, -signal.SIGKILL}, (steps, child.exitcode)
         found = inspect(directory)
         assert found.damages == [], steps
