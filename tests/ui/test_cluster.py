@@ -184,6 +184,8 @@ def test_replacing_a_member_and_making_it_leader(
         wait_until(lambda: "waiting to be added" in third.unready(), "n3 waits to be added")
         tab = new_tab(first.url, reduced_motion="reduce")
         tab.open("members")
+        # This link appears when n2 is healthy, and moves the other links of the row.
+        expect(tab.page.get_by_title("Transfer the leadership to n2")).to_be_visible()
         tab.page.get_by_title("Replace n2").press("Enter")
         tab.type("Name", third.name)
         tab.type("address", third.peer)

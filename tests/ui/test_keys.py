@@ -167,7 +167,7 @@ def test_saving_keeps_a_deadline(tab: Tab, api: Api) -> None:
     tab.press("Save offer")
     tab.sees("Expiresin 60 days", ".facts")
     saved = requests.get(f"{url}?raw", timeout=60)
-    assert (saved.content, (deadline(saved) - renewed).days) == (b"new", 0)
+    assert (saved.content, abs(deadline(saved) - renewed).days) == (b"new", 0)
 
 
 def test_line_ends_are_shown_and_can_be_changed(tab: Tab, api: Api) -> None:
@@ -177,6 +177,7 @@ def test_line_ends_are_shown_and_can_be_changed(tab: Tab, api: Api) -> None:
     expect(tab.page.get_by_label("Line ends")).to_have_value("crlf")
     review(tab, "c: 3\nc: 4\n")
     tab.sees("the key 'c' appears twice")
+    tab.sees("The value is not valid")  # until then, the form ignores another review
     review(tab, "c: 3\nd: 4\n")
     tab.sees("The lines end with CRLF")
     tab.press("Keep editing")

@@ -24,7 +24,8 @@ from tests.support.cluster import PATIENCE_SECONDS
 
 LOG = logging.getLogger(__name__)
 LOG.setLevel(logging.INFO)  # pytest shows the failed requests of a failed test
-CHROMIUM = shutil.which("chromium")
+# The shell has no browser window to draw, so it needs less than half of the processor time.
+CHROMIUM = shutil.which("chromium-headless-shell") or shutil.which("chromium")
 # Chromium blocks the port 10080, which a node of the tests can get.
 ARGUMENTS = ["--disable-gpu", "--no-proxy-server", "--explicitly-allowed-ports=10080"]
 SCRIPT = "<img src=x onerror=alert(1)>"
