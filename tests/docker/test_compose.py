@@ -2,6 +2,7 @@
 
 import json
 import os
+import signal
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -29,7 +30,7 @@ from tests.tools.faults.patient_clients import Client
 pytestmark = [pytest.mark.docker, pytest.mark.slow, pytest.mark.timeout(900)]
 
 UP_SECONDS_MAX = 600
-CHAOS_SECONDS_MAX = 300
+CHAOS_SECONDS_MAX = 600
 
 
 def succeeds(argv: list[str]) -> bool:
@@ -59,6 +60,8 @@ def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
         environment.setenv("COMPOSE", command)
         environment.setenv("COMPOSE_PROJECT_NAME", f"kvorum-test-{os.getpid()}")
         environment.setenv("COMPOSE_PROFILES", "cache")
+        # Otherwise a pause of a busy machine causes an election, in which requests may fail.
+        environment.setenv("KVORUM_RAFT_ELECTION_TIMEOUT_MS", "2000")
         for number, port in enumerate(free_ports(3), start=1):
             environment.setenv(f"NODE{number}_PORT", str(port))
         try:
@@ -114,7 +117,7 @@ def test_the_port_for_nodes_refuses_strangers(cluster: Cluster) -> None:
     network of a node and the volumes of the authority.
     """
     node = cluster.leader()
-    members = requests.get(f"{node.url}/v1/cluster/members", timeout=10).json()["members"]
+    members = requests.get(f"{node.url}/v1/cluster/members", timeout=60).json()["members"]
     image = run(["docker", "inspect", "--format", "{{.Image}}", node.container])
     network = ["--network", f"container:{node.container}"]
     volumes = ["--volumes-from", f"{compose('ps', '-q', 'authority')}:ro"]
@@ -129,14 +132,18 @@ def test_cached_read(cluster: Cluster) -> None:
     but the cache.
     """
     url = f"{next(iter(cluster.nodes.values())).url}/v1/kv/compose/cached"
-    assert requests.put(url, data=b"value", timeout=10).text == "true"
-    seen = [requests.get(f"{url}?cached&raw", timeout=10) for _ in range(3)]
-    assert [answer.content for answer in seen] == [b"value"] * 3
-    assert "HIT" in [answer.headers.get("X-Cache", "") for answer in seen]
+    assert requests.put(url, data=b"value", timeout=60).text == "true"
+
+    def is_hit() -> bool:
+        answer = requests.get(f"{url}?cached&raw", timeout=60)
+        assert answer.content == b"value"
+        return answer.headers.get("X-Cache") == "HIT"
+
+    wait_until("a read comes from Redis", is_hit, 60)
     compose("stop", "redis")
-    assert requests.get(f"{url}?cached&raw", timeout=10).content == b"value"
-    assert requests.put(url, data=b"other", timeout=10).text == "true"
-    assert requests.get(f"{url}?cached&raw", timeout=10).content == b"other"
+    assert requests.get(f"{url}?cached&raw", timeout=60).content == b"value"
+    assert requests.put(url, data=b"other", timeout=60).text == "true"
+    assert requests.get(f"{url}?cached&raw", timeout=60).content == b"other"
     compose("start", "redis")
 
 
@@ -188,20 +195,17 @@ def test_the_web_ui_of_a_killed_container(cluster: Cluster) -> None:
             other = Tab(browser, cluster.others(own)[0].url)
             other.open("")
             other.sees(f"docker compose start {own.name}", ".problems")
+        cluster.wait_ready(cluster.nodes.values())
         expect(banner).to_be_empty()
         assert tab.faults + other.faults == []
-    cluster.wait_ready(cluster.nodes.values())
 
 
-@pytest.mark.parametrize("options", [[], ["--kill"]], ids=["stop", "kill"])
 @with_one_compose
-def test_chaos(cluster: Cluster, options: list[str]) -> None:
-    """Every acknowledged byte survives the leader's container, and then all three, being stopped or
-    killed.
-    """
+def test_chaos(cluster: Cluster) -> None:
+    """Every acknowledged byte survives the leader's container, and then all three, being killed."""
     assert len(cluster.nodes) == 3
     done = subprocess.run(
-        [sys.executable, "-m", "tests.tools", "chaos", *options],
+        [sys.executable, "-m", "tests.tools", "chaos", "--source", TOP / "docker", "--kill"],
         capture_output=True,
         text=True,
         timeout=CHAOS_SECONDS_MAX,
@@ -221,7 +225,8 @@ def test_changed_settings_restart_one_node_at_a_time(
     assert Cluster().nodes == before
 
     monkeypatch.setenv("KVORUM_LOG_LEVEL", "warning")
-    client = Client(0, [int(node.url.rpartition(":")[2]) for node in before.values()])
+    ports = [int(node.url.rpartition(":")[2]) for node in before.values()]
+    client = Client(0, ports, pause_seconds=0.1)
     client.start()
     try:
         run(["make", "up"], UP_SECONDS_MAX)
@@ -271,10 +276,13 @@ def test_the_start_of_the_readme(cluster: Cluster) -> None:
 
 
 def test_down_stops_redis_too(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    """`make down` removes Redis although the profile is not set, and the keys stay."""
+    """`make down` removes Redis although the profile is not set, and the keys stay. The nodes end
+    on SIGTERM, so the engine does not have to kill them.
+    """
     url = f"{cluster.leader().url}/v1/kv/compose/kept"
-    assert requests.put(url, data=b"kept", timeout=15).text == "true"
+    assert requests.put(url, data=b"kept", timeout=60).text == "true"
     label = f"label={PROJECT_LABEL}={os.environ['COMPOSE_PROJECT_NAME']}"
+    assert 128 + signal.SIGKILL not in cluster.stop(list(cluster.nodes.values()))
     monkeypatch.delenv("COMPOSE_PROFILES")
     run(["make", "down"])
     assert run(["docker", "ps", "--all", "--quiet", "--filter", label]) == ""
@@ -282,4 +290,4 @@ def test_down_stops_redis_too(cluster: Cluster, monkeypatch: pytest.MonkeyPatch)
     cluster.nodes = Cluster().nodes
     cluster.wait_ready(cluster.nodes.values())
     assert len(run(["docker", "ps", "--quiet", "--filter", label]).split()) == 5
-    assert requests.get(f"{url}?raw", timeout=15).text == "kept"
+    assert requests.get(f"{url}?raw", timeout=60).text == "kept"

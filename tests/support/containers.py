@@ -105,7 +105,7 @@ def wait_until(what: str, condition: Callable[[], bool], timeout_seconds: float)
     while not condition():
         if time.monotonic() - started > timeout_seconds:
             raise ClusterError(f"{what}: not within {timeout_seconds:g} s")
-        time.sleep(0.05)
+        time.sleep(0.2)
     return time.monotonic() - started
 
 
@@ -153,7 +153,7 @@ class Cluster:
         wait_until("a leader", named, timeout_seconds=30)
         return found[0]
 
-    def wait_ready(self, nodes: Iterable[Node], timeout_seconds: float = 60) -> float:
+    def wait_ready(self, nodes: Iterable[Node], timeout_seconds: float = 120) -> float:
         """Wait until each of `nodes` answers a consistent read; gives the seconds it took."""
         started = time.monotonic()
         for node in nodes:

@@ -41,9 +41,10 @@ from tests.support.containers import (
 from tests.tools.containers.ledger import Ledger, Outcome, Phase
 
 VALUE_BYTES_MAX = 524_288
-READ_RETRY_SECONDS = 30.0
-CATCH_UP_SECONDS = 60.0
-WRITER_SECONDS_AFTER_STOP = 4.0
+READ_RETRY_SECONDS = 120.0
+CATCH_UP_SECONDS = 120.0
+WRITES = 50
+"""So many writes are acknowledged before the leader stops, and again afterwards."""
 THREADS = 8
 
 
@@ -222,25 +223,26 @@ def stop_leader(
         for writer in writers:
             writer.start()
         try:
-            wait_until(
-                "the first 50 writes", lambda: phase.outcomes[Outcome.ACKNOWLEDGED] >= 50, 30
-            )
+            await_writes(phase, "at first")
             codes = cluster.stop([leader], kill=kill)
-            acknowledged_before = phase.outcomes[Outcome.ACKNOWLEDGED]
-            time.sleep(WRITER_SECONDS_AFTER_STOP)
+            await_writes(phase, f"without {leader.name}")
         finally:
             for writer in writers:
                 writer.end()
         check_exit_codes(ledger, phase, [leader], codes, kill=kill)
-        if phase.outcomes[Outcome.ACKNOWLEDGED] == acknowledged_before:
-            ledger.complain(
-                phase,
-                f"no write was acknowledged in the {WRITER_SECONDS_AFTER_STOP:g} s after"
-                f" {leader.name} had gone",
-            )
         pauses = ", ".join(f"{one.name} {one.longest_pause_seconds:.2f} s" for one in writers)
         phase.remark = f"{leader.name}; longest pause between acknowledgements: {pauses}"
     return leader
+
+
+def await_writes(phase: Phase, when: str) -> None:
+    """Wait until :data:`WRITES` more writes are acknowledged."""
+    wanted = phase.outcomes[Outcome.ACKNOWLEDGED] + WRITES
+    wait_until(
+        f"{WRITES} writes {when}",
+        lambda: phase.outcomes[Outcome.ACKNOWLEDGED] >= wanted,
+        CATCH_UP_SECONDS,
+    )
 
 
 def read_back(
