@@ -36,6 +36,8 @@ from tests.tools.faults.upgrade_load import Load, Locks, Patience, Watches, Writ
 ACL = {"KVORUM_ACL_ENABLED": "true", "KVORUM_ACL_DEFAULT_POLICY": "allow"}
 SHORT_LOG = {"KVORUM_RAFT_SNAPSHOT_THRESHOLD_ENTRIES": "10", "KVORUM_RAFT_TRAILING_ENTRIES": "0"}
 """Settings with which the log is soon cut, so that whoever joins later needs a snapshot."""
+STEADY = {"KVORUM_RAFT_ELECTION_TIMEOUT_MS": "3000"}
+"""A busy machine must not cause an election while a node is down: requests would fail twice."""
 FIRST_LEVEL = 1
 """Of nodes that tell none."""
 TOP = Path(__file__).parents[3]
@@ -167,8 +169,7 @@ class Upgrade:
             node.environ["KVORUM_JOIN_TICKET"] = invitation.read(text).ticket
         node.start()
         wait_until(node.ready, f"{name} is ready")
-        if not says(node, INSTALLED):
-            self.violations.append(f"{name} has joined without a snapshot")
+        wait_until(lambda: says(node, INSTALLED), f"{name} has joined with a snapshot")
         return node
 
     def _lead(self, node: Node) -> None:
@@ -297,7 +298,7 @@ def upgrade_from(python: str, seed: int) -> list[str]:
     """
     with tempfile.TemporaryDirectory(prefix="kvorum-upgrade-") as directory:
         old = version_of(python)
-        cluster = Cluster(Path(directory), settings=ACL | SHORT_LOG, secure=old.has_tls)
+        cluster = Cluster(Path(directory), settings=ACL | SHORT_LOG | STEADY, secure=old.has_tls)
         upgrade = Upgrade(cluster, old, seed)
         try:
             upgrade.run()

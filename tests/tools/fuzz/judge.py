@@ -6,11 +6,9 @@ from typing import Any
 
 import requests
 
-from tests.support.cluster import Cluster, Node, NotInTime, alive, wait_until
+from tests.support.cluster import PATIENCE_SECONDS, Cluster, Node, NotInTime, alive, wait_until
 from tests.tools.fuzz.inputs import Facts
 
-PATIENCE_SECONDS = 20.0
-"""How long a node may take to serve again: after a lost leader, say."""
 _SEVERE = re.compile(r'"level": ?"(?:error|critical)"')
 _CHANGING = re.compile(r"0x[0-9a-f]+|[0-9]+")
 

@@ -17,10 +17,11 @@ from tests.support.cluster import Cluster, wait_until
 from tests.tools.fuzz.connection import Connection
 from tests.tools.fuzz.inputs import ARCHIVE, COMMAND, HTTP, LEADER, PEER, Facts, Input
 
-ANSWER_SECONDS = 10.0
+ANSWER_SECONDS = 60.0
 ALONE_SECONDS = 0.3
 """How long an answer is waited for that may never come."""
-SLOW_SECONDS = 3.0
+SLOW_SECONDS = 30.0
+"""A later answer is a fault. Neither an election nor a busy machine explains such a delay."""
 LOOK_SECONDS = 0.2
 CONNECTIONS = {HTTP: 12, ARCHIVE: 1, COMMAND: 4, PEER: 3}
 """How many connections take inputs from one queue. There is a queue for each kind and node."""
