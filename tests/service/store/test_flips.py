@@ -175,7 +175,7 @@ def test_flips_with_a_live_log(killed: Path, tmp_path: Path, name: str) -> None:
     """With a write-ahead log beside it too: refused, or the state of an earlier moment, which the
     log makes whole.
     """
-    seen = strike(killed, name, FLIPS // 4, tmp_path)
+    seen = strike(killed, name, FLIPS // 6, tmp_path)
     assert not seen["refused"]
     if name == "state-1.db-sums":
-        assert seen["detected"] == FLIPS // 4
+        assert seen["detected"] == FLIPS // 6

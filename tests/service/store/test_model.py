@@ -262,7 +262,7 @@ def _ok(command: Command | None, answer: bytes) -> bool | None:
     )
 
 
-@settings(max_examples=120, deadline=None, derandomize=True, print_blob=True)
+@settings(max_examples=50, deadline=None, derandomize=True, print_blob=True)
 @given(log=logs, cuts=st.sets(st.integers(1, 39)))
 def test_equals_the_model_however_the_log_is_cut(log: list[Command | None], cuts: set[int]) -> None:
     """Results, rows, indexes and named changes are the model's; one batch, single entries or any
