@@ -13,6 +13,6 @@ docker run --rm --init --volume "$PWD:/checkout:ro" --volume kvorum-test-environ
     cd /checkout
     cp -r client raft service tests docker docs benchmarks pyproject.toml README.md LICENSE requirements Makefile docker-compose.yml /copy/
     cd /copy
-    tests/tools/setup-venv.sh /environment
+    PIP_COMPILE=false tests/tools/setup-venv.sh /environment
     exec /environment/bin/python -m pytest -q -m "not slow and not processes" \
       tests/compat tests/raft/runtime tests/raft/transport tests/service/domain tests/service/worker'
