@@ -1,19 +1,45 @@
-"""Real nodes on loopback: every test starts its own processes and ends exactly those."""
+"""Real nodes on loopback. Starting a node takes seconds, so prefer ``shared`` to ``cluster``."""
 
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+import requests
 
-from tests.support.cluster import Cluster
+from tests.support.cluster import REQUEST_SECONDS, Cluster, running, wait_until
 
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    """Three nodes, healthy."""
-    made = Cluster(tmp_path)
-    try:
-        made.start_all()
+    """Three new nodes, healthy."""
+    with running(tmp_path) as made:
         yield made
-    finally:
-        made.kill_all()
+
+
+@pytest.fixture(scope="module")
+def cluster_of_the_file(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    """See :func:`shared`."""
+    with running(tmp_path_factory.mktemp("shared")) as made:
+        yield made
+
+
+@pytest.fixture
+def shared(cluster_of_the_file: Cluster) -> Cluster:
+    """Three healthy voters without keys and with empty log files. The tests of a file share them.
+
+    A test may leave nodes stopped or wiped, because they are started again for the next test. So
+    the test that stops the most nodes should be the last one of its file.
+    """
+    made, first = cluster_of_the_file, cluster_of_the_file.nodes[0]
+
+    def all_vote() -> bool:
+        voters = {one["id"] for one in first.members() if one["suffrage"] == "voter"}
+        return voters == {node.status()["node"]["id"] for node in made.nodes}
+
+    made.start_all()
+    wait_until(all_vote, "exactly these nodes vote")
+    url = f"{first.url}/v1/kv/?recurse"
+    wait_until(lambda: requests.delete(url, timeout=REQUEST_SECONDS), "the keys are deleted")
+    for node in made.nodes:
+        node.log_path.write_bytes(b"")
+    return made

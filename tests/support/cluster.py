@@ -11,7 +11,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from functools import cache
 from pathlib import Path
 from typing import Any
@@ -22,6 +22,12 @@ from service.certificates.authority import KEY, Authority
 from service.certificates.folder import provide, settings_of
 
 PATIENCE_SECONDS = 60.0
+REQUEST_SECONDS = 30.0
+STEADY = {"KVORUM_RAFT_ELECTION_TIMEOUT_MS": "3000", "KVORUM_STOP_DEADLINE_MS": "30000"}
+"""Settings with which a busy machine causes no election, and no forced end of a node.
+
+A failover takes 3 to 6 seconds with them. So the first request after it can fail.
+"""
 
 
 class NotInTime(AssertionError):
@@ -172,11 +178,23 @@ class Node:
         return [pid for pid in masters if parent(pid) in masters]
 
     def kill(self) -> None:
-        """SIGKILL to every process of the node, without any order."""
-        for pid in reversed(self.pids()):
+        """SIGKILL to every process of the node. Its files are free afterwards."""
+        pids = self.pids()
+        for pid in reversed(pids):
             with suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
         self.wait()
+        wait_until(lambda: not any(map(_has_files, pids)), f"the processes of {self.name} end")
+
+    @contextmanager
+    def paused(self) -> Iterator[None]:
+        """Let the agent stand still. What is sent to it waits in its sockets."""
+        agent = self.agent_pid()
+        os.kill(agent, signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            os.kill(agent, signal.SIGCONT)
 
     def terminate(self) -> int:
         """SIGTERM to the supervisor.
@@ -200,15 +218,21 @@ class Node:
             raise AssertionError(f"{self.name} was never started")
         return self.process.wait(seconds)
 
-    def get(self, key: str, query: str = "raw", seconds: float = 15.0) -> requests.Response:
+    def get(
+        self, key: str, query: str = "raw", seconds: float = REQUEST_SECONDS
+    ) -> requests.Response:
         """GET of a key."""
         return requests.get(f"{self.url}/v1/kv/{key}?{query}", timeout=seconds)
 
     def put(
-        self, key: str, value: bytes, query: str = "", seconds: float = 15.0
+        self, key: str, value: bytes, query: str = "", seconds: float = REQUEST_SECONDS
     ) -> requests.Response:
         """PUT of a key."""
         return requests.put(f"{self.url}/v1/kv/{key}?{query}", data=value, timeout=seconds)
+
+    def store(self, key: str, value: bytes) -> None:
+        """Repeat a PUT until it succeeds. After the loss of a leader, the first one can fail."""
+        wait_until(lambda: self.put(key, value).text == "true", f"{self.name} writes {key}")
 
     def wipe(self) -> None:
         """Lose the disk of a node that does not run."""
@@ -226,12 +250,13 @@ class Node:
 
     def unready(self) -> str:
         """Why the node says that it is not ready; empty when it says that it is."""
-        answer = requests.get(f"{self.url}/readyz", timeout=5)
+        answer = requests.get(f"{self.url}/readyz", timeout=REQUEST_SECONDS)
         return answer.text if answer.status_code == 503 else ""
 
     def status(self) -> dict[str, Any]:
         """What ``/v1/cluster/status`` says of the node."""
-        answer: dict[str, Any] = requests.get(f"{self.url}/v1/cluster/status", timeout=5).json()
+        url = f"{self.url}/v1/cluster/status"
+        answer: dict[str, Any] = requests.get(url, timeout=REQUEST_SECONDS).json()
         return answer
 
 
@@ -318,16 +343,19 @@ class Cluster:
     def wait_ready(self) -> None:
         """Wait until every node is ready."""
         for node in self.nodes:
-            wait_until(node.ready, f"{node.name} is ready; its log ends with: {node.log()[-2000:]}")
+            try:
+                wait_until(node.ready, f"{node.name} is ready")
+            except NotInTime as error:
+                raise NotInTime(f"{error}; its log ends with: {node.log()[-2000:]}") from None
 
     def stop_all(self) -> None:
         """End whatever still runs."""
-        running = [
+        started = [
             node for node in self.nodes if node.process is not None and node.process.poll() is None
         ]
-        for node in running:
+        for node in started:
             node.process.terminate()  # type: ignore[union-attr]  # it was just asked for
-        for node in running:
+        for node in started:
             try:
                 node.wait(20)
             except subprocess.TimeoutExpired:
@@ -375,6 +403,27 @@ class Cluster:
             for node in self.nodes
             if node is not leader and node.process and node.process.poll() is None
         ]
+
+
+@contextmanager
+def running(
+    directory: Path, count: int = 3, settings: Mapping[str, str] | None = None
+) -> Iterator[Cluster]:
+    """Nodes that are ready, and are killed at the end. Two or more have :data:`STEADY` settings."""
+    cluster = Cluster(directory, count, {**(STEADY if count > 1 else {}), **(settings or {})})
+    try:
+        cluster.start_all()
+        yield cluster
+    finally:
+        cluster.kill_all()
+
+
+def _has_files(pid: int) -> bool:
+    """Whether a process can still hold files. A zombie does so until its last thread has ended."""
+    try:
+        return alive(pid) or len(list(Path(f"/proc/{pid}/task").iterdir())) > 1
+    except OSError:
+        return False
 
 
 def command_line(pid: int) -> str:
