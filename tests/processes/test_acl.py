@@ -11,7 +11,7 @@ import pytest
 import requests
 
 from kvorum import Client
-from tests.support.cluster import Cluster, Node, wait_until
+from tests.support.cluster import Cluster, Node, running, wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(300)]
 
@@ -101,12 +101,8 @@ def acl(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Acl]:
         "KVORUM_ACL_DEFAULT_POLICY": "deny",
         "KVORUM_ACL_INITIAL_MANAGEMENT": secret,
     }
-    made = Cluster(tmp_path_factory.mktemp("acl"), settings=settings)
-    try:
-        made.start_all()
+    with running(tmp_path_factory.mktemp("acl"), settings=settings) as made:
         yield Acl(made, secret)
-    finally:
-        made.kill_all()
 
 
 def leader_of(acl: Acl) -> Node:

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 import requests
 
-from tests.support.cluster import Cluster, Node, wait_until
+from tests.support.cluster import Cluster, Node, running, wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(180)]
 
@@ -48,9 +48,7 @@ def test_the_switch_belongs_to_the_cluster(tmp_path: Path) -> None:
     """An operator turns access control on with one command. A node follows the cluster, also one
     that starts with another setting.
     """
-    cluster = Cluster(tmp_path)
-    try:
-        cluster.start_all()
+    with running(tmp_path) as cluster:
         one, two, three = cluster.nodes
         assert one.put("app/a", b"v").ok
         assert [status(node) for node in cluster.nodes] == [200] * 3
@@ -74,18 +72,17 @@ def test_the_switch_belongs_to_the_cluster(tmp_path: Path) -> None:
         three.start()
         wait_until(three.ready, "the node is ready again")
         assert (status(three), status(three, secret)) == (403, 200)
-        assert "this node follows the cluster: access control is on" in three.log()
+        follows = "this node follows the cluster: access control is on"
+        wait_until(lambda: follows in three.log(), "the node says why")
 
         run(one, "disable", token=secret)
         for node in cluster.nodes:
             wait_until(lambda node=node: status(node) == 200, f"{node.name} needs no token")
-    finally:
-        cluster.kill_all()
 
 
 def test_one_node_with_the_setting_is_enough(tmp_path: Path) -> None:
-    """A forgotten variable on the other nodes opens nothing."""
-    cluster = Cluster(tmp_path)
+    """A forgotten variable on the other node opens nothing."""
+    cluster = Cluster(tmp_path, 2)
     cluster.nodes[1].environ["KVORUM_ACL_ENABLED"] = "true"
     cluster.nodes[1].environ["KVORUM_ACL_DEFAULT_POLICY"] = "deny"
     try:

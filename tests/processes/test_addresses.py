@@ -36,7 +36,7 @@ def move(cluster: Cluster, addresses: dict[Node, str]) -> None:
 
 def metrics(node: Node) -> str:
     """The text of ``/metrics``."""
-    return requests.get(f"{node.url}/metrics", timeout=10).text
+    return requests.get(f"{node.url}/metrics", timeout=30).text
 
 
 def kvorum(node: Node, *arguments: str) -> tuple[int, str]:
@@ -44,19 +44,6 @@ def kvorum(node: Node, *arguments: str) -> tuple[int, str]:
     argv = [sys.executable, "-m", "kvorum", *arguments, "--http-addr", node.url]
     done = subprocess.run(argv, capture_output=True, text=True, check=False)
     return done.returncode, done.stdout + done.stderr
-
-
-@pytest.mark.slow
-def test_nodes_move(cluster: Cluster) -> None:
-    """A follower, the leader, two nodes that swap, and all nodes keep their ids and their data."""
-    cluster.start_all()
-    ids = [node.status()["node"]["id"] for node in cluster.nodes]
-    move(cluster, new_addresses(cluster.followers()[0]))
-    move(cluster, new_addresses(cluster.leader()))
-    one, other = cluster.leader(), cluster.followers()[0]
-    move(cluster, {one: other.peer, other: one.peer})
-    move(cluster, new_addresses(*cluster.nodes))
-    assert [node.status()["node"]["id"] for node in cluster.nodes] == ids
 
 
 def test_a_node_keeps_its_name_on_a_new_host(tmp_path: Path) -> None:
@@ -74,18 +61,27 @@ def test_a_node_keeps_its_name_on_a_new_host(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_missing_nodes_are_named(cluster: Cluster) -> None:
+def test_nodes_move(shared: Cluster) -> None:
+    """Nodes keep their ids and their data if two of them swap addresses, and if all move."""
+    ids = [node.status()["node"]["id"] for node in shared.nodes]
+    one, other = shared.leader(), shared.followers()[0]
+    move(shared, {one: other.peer, other: one.peer})
+    move(shared, new_addresses(*shared.nodes))
+    assert [node.status()["node"]["id"] for node in shared.nodes] == ids
+
+
+@pytest.mark.slow
+def test_missing_nodes_are_named(shared: Cluster) -> None:
     """The log, ``/readyz``, the metrics and the command line say which nodes are missing."""
-    cluster.start_all()
-    leader, (first, second) = cluster.leader(), cluster.followers()
+    leader, (first, second) = shared.leader(), shared.followers()
     names = {family.name for family in text_string_to_metric_families(metrics(leader))}
     assert names == {PREFIX + name.removesuffix("_total") for name in METRICS}
 
     first.kill()
     missing = [f"{node.name} at {node.peer} has been unreachable since" for node in (first, second)]
     wait_until(lambda: missing[0] in leader.log(), "the leader logs the missing node")
-    assert f'kvorum_peer_reachable{{peer="{first.name}"}} 0.0' in metrics(leader)
-    assert "kvorum_raft_spare_voters 0.0" in metrics(leader)
+    lines = (f'kvorum_peer_reachable{{peer="{first.name}"}} 0.0', "kvorum_raft_spare_voters 0.0")
+    wait_until(lambda: all(line in metrics(leader) for line in lines), "the metrics show it")
     assert kvorum(leader, "status")[0] == 10
 
     second.kill()

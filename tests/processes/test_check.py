@@ -37,7 +37,7 @@ def check(node: Node) -> tuple[int, dict[str, Any]]:
     return done.returncode, json.loads(done.stdout)
 
 
-def test_check_under_writes(cluster: Cluster) -> None:
+def test_check_under_writes(shared: Cluster) -> None:
     """Asked at any node, in the middle of a stream of writes, all digests are of one index and
     equal, and no write fails.
     """
@@ -45,8 +45,8 @@ def test_check_under_writes(cluster: Cluster) -> None:
 
     def write() -> None:
         nonlocal written
-        while not stop.is_set():
-            if cluster.nodes[written % 3].put(f"k{written % 500}", b"%d" % written).text != "true":
+        while not stop.wait(0.02):
+            if shared.nodes[written % 3].put(f"k{written % 500}", b"%d" % written).text != "true":
                 refused.append(written)
             written += 1
 
@@ -54,7 +54,7 @@ def test_check_under_writes(cluster: Cluster) -> None:
     writer.start()
     try:
         seen = []
-        for node in cluster.nodes:
+        for node in shared.nodes:
             before = written
             wait_until(lambda before=before: written > before + 10, "writes go on")
             code, found = check(node)
@@ -68,11 +68,11 @@ def test_check_under_writes(cluster: Cluster) -> None:
     assert seen == sorted(set(seen))
 
 
-def test_a_new_cluster_rises_to_its_feature_level(cluster: Cluster) -> None:
+def test_a_new_cluster_rises_to_its_feature_level(shared: Cluster) -> None:
     """Without being asked, nodes of one version bring their state to the highest level they know;
     it is the same state at all of them.
     """
-    for node in cluster.nodes:
+    for node in shared.nodes:
         told = wait_until(
             lambda node=node: (
                 (found := node.status()["node"])["feature_level"] == FEATURE_LEVEL and found
@@ -82,17 +82,17 @@ def test_a_new_cluster_rises_to_its_feature_level(cluster: Cluster) -> None:
         assert (told["feature_level_known"], told["feature_level_held_by"]) == (FEATURE_LEVEL, [])
         assert (
             f"kvorum_feature_level {FEATURE_LEVEL}.0"
-            in requests.get(f"{node.url}/metrics", timeout=10).text
+            in requests.get(f"{node.url}/metrics", timeout=30).text
         )
-    code, found = check(cluster.nodes[0])
+    code, found = check(shared.nodes[0])
     assert (code, found["verdict"]) == (0, "equal"), found
 
 
-def test_difference_is_found(cluster: Cluster) -> None:
+def test_difference_is_found(shared: Cluster) -> None:
     """One value changed in the state file of a stopped follower, its sums too: exit code 1, and its
     digest is the one that differs. A dead node is no match.
     """
-    follower, leader = cluster.followers()[0], cluster.leader()
+    follower, leader = shared.followers()[0], shared.leader()
     assert leader.put("colour", b"blue").text == "true"
     wait_until(
         lambda: follower.get("colour", "stale&raw").content == b"blue",
@@ -102,7 +102,7 @@ def test_difference_is_found(cluster: Cluster) -> None:
     code, found = check(leader)
     assert (code, found["verdict"]) == (1, "incomplete")
 
-    state = follower.data_dir / "state-1.db"
+    [state] = follower.data_dir.glob("state-*.db")
     connection = dbapi2.connect(state, isolation_level=None)
     connection.execute("UPDATE kv SET value = x'00' WHERE key = CAST('colour' AS BLOB)")
     (applied,) = connection.execute("SELECT applied_index FROM meta").fetchone()
@@ -111,6 +111,8 @@ def test_difference_is_found(cluster: Cluster) -> None:
     follower.start()
     wait_until(follower.ready, "the follower is back")
     code, found = check(leader)
+    follower.kill()
+    follower.wipe()  # the next test needs equal states
     assert (code, found["verdict"]) == (1, "different"), found
     digests = [one["sha256"] for one in found["nodes"]]
     assert [one["name"] for one in found["nodes"] if digests.count(one["sha256"]) == 1] == [

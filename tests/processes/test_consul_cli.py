@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import requests
 
-from tests.support.cluster import Cluster
+from tests.support.cluster import Cluster, running
 from tests.support.consul_server import find_consul
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.timeout(600)]
@@ -23,33 +23,29 @@ with_consul = pytest.mark.skipif(
 
 @with_consul
 @pytest.mark.parametrize("script", ["consul-cli.sh", "consul-cli-agent.sh"])
-def test_the_consul_command_line(cluster: Cluster, script: str) -> None:
+def test_the_consul_command_line(shared: Cluster, script: str) -> None:
     """Every command of the script does and says what it does at a Consul."""
-    run(script, cluster)
+    run(script, shared)
 
 
 @with_consul
 def test_the_acl_commands(tmp_path: Path) -> None:
-    """The same for tokens, policies and roles, on nodes that deny by default."""
+    """The same for tokens, policies and roles, on a node that denies by default."""
     token = str(uuid.uuid4())
     settings = {
         "KVORUM_ACL_ENABLED": "true",
         "KVORUM_ACL_DEFAULT_POLICY": "deny",
         "KVORUM_ACL_INITIAL_MANAGEMENT": token,
     }
-    nodes = Cluster(tmp_path, settings=settings)
-    try:
-        nodes.start_all()
-        run("consul-cli-acl.sh", nodes, CONSUL_HTTP_TOKEN=token)
-    finally:
-        nodes.kill_all()
+    with running(tmp_path, 1, settings) as cluster:
+        run("consul-cli-acl.sh", cluster, CONSUL_HTTP_TOKEN=token)
 
 
 def run(script: str, cluster: Cluster, **environ: str) -> None:
-    """Run a script at the leader and at a follower."""
+    """Run a script at the leader and at a follower, if there is one."""
     leading = requests.get(f"{cluster.nodes[0].url}/v1/status/leader", timeout=20).json()
-    leader, *others = sorted(cluster.nodes, key=lambda node: node.peer != leading)
-    argv = [TESTS / script, leader.url, others[0].url]
+    nodes = sorted(cluster.nodes, key=lambda node: node.peer != leading)[:2]
+    argv = [TESTS / script, *(node.url for node in nodes)]
     environ = os.environ | environ | {"CONSUL_BIN": PROGRAM}
     done = subprocess.run(
         argv,
@@ -61,5 +57,5 @@ def run(script: str, cluster: Cluster, **environ: str) -> None:
         timeout=500,
     )
     assert done.returncode == 0, done.stdout
-    assert "checks passed at 2 addresses" in done.stdout
+    assert f"checks passed at {len(nodes)} addresses" in done.stdout
     print(done.stdout)  # noqa: T201  (how many checks there were)

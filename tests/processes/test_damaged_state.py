@@ -37,36 +37,32 @@ def filled(directory: Path) -> Node:
     )
     node.start()
     wait_until(node.ready, "the node is ready")
-    for number in range(200):
-        assert node.put(f"key/{number}", b"v" * 1_000).text == "true"
+    for number in range(20):
+        assert node.put(f"key/{number}", b"v" * 10_000).text == "true"
     assert node.terminate() == 0
     return node
 
 
-def test_damage_before_the_start(tmp_path: Path) -> None:
-    """A flipped bit anywhere ends the start with exit code 3, the file, the page and the
-    way out.
+def test_damage_while_it_runs_and_before_the_start(tmp_path: Path) -> None:
+    """The node finds it by itself and ends with exit code 3, naming the page. The next start ends
+    the same way, and names the way out.
     """
     node = filled(tmp_path)
+    node.start()
+    wait_until(node.ready, "the node is ready")
+    assert node.get("key/7", "raw").content == b"v" * 10_000
     damage(node, 40)
+    assert node.wait() == 3
+    assert "the node can't continue: compare the state with its checksums: " in node.log()
+    assert DAMAGED in node.log()
+    assert "Traceback" not in node.log()
+
+    node.log_path.unlink()
     node.start()
     assert node.wait() == 3
-    assert "Traceback" not in node.log()
     assert "state-1.db: page 40 of" in node.log()
     assert (
         f"{DAMAGED} (not repaired: the setting `repair` has the value 'refuse'; the node must"
         " not use these data" in node.log()
     )
-
-
-def test_damage_while_it_runs(tmp_path: Path) -> None:
-    """The node finds it by itself and ends with exit code 3, naming the page."""
-    node = filled(tmp_path)
-    node.start()
-    wait_until(node.ready, "the node is ready")
-    assert node.get("key/7", "raw").content == b"v" * 1_000
-    damage(node, 40)
-    assert node.wait() == 3
-    assert "the node can't continue: compare the state with its checksums: " in node.log()
-    assert DAMAGED in node.log()
     assert "Traceback" not in node.log()

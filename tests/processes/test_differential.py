@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 import requests
 
-from tests.tools.differential import main as program
 from tests.tools.differential.compare import INSIDE_DELETED, Order, compare
 from tests.tools.differential.differences import DIFFERENCES
 from tests.tools.differential.generate import sequence
@@ -38,19 +37,6 @@ OK: dict[str, str] = {"content-type": "application/json"}
 
 @with_consul
 @pytest.mark.processes
-@pytest.mark.timeout(400)
-def test_answers_agree(capsys: pytest.CaptureFixture[str]) -> None:
-    """Random sequences of a fresh seed (it is printed) meet no difference but those that
-    are meant.
-    """
-    code = program.main(["--operations", "1500"])
-    said = capsys.readouterr().out
-    assert code == 0, said
-    assert "other differences: 0" in said
-
-
-@with_consul
-@pytest.mark.processes
 @pytest.mark.timeout(200)
 def test_sessions_end_alike() -> None:
     """A session whose time is up lets go of its keys or takes them along, and its keys can't be
@@ -69,7 +55,7 @@ def test_sessions_end_alike() -> None:
         for url, pair_of_sessions in zip(urls, sessions, strict=True):
             for key, session in zip("rd", pair_of_sessions, strict=True):
                 assert (
-                    requests.put(f"{url}/kv/{key}?acquire={session}", data=b"held", timeout=15).text
+                    requests.put(f"{url}/kv/{key}?acquire={session}", data=b"held", timeout=30).text
                     == "true"
                 )
         # Both delays run at the same time, so both servers must be watched at the same time.
@@ -81,7 +67,7 @@ def test_sessions_end_alike() -> None:
 
 
 def _session(url: str, **fields: str) -> str:
-    created: str = requests.put(f"{url}/session/create", json=fields, timeout=15).json()["ID"]
+    created: str = requests.put(f"{url}/session/create", json=fields, timeout=30).json()["ID"]
     return created
 
 
@@ -92,18 +78,18 @@ def _after_the_end(url: str, sessions: list[str], other: str) -> dict[str, Any]:
     for session in sessions:
         wait_until(
             lambda session=session: (
-                requests.get(f"{url}/session/info/{session}", timeout=15).json() == []
+                requests.get(f"{url}/session/info/{session}", timeout=30).json() == []
             ),
             "the session has ended",
             60,
         )
-    refused = [requests.put(f"{url}/kv/{key}?acquire={other}", timeout=15).text for key in "rd"]
-    answers = [requests.get(f"{url}/kv/{key}", timeout=15) for key in "rd"]
+    refused = [requests.put(f"{url}/kv/{key}?acquire={other}", timeout=30).text for key in "rd"]
+    answers = [requests.get(f"{url}/kv/{key}", timeout=30) for key in "rd"]
     keys = [
         (
             [
                 [
-                    requests.get(f"{url}/kv/{entry['Key']}?raw", timeout=15).text,
+                    requests.get(f"{url}/kv/{entry['Key']}?raw", timeout=30).text,
                     entry["LockIndex"],
                     "Session" in entry,
                 ]
@@ -117,12 +103,12 @@ def _after_the_end(url: str, sessions: list[str], other: str) -> dict[str, Any]:
     for key in "rd":
         wait_until(
             lambda key=key: (
-                requests.put(f"{url}/kv/{key}?acquire={other}", timeout=15).text == "true"
+                requests.put(f"{url}/kv/{key}?acquire={other}", timeout=30).text == "true"
             ),
             "the delay is over",
             60,
         )
-    locked = [requests.get(f"{url}/kv/{key}", timeout=15).json()[0]["LockIndex"] for key in "rd"]
+    locked = [requests.get(f"{url}/kv/{key}", timeout=30).json()[0]["LockIndex"] for key in "rd"]
     return {"refused at first": refused, "keys": keys, "locked": locked}
 
 

@@ -77,7 +77,7 @@ def test_clients_with_certificates_and_tokens(tmp_path: Path) -> None:
             client.get("a")
 
         healthy = subprocess.run(
-            [KVORUM, "healthcheck"], env=os.environ | node.environ, check=False
+            [KVORUM, "healthcheck", "--timeout", "60"], env=os.environ | node.environ, check=False
         )
         assert healthy.returncode == 0
         _check_health_as_if_invited(node.environ, tmp_path)

@@ -3,9 +3,7 @@ CL-01, CL-02).
 """
 
 import uuid
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -18,17 +16,6 @@ pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.timeout(180)]
 KEYS = 40
 
 
-@pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    """Three nodes that run."""
-    made = Cluster(tmp_path)
-    try:
-        made.start_all()
-        yield made
-    finally:
-        made.kill_all()
-
-
 def append(node: Node, key: str, number: int) -> requests.Response:
     """A transaction that can only be done once, were it not for its key: it fails when its mark is
     there.
@@ -37,7 +24,7 @@ def append(node: Node, key: str, number: int) -> requests.Response:
         {"KV": {"Verb": "cas", "Key": f"mark/{number}", "Value": "eA==", "Index": 0}}
     ]
     return requests.put(
-        f"{node.url}/v1/txn", json=operations, headers={"Idempotency-Key": key}, timeout=15
+        f"{node.url}/v1/txn", json=operations, headers={"Idempotency-Key": key}, timeout=30
     )
 
 
@@ -46,17 +33,17 @@ def result(answer: requests.Response) -> tuple[int, str, str | None]:
     return answer.status_code, answer.text, answer.headers.get("X-Kvorum-Index")
 
 
-def test_cl_01_retries_anywhere_apply_once(cluster: Cluster) -> None:
+def test_cl_01_retries_anywhere_apply_once(shared: Cluster) -> None:
     """Whatever became of the first attempt while its leader was killed, an attempt at another node
     has one effect and one answer; also after every node was restarted.
     """
     keys = [str(uuid.uuid4()) for _ in range(KEYS)]
-    leader = cluster.leader()
-    others = [node for node in cluster.nodes if node is not leader]
+    leader = shared.leader()
+    others = [node for node in shared.nodes if node is not leader]
 
     def first(number: int) -> requests.Response | None:
         try:
-            return append(cluster.nodes[number % 3], keys[number], number)
+            return append(shared.nodes[number % 3], keys[number], number)
         except requests.RequestException:
             return None
 
@@ -83,7 +70,7 @@ def test_cl_01_retries_anywhere_apply_once(cluster: Cluster) -> None:
             assert other.headers["Idempotency-Replayed"] == "true"
     for node in others:
         node.terminate()
-    cluster.start_all()
+    shared.start_all()
     for number in range(KEYS):
         third = wait_until(
             lambda number=number: (found := append(leader, keys[number], number)).ok and found,
@@ -93,7 +80,7 @@ def test_cl_01_retries_anywhere_apply_once(cluster: Cluster) -> None:
     assert len({answer.headers["X-Kvorum-Index"] for answer in second}) == KEYS
 
 
-def test_cl_02_two_at_once_take_effect_once(cluster: Cluster) -> None:
+def test_cl_02_two_at_once_take_effect_once(shared: Cluster) -> None:
     """The same request at all nodes at the same time is carried out at one index, and all get that
     answer.
     """
@@ -102,7 +89,7 @@ def test_cl_02_two_at_once_take_effect_once(cluster: Cluster) -> None:
             key = str(uuid.uuid4())
             answers = list(
                 pool.map(
-                    lambda node, key=key, number=number: append(node, key, number), cluster.nodes
+                    lambda node, key=key, number=number: append(node, key, number), shared.nodes
                 )
             )
             assert len({result(answer) for answer in answers}) == 1

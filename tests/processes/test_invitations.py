@@ -24,6 +24,7 @@ def test_an_invitation_can_be_used_once(tmp_path: Path) -> None:
     secret = str(uuid.uuid4())
     cluster = Cluster(
         tmp_path,
+        1,
         settings={
             "KVORUM_ACL_ENABLED": "true",
             "KVORUM_ACL_DEFAULT_POLICY": "deny",
@@ -51,7 +52,7 @@ def test_an_invitation_can_be_used_once(tmp_path: Path) -> None:
         assert secret not in printed
 
         new = invited(tmp_path / "one", invitation)
-        cluster.nodes[3:] = [new]
+        cluster.nodes[1:] = [new]
         new.start()
         wait_until(new.ready, f"the new member is ready: {new.log()[-2000:]}")
         assert "kvorum-tls" not in str(new.data_dir)

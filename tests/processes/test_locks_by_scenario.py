@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 import requests
 
-from tests.support.cluster import Cluster, Node, wait_until
+from tests.support.cluster import STEADY, Cluster, Node, wait_until
 from tests.support.disturbances import WHOLE_LOG, ports
 from tests.support.links import Connection
 from tests.tools.faults.lock_log import Model, judge, read_log
@@ -20,14 +20,14 @@ from tests.tools.faults.session_clients import PREFIX, Client, Plan
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(180)]
 
-DELAY_SECONDS = 8.0
+DELAY_SECONDS = 2.0
 CONTENDERS = 12
 _attempts = itertools.count()
 
 
 def create(node: Node, **fields: str) -> str:
     """Begin a session."""
-    answer = requests.put(f"{node.url}/v1/session/create", json=fields, timeout=15)
+    answer = requests.put(f"{node.url}/v1/session/create", json=fields, timeout=30)
     answer.raise_for_status()
     begun: str = answer.json()["ID"]
     return begun
@@ -51,8 +51,8 @@ def test_sl_01_one_holder_at_a_time(tmp_path: Path) -> None:
     """Contenders at all nodes never hold one lock at once in the order of the log; LockIndex counts
     new holders; a holder may take it again.
     """
-    cluster = Cluster(tmp_path, settings=WHOLE_LOG)
-    plan = Plan(15, 0, "release", leaves=True)
+    cluster = Cluster(tmp_path, settings=STEADY | WHOLE_LOG)
+    plan = Plan(15, 0, "release", leaves=False)
     keys = [f"{PREFIX}{number}" for number in range(3)]
     try:
         cluster.start_all()
@@ -91,54 +91,19 @@ def test_sl_01_one_holder_at_a_time(tmp_path: Path) -> None:
     assert model.verdict.counts["lock false"] > 0
 
 
-@pytest.mark.slow
-def test_sl_05_lock_delay(cluster: Cluster) -> None:
-    """Once a session has died, nobody takes its lock before the delay is over, at any node, before
-    and after a failover; a release has no delay.
-    """
-    leader, followers = cluster.leader(), cluster.followers()
-    one, two = (
-        create(followers[0], LockDelay=f"{DELAY_SECONDS:g}s"),
-        create(followers[1], LockDelay="0s"),
-    )
-    assert acquire(leader, "k", one)
-    assert leader.put("k", b"", f"release={one}").text == "true"
-    assert acquire(followers[1], "k", two), "a release has no delay"
-    assert followers[1].put("k", b"", f"release={two}").text == "true"
-    assert acquire(followers[0], "k", one)
-    lost = time.monotonic()
-    assert requests.put(f"{leader.url}/v1/session/destroy/{one}", timeout=15).text == "true"
-    assert [acquire(node, "k", two) for node in cluster.nodes] == [False] * 3
-    leader.kill()
-    leader.start()
-    seen = []
-
-    def taken() -> bool:
-        for node in followers:
-            answer = node.put("k", b"", f"acquire={two}")
-            seen.append((answer.text, time.monotonic() - lost))
-            if answer.text == "true":
-                return True
-        return False
-
-    wait_until(taken, "the delay is over", 60)
-    assert seen[-1][1] >= DELAY_SECONDS
-    assert [text for text, _ in seen].count("false") > 0, "somebody was refused after the failover"
-
-
 @pytest.mark.parametrize("seconds", [0.001, 0.5])
-def test_a_lock_delay_lasts_as_long_as_it_says(cluster: Cluster, seconds: float) -> None:
+def test_a_lock_delay_lasts_as_long_as_it_says(shared: Cluster, seconds: float) -> None:
     """At any node, each attempt before the end of the delay fails and the first one after it
     succeeds, alone or in a transaction.
     """
-    taker = create(cluster.nodes[0], LockDelay="0s")
-    for number, node in enumerate(cluster.nodes):
+    taker = create(shared.nodes[0], LockDelay="0s")
+    for number, node in enumerate(shared.nodes):
         for attempt in (acquire, acquire_in_transaction):
             key = f"{attempt.__name__}/{number}"
             loser = create(node, LockDelay=f"{seconds:g}s")
             assert acquire(node, key, loser)
             asked = time.monotonic()
-            assert requests.put(f"{node.url}/v1/session/destroy/{loser}", timeout=15).text == "true"
+            assert requests.put(f"{node.url}/v1/session/destroy/{loser}", timeout=30).text == "true"
             over = time.monotonic() + seconds
             while time.monotonic() < over:
                 taken = attempt(node, key, taker)
@@ -152,15 +117,15 @@ def test_a_lock_delay_lasts_as_long_as_it_says(cluster: Cluster, seconds: float)
 def acquire_in_transaction(node: Node, key: str, session: str) -> bool:
     """Try to take a lock as a part of a transaction."""
     operation = {"KV": {"Verb": "lock", "Key": key, "Value": "", "Session": session}}
-    return requests.put(f"{node.url}/v1/txn", json=[operation], timeout=15).status_code == 200
+    return requests.put(f"{node.url}/v1/txn", json=[operation], timeout=30).status_code == 200
 
 
 @pytest.mark.slow
-def test_sl_06_a_paused_holder_is_fenced(cluster: Cluster) -> None:
+def test_sl_06_a_paused_holder_is_fenced(shared: Cluster) -> None:
     """A holder that sleeps beyond its TTL doesn't know that another has its lock: its plain writes
     go through, those that check its lock do not.
     """
-    first, second, third = cluster.nodes
+    first, second, third = shared.nodes
     sleeper, other = create(first, TTL="10s", LockDelay="0s"), create(second, LockDelay="0s")
     assert acquire(first, "k", sleeper)
     fence = row(first, "k")["ModifyIndex"]
@@ -168,7 +133,7 @@ def test_sl_06_a_paused_holder_is_fenced(cluster: Cluster) -> None:
     wait_until(lambda: acquire(second, "k", other), "the lock changes hands", 60)
     new_fence = row(second, "k")["ModifyIndex"]
     assert guarded(second, new_fence, b"the new holder").status_code == 200
-    for node in cluster.nodes:
+    for node in shared.nodes:
         refused = guarded(node, fence, b"the sleeper")
         assert refused.status_code == 409, refused.text
         assert [error["OpIndex"] for error in refused.json()["Errors"]] == [0]
@@ -177,8 +142,8 @@ def test_sl_06_a_paused_holder_is_fenced(cluster: Cluster) -> None:
     assert second.get("data").content == b"the sleeper, unguarded", (
         "a lock is advice: who does not check it overwrites"
     )
-    assert requests.put(f"{first.url}/v1/session/renew/{sleeper}", timeout=15).status_code == 404
-    with closing(Connection(ports(cluster), 0)) as link:
+    assert requests.put(f"{first.url}/v1/session/renew/{sleeper}", timeout=30).status_code == 404
+    with closing(Connection(ports(shared), 0)) as link:
         assert b"invalid session" in link.ask("PUT", f"/v1/kv/k?acquire={sleeper}").body
 
 
@@ -188,4 +153,31 @@ def guarded(node: Node, fence: int, value: bytes) -> requests.Response:
         {"KV": {"Verb": "check-index", "Key": "k", "Index": fence}},
         {"KV": {"Verb": "set", "Key": "data", "Value": base64.b64encode(value).decode()}},
     ]
-    return requests.put(f"{node.url}/v1/txn", json=operations, timeout=15)
+    return requests.put(f"{node.url}/v1/txn", json=operations, timeout=30)
+
+
+@pytest.mark.slow
+def test_sl_05_lock_delay(shared: Cluster) -> None:
+    """Once a session has died, nobody takes its lock before the delay is over, at any node, before
+    and after a failover; a release has no delay.
+    """
+    leader, followers = shared.leader(), shared.followers()
+    delays = {"long": "60s", "short": f"{DELAY_SECONDS:g}s"}
+    holders = {key: create(followers[0], LockDelay=delay) for key, delay in delays.items()}
+    taker = create(followers[1], LockDelay="0s")
+    assert acquire(leader, "long", holders["long"])
+    assert leader.put("long", b"", f"release={holders['long']}").text == "true"
+    assert acquire(followers[1], "long", taker), "a release has no delay"
+    assert followers[1].put("long", b"", f"release={taker}").text == "true"
+    for key, holder in holders.items():
+        assert acquire(followers[0], key, holder)
+    lost = time.monotonic()
+    for holder in holders.values():
+        assert requests.put(f"{leader.url}/v1/session/destroy/{holder}", timeout=30).text == "true"
+    assert [acquire(node, "long", taker) for node in shared.nodes] == [False] * 3
+    leader.kill()
+    for node in followers:
+        node.store("after the failover", b"")
+        assert not acquire(node, "long", taker)
+    wait_until(lambda: acquire(followers[0], "short", taker), "the short delay is over")
+    assert time.monotonic() - lost >= DELAY_SECONDS

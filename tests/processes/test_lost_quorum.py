@@ -18,9 +18,7 @@ from tests.support.cluster import Cluster, Node, wait_until
 pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.timeout(180)]
 
 OLD_NODES_RUN_SECONDS = 3.0
-"""Several election timeouts, in which the old nodes find each other and elect a leader of their
-own.
-"""
+"""How long the old nodes, with a leader of their own, get to disturb the survivor."""
 
 
 def data(*arguments: str | Path, node: Node | None = None) -> subprocess.CompletedProcess[str]:
@@ -68,7 +66,7 @@ def joins_empty(newcomer: Node, survivor: Node, expected: dict[str, str]) -> Non
         "a node that came back empty has joined",
     )
     wait_until(newcomer.ready, "it serves")
-    assert survivor.put("together", b"1").text == "true"
+    survivor.store("together", b"1")
     assert newcomer.get("k0").content == b"v0"
 
 
@@ -114,9 +112,10 @@ def test_survivor_goes_on_alone(cluster: Cluster) -> None:
     while time.monotonic() < deadline:
         assert survivor.put(f"beside{written}", b"1").text == "true"
         written += 1
+        time.sleep(0.05)
     assert term_and_leader(survivor) == alone
     assert survivor.status()["node"]["cluster_id"] != lost[0].status()["node"]["cluster_id"]
-    assert requests.get(f"{lost[0].url}/v1/kv/after", timeout=15).status_code == 404
+    assert requests.get(f"{lost[0].url}/v1/kv/after", timeout=30).status_code == 404
     gone = dict.fromkeys((node.name for node in lost), "learner")
     assert survivor.suffrages() == {survivor.name: "voter", **gone}
 

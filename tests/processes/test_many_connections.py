@@ -20,11 +20,14 @@ def test_more_idle_connections_than_open_files(tmp_path: Path) -> None:
     """
     api, peer = free_ports(2)
     node = Node("n1", tmp_path, api_port=api, peer_port=peer, initial="", settings={})
+    program, limited = Path(node.python).with_name("kvorum"), tmp_path / "kvorum"
+    limited.write_text(
+        f'#!/bin/sh\nulimit -Sn {FILES // 2} && ulimit -Hn {FILES} && exec "{program}" "$@"\n'
+    )
+    limited.chmod(0o755)
+    node.python = str(tmp_path / "python")  # the node starts the program beside its interpreter
     node.start()
     try:
-        assert node.process is not None
-        # The node is still being loaded: it finds a system that allows no more.
-        resource.prlimit(node.process.pid, resource.RLIMIT_NOFILE, (FILES // 2, FILES))
         wait_until(node.ready, "the node is ready")
         pids = node.pids()
         with ExitStack() as idle:

@@ -9,22 +9,24 @@ from pathlib import Path
 import pytest
 import requests
 
-from tests.support.cluster import Cluster, Node, free_ports, wait_until
+from tests.support.cluster import Cluster, Node, free_ports, running, wait_until
 
-pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.timeout(180)]
+pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.timeout(300)]
 
 VOTERS = {"n1": "voter", "n2": "voter", "n3": "voter"}
 
 
 @pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    """Three nodes that are ready."""
-    made = Cluster(tmp_path)
-    try:
-        made.start_all()
-        yield made
-    finally:
-        made.kill_all()
+def cluster(shared: Cluster) -> Iterator[Cluster]:
+    """Three nodes that are ready. Newcomers are removed at the end."""
+    yield shared
+    first = shared.nodes[0]
+    while len(shared.nodes) > len(VOTERS):
+        newcomer = shared.nodes.pop()
+        newcomer.kill()
+        url = f"{first.url}/v1/cluster/members/{newcomer.name}"
+        assert requests.delete(url, timeout=30).status_code == 200
+        newcomer.wipe()
 
 
 def kvorum(node: Node, *arguments: str) -> subprocess.CompletedProcess[str]:
@@ -39,61 +41,50 @@ def kvorum(node: Node, *arguments: str) -> subprocess.CompletedProcess[str]:
     )
 
 
-def test_grow_and_shrink(cluster: Cluster) -> None:
+def test_grow_and_shrink(tmp_path: Path) -> None:
     """Two nodes join, one by a URL and one by a peer address; they become voters by themselves and
-    hold what was written. Two are removed.
+    hold what was written. A follower and the leader are removed.
     """
-    first = cluster.nodes[0]
-    assert first.put("before", b"1").text == "true"
-    by_url = cluster.newcomer("n4", join=f"http://127.0.0.1:1,{cluster.followers()[0].url}")
-    by_peer = cluster.newcomer("n5", join=cluster.followers()[1].peer)
-    by_url.start()
-    by_peer.start()
-    wait_until(lambda: first.suffrages() == VOTERS | {"n4": "voter", "n5": "voter"}, "five voters")
-    cluster.wait_ready()
-    for node in (by_url, by_peer):
-        assert node.get("before").content == b"1"
-        assert node.put(f"by/{node.name}", b"x").text == "true"
-    for node in [node for node in cluster.followers() if node.name in {"n1", "n2", "n3"}][:2]:
-        done = kvorum(by_peer, "member", "remove", node.name, "--yes", "-o", "json")
-        assert done.returncode == 0, done.stderr
-        assert node.name not in [member["name"] for member in json.loads(done.stdout)["members"]]
-        wait_until(lambda node=node: "removed" in node.unready(), "the removed node says so")  # type: ignore[misc]  # mypy knows no default here
-        assert "was removed from cluster" in node.log()
-        assert node.get("before", "raw&stale").content == b"1"
-    assert len(by_url.suffrages()) == 3
-    assert by_url.put("after", b"1").text == "true"
+    with running(tmp_path) as cluster:
+        leader, (gone, other) = cluster.leader(), cluster.followers()
+        assert leader.put("before", b"1").text == "true"
+        by_url = cluster.newcomer("n4", join=f"http://127.0.0.1:1,{gone.url}")
+        by_peer = cluster.newcomer("n5", join=other.peer)
+        cluster.start_all()
+        five = VOTERS | {"n4": "voter", "n5": "voter"}
+        wait_until(lambda: other.suffrages() == five, "five voters")
+        for node in (by_url, by_peer):
+            assert node.get("before").content == b"1"
+            assert node.put(f"by/{node.name}", b"x").text == "true"
+        removed_follower_stays_outside(gone, by_peer)
+        leader_removes_itself(leader, other)
+        assert set(by_url.suffrages()) == {other.name, "n4", "n5"}
 
 
-def test_removed_node_never_disturbs(cluster: Cluster) -> None:
-    """A removed node stays outside over a restart, and the term of the others stays what it was."""
-    gone = cluster.followers()[0]
-    leader = cluster.leader()
-    term = leader.status()["node"]["term"]
-    assert (
-        requests.delete(f"{gone.url}/v1/cluster/members/{gone.name}", timeout=20).status_code == 200
-    )
+def removed_follower_stays_outside(gone: Node, other: Node) -> None:
+    """It stays outside over a restart, and the term of the others stays what it was."""
+    term = other.status()["node"]["term"]
+    done = kvorum(gone, "member", "remove", gone.name, "--yes", "-o", "json")
+    assert done.returncode == 0, done.stderr
+    assert gone.name not in [member["name"] for member in json.loads(done.stdout)["members"]]
     wait_until(lambda: "removed" in gone.unready(), "it says that it was removed")
+    wait_until(lambda: "was removed from cluster" in gone.log(), "it logs that it was removed")
+    assert gone.get("before", "raw&stale").content == b"1"
     assert gone.terminate() == 0
     gone.start()
     wait_until(lambda: "removed" in gone.unready(), "it still knows")
     assert gone.put("x", b"1").headers["X-Kvorum-Outcome"] == "rejected"
-    assert leader.put("still", b"works").text == "true"
-    assert leader.status()["node"]["term"] == term
+    assert other.put("still", b"works").text == "true"
+    assert other.status()["node"]["term"] == term
 
 
-def test_leader_removes_itself(cluster: Cluster) -> None:
-    """The removal of the leader is acknowledged; it hands over before, in one term, and the two
-    others go on without it.
-    """
-    leader = cluster.leader()
-    rest = [node for node in cluster.nodes if node is not leader]
+def leader_removes_itself(leader: Node, other: Node) -> None:
+    """The removal is acknowledged. The leader hands over before, in one term."""
     term = leader.status()["node"]["term"]
-    answer = requests.delete(f"{rest[0].url}/v1/cluster/members/{leader.name}", timeout=20)
+    answer = requests.delete(f"{other.url}/v1/cluster/members/{leader.name}", timeout=30)
     assert answer.status_code == 200, answer.text
-    assert rest[0].put("after", b"1").text == "true"
-    assert set(rest[0].suffrages()) == {node.name for node in rest}
-    assert rest[0].status()["node"]["term"] == term + 1
+    assert other.put("after", b"1").text == "true"
+    assert other.status()["node"]["term"] == term + 1
     wait_until(lambda: "removed" in leader.unready(), "the old leader says that it was removed")
 
 
@@ -111,14 +102,13 @@ def test_wiped_node_replaces_itself(cluster: Cluster) -> None:
     wait_until(
         lambda: node.status()["node"]["id"] in _voters(others[0]), "the new incarnation votes"
     )
-    members = others[0].members()
+    members = wait_until(lambda: len(found := others[0].members()) == 3 and found, "three members")
     assert old not in [member["id"] for member in members]
     assert sorted(member["name"] for member in members) == ["n1", "n2", "n3"]
     assert "this node lost its data" in node.log()
     wait_until(lambda: node.get("before", "raw&stale").content == b"1", "it holds what was written")
-    other = cluster.followers()[0] if cluster.followers()[0] is not node else cluster.followers()[1]
-    other.kill()
-    assert node.put("counts", b"again").text == "true"
+    with next(other for other in cluster.followers() if other is not node).paused():
+        node.store("counts", b"again")
 
 
 def _voters(node: Node) -> list[str]:
@@ -134,17 +124,20 @@ def test_second_node_of_a_name(cluster: Cluster) -> None:
     twin.data_dir = twin.data_dir.with_name("twin")
     twin.environ["KVORUM_DATA_DIR"] = str(twin.data_dir)
     twin.log_path = twin.log_path.with_name("twin.log")
+    cluster.nodes.remove(twin)
     twin.start()
-    assert twin.wait() == 4
+    try:
+        assert twin.wait() == 4
+    finally:
+        twin.kill()
     assert cluster.nodes[1].peer in twin.log()
     assert twin.peer in twin.log()
-    cluster.nodes.remove(twin)
     assert [member["id"] for member in cluster.nodes[0].members()] == [
         member["id"] for member in before
     ]
 
 
-def test_refused_additions(cluster: Cluster, tmp_path: Path) -> None:
+def test_refused_additions(cluster: Cluster) -> None:
     """An address where nobody answers, a node of another cluster, a taken name, a member nobody
     knows: each refused with its reason.
     """
@@ -152,7 +145,9 @@ def test_refused_additions(cluster: Cluster, tmp_path: Path) -> None:
     [port] = free_ports(1)
     nobody = f"127.0.0.1:{port}"
     api, peer = free_ports(2)
-    stranger = Node("other", tmp_path, api_port=api, peer_port=peer, initial="", settings={})
+    stranger = Node(
+        "other", cluster.directory, api_port=api, peer_port=peer, initial="", settings={}
+    )
     stranger.start()
     try:
         wait_until(stranger.ready, "the other cluster is ready")
@@ -179,7 +174,7 @@ def test_refused_additions(cluster: Cluster, tmp_path: Path) -> None:
         assert ran.returncode == 1
         assert nobody in ran.stderr
     finally:
-        stranger.terminate()
+        stranger.kill()
     assert node.suffrages() == VOTERS
 
 
@@ -194,10 +189,10 @@ def test_by_hand(cluster: Cluster) -> None:
     added = kvorum(node, "member", "add", "n4", newcomer.peer, "--learner")
     assert added.returncode == 0, added.stderr
     wait_until(
-        lambda: next(member for member in node.members() if member["name"] == "n4")["caught_up"],
+        lambda: any(member["name"] == "n4" and member["caught_up"] for member in node.members()),
         "the learner has caught up",
     )
-    servers = requests.get(f"{node.url}/v1/operator/raft/configuration", timeout=5).json()[
+    servers = requests.get(f"{node.url}/v1/operator/raft/configuration", timeout=30).json()[
         "Servers"
     ]
     assert {server["Node"]: server["Voter"] for server in servers} == {
@@ -210,16 +205,11 @@ def test_by_hand(cluster: Cluster) -> None:
         done = kvorum(node, "member", verb, "n4")
         assert done.returncode == 0, done.stderr
         wait_until(
-            lambda suffrage=suffrage: newcomer.suffrages()["n4"] == suffrage, "the newcomer knows"
+            lambda suffrage=suffrage: newcomer.suffrages().get("n4") == suffrage,
+            "the newcomer knows",
         )  # type: ignore[misc]  # as above
     listed = kvorum(newcomer, "member", "list")
-    assert [line.split()[0] for line in listed.stdout.splitlines()] == [
-        "NAME",
-        "n1",
-        "n2",
-        "n3",
-        "n4",
-    ]
+    assert sorted(line.split()[0] for line in listed.stdout.splitlines()) == ["NAME", *VOTERS, "n4"]
     stale = kvorum(newcomer, "member", "list", "--stale", "-o", "json")
     assert len(json.loads(stale.stdout)["members"]) == 4
 
@@ -228,9 +218,9 @@ def test_joined_node_that_is_wiped_twice(cluster: Cluster) -> None:
     """A node that joined loses its disk, and once more before it was a voter again: one member of
     its name is left, the last one.
     """
-    newcomer = cluster.newcomer("n4", join=cluster.nodes[0].url)
+    newcomer = cluster.newcomer("n5", join=cluster.nodes[0].url)
     newcomer.start()
-    wait_until(lambda: cluster.nodes[0].suffrages() == VOTERS | {"n4": "voter"}, "it votes")
+    wait_until(lambda: cluster.nodes[0].suffrages() == VOTERS | {"n5": "voter"}, "it votes")
     for _ in range(2):
         newcomer.kill()
         newcomer.wipe()
@@ -240,7 +230,7 @@ def test_joined_node_that_is_wiped_twice(cluster: Cluster) -> None:
         lambda: newcomer.status()["node"]["id"] in _voters(cluster.nodes[0]), "it votes again"
     )
     wait_until(
-        lambda: cluster.nodes[0].suffrages() == VOTERS | {"n4": "voter"}, "one member has its name"
+        lambda: cluster.nodes[0].suffrages() == VOTERS | {"n5": "voter"}, "one member has its name"
     )
 
 

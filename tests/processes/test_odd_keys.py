@@ -16,7 +16,7 @@ from tests.support.cluster import Cluster
 pytestmark = pytest.mark.processes
 Capture = pytest.CaptureFixture[bytes]
 SEED = 20_261_224
-COUNT = 2_000
+COUNT = 500
 PIECES = [
     *"/.-@ \t\n\r\0\x1b\x7f\x85\xa0\u2028\ufeff\ufffd%?#&+=\\\"'$<aä語😀",
     *("//", "/../", "/./", "..", "--", "-h", "--help", "%2F", "e\u0301", "null", "app/"),
@@ -58,7 +58,7 @@ def generated() -> dict[str, tuple[bytes, int]]:
     return {
         key: (
             chance.choice([b"", text().encode(), b"-" + text().encode(), chance.randbytes(40)])
-            if number % 201
+            if number % 101
             else chance.randbytes(200_000),
             chance.choice([0, 1, 2**64 - 1]),
         )

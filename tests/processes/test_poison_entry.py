@@ -56,7 +56,7 @@ def propose(node: Node, command: bytes) -> str:
 
 def metric(node: Node, name: str) -> float:
     """One number of ``/metrics``; 0 when it is not there."""
-    lines = requests.get(f"{node.url}/metrics", timeout=5).text.splitlines()
+    lines = requests.get(f"{node.url}/metrics", timeout=30).text.splitlines()
     found = (line.split()[1] for line in lines if line.startswith(f"kvorum_{name} "))
     return float(next(found, "0"))
 
@@ -83,9 +83,9 @@ def test_a_command_fails_on_every_node_and_no_node_stops(cluster: Cluster) -> No
         ),
         "the states were compared",
     )
-    cluster.stop_all()
+    follower.kill()
     cluster.start_all()
-    assert leader.get("after").content == b"1"
+    assert follower.get("after").content == b"1"
     assert not any("Traceback" in node.log() for node in cluster.nodes)
 
 

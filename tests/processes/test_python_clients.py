@@ -8,7 +8,6 @@ import base64
 import threading
 import urllib.error
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import consul
@@ -21,15 +20,10 @@ from tests.support.cluster import Cluster, Node
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(180)]
 
 
-@pytest.fixture(scope="module")
-def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Node]]:
+@pytest.fixture
+def nodes(shared: Cluster) -> list[Node]:
     """A leader, and its followers."""
-    made = Cluster(Path(tmp_path_factory.mktemp("clients")))
-    try:
-        made.start_all()
-        yield [made.leader(), *made.followers()]
-    finally:
-        made.kill_all()
+    return [shared.leader(), *shared.followers()]
 
 
 @pytest.fixture
@@ -151,7 +145,7 @@ def test_consul_kv(nodes: list[Node]) -> None:
     value, index = first.get_cas("ck/b")["ck/b"]
     assert (value, index) == (
         "3",
-        requests.get(f"{nodes[1].url}/v1/kv/ck/b", timeout=15).json()[0]["ModifyIndex"],
+        requests.get(f"{nodes[1].url}/v1/kv/ck/b", timeout=30).json()[0]["ModifyIndex"],
     )
     third.put_mapping({"ck/new": "", "ck/newer": ""}, verb="check-not-exists")
     third.put_mapping({"ck/new": "4"})

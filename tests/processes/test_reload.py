@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 import requests
 
-from tests.support.cluster import Cluster, Node, wait_until
+from tests.support.cluster import STEADY, Cluster, Node, wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(180)]
 
@@ -39,9 +39,9 @@ class Files:
 
 
 @pytest.fixture
-def made(tmp_path: Path) -> Iterator[tuple[Cluster, Files]]:
-    """Three nodes with a file each; none is started yet."""
-    cluster = Cluster(tmp_path)
+def made(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[tuple[Cluster, Files]]:
+    """Three nodes with a file each, or as many as the parameter says; none is started yet."""
+    cluster = Cluster(tmp_path, getattr(request, "param", 3), STEADY)
     try:
         yield cluster, Files(cluster)
     finally:
@@ -55,7 +55,7 @@ def reload(node: Node) -> requests.Response:
 
 def in_force(node: Node) -> dict[str, Any]:
     """The settings that a node's web worker tells."""
-    told: dict[str, Any] = requests.get(f"{node.url}/v1/agent/self", timeout=5).json()[
+    told: dict[str, Any] = requests.get(f"{node.url}/v1/agent/self", timeout=30).json()[
         "DebugConfig"
     ]["Settings"]
     return told
@@ -63,7 +63,7 @@ def in_force(node: Node) -> dict[str, Any]:
 
 def number(node: Node, name: str) -> float:
     """One of the agent's numbers."""
-    lines = requests.get(f"{node.url}/metrics", timeout=5).text.splitlines()
+    lines = requests.get(f"{node.url}/metrics", timeout=30).text.splitlines()
     return next(
         (float(line.split()[1]) for line in lines if line.startswith(f"kvorum_{name} ")), -1.0
     )
@@ -82,7 +82,7 @@ class Writers:
 
     def _write(self, node: Node) -> None:
         count = 0
-        while not self._stop.wait(0.01):
+        while not self._stop.wait(0.05):
             key, value = f"{node.name}/{count}", b"%d" % count
             answer = node.put(key, value)
             if answer.text == "true":
@@ -127,6 +127,10 @@ def test_settings_change_beside_writes(made: tuple[Cluster, Files]) -> None:
             wait_until(
                 lambda node=node: '"level": "debug"' in node.log(), "a line of the new level"
             )
+            wait_until(
+                lambda node=node: in_force(node)["kv_value_bytes_max"] != DEFAULT_VALUE_BYTES,
+                "the worker has the new settings",
+            )
             assert node.put("a", b"x" * (4_001 + turn)).status_code == 413
             assert node.put("a", b"x" * (4_000 + turn)).text == "true"
             assert f"raft_heartbeat_ms: 100 -> {20 * turn}" in node.log()
@@ -153,15 +157,16 @@ def test_settings_change_beside_writes(made: tuple[Cluster, Files]) -> None:
             assert in_force(node) == before
             assert node.put("a", b"x" * 5_000).status_code == 413
             assert number(node, "config_last_reload_successful") == 0
+        wait_until(lambda: len(writers.acknowledged) > 30, "the writers have written")
     finally:
         writers.finish()
     assert writers.refused == []
-    assert len(writers.acknowledged) > 30
     for node in cluster.nodes:
         held = requests.get(f"{node.url}/v1/kv/?keys&consistent", timeout=20).json()
         assert writers.acknowledged.keys() <= set(held)
 
 
+@pytest.mark.parametrize("made", [1], indirect=True)
 def test_a_replaced_worker_has_what_was_reloaded(made: tuple[Cluster, Files]) -> None:
     """A web worker that is killed after a reload, and one that gunicorn replaces by itself, begin
     with the settings in force.
@@ -199,7 +204,7 @@ def test_a_node_that_waits_for_its_cluster_reloads(made: tuple[Cluster, Files]) 
     for node in (first, second):
         node.start()
         wait_until(
-            lambda node=node: requests.get(f"{node.url}/livez", timeout=5).status_code == 200,
+            lambda node=node: requests.get(f"{node.url}/livez", timeout=30).status_code == 200,
             "it lives",
         )
         files.write(node, "raft_forwarding = 0\n")

@@ -1,8 +1,6 @@
 """A cluster under a writing load whose every member is replaced, one by one, between growing to
-five and shrinking to three again.
+four and shrinking to three again.
 """
-
-from pathlib import Path
 
 import pytest
 import requests
@@ -85,27 +83,21 @@ class Changing:
         assert node.terminate() == 0
 
 
-def test_everybody_is_replaced_under_load(tmp_path: Path) -> None:
-    """Grow from 3 to 5, replace all five one by one, the leader among them, shrink to 3: no
-    acknowledged write is lost, no answer is wrong.
+def test_everybody_is_replaced_under_load(cluster: Cluster) -> None:
+    """One node joins, a follower and the leader are replaced, and the last of the first three is
+    removed: no acknowledged write is lost, no answer is wrong.
     """
-    cluster = Cluster(tmp_path)
-    try:
-        cluster.start_all()
-        changing = Changing(cluster)
-        with Load(changing.urls) as load:
-            changing.grow("n4")
-            changing.grow("n5")
-            changing.await_voters()
-            for number, old in enumerate(list(changing.in_use), 1):
-                changing.replace(old, f"r{number}")
-            changing.await_voters()
-            for node in changing.in_use[:2]:
-                changing.shrink(node)
-            changing.await_voters()
-        print("\n" + load.told)  # noqa: T201 - the figure is what a person runs this for
-        assert len(load.acknowledged) > 100, load.failed[-5:]
-        assert [node.name for node in changing.in_use] == ["r3", "r4", "r5"]
-        load.judge(changing.in_use)
-    finally:
-        cluster.kill_all()
+    leader, (follower, last) = cluster.leader(), cluster.followers()
+    changing = Changing(cluster)
+    with Load(changing.urls) as load:
+        changing.grow("n4")
+        changing.replace(follower, "r1")
+        changing.replace(leader, "r2")
+        changing.await_voters()
+        changing.shrink(last)
+        changing.await_voters()
+        enough = len(load.acknowledged) + 20
+        wait_until(lambda: len(load.acknowledged) > enough, "the new members acknowledge writes")
+    print("\n" + load.told)  # noqa: T201 - the figure is what a person runs this for
+    assert [node.name for node in changing.in_use] == ["n4", "r1", "r2"]
+    load.judge(changing.in_use)

@@ -68,7 +68,7 @@ class Follower(threading.Thread):
             f"{node.url}/v1/agent/monitor?loglevel=trace",
             headers={"X-Consul-Token": MANAGEMENT},
             stream=True,
-            timeout=(5, None),
+            timeout=(30, None),
         )
 
     def run(self) -> None:

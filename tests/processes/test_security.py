@@ -2,7 +2,6 @@
 
 import json
 import ssl
-import subprocess
 from http.client import HTTPException, HTTPSConnection
 from pathlib import Path
 
@@ -19,7 +18,7 @@ pytestmark = [pytest.mark.processes, pytest.mark.timeout(120)]
 def post(peer: str, path: str, body: bytes, context: ssl.SSLContext) -> tuple[int, str]:
     """One request to the port for nodes."""
     host, _, port = peer.partition(":")
-    connection = HTTPSConnection(host, int(port), timeout=5, context=context)
+    connection = HTTPSConnection(host, int(port), timeout=30, context=context)
     try:
         connection.request("POST", path, body)
         answer = connection.getresponse()
@@ -39,13 +38,12 @@ def context(
     return made
 
 
-def test_strangers_get_nowhere(cluster: Cluster, tmp_path: Path) -> None:
+def test_strangers_get_nowhere(shared: Cluster, tmp_path: Path) -> None:
     """Without a certificate of a node, no route answers. With one, a server can only add itself
     under its own name.
     """
-    cluster.start_all()
-    place = cluster.directory / "tls"
-    peer = cluster.nodes[0].peer
+    place = shared.directory / "tls"
+    peer = shared.nodes[0].peer
     authority = Authority.load(place)
     client = authority.for_client("n1")
     (tmp_path / "client.pem").write_bytes(client.certificate)
@@ -71,10 +69,10 @@ def test_strangers_get_nowhere(cluster: Cluster, tmp_path: Path) -> None:
         assert json.loads(reason)["detail"] == "n4 is not a member, and can only add itself"
 
 
-def test_a_server_without_a_certificate_does_not_start(cluster: Cluster) -> None:
+def test_a_server_without_a_certificate_does_not_start(shared: Cluster) -> None:
     """It prints the command that creates a certificate."""
-    cluster.start_all()
-    stranger = cluster.newcomer("n4", cluster.nodes[0].peer)
+    stranger = shared.newcomer("n4", shared.nodes[0].peer)
+    shared.nodes.remove(stranger)
     stranger.environ = {
         name: value
         for name, value in stranger.environ.items()
@@ -85,23 +83,16 @@ def test_a_server_without_a_certificate_does_not_start(cluster: Cluster) -> None
     assert "kvorum tls node n4" in stranger.log()
 
 
-def test_certificates_are_renewed_under_load(cluster: Cluster) -> None:
+def test_certificates_are_renewed_under_load(shared: Cluster) -> None:
     """New certificates reach running nodes: no write fails."""
-    cluster.start_all()
-    leader = cluster.leader()
-    for number in range(20):
-        answer = subprocess.run(
-            ["curl", "-sf", "-X", "PUT", "-d", str(number), f"{leader.url}/v1/kv/a"],
-            capture_output=True,
-            check=False,
-        )
-        assert answer.stdout == b"true"
-        if number == 5:
-            for node in cluster.nodes:
-                directory = cluster.directory / "tls" / node.name
-                (directory / "node.pem").unlink()
-                provide(Authority.load(cluster.directory / "tls"), node.name, directory)
-    wait_until(
-        lambda: all("use the new certificate" in node.log() for node in cluster.nodes),
-        "all nodes use their new certificates",
-    )
+    for node in shared.nodes:
+        directory = shared.directory / "tls" / node.name
+        (directory / "node.pem").unlink()
+        provide(Authority.load(shared.directory / "tls"), node.name, directory)
+
+    def renewed() -> bool:
+        done = all("use the new certificate" in node.log() for node in shared.nodes)
+        assert [node.put("a", b"1").text for node in shared.nodes] == ["true"] * 3
+        return done
+
+    wait_until(renewed, "all nodes use their new certificates")

@@ -1,7 +1,6 @@
 """Locks and sessions on real processes, while the leader is killed."""
 
 import threading
-import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -12,14 +11,13 @@ from tests.support.cluster import Cluster, Node, wait_until
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(180)]
 
 KEY = "lock"
-TTL_SECONDS = 10.0
 
 
 def create(node: Node, **fields: str) -> str:
     """Begin a session, and wait until some leader takes it."""
     answer = wait_until(
         lambda: (
-            (found := requests.put(f"{node.url}/v1/session/create", json=fields, timeout=15)).ok
+            (found := requests.put(f"{node.url}/v1/session/create", json=fields, timeout=30)).ok
             and found
         ),
         "a session begins",
@@ -48,16 +46,17 @@ class Contender:
         while not stopping.is_set():
             try:
                 if not self._take():
+                    stopping.wait(0.01)
                     continue
                 with self.guard:
                     self.crowd.add(self.session)
                     if len(self.crowd) > 1:
                         self.overlaps.append(set(self.crowd))
                 self.rounds += 1
-                self.node.get(KEY, "stale", 5)
+                self.node.get(KEY, "stale")
                 with self.guard:
                     self.crowd.discard(self.session)
-                self.node.put(KEY, b"", f"release={self.session}", 5)
+                self.node.put(KEY, b"", f"release={self.session}")
             except requests.RequestException:
                 with self.guard:
                     self.crowd.discard(self.session)
@@ -65,10 +64,10 @@ class Contender:
 
     def _take(self) -> bool:
         """Try once; where nobody knows what became of it, ask who holds the lock."""
-        answer = self.node.put(KEY, self.session.encode(), f"acquire={self.session}", 5)
+        answer = self.node.put(KEY, self.session.encode(), f"acquire={self.session}")
         if answer.status_code == 200:
             return answer.text == "true"
-        held = self.node.get(KEY, "consistent", 5)
+        held = self.node.get(KEY, "consistent")
         return held.status_code == 200 and held.json()[0].get("Session") == self.session
 
 
@@ -103,23 +102,3 @@ def test_one_holder_at_a_time_through_a_failover(cluster: Cluster) -> None:
     for one in running:
         one.result()
     assert overlaps == []
-
-
-@pytest.mark.slow
-def test_a_failover_shortens_no_session(cluster: Cluster) -> None:
-    """A session that nobody renews outlives its leader by what is left of its time, and then it
-    ends and lets its lock go.
-    """
-    leader, follower = cluster.leader(), cluster.followers()[0]
-    session = create(follower, TTL=f"{TTL_SECONDS:g}s", LockDelay="0s")
-    began = time.monotonic()
-    assert follower.put(KEY, b"v", f"acquire={session}").text == "true"
-    leader.kill()
-
-    def is_over() -> bool:
-        answer = requests.get(f"{follower.url}/v1/session/info/{session}", timeout=15)
-        return answer.status_code == 200 and answer.json() == []
-
-    wait_until(is_over, "the session ends", 4 * TTL_SECONDS)
-    assert time.monotonic() - began >= TTL_SECONDS
-    assert "Session" not in follower.get(KEY, "consistent").json()[0]

@@ -8,6 +8,7 @@ import random
 import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from functools import partial
 
 import pytest
@@ -57,11 +58,9 @@ class Watcher:
         self._running = [self._pool.submit(self._look, node) for node in nodes]
 
     def _look(self, node: Node) -> None:
-        while not self._stopping.is_set():
-            try:
+        while not self._stopping.wait(0.1):
+            with suppress(requests.RequestException, ValueError):
                 self.seen.add(state(node))
-            except (requests.RequestException, ValueError):
-                self._stopping.wait(0.02)
 
     def stop(self) -> None:
         """Stop looking; what failed in it is raised."""
@@ -80,22 +79,23 @@ def send(node: Node, archive: bytes) -> requests.Response | None:
 
 
 @pytest.mark.parametrize("whom", ["leader", "follower", "worker"])
-def test_killed_while_restoring(cluster: Cluster, whom: str) -> None:
+def test_killed_while_restoring(shared: Cluster, whom: str, request: pytest.FixtureRequest) -> None:
     """Whoever is killed at some moment of a restore, nobody ever sees anything but the whole old or
     the whole new state; all agree at the end.
     """
     seed = int.from_bytes(os.urandom(4), "big")
     print(f"seed {seed}")  # noqa: T201  # it replays the moment
     draw = random.Random(seed)
-    leader = cluster.leader()
-    through = cluster.followers()[0]
-    victim = {"leader": leader, "follower": cluster.followers()[1], "worker": through}[whom]
+    leader = shared.leader()
+    through = shared.followers()[0]
+    victim = {"leader": leader, "follower": shared.followers()[1], "worker": through}[whom]
     fill(leader, "new")
     archive = requests.get(f"{through.url}/v1/snapshot", timeout=60).content
     fill(leader, "old")
-    for node in cluster.nodes:
+    for node in shared.nodes:
         wait_until(lambda node=node: state(node) == ("old", KEYS), f"{node.name} has the old state")
-    watcher = Watcher(cluster.nodes)
+    watcher = Watcher(shared.nodes)
+    request.addfinalizer(watcher.stop)
     with ThreadPoolExecutor(1) as pool:
         job = pool.submit(send, through, archive)
         threading.Event().wait(draw.uniform(0.0, 0.6))
@@ -107,14 +107,14 @@ def test_killed_while_restoring(cluster: Cluster, whom: str) -> None:
         answer = job.result()
     if whom != "worker":
         victim.start()
-    cluster.wait_ready()
+    shared.wait_ready()
     expected = {("old", KEYS), ("new", KEYS)}
     if answer is not None and answer.status_code == 200:
         expected = {("new", KEYS)}
     elif answer is not None and answer.headers.get("X-Kvorum-Outcome") == "rejected":
         expected = {("old", KEYS)}
     ends = wait_until(
-        lambda: len(found := {state(node) for node in cluster.nodes}) == 1 and found,
+        lambda: len(found := {state(node) for node in shared.nodes}) == 1 and found,
         "all nodes have the same state",
     )
     watcher.stop()
@@ -125,25 +125,25 @@ def test_killed_while_restoring(cluster: Cluster, whom: str) -> None:
         assert answer.status_code == 200
     # Whatever became of this one, the next one works.
     assert (
-        requests.put(f"{cluster.leader().url}/v1/snapshot", data=archive, timeout=120).status_code
+        requests.put(f"{shared.leader().url}/v1/snapshot", data=archive, timeout=120).status_code
         == 200
     )
-    for node in cluster.nodes:
+    for node in shared.nodes:
         wait_until(lambda node=node: state(node) == ("new", KEYS), f"{node.name} has the new state")
 
 
-def test_indexes_continue_above_an_archive(cluster: Cluster) -> None:
+def test_indexes_continue_above_an_archive(shared: Cluster) -> None:
     """After the restore of another cluster's archive, every node serves higher indexes. An import
     starts from such an index, a killed node keeps the offset, and the states can be compared.
     """
-    high, writer, first = 10**12, Writer(io.BytesIO()), cluster.nodes[0]
+    high, writer, first = 10**12, Writer(io.BytesIO()), shared.nodes[0]
     writer.write(consul_records.pack_header(high))
     archive = b"".join(writer.finish(high, 1, 0))
     wait_until(lambda: send(first, archive), "the archive is restored")
     first.kill()
     first.start()
-    cluster.wait_ready()
-    for node in cluster.nodes:
+    shared.wait_ready()
+    for node in shared.nodes:
         written = wait_until(partial(node.put, "a", node.name.encode()), "the key is written")
         read = wait_until(partial(first.get, "a", f"raw&index={high}"), "the key is read")
         assert read.text == node.name

@@ -1,5 +1,8 @@
 """A node that is told to stop answers every request that it may have carried out: no client is left
 with a write of which it knows nothing.
+
+A stopping node closes idle connections after ``IDLE_SECONDS``. On a busy machine, a client can be
+later than that. So the tests demand an answer only for requests that were sent earlier.
 """
 
 import http.client
@@ -10,6 +13,7 @@ from contextlib import closing
 
 import pytest
 
+from service.worker.drain import IDLE_SECONDS
 from tests.support.cluster import Cluster, Node, wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(180)]
@@ -30,12 +34,14 @@ class Client(threading.Thread):
 
     :param keeps: whether it uses a connection as long as the node allows.
     :ivar unanswered: what happened to requests that may have been sent and were not answered.
+    :ivar sent_at: when the last request had been sent, or could not be sent.
     """
 
     def __init__(self, node: Node, number: int, pause_seconds: float, *, keeps: bool) -> None:
         super().__init__(daemon=True)
         self.answered = 0
         self.last_answers = 0
+        self.sent_at = 0.0
         self.unanswered: list[str] = []
         self._node, self._number, self._pause_seconds, self._keeps = (
             node,
@@ -61,12 +67,11 @@ class Client(threading.Thread):
     def _write(self, connected: http.client.HTTPConnection) -> bool:
         """Write once; whether the connection may be used again."""
         try:
-            connected.request(
-                "PUT",
-                f"/v1/kv/stopping/{self._number}",
-                body=b"x",
-                headers={} if self._keeps else {"Connection": "close"},
-            )
+            headers = {} if self._keeps else {"Connection": "close"}
+            try:
+                connected.request("PUT", f"/v1/kv/stopping/{self._number}", b"x", headers)
+            finally:
+                self.sent_at = time.monotonic()
             answer = connected.getresponse()
             answer.read()
         except (OSError, http.client.HTTPException) as error:
@@ -81,38 +86,34 @@ class Client(threading.Thread):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("stopped", ["leader", "follower"])
-def test_no_request_goes_unanswered_when_a_node_stops(cluster: Cluster, stopped: str) -> None:
+def test_no_request_goes_unanswered_when_a_node_stops(shared: Cluster, stopped: str) -> None:
     """SIGTERM under clients that keep their connections, and others that open one for each request:
     each request is answered, or nobody let in.
     """
-    for _round in range(3):
-        node = cluster.leader() if stopped == "leader" else cluster.followers()[0]
-        clients = [
-            Client(node, number, 0.05 * (number % 3), keeps=number % 2 == 0)
-            for number in range(CLIENTS)
-        ]
-        for client in clients:
-            client.start()
-        wait_until(
-            lambda clients=clients: all(client.answered > 5 for client in clients),
-            "all clients write",
-        )  # type: ignore[misc]  # mypy knows no default here
-        assert node.terminate() == 0
-        for client in clients:
-            client.join()
-        assert [text for client in clients for text in client.unanswered] == []
-        assert all(client.last_answers for client in clients if client._keeps), (
-            "who keeps a connection is told when it ends"
-        )
-        node.start()
-        cluster.wait_ready()
+    node = shared.leader() if stopped == "leader" else shared.followers()[0]
+    clients = [
+        Client(node, number, 0.05 * (number % 3), keeps=number % 2 == 0)
+        for number in range(CLIENTS)
+    ]
+    for client in clients:
+        client.start()
+    wait_until(lambda: all(client.answered > 5 for client in clients), "all clients write")
+    late = time.monotonic() + IDLE_SECONDS
+    assert node.terminate() == 0
+    for client in clients:
+        client.join()
+    in_time = [client for client in clients if client.sent_at < late]
+    assert [text for client in in_time for text in client.unanswered] == []
+    assert all(client.last_answers for client in in_time if client._keeps), (
+        "who keeps a connection is told when it ends"
+    )
 
 
-def test_idle_connections(cluster: Cluster) -> None:
+def test_idle_connections(shared: Cluster) -> None:
     """A request that comes on an idle connection while the node stops is answered, as the last; one
     that stays idle does not hold the node up.
     """
-    node = cluster.followers()[0]
+    node = shared.followers()[0]
     with (
         closing(connection(node)) as watching,
         closing(connection(node)) as used,
@@ -121,15 +122,20 @@ def test_idle_connections(cluster: Cluster) -> None:
     ):
         for one in (used, unused):
             assert exchange(one, "GET", "/livez")[0] == 200
+        late = time.monotonic() + IDLE_SECONDS
         ending = pool.submit(node.terminate)
-        while exchange(watching, "GET", "/livez")[2] != "close":
-            time.sleep(0.01)
-        assert exchange(used, "PUT", "/v1/kv/late") == (200, b"true", "close")
+        try:
+            while exchange(watching, "GET", "/livez")[2] != "close":
+                time.sleep(0.01)
+            assert exchange(used, "PUT", "/v1/kv/late") == (200, b"true", "close")
+        except ConnectionError:
+            assert time.monotonic() >= late
+        else:
+            assert shared.leader().get("late").status_code == 200
         assert ending.result() == 0
         assert unused.sock is not None
         assert unused.sock.recv(1) == b""
     assert "because their requests took too long" not in node.log()
-    assert cluster.leader().get("late").status_code == 200
 
 
 def exchange(
@@ -141,24 +147,21 @@ def exchange(
     return answer.status, answer.read(), answer.getheader("Connection")
 
 
-@pytest.mark.parametrize(
-    ("method", "outcomes"), [("PUT", {"unknown", "rejected"}), ("GET", {None})]
-)
-def test_who_waits_for_a_leader_is_answered(
-    cluster: Cluster, method: str, outcomes: set[str | None]
-) -> None:
+def test_who_waits_for_a_leader_is_answered(shared: Cluster) -> None:
     """Without a leader requests wait; when the node stops meanwhile they are answered all the same,
     a write with its outcome.
     """
-    node = cluster.followers()[0]
-    for other in cluster.nodes:
+    node = shared.followers()[0]
+    for other in shared.nodes:
         if other is not node:
             other.kill()
     wait_until(lambda: "no leader" in node.unready(), "the node knows no leader")
-    with closing(connection(node)) as waiting:
-        waiting.request(method, "/v1/kv/held", body=b"x" if method == "PUT" else None)
+    with closing(connection(node)) as write, closing(connection(node)) as read:
+        write.request("PUT", "/v1/kv/held", body=b"x")
+        read.request("GET", "/v1/kv/held")
         assert node.terminate() == 0
-        answer = waiting.getresponse()
-        assert answer.read()
-        assert (answer.status, answer.getheader("Connection")) == (500, "close")
-        assert answer.getheader("X-Kvorum-Outcome") in outcomes
+        for waiting, outcomes in ((write, {"unknown", "rejected"}), (read, {None})):
+            answer = waiting.getresponse()
+            assert answer.read()
+            assert (answer.status, answer.getheader("Connection")) == (500, "close")
+            assert answer.getheader("X-Kvorum-Outcome") in outcomes

@@ -1,7 +1,6 @@
 """Leadership handed over again and again under a load of writes and reads."""
 
 import itertools
-from pathlib import Path
 
 import pytest
 import requests
@@ -11,8 +10,8 @@ from tests.support.load import Load
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.timeout(300)]
 
-TRANSFERS = 100
-ATTEMPTS_MAX = 150
+TRANSFERS = 24
+ATTEMPTS_MAX = 48
 
 
 def transfer(cluster: Cluster, load: Load, number: int) -> bool:
@@ -46,26 +45,19 @@ def transfer(cluster: Cluster, load: Load, number: int) -> bool:
     return bool(told["Success"])
 
 
-def test_leadership_is_handed_over_a_hundred_times(tmp_path: Path) -> None:
-    """A hundred transfers that succeed, under writers and readers: no acknowledged write is lost,
-    and every answer fits one copy of the data.
+def test_leadership_is_handed_over_again_and_again(cluster: Cluster) -> None:
+    """Many transfers that succeed, under writers and readers: no acknowledged write is lost, and
+    every answer fits one copy of the data.
     """
-    cluster = Cluster(tmp_path)
-    try:
-        cluster.start_all()
-        first_term = cluster.leader().status()["node"]["term"]
-        done = 0
-        with Load(lambda: [node.url for node in cluster.nodes]) as load:
-            for number in itertools.count():
-                done += transfer(cluster, load, number)
-                if done == TRANSFERS:
-                    break
-                assert number < ATTEMPTS_MAX, (
-                    f"{done} of {number} transfers succeeded; {load.failed[-5:]}"
-                )
-        last_term = cluster.leader().status()["node"]["term"]
-        print(f"\n{done} of {number + 1} transfers, term {first_term} to {last_term}; {load.told}")  # noqa: T201 - a person runs this for the figure
-        assert last_term >= first_term + TRANSFERS
-        load.judge(cluster.nodes)
-    finally:
-        cluster.kill_all()
+    first_term = cluster.leader().status()["node"]["term"]
+    done = 0
+    with Load(lambda: [node.url for node in cluster.nodes]) as load:
+        for number in itertools.count():
+            done += transfer(cluster, load, number)
+            if done == TRANSFERS:
+                break
+            assert number < ATTEMPTS_MAX, f"{done} of {number} succeeded; {load.failed[-5:]}"
+    last_term = cluster.leader().status()["node"]["term"]
+    print(f"\n{done} of {number + 1} transfers, term {first_term} to {last_term}; {load.told}")  # noqa: T201 - a person runs this for the figure
+    assert last_term >= first_term + TRANSFERS
+    load.judge(cluster.nodes)

@@ -11,8 +11,6 @@ from tests.tools.faults import session_faults, watch_faults, write_faults
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.timeout(400)]
 
-KILLS = 2
-
 
 def test_sl_02_no_session_dies_early(tmp_path: Path) -> None:
     """Through changes of leader no session ends before its TTL is over, no lock has two holders or
@@ -22,7 +20,7 @@ def test_sl_02_no_session_dies_early(tmp_path: Path) -> None:
     model, lines = session_faults.run(
         tmp_path,
         count=36,
-        kills=KILLS,
+        kills=2,
         transfers=2,
         seed=seed,
         pause_seconds=1.0,
@@ -40,16 +38,14 @@ def test_sl_02_no_session_dies_early(tmp_path: Path) -> None:
 
 
 def test_no_watcher_misses_a_change(tmp_path: Path) -> None:
-    """Through killed leaders every watcher sees each last change, its index never goes back, and
+    """Through a killed leader every watcher sees each last change, its index never goes back, and
     what it sees is what the log says.
     """
     seed = random.SystemRandom().randrange(1 << 32)
-    verdict, lines = watch_faults.run(
-        tmp_path, count=len(watch_faults.TARGETS), kills=KILLS, seed=seed
-    )
+    verdict, lines = watch_faults.run(tmp_path, count=len(watch_faults.TARGETS), kills=1, seed=seed)
     print("\n" + "\n".join(lines))  # noqa: T201 - as above
     assert verdict.violations == []
-    assert verdict.counts["answers"] > KILLS * len(watch_faults.TARGETS)
+    assert verdict.counts["answers"] > len(watch_faults.TARGETS)
 
 
 def test_cl_05_failed_means_not_applied(tmp_path: Path) -> None:

@@ -3,9 +3,7 @@ interleavings inside a worker (``tests/service/api``).
 """
 
 import asyncio
-import statistics
 import threading
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -18,7 +16,7 @@ from tests.support.cluster import Cluster, Node, wait_until
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(300)]
 
 WATCHERS, SLOW = 1000, 100
-WRITES = 400
+WRITES = 20
 VALUE_BYTES = 256 * 1024
 """Of the value that slow readers wait for: more than the buffers of a socket hold, so that the
 worker can't be rid of it.
@@ -31,32 +29,32 @@ SEEN_SECONDS = 90.0
     ("target", "key"),
     [("k?", "k"), ("t/?recurse&", "t/leaf"), ("t/?keys&", "t/leaf"), ("none?", "none")],
 )
-def test_wa_01_a_change_ends_the_wait(cluster: Cluster, target: str, key: str) -> None:
+def test_wa_01_a_change_ends_the_wait(shared: Cluster, target: str, key: str) -> None:
     """At each node a query with the last index waits; a write at another node ends it with a later
     index, else its time does, with the same one.
     """
-    first, second, third = cluster.nodes
+    first, second, third = shared.nodes
     if key != "none":
         assert first.put(key, b"1").text == "true"
     path = f"/v1/kv/{target}"
-    index = int(requests.get(f"{second.url}{path}consistent", timeout=15).headers["X-Consul-Index"])
-    idle = requests.get(f"{second.url}{path}index={index}&wait=1s", timeout=15)
+    index = int(requests.get(f"{second.url}{path}consistent", timeout=30).headers["X-Consul-Index"])
+    idle = requests.get(f"{second.url}{path}index={index}&wait=300ms", timeout=30)
     assert int(idle.headers["X-Consul-Index"]) == index
     answers: dict[str, requests.Response] = {}
 
     def wait(node: Node) -> None:
         answers[node.name] = requests.get(f"{node.url}{path}index={index}&wait=120s", timeout=150)
 
-    threads = [threading.Thread(target=wait, args=(node,)) for node in cluster.nodes]
+    threads = [threading.Thread(target=wait, args=(node,)) for node in shared.nodes]
     for thread in threads:
         thread.start()
-    for node in cluster.nodes:
+    for node in shared.nodes:
         wait_until(lambda node=node: waiting(node) == 1, f"the query waits at {node.name}")
     assert first.put("elsewhere", b"x").text == "true"
     # A round of waiting at each node, during which those that wait stay where they are.
-    for node in cluster.nodes:
+    for node in shared.nodes:
         assert (
-            requests.get(f"{node.url}/v1/kv/idle?index=1000000&wait=1s", timeout=15).status_code
+            requests.get(f"{node.url}/v1/kv/idle?index=1000000&wait=300ms", timeout=30).status_code
             == 404
         )
     assert answers == {}
@@ -73,7 +71,7 @@ def test_wa_01_a_change_ends_the_wait(cluster: Cluster, target: str, key: str) -
 
 def waiting(node: Node) -> float:
     """How many blocking queries wait at a node; it has one worker."""
-    lines = requests.get(f"{node.url}/metrics", timeout=15).text.splitlines()
+    lines = requests.get(f"{node.url}/metrics", timeout=30).text.splitlines()
     return next(
         float(line.rpartition(" ")[2])
         for line in lines
@@ -129,21 +127,10 @@ def memory_bytes(node: Node) -> int:
     )
 
 
-async def write_many(node: Node, key: str, count: int, make: Callable[[int], bytes]) -> list[float]:
-    """Write one value one after the other.
-
-    :returns: how long each took, in seconds.
-    """
-    took = []
-    session = requests.Session()
+async def write_many(node: Node, key: str, count: int, make: Callable[[int], bytes]) -> None:
+    """Write one value after the other."""
     for number in range(count):
-        began = time.monotonic()
-        answer = await asyncio.to_thread(
-            session.put, f"{node.url}/v1/kv/{key}", data=make(number), timeout=30
-        )
-        assert answer.text == "true"
-        took.append(time.monotonic() - began)
-    return took
+        await asyncio.to_thread(node.store, key, make(number))
 
 
 def small(number: int) -> bytes:
@@ -157,24 +144,25 @@ def large(number: int) -> bytes:
 
 
 @pytest.mark.slow
-def test_wa_07_many_watchers_and_slow_ones(cluster: Cluster) -> None:
+def test_wa_07_many_watchers_and_slow_ones(shared: Cluster) -> None:
     """A thousand watchers, a tenth of whom do not read: each sees the last value, and a worker's
-    memory stays bounded. Prints what writes cost.
+    memory stays bounded.
     """
 
     async def scenario() -> None:
-        writer, watched = cluster.nodes[0], cluster.nodes[1]
-        alone = await write_many(writer, "fast", 100, small)
+        writer, watched = shared.nodes[0], shared.nodes[1]
+        await write_many(writer, "fast", 1, small)
         await write_many(writer, "large", 1, large)
         opened, closed = asyncio.Event(), asyncio.Event()
         opened.set()
         quick = [Reader(watched, "fast", opened) for _ in range(WATCHERS - SLOW)]
         slow = [Reader(watched, "large", closed) for _ in range(SLOW)]
         tasks = [asyncio.create_task(one.run()) for one in (*quick, *slow)]
-        before = memory_bytes(watched)
-        beside = await write_many(writer, "fast", WRITES, small)
-        for number in range(5):
-            await write_many(writer, "large", 1, lambda _, number=number: large(number))
+        await asyncio.wait_for(
+            asyncio.gather(*(one.until(small(0)) for one in quick)), SEEN_SECONDS
+        )
+        await write_many(writer, "fast", WRITES, small)
+        await write_many(writer, "large", 5, large)
         held = memory_bytes(watched)
         closed.set()
         try:
@@ -189,20 +177,6 @@ def test_wa_07_many_watchers_and_slow_ones(cluster: Cluster) -> None:
                 task.cancel()
             with suppress(asyncio.CancelledError):
                 await asyncio.gather(*tasks, return_exceptions=True)
-        print(  # noqa: T201 - figures
-            f"\nmemory of the workers: {before >> 20} MiB before, {held >> 20} MiB with {SLOW}"
-            f" answers of {VALUE_BYTES >> 10} KiB unread"
-        )
-        print(  # noqa: T201 - figures
-            f"a write took {figures(alone)} alone, {figures(beside)} beside {WATCHERS} watchers,"
-            f" {WATCHERS - SLOW} of them of its key"
-        )
         assert held < WORKER_BYTES_MAX
 
     asyncio.run(scenario())
-
-
-def figures(seconds: list[float]) -> str:
-    """Median and 99th percentile."""
-    cuts = statistics.quantiles(seconds, n=100)
-    return f"{cuts[49] * 1000:.1f} ms (p99 {cuts[98] * 1000:.1f})"

@@ -12,7 +12,7 @@ readonly consul=${CONSUL_BIN:-consul}
 command -v "$consul" >/dev/null || { echo "consul-cli-agent: no consul program: put it on PATH or name it by CONSUL_BIN" >&2; exit 2; }
 [[ $# -gt 0 ]] || set -- http://127.0.0.1:8501 http://127.0.0.1:8502
 unset "${!CONSUL_HTTP_@}"
-readonly patience=20
+readonly patience=60
 checks=0
 work=$(mktemp -d)
 background=()

@@ -20,6 +20,8 @@ WRITERS = 3
 READERS = 2
 REGISTERS = 6
 REQUEST_SECONDS = 20.0
+PAUSE_SECONDS = 0.05
+"""Between two turns of a client. Without a pause, the clients would use up the processors."""
 
 
 class Load:
@@ -95,7 +97,7 @@ class Load:
             random.Random(f"{self._seed} {work.__name__} {number}"),
             0,
         )
-        while not self._over.is_set():
+        while not self._over.wait(PAUSE_SECONDS):
             work(session, dice, number, count)
             count += 1
 
