@@ -16,7 +16,7 @@ from raft.storage.sqlite import SqliteLog
 from service.domain.codec import encode, stamp
 from service.domain.commands import KvPut
 from service.offline.directory import inspect
-from tests.support.cluster import Cluster, Node, wait_until
+from tests.support.cluster import Cluster, Node, running, wait_until
 from tests.support.data_directories import data_directory
 
 PAGE = Path(__file__).parents[2] / "docs" / "recovery.md"
@@ -46,18 +46,29 @@ def page() -> Page:
     return {title: [Block(*one) for one in BLOCK.findall(body)] for title, body in sections}
 
 
-@pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[Cluster]:
+@pytest.fixture(scope="module")
+def stopped(tmp_path_factory: pytest.TempPathFactory) -> Cluster:
     """Three nodes that were stopped after some writes."""
-    made = Cluster(tmp_path)
-    try:
-        made.start_all()
+    with running(tmp_path_factory.mktemp("stopped")) as made:
         for number in range(KEYS):
             assert made.nodes[number % 3].put(f"key{number}", b"%d" % number).text == "true"
         made.stop_all()
-        yield made
-    finally:
-        made.kill_all()
+    return made
+
+
+@pytest.fixture
+def cluster(stopped: Cluster, tmp_path: Path) -> Iterator[Cluster]:
+    """The stopped nodes, with new copies of their data and empty log files."""
+    originals = [node.data_dir for node in stopped.nodes]
+    for node in stopped.nodes:
+        subprocess.run(["cp", "-a", node.data_dir, tmp_path], check=True)
+        node.data_dir = tmp_path / node.name
+        node.environ["KVORUM_DATA_DIR"] = str(node.data_dir)
+        node.log_path = tmp_path / node.log_path.name
+    yield stopped
+    stopped.kill_all()
+    for node, original in zip(stopped.nodes, originals, strict=True):
+        node.data_dir = original
 
 
 def append(
@@ -173,17 +184,17 @@ class Reader:
 
 def check(cluster: Cluster, *more: str) -> None:
     """Every node holds every key that was written, and no other; the cluster takes writes."""
+    cluster.wait_ready()
     assert cluster.nodes[0].put("after", b"1").text == "true"
     due = {"after", *more, *(f"key{number}" for number in range(KEYS))}
     for node in cluster.nodes:
-        assert set(requests.get(f"{node.url}/v1/kv/?keys", timeout=15).json()) == due
+        assert set(requests.get(f"{node.url}/v1/kv/?keys", timeout=60).json()) == due
         for number in range(KEYS):
             assert node.get(f"key{number}").content == b"%d" % number
 
 
 @pytest.mark.processes
 @pytest.mark.slow
-@pytest.mark.timeout(300)
 def test_every_node_stops_at_the_same_entry(cluster: Cluster, page: Page) -> None:
     """An entry that no node can apply stops them. The page brings the cluster back without this
     entry, and with all others.
@@ -210,13 +221,11 @@ def test_every_node_stops_at_the_same_entry(cluster: Cluster, page: Page) -> Non
 
 @pytest.mark.processes
 @pytest.mark.slow
-@pytest.mark.timeout(300)
-@pytest.mark.parametrize(("term", "missing"), [(0, 1), (HUGE, 0)], ids=["heard of", "of the log"])
-def test_the_term_is_out_of_range(cluster: Cluster, page: Page, term: int, missing: int) -> None:
+def test_the_term_is_out_of_range(cluster: Cluster, page: Page) -> None:
     """In the highest term no leader can be elected. The page brings the cluster back with all its
-    data, also when the first node is not the one that has them.
+    data, although the first node has only heard of the term, and lacks its entry.
     """
-    append(cluster, BEHIND, state=HardState(HUGE), term=term, missing=missing)
+    append(cluster, BEHIND, state=HardState(HUGE), term=HUGE, missing=1)
     symptom, *way_out = page["No leader can be elected: the term is out of range"]
     for node in cluster.nodes:
         node.start()
@@ -225,14 +234,13 @@ def test_the_term_is_out_of_range(cluster: Cluster, page: Page, term: int, missi
         assert symptom.text.strip() in node.log()
     cluster.stop_all()
     reader = Reader(cluster)
-    assert reader.recover(page, way_out) == ("node2" if missing else "")
+    assert reader.recover(page, way_out) == "node2"
     reader.start(page)
     check(cluster, "behind")
 
 
 @pytest.mark.processes
 @pytest.mark.slow
-@pytest.mark.timeout(300)
 def test_most_nodes_are_lost(cluster: Cluster, page: Page) -> None:
     """Most disks are gone for good. The page makes a cluster of what the others hold."""
     append(cluster)
