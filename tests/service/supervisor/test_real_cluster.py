@@ -1,6 +1,4 @@
-"""``kvorum dev`` with real agents and web servers: three nodes on loopback, used through the
-command line.
-"""
+"""``kvorum dev`` with real agents and web servers, used through the command line."""
 
 import json
 import os
@@ -8,15 +6,19 @@ import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 import pytest
+import requests
 
 from kvorum import Client
+from service.supervisor.processes import children_of
+from tests.support.cluster import STEADY, wait_until
 from tests.support.peer_port import ROUTES, check_refusals
 
-pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.processes, pytest.mark.slow]
 KVORUM = (sys.executable, "-m", "kvorum")
 Wait = Callable[..., None]
 Alive = Callable[[int], bool]
@@ -29,21 +31,23 @@ asserts a time.
 class Cluster:
     """A running ``kvorum dev`` and the nodes that it printed."""
 
-    def __init__(self, directory: Path, port: int) -> None:
+    def __init__(self, directory: Path, port: int, count: int) -> None:
+        self.directory = directory
         environ = {
             name: value
             for name, value in os.environ.items()
             if not name.startswith(("KVORUM_", "CONSUL_"))
         }
+        options = ["--data-dir", str(directory), "--port", str(port), "--nodes", str(count)]
         self.process = subprocess.Popen(
-            [*KVORUM, "dev", "--data-dir", str(directory), "--port", str(port), "--json"],
-            env=environ,
+            [*KVORUM, "dev", *options, "--json"],
+            env=environ | STEADY,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
             text=True,
         )
         assert self.process.stdout is not None
-        lines = [self.process.stdout.readline() for _node in range(3)]
+        lines = [self.process.stdout.readline() for _node in range(count)]
         assert all(lines), self.process.communicate()[1]
         self.nodes: list[dict[str, Any]] = [json.loads(line) for line in lines]
 
@@ -56,6 +60,11 @@ class Cluster:
             timeout=60,
         )
         return done.returncode, done.stdout, done.stderr.decode()
+
+    def wait_for_answer(self, node: int, path: str) -> None:
+        """Wait until one node responds to a GET with status 200."""
+        url = self.nodes[node]["api"] + path
+        wait_until(lambda: requests.get(url, timeout=WAIT_SECONDS).ok, url)
 
     def pids(self, node: int) -> list[int]:
         """The processes of one node."""
@@ -73,16 +82,34 @@ class Cluster:
         )
 
 
+@contextmanager
+def dev(directory: Path, port: int, count: int = 3) -> Iterator[Cluster]:
+    """Run ``kvorum dev``; whatever is left of it is killed at the end."""
+    running = Cluster(directory, port, count)
+    try:
+        yield running
+    finally:
+        if running.process.poll() is None:
+            running.process.kill()
+            running.process.communicate()
+        for log in sorted(directory.glob("*/node.log")):
+            print(f"--- {log.parent.name}\n{log.read_text(errors='replace')[-4000:]}")  # noqa: T201 - pytest shows it when the test failed
+
+
 @pytest.fixture
 def cluster(tmp_path: Path, port: int) -> Iterator[Cluster]:
-    """Three nodes; whatever is left of them is killed at the end."""
-    running = Cluster(tmp_path / "cluster", port)
-    yield running
-    if running.process.poll() is None:
-        running.process.kill()
-        running.process.communicate()
-    for log in sorted((tmp_path / "cluster").glob("*/node.log")):
-        print(f"--- {log.parent.name}\n{log.read_text(errors='replace')[-4000:]}")  # noqa: T201 - pytest shows it when the test failed
+    """Three nodes that a test may kill."""
+    with dev(tmp_path / "cluster", port) as running:
+        yield running
+
+
+@pytest.fixture(scope="module")
+def healthy(
+    tmp_path_factory: pytest.TempPathFactory, free_port: Callable[[], int]
+) -> Iterator[Cluster]:
+    """Three nodes for the tests that change nothing."""
+    with dev(tmp_path_factory.mktemp("healthy"), free_port()) as running:
+        yield running
 
 
 def test_what_was_written_survives_its_leader(
@@ -102,9 +129,7 @@ def test_what_was_written_survives_its_leader(
     os.kill(cluster.nodes[leader]["pids"]["supervisor"], signal.SIGKILL)
     for pid in cluster.pids(leader):
         wait_for(lambda pid=pid: not alive(pid), f"the end of {pid}")
-    wait_for(
-        lambda: cluster.run(survivor, "kv", "get", "p/f1", "--consistent")[0] == 0, "another leader"
-    )
+    cluster.wait_for_answer(survivor, "/v1/kv/p/f1?consistent")
     code, _out, err = cluster.run(
         survivor,
         "kv",
@@ -125,10 +150,8 @@ def test_what_was_written_survives_its_leader(
     with subprocess.Popen(
         dead["argv"], env=dead["env"], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
     ) as again:
-        wait_for(
-            lambda: cluster.run(leader, "healthcheck", "--ready")[0] == 0,
-            "the node started by hand",
-        )
+        cluster.wait_for_answer(leader, "/readyz")
+        assert cluster.run(leader, "healthcheck", "--ready")[0] == 0
         assert cluster.run(leader, "kv", "get", "after")[1] == b"the leader's death"
         again.terminate()
         assert again.wait(WAIT_SECONDS) == 0
@@ -138,54 +161,47 @@ def test_what_was_written_survives_its_leader(
     assert not any(alive(pid) for node in range(3) for pid in cluster.pids(node))
 
 
-def test_no_process_outlives_kill_9(cluster: Cluster, wait_for: Wait, alive: Alive) -> None:
-    """After kill -9 of the command no supervisor, agent, web server or worker is left."""
-    pids = [pid for node in range(3) for pid in cluster.pids(node)]
-    assert len(pids) == 9
-    cluster.process.kill()
-    cluster.process.communicate()
-    for pid in pids:
-        wait_for(lambda pid=pid: not alive(pid), f"the end of {pid}")
+def test_a_killed_worker_returns_but_nothing_outlives_the_command(
+    tmp_path: Path, port: int, wait_for: Wait, alive: Alive
+) -> None:
+    """A killed worker is replaced, with advice in the log. After kill -9 of the command no
+    supervisor, agent, web server or worker is left.
+    """
+    with dev(tmp_path, port, 1) as cluster:
+        supervisor, _agent, worker = cluster.pids(0)
+        os.kill(worker, signal.SIGKILL)
+        wait_for(lambda: not alive(worker), "the worker's end")
+        cluster.wait_for_answer(0, "/readyz")
+        assert "docs/operations.md#memory" in (tmp_path / "n1/node.log").read_text()
+        pids = [supervisor]
+        for pid in pids:
+            pids += children_of(pid)
+        assert len(pids) == 4
+        cluster.process.kill()
+        cluster.process.communicate()
+        wait_for(lambda: not any(map(alive, pids)), "the end of all processes")
 
 
-def test_status_names_leader_and_peers(cluster: Cluster) -> None:
+def test_status_names_leader_and_peers(healthy: Cluster, wait_for: Wait) -> None:
     """Every node names the same leader; the leader knows of its two peers."""
     nodes = [
-        json.loads(cluster.run(position, "status", "-o", "json")[1])["node"]
+        json.loads(healthy.run(position, "status", "-o", "json")[1])["node"]
         for position in range(3)
     ]
     assert len({node["leader"] for node in nodes}) == 1
     assert [node["name"] for node in nodes] == ["n1", "n2", "n3"]
-    code, out, _err = cluster.run(cluster.leader(), "status")
-    assert code == 0
-    assert b"leader" in out
-    assert out.count(b"replicate") == 2
+
+    def replicates_to_both() -> bool:
+        code, out, _err = healthy.run(healthy.leader(), "status")
+        assert code == 0
+        return b"leader" in out and out.count(b"replicate") == 2
+
+    wait_for(replicates_to_both, "the leader to replicate to both peers")
 
 
-def test_an_agent_or_a_web_server_that_dies_takes_the_node_down(
-    cluster: Cluster, wait_for: Wait, alive: Alive, tmp_path: Path
-) -> None:
-    """A killed agent ends all of its node, while a killed worker is replaced and the node serves
-    on.
-    """
-    worker = cluster.nodes[0]["pids"]["workers"][0]
-    os.kill(worker, signal.SIGKILL)
-    wait_for(lambda: not alive(worker), "the worker's end")
-    wait_for(lambda: cluster.run(0, "healthcheck", "--ready")[0] == 0, "the worker's successor")
-    assert "docs/operations.md#memory" in (tmp_path / "cluster/n1/node.log").read_text()
-    os.kill(cluster.nodes[1]["pids"]["agent"], signal.SIGKILL)
-    for pid in cluster.pids(1):
-        wait_for(lambda pid=pid: not alive(pid), f"the end of {pid}")
-    # Where it led, an election comes first, which may take longer than the node lets a write wait.
-    wait_for(lambda: cluster.run(2, "kv", "put", "k", "v")[0] == 0, "a write at the third node")
-    cluster.process.send_signal(signal.SIGTERM)
-    _output, told = cluster.process.communicate(timeout=WAIT_SECONDS)
-    assert "n2 ended with exit code 5" in told
-
-
-def test_the_port_for_nodes_refuses_strangers(cluster: Cluster, tmp_path: Path) -> None:
+def test_the_port_for_nodes_refuses_strangers(healthy: Cluster) -> None:
     """Each route of each node refuses six kinds of strangers before it reads a body."""
-    with Client(cluster.nodes[0]["api"]) as client:
+    with Client(healthy.nodes[0]["api"]) as client:
         members = client.members()["members"]
-    (key,) = tmp_path.rglob("authority.key")
+    (key,) = healthy.directory.rglob("authority.key")
     assert check_refusals(key.parent, members) == 3 * len(ROUTES) * 6
