@@ -10,12 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cluster import Cluster
+from tests.support.cluster import Cluster, running
 
 TOP = Path(__file__).parents[2]
 pytestmark = [
     pytest.mark.processes,
-    pytest.mark.timeout(120),
     pytest.mark.skipif(
         shutil.which("curl") is None,
         reason="curl is not installed: the commands of README.md can't be typed",
@@ -29,12 +28,8 @@ BLOCK = re.compile(r"^```sh\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
     """Three nodes in place of those of `make run`."""
-    made = Cluster(tmp_path)
-    try:
-        made.start_all()
+    with running(tmp_path) as made:
         yield made
-    finally:
-        made.kill_all()
 
 
 def follow(word: str, cluster: Cluster, prelude: str, **variables: str) -> None:

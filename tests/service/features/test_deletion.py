@@ -11,7 +11,7 @@ import consul
 import pytest
 
 from tests.processes import test_check, test_cluster, test_idempotency, test_python_clients
-from tests.support.cluster import Cluster
+from tests.support.cluster import Cluster, running
 
 SERVICE = Path(__file__).parents[3] / "service"
 FEATURES = sorted(path.parent.name for path in SERVICE.glob("features/*/__init__.py"))
@@ -55,16 +55,12 @@ def cluster(feature: str, tmp_path: Path) -> Iterator[Cluster]:
     """Three nodes that run a copy of the code without the feature."""
     copy = copy_without(with_dependents(feature), tmp_path / "code")
     paths = filter(None, (str(copy.parent), os.environ.get("PYTHONPATH")))
-    made = Cluster(tmp_path, settings={"PYTHONPATH": os.pathsep.join(paths)})
-    try:
-        made.start_all()
+    with running(tmp_path, settings={"PYTHONPATH": os.pathsep.join(paths)}) as made:
         importers = set(map(int, (copy / "importers").read_text().split()))
         for node in made.nodes:
             # A web worker is a fork of gunicorn's main process, and inherits its imports.
             assert set(node.pids()) - set(node.worker_pids()) <= importers
         yield made
-    finally:
-        made.stop_all()
 
 
 def test_the_features_are_found() -> None:
