@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest import mock
 
 import gevent
 import pytest
@@ -314,9 +315,7 @@ def test_redis_is_gone(
     assert until_hit(cached, clock) == {b"1"}
 
 
-def test_redis_is_slow(
-    impatient: Any, server: Redis, clock: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_redis_is_slow(impatient: Any, server: Redis, clock: Any) -> None:
     """A Redis that does not answer costs one request its time limit, and the next ones nothing;
     late answers reach nobody.
     """
@@ -324,10 +323,9 @@ def test_redis_is_slow(
     impatient.put("b", b"2")
     assert [until_hit(impatient, clock, key) for key in "ab"] == [{b"1"}, {b"2"}]
     server.process.send_signal(signal.SIGSTOP)
-    attempts, ask_all = [], Link.ask_all
-    monkeypatch.setattr(Link, "ask_all", lambda *given: attempts.append(1) or ask_all(*given))
-    assert [get(impatient) for _ in range(20)] == [("BYPASS", b"1")] * 20
-    assert len(attempts) == 1
+    with mock.patch.object(Link, "__init__", autospec=True, side_effect=Link.__init__) as connect:
+        assert [get(impatient) for _ in range(20)] == [("BYPASS", b"1")] * 20
+    assert not connect.called, "only the first read has waited, on the old connection"
     server.process.send_signal(signal.SIGCONT)
     assert until_hit(impatient, clock, "b") == {b"2"}
 
