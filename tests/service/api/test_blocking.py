@@ -15,7 +15,7 @@ from service.domain import codec, commands
 from service.ipc import protocol
 
 LONG = "wait=60s"
-INTERLEAVINGS = 1_000
+INTERLEAVINGS = 4_000
 
 
 def wait(worker: Any, uri: str) -> Any:
@@ -311,7 +311,7 @@ class Landing:
 @pytest.mark.slow
 @pytest.mark.timeout(400)
 def test_wa_02_no_wakeup_is_lost(make_worker: Any) -> None:
-    """A write that lands at any moment between a query's arrival and its waiting ends it: a
+    """A write that lands at any moment between a query's arrival and its waiting ends it: four
     thousand interleavings, forced and at random.
     """
     worker, seed = make_worker(), random.SystemRandom().randrange(1 << 32)
