@@ -103,7 +103,7 @@ def basic_stages(*, coverage: bool) -> list[Stage]:
         Stage(
             "unit",
             "the unit tests of the library, the service and the client",
-            f"pytest {_SHARED}=2 {_NOT_CORE} -m 'not slow and {_IN_PROCESS}'",
+            f"pytest {_SHARED}=3 {_NOT_CORE} -m 'not slow and {_IN_PROCESS}'",
         ),
         Stage("smoke", "a few real clusters", f"pytest {_SHARED}=2 tests/processes -m smoke"),
     ]
