@@ -125,7 +125,8 @@ WITH_NODES = [
     ),
 ]
 
-# The longest stages come first, so that both cores have work until the end.
+# The longest stages come first, so that both cores have work until the end. The seeds are fixed, so
+# that a failure belongs to the change under test. Without --seed, each program draws a new one.
 OTHERS = [
     Stage(
         "slow",
@@ -137,15 +138,22 @@ OTHERS = [
     Stage("upgrade", "an upgrade from the last release", "tests.tools upgrade"),
     Stage("patroni", "Patroni while nodes fail", "tests.tools patroni --quick", DATABASES),
     Stage("wheel", "the library with only its wheel", "tests.tools raft-wheel"),
-    Stage("fuzz-cluster", "damaged input to a cluster", "tests.tools fuzz-cluster --inputs 5000"),
+    Stage("fuzz-cluster", "damaged input", "tests.tools fuzz-cluster --inputs 5000 --seed 1"),
     Stage(
         "differential",
         "the same random requests to Consul and to kvorum",
-        "tests.tools differential --operations 4000 --jobs 1",
+        "tests.tools differential --operations 4000 --jobs 1 --seed 1",
         CONSUL,
     ),
-    Stage("fuzz-http", "malformed HTTP requests", "tests.tools fuzz-http --requests 15000"),
-    Stage("crashes", "restarts after torn writes", "tests.tools crashes --images 500", COMPILER),
+    Stage(
+        "fuzz-http", "malformed HTTP requests", "tests.tools fuzz-http --requests 15000 --seed 1"
+    ),
+    Stage(
+        "crashes",
+        "restarts after torn writes",
+        "tests.tools crashes --images 500 --seed 1",
+        COMPILER,
+    ),
 ]
 
 
