@@ -110,12 +110,12 @@ def basic_stages(*, coverage: bool) -> list[Stage]:
 
 
 # Tests with real nodes often wait. So three of them share two cores, and programs without time
-# limits use what is left.
+# limits use what is left. The tests of a file run in one process, because they often share nodes.
 WITH_NODES = [
     Stage(
         "processes",
         "real clusters under faults, the web UI and the guides",
-        f"pytest {_SHARED}=3 -m 'processes and not smoke and not docker'",
+        "pytest --dist=loadfile --numprocesses=3 -m 'processes and not smoke and not docker'",
     ),
     Stage(
         "explore",
