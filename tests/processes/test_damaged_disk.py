@@ -235,12 +235,8 @@ def test_a_damaged_state_behind_a_short_log(short: Cluster) -> None:
 def test_damage_that_is_met_while_running(short: Cluster) -> None:
     """A leader that finds its state damaged when a follower needs it heals in its process; its
     readers do not keep the damaged file.
-
-    Where it had stored a snapshot before, in time for the follower that was away, it remains who it
-    was; otherwise it is a new incarnation.
     """
-    late = short.followers()[0]
-    late.kill()
+    late = short.lose_follower()
     node = short.leader()
     write_more(node)
     agent = node.agent_pid()

@@ -176,9 +176,8 @@ def test_a_snapshot_without_room(cluster: Cluster, disks: list[Path], full: str)
     """A follower that is far behind gets its snapshot once there is room, on the leader's disk or
     on its own; neither process ends.
     """
+    late = cluster.lose_follower()
     leader = cluster.leader()
-    late = cluster.followers()[0]
-    late.kill()
     values = {f"key/{number}": bytes([number % 256]) * 100_000 for number in range(90)}
     for key, value in values.items():
         assert leader.put(key, value).text == "true"

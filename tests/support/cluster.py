@@ -395,6 +395,21 @@ class Cluster:
         leader: Node = wait_until(find, "a leader is known")
         return leader
 
+    def lose_follower(self) -> Node:
+        """Kill a follower, and wait for an election timeout. Until then, the leader would still
+        store snapshots for it.
+        """
+        lost, timeout_ms = self.followers()[0], int(STEADY["KVORUM_RAFT_ELECTION_TIMEOUT_MS"])
+        lost.kill()
+        wait_until(
+            lambda: any(
+                (peer["last_contact_ms"] or 0) > timeout_ms
+                for peer in self.leader().status()["peers"]
+            ),
+            f"the leader misses {lost.name}",
+        )
+        return lost
+
     def followers(self) -> list[Node]:
         """The nodes that run and do not lead."""
         leader = self.leader()
