@@ -164,7 +164,7 @@ def test_refused(archive: bytes, text: str) -> None:
         (b'{"Version":1,"ID":"","Index":18446744073709551616,"Term":1}', "Index"),
         (
             b'{"Version":1,"ID":"","Index":1,"Term":1,"Configuration":' + b'{"a":' * 10_000,
-            "recursion depth",
+            'failed decoding "meta.json"',  # too deep, or on Python 3.14 incomplete
         ),
     ],
 )
