@@ -1,7 +1,9 @@
 """What applies to all tests."""
 
 import gc
+import logging
 import sys
+from collections.abc import Iterator
 
 import pytest
 from hypothesis import Phase, settings
@@ -23,7 +25,10 @@ def pytest_collection_finish() -> None:
 
 
 @pytest.fixture(autouse=True)
-def _whole_log_budget() -> None:
-    """Earlier tests must not use up the lines that a test expects in the log."""
+def _same_logging() -> Iterator[None]:
+    """A test's log must not depend on earlier tests, which use up lines and change the level."""
     if logs := sys.modules.get("service.process.logs"):
         logs.BUDGET.used.clear()
+    level = logging.getLogger().level
+    yield
+    logging.getLogger().setLevel(level)

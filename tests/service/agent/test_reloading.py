@@ -6,7 +6,7 @@ import asyncio
 import json
 import logging
 import os
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -21,14 +21,6 @@ from service.settings.reloadable import Sources
 from tests.support.steady_loop import no_pauses  # noqa: F401 - a fixture
 
 BRISK = {"raft_tick_ms": 5, "raft_heartbeat_ms": 20, "raft_election_timeout_ms": 100}
-
-
-@pytest.fixture(autouse=True)
-def same_level() -> Iterator[None]:
-    """The level of the log is as it was, afterwards."""
-    level = logging.getLogger().level
-    yield
-    logging.getLogger().setLevel(level)
 
 
 class Agent:

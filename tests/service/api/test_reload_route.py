@@ -2,23 +2,14 @@
 
 import json
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any
 
 import gevent
-import pytest
 
 from service.ipc import protocol
 
 PATH = "/v1/agent/reload"
-
-
-@pytest.fixture(autouse=True)
-def same_level() -> Iterator[None]:
-    """The level of the log is as it was, afterwards."""
-    level = logging.getLogger().level
-    yield
-    logging.getLogger().setLevel(level)
 
 
 def in_force(worker: Any) -> dict[str, Any]:

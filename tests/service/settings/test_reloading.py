@@ -2,7 +2,6 @@
 
 import logging
 import os
-from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -16,14 +15,6 @@ from service.settings import SETTINGS, Setting, load
 from service.settings.reloadable import ReloadableSettings, Sources, changes, reloadable_values
 
 ENVIRON = {"KVORUM_NAME": "n1", "KVORUM_DATA_DIR": "/nowhere"}
-
-
-@pytest.fixture(autouse=True)
-def same_level() -> Iterator[None]:
-    """The level of the log is as it was, afterwards."""
-    level = logging.getLogger().level
-    yield
-    logging.getLogger().setLevel(level)
 
 
 def test_sources_reach_another_process(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
