@@ -17,6 +17,7 @@ from service.agent.feature_context import Registrations
 from service.agent.log_stream import LogStream
 from service.agent.node_context import NodeContext
 from service.agent.pacing import SHORT_BYTES_MAX, Pacing, is_long_log
+from service.domain.levels import FIRST
 from service.domain.results import failure
 from service.ipc import membership, protocol
 from service.ipc.feature_requests import NO_RESPONSE
@@ -28,6 +29,7 @@ from service.store.rows import acl as acl_rows
 
 log = logging.getLogger(__name__)
 
+LEVEL_POLL_SECONDS, LEVEL_SECONDS_MAX = 0.01, 3.0
 STATE_SECONDS = 0.1
 NO_LEADER, FAILED = "no-leader", "failed"
 NOT_HERE = 503
@@ -81,6 +83,7 @@ class WorkerRequests:
         self._started = asyncio.Event()
         self._waiting: set[asyncio.Task[None]] = set()
         self._quitting = False
+        self._awaits_level = True
         self._contact = 0.0
         self._timer: asyncio.TimerHandle | None = None
         self._log_stream = LogStream()
@@ -167,8 +170,9 @@ class WorkerRequests:
     def handle(self, worker: WorkerLink, message: protocol.FromWorker) -> None:
         """See :class:`service.ipc.worker_links.Handler`."""
         match message:
-            case protocol.Propose() | protocol.Barrier() if self._server is None:
-                self._wait_for_cluster(worker, message)
+            case protocol.Propose() | protocol.Barrier() if self._server is None or self._is_new:
+                wait = self._wait_for_cluster if self._server is None else self._wait_for_level
+                self._keep(wait(worker, message))
             case protocol.Propose(ids, commands):
                 self._propose(worker, ids, commands)
             case protocol.Barrier(id_, lease):
@@ -318,19 +322,40 @@ class WorkerRequests:
 
         self._keep(ask())
 
-    def _wait_for_cluster(
+    async def _wait_for_cluster(
         self, worker: WorkerLink, message: protocol.Propose | protocol.Barrier
     ) -> None:
-        async def wait() -> None:
-            try:
-                await asyncio.wait_for(self._started.wait(), self._patience)
-            except TimeoutError:
-                ids = message.ids if isinstance(message, protocol.Propose) else [message.id]
-                worker.send(protocol.Failed(ids, NO_LEADER, self._node.waits_for))
-            else:
-                self.handle(worker, message)
+        try:
+            await asyncio.wait_for(self._started.wait(), self._patience)
+        except TimeoutError:
+            worker.send(protocol.Failed(_ids(message), NO_LEADER, self._node.waits_for))
+        else:
+            self.handle(worker, message)
 
-        self._keep(wait())
+    @property
+    def _is_new(self) -> bool:
+        return self._machine.store.level == FIRST and self._awaits_level
+
+    async def _wait_for_level(
+        self, worker: WorkerLink, message: protocol.Propose | protocol.Barrier
+    ) -> None:
+        """Delay a request until the first leader of a new cluster has raised the feature level.
+        Otherwise the first writes would miss the features of this version, such as the history.
+        """
+        began = leaderless = time.monotonic()
+        while self._is_new:
+            await asyncio.sleep(LEVEL_POLL_SECONDS)
+            now = time.monotonic()
+            if self._server is None or self._server.leader is None:
+                leaderless = now
+                if now - began > self._patience:
+                    error = self._explain("no leader is known")
+                    worker.send(protocol.Failed(_ids(message), NO_LEADER, error))
+                    return
+            elif now - leaderless > LEVEL_SECONDS_MAX:
+                self._awaits_level = False  # a member is missing, or has an earlier version
+        self.send_state()
+        self.handle(worker, message)
 
     async def _answer_members(self, worker: WorkerLink, id_: int, operation: bytes) -> None:
         status, answer = await self._ask_members(operation)
@@ -379,6 +404,10 @@ class WorkerRequests:
             self._log_stream.debugging,
             self._node.has_diverged,
         )
+
+
+def _ids(message: protocol.Propose | protocol.Barrier) -> list[int]:
+    return message.ids if isinstance(message, protocol.Propose) else [message.id]
 
 
 def _kind(error: RaftError) -> str:

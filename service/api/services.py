@@ -15,6 +15,7 @@ from service.api.monitoring.metrics import Requests
 from service.api.monitoring.request_log import RequestLog
 from service.api.monitoring.security_log import SecurityLog
 from service.api.txn.endpoints import Transactions
+from service.domain.origin import Origin
 from service.ipc.client import AgentClient
 from service.ipc.protocol import Configured, NodeState
 from service.ipc.report import NodeReport, read
@@ -85,6 +86,15 @@ def services(app: App = current_app) -> Services:
     """Return the shared objects of an application; by default those of the current request."""
     found: Services = app.extensions[EXTENSION]
     return found
+
+
+def request_origin(actor: str) -> Origin:
+    """Return the origin of the current request.
+
+    :param actor: the accessor of the request's token; empty if access control is off.
+    :raises RequestRefused: when the author or the reason is too long.
+    """
+    return services().access.writes.origin(request.environ, actor)
 
 
 def request_params(parser: Callable[[str], Params] = parse) -> Params:

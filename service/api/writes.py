@@ -2,10 +2,10 @@
 client can safely repeat a write.
 
 A write with this header becomes one command. The command contains the idempotency key, a digest of
-the request, and the limits that determine when each node removes old idempotency keys. The request
-id, the client's reason for the request, and the generated id of a new session are not part of the
-digest, because these values can change when the client repeats the request. If the client repeats
-the creation of a session, the response contains the session id of the first attempt.
+the request, and the limits that determine when each node removes old idempotency keys. Of the
+origin, only the token is part of the digest. The rest of the origin and the generated id of a new
+session are left out, because these values can change when the client repeats the request. If the
+client repeats the creation of a session, the response contains the session id of the first attempt.
 """
 
 from collections.abc import Mapping
@@ -13,10 +13,12 @@ from hashlib import sha256
 from http import HTTPStatus
 from typing import Any, NamedTuple
 
+import gevent
 import msgspec
 
 from kvorum.errors import REJECTED, UNKNOWN
 from service.api.go.numbers import parse_uint64
+from service.api.http import attribution
 from service.api.http.errors import OUTCOME, READ_METHODS, RequestRefused
 from service.api.http.responses import json
 from service.api.http.types import Answer, Headers
@@ -26,16 +28,17 @@ from service.domain.commands import (
     KvConditional,
     KvExpiring,
     Once,
-    Origin,
     Permitted,
     SessionCreate,
     SessionDestroy,
 )
+from service.domain.origin import Origin
 from service.domain.quoting import quote
 from service.domain.results import OnceResult, Verdict, acl_moved, decode_once
 from service.ipc.client import AgentClient
 from service.ipc.membership import TYPE_PREFIX
 from service.settings.reloadable import ReloadableSettings
+from service.worker.shared import client_of
 
 IDEMPOTENCY_KEY, SINCE = "HTTP_IDEMPOTENCY_KEY", "HTTP_X_KVORUM_SINCE"
 KEY_CHARACTERS_MAX = 255
@@ -96,6 +99,13 @@ class Writes:
     def __init__(self, backend: AgentClient, live: ReloadableSettings) -> None:
         self._backend = backend
         self._live = live
+
+    def origin(self, environ: Mapping[str, Any], actor: str) -> Origin:
+        """Return the origin of the request that the current greenlet serves; see
+        :func:`service.api.http.attribution.origin`.
+        """
+        peer = environ.get("REMOTE_ADDR") or client_of(gevent.getcurrent())
+        return attribution.origin(environ, actor, peer, self._live.now.api_trusted_proxies)
 
     def propose(
         self,
@@ -186,5 +196,6 @@ def _essence(command: Write) -> Write:
         return msgspec.structs.replace(command, command=_essence(command.command))
     if isinstance(command, SessionCreate):
         command = msgspec.structs.replace(command, session=command.session._replace(id=""))
-    essence: Write = msgspec.structs.replace(command, origin=Origin(command.origin.actor))
+    # All versions must compute the same digest, so the origin has the three fields of level 1.
+    essence: Write = msgspec.structs.replace(command, origin=(command.origin.actor, "", ""))
     return essence

@@ -1,7 +1,7 @@
 """Defines the commands that change the replicated state.
 
 :mod:`service.domain.codec` encodes them as log entries. The command of a client also contains its
-origin: the client's token, the request id, and the reason that the client gave.
+origin: the client's token and address, and what the client says about the request.
 
 To add a command, add a class with a new tag, and a case in :mod:`service.domain.effects`. To add a
 field to a class, add it after all other fields, with a default value. New classes and fields must
@@ -16,22 +16,10 @@ from service.domain.acl.records import Record
 from service.domain.autopilot import AutopilotConfiguration
 from service.domain.conditions import Condition
 from service.domain.entries import Row, Session
+from service.domain.history import Purge, Revert, Rollback, SetRetention, TrimHistory
+from service.domain.origin import NOBODY, Origin
 from service.domain.redaction import Redacted
 from service.domain.servers import ServerRecord
-
-
-class Origin(Redacted, msgspec.Struct, array_like=True, frozen=True):
-    """The origin of a change: the accessor id of the client's token, the request id, and the reason
-    that the client gave. The origin is a part of the command, so the Raft log of every node
-    contains it.
-    """
-
-    actor: str = ""
-    request_id: str = ""
-    reason: str = ""
-
-
-NOBODY = Origin()
 
 
 class KvPut(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=1):
@@ -254,6 +242,7 @@ class SwitchAcl(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=32):
     enabled: bool
     denies: bool | None = None
     initial: bool = False
+    origin: Origin = NOBODY
 
 
 class KeepNote(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=33):
@@ -375,7 +364,16 @@ class RaiseLevel(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=50)
 AclCommand = AclChange | ReapTokens | SwitchAcl
 RestoreCommand = RestoreBegin | RestorePart | RestoreCommit | RestoreAbandon
 KeyCommand = (
-    KvPut | KvDelete | KvDeleteTree | KvLock | Txn | BoundedTxn | KvConditional | KvExpiring
+    KvPut
+    | KvDelete
+    | KvDeleteTree
+    | KvLock
+    | Txn
+    | BoundedTxn
+    | KvConditional
+    | KvExpiring
+    | Revert
+    | Rollback
 )
 SessionCommand = SessionCreate | SessionDestroy | SessionRenew | SessionExpire | EndLockDelay
 
@@ -429,5 +427,18 @@ _OTHERS = (
     | RaiseLevel
     | KeepNote
     | ExpireKeys
+    | Purge
+    | SetRetention
+    | TrimHistory
 )
 Command = KeyCommand | SessionCommand | Once | Permitted | _OTHERS | RestoreCommand | AclCommand
+
+
+def origin_of(command: Command) -> Origin:
+    """Return the origin of a command, even if other commands wrap it."""
+    while isinstance(command, _WRAPPERS):
+        command = command.command
+    return getattr(command, "origin", NOBODY)
+
+
+_WRAPPERS = (Permitted, Once, KvConditional, KvExpiring)

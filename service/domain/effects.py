@@ -11,7 +11,7 @@ from typing import assert_never
 
 import msgspec
 
-from service.domain import commands
+from service.domain import commands, history
 from service.domain.commands import Command, TxnOperation
 from service.domain.redaction import Redacted
 
@@ -33,6 +33,12 @@ class Effects(Redacted, msgspec.Struct, frozen=True, gc=False):
     plain_put: bool = False
     compares: bool = False
     locks: Sequence[bytes] = ()
+
+    @property
+    def names_each_key_once(self) -> bool:
+        """Whether the command is a write whose keys are known, and that writes no key twice."""
+        keys = self.keys
+        return keys is not None and (len(keys) == 1 or 0 < len(keys) == len(set(keys)))
 
 
 def effects(command: Command) -> Effects:  # noqa: C901, PLR0911, PLR0912 - a case for each command
@@ -56,7 +62,13 @@ def effects(command: Command) -> Effects:  # noqa: C901, PLR0911, PLR0912 - a ca
             return Effects((one.key,), locks=(one.key,) if one.verb == "lock" else ())
         case commands.KvDeleteTree():
             return Effects(None, always_succeeds=True)
-        case commands.SessionDestroy() | commands.SessionExpire() | commands.ExpireKeys():
+        case (
+            commands.SessionDestroy()
+            | commands.SessionExpire()
+            | commands.ExpireKeys()
+            | history.Revert()
+            | history.Rollback()
+        ):
             return Effects(None)
         case commands.RestoreCommit():
             return Effects(None, changes_acl=True)
@@ -73,6 +85,9 @@ def effects(command: Command) -> Effects:  # noqa: C901, PLR0911, PLR0912 - a ca
             | commands.FireEvent()
             | commands.RecordServers()
             | commands.SetAutopilot()
+            | history.Purge()
+            | history.SetRetention()
+            | history.TrimHistory()
             | commands.RestoreBegin()
             | commands.RestorePart()
             | commands.RestoreAbandon()

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 FIRST = 1
-FEATURE_LEVEL = 3
+FEATURE_LEVEL = 4
 """The highest level that this version supports."""
 
 COMMANDS = {
@@ -23,9 +23,15 @@ COMMANDS = {
     "BoundedTxn": 3,
     "KvExpiring": 3,
     "ExpireKeys": 3,
+    "Revert": 4,
+    "Rollback": 4,
+    "Purge": 4,
+    "SetRetention": 4,
+    "TrimHistory": 4,
+    "HistoryResult": 4,
 }
-"""Maps the name of a command's class, or of a class that is used in commands, to the level that
-added the class.
+"""Maps the name of a command's class, or of a class that is used in commands or results, to the
+level that added the class.
 """
 
 FIELDS = {"RestoreCommit.last_index": 2, "RestoreCommit.members": 2}
@@ -33,6 +39,11 @@ FIELDS = {"RestoreCommit.last_index": 2, "RestoreCommit.members": 2}
 
 A command in which the field has its default value does not need this level, because a node without
 support for the field behaves in the same way.
+"""
+
+IGNORED_FIELDS = {"Origin.author": 4, "Origin.address": 4, "SwitchAcl.origin": 4}
+"""Like :data:`FIELDS`, for fields that have no effect on the state below their level. Earlier
+versions skip such a field, so a command can contain it at any level.
 """
 
 VERBS = {"get-or-empty": 3}

@@ -75,6 +75,19 @@ class TxnResult(Redacted, msgspec.Struct, array_like=True, frozen=True):
     rows: list[Row] = []
 
 
+class HistoryResult(Redacted, msgspec.Struct, array_like=True, frozen=True):
+    """The result of a command that undoes changes, purges values or changes the retention.
+
+    :param count: the number of changed keys, or of purged values.
+    :param refusal: the arguments of :class:`service.features.history.errors.Refused` if the command
+        has changed nothing for this reason.
+    """
+
+    index: int
+    count: int = 0
+    refusal: tuple[str, list[bytes], int | None] | None = None
+
+
 class Verdict(IntEnum):
     """What a :class:`service.domain.commands.Once` has found out about its idempotency key.
 
@@ -131,7 +144,7 @@ class CommandFailed(msgspec.Struct, frozen=True):
     reason: str
 
 
-Result = WriteResult | SessionResult | TxnResult | OnceResult | AclResult | AclMoved
+Result = WriteResult | SessionResult | TxnResult | OnceResult | AclResult | AclMoved | HistoryResult
 
 _encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(WriteResult)

@@ -7,6 +7,7 @@ list handles it (:meth:`service.api.keys.endpoints.KeyValue.add_handler`).
 from service.features.backup import routes as backup
 from service.features.catalog import routes as catalog
 from service.features.events import routes as events
+from service.features.history import routes as history
 from service.features.redis_cache import routes as redis_cache
 from service.features.ttl import routes as ttl
 from service.features.ui import routes as ui
@@ -15,6 +16,7 @@ BLUEPRINTS = (
     backup.blueprint,
     catalog.blueprint,
     events.blueprint,
+    history.blueprint,
     ttl.blueprint,
     ui.blueprint,
     redis_cache.blueprint,

@@ -3,6 +3,7 @@
 from service.features.backup import apply as backup
 from service.features.catalog import apply as catalog
 from service.features.events import apply as events
+from service.features.history import apply as history
 from service.features.ttl import apply as ttl
 from service.store.registry import Registry
 
@@ -10,5 +11,6 @@ REGISTRY = Registry(
     backup.STATE,
     catalog.STATE,
     events.STATE,
+    history.STATE,
     ttl.STATE,
 )

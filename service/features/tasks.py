@@ -2,12 +2,14 @@
 
 from service.agent.feature_context import Register
 from service.features.catalog import tasks as catalog
+from service.features.history import tasks as history
 from service.features.redis_cache import tasks as redis_cache
 from service.features.ttl import tasks as ttl
 from service.features.ui import tasks as ui
 
 FEATURES: tuple[Register, ...] = (
     catalog.register,
+    history.register,
     redis_cache.register,
     ttl.register,
     ui.register,

@@ -151,6 +151,12 @@ class Settings:
         form="origins",
         live=True,
     )
+    api_trusted_proxies: str = _row(
+        "",
+        "Load balancers whose header `X-Forwarded-For` names the client's address for the history.",
+        form="networks",
+        live=True,
+    )
     browser_url: str = _row(
         "",
         "The address at which a browser reaches this node. The web UI links to it.",

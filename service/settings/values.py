@@ -2,6 +2,7 @@
 
 import math
 import re
+from ipaddress import ip_network
 from pathlib import Path
 from typing import NamedTuple
 
@@ -68,6 +69,7 @@ _FORMS = {
     "uuid": "a UUID in lower case",
     "site": "https://host or http://host:port, with or without a path",
     "origins": "https://host or http://host:port, with commas between them",
+    "networks": "IP addresses or networks such as 10.0.0.0/8, with commas between them",
 }
 _PATTERNS = {
     "name": NAME,
@@ -133,6 +135,9 @@ def _check_text(row: Setting, text: str) -> None:
         parse_address(text)
     elif row.form == "targets":
         parse_targets(text)
+    elif row.form == "networks":
+        for network in text.split(","):
+            ip_network(network, strict=False)
     elif row.form in _PATTERNS and not _PATTERNS[row.form].fullmatch(text):
         raise ValueError("")
     elif row.form == "path" and not text:

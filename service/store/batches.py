@@ -1,6 +1,8 @@
 """Decodes and applies the entries of a batch."""
 
 from collections.abc import Mapping, Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass, field
 
 import msgspec
 
@@ -9,7 +11,7 @@ from service.domain.commands import Command, KvPut, Permitted
 from service.domain.effects import effects
 from service.domain.results import Result, WriteResult
 from service.errors import CommandInvalid, CommandUnknown
-from service.store.registry import Registry
+from service.store.registry import Entries, Registry
 from service.store.transaction import Transaction
 
 
@@ -48,55 +50,84 @@ def execute(
     """Apply the commands of a batch, in order.
 
     :param commands: from :func:`read`.
-    :param awaited: whether a caller waits for the results. If False, the list may be empty.
+    :param awaited: whether a caller waits for the results. If False, all results are None.
     :returns: one result for each entry; None for Raft's own entries.
+    :raises CommandInvalid: when an entry has no valid command.
     """
-    if not awaited and (puts := _plain_puts(transaction, commands)):
-        for index, put in enumerate(puts, entries[0][0] + transaction.offset):
-            transaction.put(index, put.key, put.value, put.flags)
-        return []
-    transaction.look_up(_compared_keys(commands))
-    results: list[Result | None] = []
-    for (index, _, _), item in zip(entries, commands, strict=True):
-        if item is None:
-            results.append(None)
-            continue
-        stamp_ms, command = item
-        result = registry.apply(transaction, index + transaction.offset, stamp_ms, command)
-        results.append(result if awaited else None)  # the results of a long batch can be large
+    results: list[Result | None] = [None] * len(entries)
+    for group in _groups(commands):
+        first = entries[group.start][0] + transaction.offset
+        stamped = [(index, *item) for index, item in enumerate(group.commands, first)]
+        with ExitStack() as observed:
+            for observer in registry.observers:
+                observed.enter_context(observer(transaction, stamped))
+            if not awaited and group.plain and (puts := _permitted_puts(transaction, stamped)):
+                for index, put in enumerate(puts, first):
+                    transaction.put(index, put.key, put.value, put.flags)
+                continue
+            transaction.look_up(list(dict.fromkeys(group.compared)))
+            for position, entry in enumerate(stamped, group.start):
+                result = registry.apply(transaction, *entry)
+                if awaited:  # the results of a long batch can be large
+                    results[position] = result
     return results
 
 
-def _plain_puts(
-    transaction: Transaction, commands: Sequence[tuple[int, Command | CommandInvalid] | None]
-) -> list[KvPut]:
-    """Return the puts of a batch that contains only permitted puts without a condition. For any
-    other batch, return an empty list.
+@dataclass(slots=True)
+class _Group:
+    """Consecutive commands; see :data:`service.store.registry.Observer`.
+
+    :ivar start: the position of the first command in the batch.
+    :ivar plain: whether all commands are puts without a condition.
+    :ivar compared: the keys whose ModifyIndex the conditions need.
+    """
+
+    start: int
+    commands: list[tuple[int, Command]] = field(default_factory=list)
+    plain: bool = True
+    compared: list[bytes] = field(default_factory=list)
+
+
+def _groups(commands: Sequence[tuple[int, Command | CommandInvalid] | None]) -> list[_Group]:
+    groups: list[_Group] = []
+    is_open = False
+    for position, item in enumerate(commands):
+        if item is None:
+            is_open = False
+            continue
+        stamp_ms, command = item
+        if isinstance(command, CommandInvalid):
+            raise command
+        write = command.command if type(command) is Permitted else command
+        found = effects(write)
+        joins = type(write) is KvPut or found.names_each_key_once
+        if not (is_open and joins):
+            groups.append(group := _Group(position))
+        is_open = joins
+        group.commands.append((stamp_ms, command))
+        if not found.plain_put or type(write) is not KvPut:
+            group.plain = False
+            if found.compares:
+                group.compared += found.keys or ()
+    return groups
+
+
+def _permitted_puts(transaction: Transaction, entries: Entries) -> list[KvPut]:
+    """Return the puts of a plain group; an empty list if the permission of any put is outdated.
 
     Such puts need no rules and no results. Without this shortcut, the state would be the same, but
     each put would need several more function calls on every node.
     """
     puts, acl_index = [], None
-    for item in commands:
-        command = item[1] if item else None
+    for _, _, command in entries:
+        put = command
         if type(command) is Permitted:
             acl_index = transaction.acl_index() if acl_index is None else acl_index
-            command = command.command if command.seen_index == acl_index else None
-        if type(command) is not KvPut or not effects(command).plain_put:
+            put = command.command if command.seen_index == acl_index else command
+        if type(put) is not KvPut:
             return []
-        puts.append(command)
+        puts.append(put)
     return puts
-
-
-def _compared_keys(commands: Sequence[tuple[int, Command | CommandInvalid] | None]) -> list[bytes]:
-    """Return the keys whose ModifyIndex the conditions of the commands need, each key once."""
-    keys: list[bytes] = []
-    for item in commands:
-        if item is not None and not isinstance(command := item[1], CommandInvalid):
-            found = effects(command.command if type(command) is Permitted else command)
-            if found.compares:
-                keys += found.keys or ()
-    return list(dict.fromkeys(keys))
 
 
 def corrected(result: Result | None, unmoved: Mapping[int, int]) -> Result | None:

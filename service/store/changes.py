@@ -41,6 +41,19 @@ class Timer(NamedTuple):
     duration_ns: int
 
 
+class Notice(NamedTuple):
+    """Describes the effect of an entry in words, for a feature that keeps a record of changes.
+
+    :param index: the data index of the entry.
+    :param kind: what has changed, such as ``acl`` or ``members``.
+    :param summary: a short text without secrets, such as ``deleted the policy shop``.
+    """
+
+    index: int  # type: ignore[assignment]  # hides tuple.index, which is not needed
+    kind: str
+    summary: str
+
+
 class Changes(NamedTuple):
     """The changes up to and including the log entry ``index``. Commands that changed nothing are
     not included.

@@ -41,9 +41,9 @@ the last step of a checkpoint. SQLite can then overwrite the log from the beginn
 stops growing. See decision 28.
 """
 
-CHANGES_MAX = 16_384
+CHANGES_MAX = 65_536
 """A checkpoint is due after this number of changed rows. Rows that triggers change are counted,
-too, so the limit corresponds to about 8,192 changed keys.
+too, so with the history the limit corresponds to about 8,000 changed keys.
 """
 
 

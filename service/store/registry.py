@@ -4,6 +4,7 @@ that applies a command.
 
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
@@ -26,6 +27,13 @@ Apply = Callable[[Transaction, int, int, Any], bool | Result]
 whether the command has succeeded. It must do the same on every node, so it uses no clock, no random
 numbers and no settings.
 """
+Entries = Sequence[tuple[int, int, Command]]
+"""The data index, the leader's time in milliseconds since 1970, and the command of some entries."""
+Observer = Callable[[Transaction, Entries], AbstractContextManager[None]]
+"""Surrounds the application of a group of entries. A group consists either of writes that each name
+their keys, and each key only once, or of one other command. The size of a group differs between
+nodes, so it must have no effect on the state.
+"""
 
 
 @dataclass(frozen=True)
@@ -35,11 +43,13 @@ class StatePart:
     :param commands: maps the class of each command to the function that applies it.
     :param clean_up: called with the leader's time, in milliseconds since 1970, whenever old
         tombstones are removed.
+    :param observer: for a feature that must know about the commands of all other features.
     """
 
     tables: Sequence[StateTable] = ()
     commands: Mapping[type, Apply] = field(default_factory=dict)
     clean_up: Callable[[Transaction, int], None] | None = None
+    observer: Observer | None = None
 
 
 class Registry:
@@ -61,25 +71,22 @@ class Registry:
             key=lambda table: (table.level, table.position, table.name),
         )
         self.commands = {kind: one for part in parts for kind, one in part.commands.items()}
+        self.observers = [part.observer for part in parts if part.observer]
         self._clean_ups = [part.clean_up for part in parts if part.clean_up]
 
     def apply(
-        self, transaction: Transaction, index: int, stamp_ms: int, command: Command | CommandInvalid
+        self, transaction: Transaction, index: int, stamp_ms: int, command: Command
     ) -> Result:
         """Apply a command.
 
         :param index: the data index of the command's entry (:mod:`service.store.index_offset`).
         :param stamp_ms: the time at which the leader appended the entry, in milliseconds since
             1970.
-        :param command: the command, or the error that was found when the entry was decoded.
         :returns: the result for the sender of the command.
-        :raises CommandInvalid: when the entry has no valid command, or this build lacks its
-            feature.
+        :raises CommandInvalid: when this build lacks the feature of the command.
         """
         kind = type(command)
         if kind not in self.commands:
-            if isinstance(command, CommandInvalid):
-                raise command
             raise CommandInvalid(f"this build of kvorum lacks the feature of {kind.__name__}")
         done = self.commands[kind](transaction, index, stamp_ms, command)
         return WriteResult(done, index) if isinstance(done, bool) else done

@@ -205,11 +205,6 @@ SET_META = (
 SUPERSEDE = "UPDATE meta SET superseded_by = ? WHERE id = 1"
 
 
-DELETE = "DELETE FROM kv WHERE key = ?"
-INSERT_TOMBSTONE = (
-    "INSERT INTO tombstones (key, modify_index, deleted_at_ms) VALUES (?, ?, ?) ON CONFLICT (key)"
-    " DO UPDATE SET modify_index = excluded.modify_index, deleted_at_ms = excluded.deleted_at_ms"
-)
 REAP = "DELETE FROM tombstones WHERE modify_index <= ?"
 
 
@@ -227,7 +222,7 @@ def tombstone_range(bounded: bool) -> str:
     """
     return f"""
         INSERT INTO tombstones (key, modify_index, deleted_at_ms)
-        SELECT key, ?, ? FROM kv WHERE {_range(bounded)}
+        SELECT key, ?, ? FROM kv WHERE {_range(bounded)} ORDER BY key
         ON CONFLICT (key) DO UPDATE
         SET modify_index = excluded.modify_index, deleted_at_ms = excluded.deleted_at_ms
     """  # noqa: S608  # no user input

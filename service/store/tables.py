@@ -100,7 +100,7 @@ class StateTable:
     :param triggers: maps the name of each SQL trigger to the text that follows the name in ``CREATE
         TRIGGER``. The triggers are created with the table. ``BEFORE INSERT ON kv`` runs for every
         successful put, lock and unlock of a key, even if the key stays unchanged. If such a trigger
-        changes a row, the key is reported as changed.
+        changes a row, the key is reported as changed. No trigger runs during a restore.
     :param position: only for the tables of level 1. The digest reads the tables in the order of
         level, position and name, and this order must be the same in all versions.
     """

@@ -7,8 +7,8 @@ itself. Therefore:
 * Puts are collected and written by one upsert with many rows. SQLite itself skips the rows that
   would change nothing, so the old rows need not be read first. SQLite's count of changed rows shows
   whether rows were skipped.
-* Before the first entry is applied, one statement reads the ModifyIndex of all keys for which the
-  batch contains a write with a condition (cas).
+* Before a group of writes is applied, one statement reads the ModifyIndex of all keys for which the
+  group contains a write with a condition (cas).
 * If a batch needs only one upsert, this statement runs without an explicit transaction, because
   triggers update the applied index together with the rows. If the last entries of the batch have
   changed nothing, a second statement sets the applied index.
@@ -18,11 +18,12 @@ itself. Therefore:
 from collections.abc import Mapping, Sequence
 from sqlite3 import Connection
 
+from service.domain.acl.authorizer import Range
 from service.domain.commands import TxnOperation
 from service.domain.entries import Row, Session
 from service.domain.keys import upper_bound
 from service.store import index_offset, statements
-from service.store.changes import Timer, TimerKind
+from service.store.changes import Notice, Timer, TimerKind
 from service.store.disk import engine
 from service.store.rows import acl as acl_rows
 from service.store.rows import idempotency
@@ -52,6 +53,8 @@ class Transaction:
     :param answering: True if a caller waits for the results.
     :ivar touched: keys whose rows are unchanged, but that are reported as changed, because a
         feature has changed its own data about them.
+    :ivar notices: a command adds a notice if it changes something else than keys that an operator
+        wants to know about.
     :ivar acl_found: the result of :meth:`acl_index`; None if the method was not called, or if the
         ACL may have changed since the call.
     :ivar unmoved: the puts that have changed nothing: for each data index, the ModifyIndex of the
@@ -77,6 +80,7 @@ class Transaction:
         self.tables: list[str] = []
         self.sessions: list[str] = []
         self.timers: list[Timer] = []
+        self.notices: list[Notice] = []
         self.replaced = False
         self.level = level
         self.offset = offset
@@ -98,9 +102,9 @@ class Transaction:
         self.unmoved: dict[int, int] = {}
 
     def look_up(self, keys: Sequence[bytes]) -> None:
-        """Read the ModifyIndex of all given keys with as few statements as possible. Call this
-        method before the first entry is applied.
-        """
+        """Read the ModifyIndex of all given keys with as few statements as possible."""
+        if keys:
+            self._flush_inside()
         for start in range(0, len(keys), key_rows.LOOKUPS_MAX):
             chunk = keys[start : start + key_rows.LOOKUPS_MAX]
             self._known.update(dict.fromkeys(chunk, 0))
@@ -116,7 +120,6 @@ class Transaction:
         the key does not exist.
         """
         if key not in self._known:
-            self._flush_inside()
             self.look_up([key])
         return self._known[key]
 
@@ -220,26 +223,14 @@ class Transaction:
         """If a key exists, delete the key and create a tombstone."""
         if self._known.get(key) == 0:
             return
-        self._flush_inside()
-        self._begin()
-        if self._connection.execute(statements.DELETE, (key,)).rowcount:
-            self._connection.execute(statements.INSERT_TOMBSTONE, (key, index, stamp_ms))
+        if self._delete_range(index, stamp_ms, Range.only(key)):
             self.keys.append(key)
-            self._kv_index = index
         self._known[key] = 0
 
     def delete_prefix(self, index: int, stamp_ms: int, prefix: bytes) -> None:
-        """Delete a range of keys and create their tombstones, with two statements."""
-        self._flush_inside()
-        self._begin()
-        end = upper_bound(prefix)
-        bounds = (prefix,) if end is None else (prefix, end)
-        if self._connection.execute(
-            statements.tombstone_range(end is not None), (index, stamp_ms, *bounds)
-        ).rowcount:
-            self._connection.execute(statements.delete_range(end is not None), bounds)
+        """Delete all keys with a prefix, and create their tombstones."""
+        if self._delete_range(index, stamp_ms, Range(prefix, upper_bound(prefix))):
             self.prefixes.append(prefix)
-            self._kv_index = index
         self._known.clear()
 
     def session(self, id_: str) -> Session | None:
@@ -376,6 +367,18 @@ class Transaction:
         """Undo the open transaction, if there is one."""
         if self._connection.in_transaction:
             self._connection.execute("ROLLBACK")
+
+    def _delete_range(self, index: int, stamp_ms: int, keys: Range) -> bool:
+        """Delete keys, and return whether there were any. The tombstones are written first, so a
+        trigger on them sees both the index and the key's last row.
+        """
+        connection = self.open()
+        tombstones = statements.tombstone_range(keys.bounded)
+        if not connection.execute(tombstones, (index, stamp_ms, *keys.bounds)).rowcount:
+            return False
+        connection.execute(statements.delete_range(keys.bounded), keys.bounds)
+        self._kv_index = index
+        return True
 
     def _time(self, kind: TimerKind, name: bytes, index: int, duration_ns: int) -> None:
         if duration_ns:

@@ -51,6 +51,10 @@ class Caller(Protocol):
 
     since: float
 
+    @property
+    def client(self) -> str:
+        """The address of the client."""
+
     def later(self, conclude: Callable[[Any], Any]) -> Callable[[Any], None]:
         """Return a callback that completes a pending request. The callback never blocks, and must
         be called exactly once, after ``take`` has returned.

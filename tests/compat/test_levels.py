@@ -26,6 +26,7 @@ from service.features.state import REGISTRY
 from service.store.disk import engine
 
 HERE = Path(__file__).parent
+LATER_FIELDS = levels.FIELDS | levels.IGNORED_FIELDS
 HELP = """
 Nodes of earlier versions take part in rolling upgrades, so what they know can't change. What is
 new needs a feature level: name it in service/domain/levels.py (CONTRIBUTING.md says how). What the
@@ -39,7 +40,7 @@ def listing(level: int) -> str:
     tables = engine.at_level(REGISTRY.tables, level)
     kinds = [(kind.name, kind) for table in tables for kind in table.records]
     parts = {
-        "commands": _classes([Command], level, fields=levels.FIELDS),
+        "commands": _classes([Command], level, fields=LATER_FIELDS),
         "kept in the state": _classes(kept, level, fields={}),
         "archives on their way": [f"{name}: {_told(one.type, level)}" for name, one in kinds],
         "verbs of transactions": [one for one in _VERBS if levels.VERBS.get(one, FIRST) <= level],
@@ -69,17 +70,20 @@ def _classes(kinds: Sequence[Any], level: int, fields: dict[str, int]) -> list[s
 def _field(field: msgspec.inspect.Field, level: int) -> str:
     text = f"{field.name} {_text(field.type, level)}"
     if field.default_factory is not msgspec.NODEFAULT:
-        return f"{text}={_value(field.default_factory())}"
-    return text if field.required else f"{text}={_value(field.default)}"
+        return f"{text}={_value(field.default_factory(), level)}"
+    return text if field.required else f"{text}={_value(field.default, level)}"
 
 
-def _value(value: object) -> str:
+def _value(value: object, level: int) -> str:
     """A default with all its fields; the text of a command hides some."""
     if not isinstance(value, msgspec.Struct):
         return repr(value)
-    names = value.__struct_fields__
-    shown = ", ".join(f"{name}={_value(getattr(value, name))}" for name in names)
-    return f"{type(value).__name__}({shown})"
+    kind = type(value).__name__
+    names = [
+        one for one in value.__struct_fields__ if LATER_FIELDS.get(f"{kind}.{one}", 0) <= level
+    ]
+    shown = ", ".join(f"{name}={_value(getattr(value, name), level)}" for name in names)
+    return f"{kind}({shown})"
 
 
 def _text(node: msgspec.inspect.Type, level: int) -> str:
@@ -124,12 +128,16 @@ def test_what_a_level_knows_never_changes(path: Path) -> None:
 
 def test_every_later_name_exists() -> None:
     """What the levels name is there, at a later level than the first that this version knows."""
-    commands = _named([Command])
-    fields = {f"{name}.{one.name}" for name, node in commands.items() for one in node.fields}
+    commands = _named([Command, *get_args(Result)])
+    fields = {
+        f"{name}.{one.name}"
+        for name, node in commands.items()
+        for one in getattr(node, "fields", ())
+    }
     assert levels.COMMANDS.keys() <= commands.keys()
-    assert levels.FIELDS.keys() <= fields
+    assert LATER_FIELDS.keys() <= fields
     assert all(FIRST <= table.level <= levels.FEATURE_LEVEL for table in REGISTRY.tables)
-    for known in (levels.COMMANDS, levels.FIELDS):
+    for known in (levels.COMMANDS, LATER_FIELDS):
         assert all(FIRST < level <= levels.FEATURE_LEVEL for level in known.values())
 
 

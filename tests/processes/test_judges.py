@@ -15,7 +15,6 @@ from service.domain.commands import (
     KvLock,
     KvPut,
     Once,
-    Origin,
     SessionCreate,
     SessionExpire,
     SessionRenew,
@@ -24,6 +23,7 @@ from service.domain.commands import (
 )
 from service.domain.conditions import Condition
 from service.domain.entries import Session
+from service.domain.origin import Origin
 from tests.tools.faults.lock_log import Attempt, Logged, Row, Seen
 from tests.tools.faults.lock_log import judge as judge_locks
 from tests.tools.faults.watch_log import Answer, Watched, Write

@@ -30,7 +30,6 @@ from service.domain.commands import (
     KvLock,
     KvPut,
     Once,
-    Origin,
     Permitted,
     RaiseLevel,
     ReapTokens,
@@ -52,6 +51,7 @@ from service.domain.commands import (
 )
 from service.domain.conditions import Condition
 from service.domain.entries import Row, ServiceCheck, Session
+from service.domain.origin import Origin
 from service.features.backup import record_kinds
 from service.features.state import REGISTRY
 from service.store.machine import KvMachine

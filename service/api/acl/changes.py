@@ -11,9 +11,8 @@ from flask import request
 from service.api.acl.recheck import check_again
 from service.api.acl.resolver import denied
 from service.api.http.errors import RequestRefused
-from service.api.http.params import origin
 from service.api.reads.queries import Query, Result, Source
-from service.api.services import services
+from service.api.services import request_origin, services
 from service.domain.acl.authorizer import Authorizer
 from service.domain.acl.records import (
     ANONYMOUS_ID,
@@ -70,7 +69,7 @@ def change_acl(
         the ACL during every attempt.
     :raises BackendError: when the change could not be made, or its outcome is unknown.
     """
-    who = origin(request.environ, actor)
+    who = request_origin(actor)
     for _ in range(ATTEMPTS):
         found: Everything = services().access.reads.read(Query(ACL), fresh=True).found
         check_again(request.environ)  # the other request may have removed the permission

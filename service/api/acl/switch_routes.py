@@ -14,7 +14,7 @@ from service.api.http.problem_json import failed, malformed, problem_answer
 from service.api.openapi.annotations import (
     documented,
 )
-from service.api.services import services
+from service.api.services import request_origin, services
 from service.domain.codec import encode
 from service.domain.commands import SwitchAcl
 from service.domain.results import decode
@@ -62,7 +62,9 @@ def switch() -> ResponseReturnValue:
         return malformed(request.environ, detail)
     denies = wanted.default_policy and wanted.default_policy == "deny"
     try:
-        result = decode(services().backend.propose(encode(SwitchAcl(wanted.enabled, denies))))
+        origin = request_origin(services().permissions.local(request.environ).accessor)
+        command = SwitchAcl(wanted.enabled, denies, origin=origin)
+        result = decode(services().backend.propose(encode(command)))
     except BackendError as error:
         return problem_answer(request.environ, *failed(error))
     return {"enabled": wanted.enabled, "index": result.index}

@@ -15,16 +15,17 @@ from time import monotonic
 from typing import NamedTuple
 
 from service.api.acl.permissions import secret_of
+from service.api.http import attribution
 from service.api.http.errors import RequestRefused, backend_failure
 from service.api.http.origins import is_browser
 from service.api.http.params import NO_PARAMS
 from service.api.http.responses import OK, complete
-from service.api.http.types import Answer
+from service.api.http.types import Answer, Environ
 from service.api.keys.conditions import INDEX, written
 from service.api.services import Services
 from service.domain.acl.rules import WRITE
 from service.domain.codec import encode
-from service.domain.commands import KvPut, Origin, Permitted
+from service.domain.commands import KvPut, Permitted
 from service.domain.results import WriteResult, acl_moved, decode
 from service.errors import BackendError
 from service.worker import parser
@@ -41,6 +42,8 @@ HARMLESS = frozenset(
         "HTTP_CONNECTION",
         "HTTP_HOST",
         "HTTP_USER_AGENT",
+        "HTTP_X_CHANGE_AUTHOR",
+        "HTTP_X_CHANGE_REASON",
         "HTTP_X_CONSUL_TOKEN",
         "HTTP_X_FORWARDED_FOR",
         "HTTP_X_FORWARDED_PROTO",
@@ -57,10 +60,11 @@ _TRUE = EncodedResponse(*complete({}, written(WriteResult(ok=True, index=0), NO_
 
 
 class _Headers(NamedTuple):
-    """The length of the body and the secret of the token."""
+    """The length of the body, the secret of the token, and all headers as WSGI's variables."""
 
     length: int
     secret: str
+    variables: Environ
 
 
 class PlainWrites:
@@ -75,7 +79,10 @@ class PlainWrites:
 
     def take(self, data: bytes, caller: Caller) -> object:
         """Submit the write if ``data`` is a plain write; see :mod:`service.worker.short_path`."""
-        command = self._command(data)
+        try:
+            command = self._command(data, caller.client)
+        except RequestRefused:
+            return None
         if command is None:
             return None
         try:
@@ -84,7 +91,7 @@ class PlainWrites:
             return self._conclude(caller, error)
         return PENDING
 
-    def _command(self, data: bytes) -> KvPut | Permitted | None:
+    def _command(self, data: bytes, peer: str) -> KvPut | Permitted | None:
         """Return the command of a plain write; None if the request must take the normal path."""
         line = _LINE.match(data)
         if line is None:
@@ -97,16 +104,19 @@ class PlainWrites:
             or len(value) > self._live.now.kv_value_bytes_max
         ):
             return None
-        key = line[1]
+        key, proxies = line[1], self._live.now.api_trusted_proxies
         if not self._permissions.enabled:
-            return KvPut(key, value)
+            return KvPut(
+                key, value, origin=attribution.origin(headers.variables, "", peer, proxies)
+            )
         remembered = self._resolver.remembered(headers.secret)
         if remembered is None:
             return None
         who, seen_index = remembered
         if not who.may(WRITE, "key", key):
             return None
-        return Permitted(seen_index, KvPut(key, value, origin=Origin(who.accessor)))
+        origin = attribution.origin(headers.variables, who.accessor, peer, proxies)
+        return Permitted(seen_index, KvPut(key, value, origin=origin))
 
     def _conclude(self, caller: Caller, outcome: bytes | BackendError) -> EncodedResponse | None:
         if isinstance(outcome, BackendError):
@@ -138,4 +148,4 @@ def _headers(lines: bytes) -> _Headers | None:
         return None
     if is_browser(fields.variables):
         return None
-    return _Headers(fields.length, secret_of(fields.variables))
+    return _Headers(fields.length, secret_of(fields.variables), fields.variables)

@@ -19,13 +19,11 @@ from urllib.parse import quote_plus, unquote_to_bytes
 from service.api.go.numbers import parse_duration, parse_uint64
 from service.api.http.errors import RequestRefused
 from service.api.http.paths import MALFORMED_ESCAPE
-from service.domain.commands import NOBODY, Origin
 from service.domain.quoting import quote
 
 WAIT_SECONDS_DEFAULT = 300.0
 WAIT_SECONDS_MAX = 600.0
 REQUEST_ID_CHARACTERS_MAX = 128
-REASON_BYTES_MAX = 1024
 PARAMETERS_MAX = 32
 """The maximum number of parameters in a query, including repeated and empty parameters."""
 REMEMBERED = 1024
@@ -295,26 +293,6 @@ def max_age_seconds(environ: Mapping[str, Any]) -> float | None:
         elif name in ("must-revalidate", "no-cache"):
             age = 0.0
     return age
-
-
-def origin(environ: Mapping[str, Any], actor: str = "") -> Origin:
-    """Return the origin of a request: the client's token, the request id, and the client's reason
-    for the request. The origin is replicated together with the command.
-
-    :param actor: the accessor of the client's token; empty if the token was not checked.
-    :raises RequestRefused: when the reason is too long.
-    """
-    named = request_id(environ)
-    reason = environ.get("HTTP_X_CHANGE_REASON", "")
-    if not (named or reason or actor):
-        return NOBODY
-    raw = reason.encode("latin-1")
-    if len(raw) > REASON_BYTES_MAX:
-        raise RequestRefused(
-            _BAD,
-            f"X-Change-Reason is {len(raw)} bytes long; at most {REASON_BYTES_MAX} are allowed.",
-        )
-    return Origin(actor, request_id=named, reason=raw.decode("utf-8", "replace"))
 
 
 def request_id(environ: Mapping[str, Any]) -> str:

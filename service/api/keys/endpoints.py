@@ -27,15 +27,8 @@ from service.api.reads.queries import KEY, NAMES, TREE, Query, Result
 from service.api.reads.response_cache import CacheDependencies
 from service.domain.acl.authorizer import EVERYTHING, Authorizer
 from service.domain.acl.rules import WRITE
-from service.domain.commands import (
-    KeyCommand,
-    KvDelete,
-    KvDeleteTree,
-    KvLock,
-    KvPut,
-    Origin,
-    TxnOperation,
-)
+from service.domain.commands import KeyCommand, KvDelete, KvDeleteTree, KvLock, KvPut, TxnOperation
+from service.domain.origin import Origin
 from service.domain.results import WriteResult, decode
 from service.errors import BackendError
 from service.settings.reloadable import ReloadableSettings
@@ -237,7 +230,7 @@ class KeyValue:
         def write(who: Authorizer, seen_index: int | None) -> tuple[WriteResult, Headers]:
             if who is not EVERYTHING and not may(who):
                 raise denied(WRITE, resource, key)
-            command: KeyCommand = make(parameters.origin(environ, who.accessor))
+            command: KeyCommand = make(self._access.writes.origin(environ, who.accessor))
             if (IF_MATCH in environ or IF_NONE_MATCH in environ) and isinstance(
                 command, KvPut | KvDelete | KvLock
             ):

@@ -32,8 +32,10 @@ _DETAILS = {
     UNKNOWN: "The token of the request does not exist or has expired.",
     INSUFFICIENT: "The token of the request does not permit this.",
 }
+AS_PROBLEM = "kvorum.as_problem"
+"""A feature sets this variable of a request, so that a refusal becomes problem+json."""
 _OWN = ("/v1/cluster/", "/v1/scan", "/v1/ui/")
-_CHANGES = ("/v1/acl/", "/v1/cluster/", "/v1/operator/")
+_CHANGES = ("/v1/acl/", "/v1/cluster/", "/v1/operator/", "/v1/history/", "/v1/retention")
 _DENIED_OPERATION = f'"{DENIED}"'.encode()
 _SNAPSHOT = "/v1/snapshot"
 
@@ -74,7 +76,7 @@ class SecurityLog:
             return answer
         log.info("refused %s %s for %s: %s", method, path, self._client(environ), reason)
         headers = [*headers, (REASON, reason)]
-        if path.startswith(_OWN):
+        if path.startswith(_OWN) or AS_PROBLEM in environ:
             _, problem = membership.problem(membership.DENIED, _DETAILS[reason])
             headers = [PROBLEM, *(one for one in headers if one[0] != "Content-Type")]
             body = json(problem)

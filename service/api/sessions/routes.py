@@ -16,7 +16,7 @@ from service.api.http.responses import JSON, OK, json, json_answer, pretty, sess
 from service.api.http.types import Answer, Headers
 from service.api.keys.conditions import INDEX, written
 from service.api.reads.queries import SESSIONS_TABLE, Query, Result, Source
-from service.api.services import request_params, services
+from service.api.services import request_origin, request_params, services
 from service.api.sessions import body as session_body
 from service.api.writes import IDEMPOTENCY_KEY
 from service.domain.acl.authorizer import EVERYTHING, Authorizer
@@ -74,7 +74,7 @@ def create() -> Answer:
     )
     session = session_body.check(found, lock_delay_ns, str(uuid.uuid4()), _is_node)
     done = access.writes.propose(
-        SessionCreate(session, parameters.origin(environ, actor)), environ, session.id.encode()
+        SessionCreate(session, request_origin(actor)), environ, session.id.encode()
     )
     result = decode(done.result)
     if not result.ok:
@@ -95,7 +95,7 @@ def destroy(name: bytes) -> Answer:
     if gone_at and not (IDEMPOTENCY_KEY in environ and who.may_on_any(WRITE, "session")):
         return written(WriteResult(ok=True, index=gone_at), params, [])
     done = access.writes.propose(
-        SessionDestroy(_canonical(id_), parameters.origin(environ, who.accessor)), environ
+        SessionDestroy(_canonical(id_), request_origin(who.accessor)), environ
     )
     return written(decode(done.result), params, done.headers)
 

@@ -115,7 +115,7 @@ class Transactions:
             # With seen_index, execute has already checked these permissions.
             if seen_index is None and (objections := _objections(who, operations)):
                 return _answer(_CONFLICT, _object(_failures(objections)), params, [])
-            requested = Txn(operations, parameters.origin(environ, who.accessor))
+            requested = Txn(operations, self._access.writes.origin(environ, who.accessor))
             narrowed = _narrow(who, operations)
             # The positions are stored with the result, because a repeated request gets the failures
             # of the first attempt, even if the token's rules have changed.

@@ -17,7 +17,8 @@ from service.domain.results import WriteResult
 from service.features.backup import rows
 from service.features.backup.rows import Position
 from service.store.apply import sessions
-from service.store.changes import Timer
+from service.store.changes import Notice, Timer
+from service.store.disk import engine
 from service.store.index_offset import JUMP_INDEX_MAX
 from service.store.registry import StatePart
 from service.store.rows import sessions as session_rows
@@ -67,21 +68,19 @@ def commit(
         transaction.skip_indexes(skipped)
         index += skipped
     ended = [Timer(timer.kind, timer.name, index, 0) for timer in session_rows.timers(connection)]
-    rows.swap_in(
-        connection,
-        transaction.existing_tables(),
-        Now(index, stamp_ms),
-        command.kv_index,
-        command.sessions_index,
-    )
-    rows.clear(connection)
-    rows.store_position(connection, Position("", 0, stamp_ms, command.id))
-    transaction.replace_all(ended + session_rows.timers(connection))
-    if command.members:
-        members = {name.lower() for name in command.members}
-        for session in session_rows.find_all(connection, None):
-            if session.node.lower() not in members:
-                sessions.destroy(transaction, index, stamp_ms, SessionDestroy(session.id))
+    tables = transaction.existing_tables()
+    with engine.without_triggers(connection, tables):
+        now = Now(index, stamp_ms)
+        rows.swap_in(connection, tables, now, command.kv_index, command.sessions_index)
+        rows.clear(connection)
+        rows.store_position(connection, Position("", 0, stamp_ms, command.id))
+        transaction.replace_all(ended + session_rows.timers(connection))
+        if command.members:
+            members = {name.lower() for name in command.members}
+            for session in session_rows.find_all(connection, None):
+                if session.node.lower() not in members:
+                    sessions.destroy(transaction, index, stamp_ms, SessionDestroy(session.id))
+    transaction.notices.append(Notice(index, "restore", "restored an archive"))
     return WriteResult(ok=True, index=index)
 
 

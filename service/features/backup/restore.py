@@ -28,13 +28,13 @@ from kvorum.archive.msgpack import Unpacker
 from kvorum.archive.state_bin import Record
 from service.api.acl.recheck import check_again
 from service.api.go.numbers import parse_duration
-from service.api.http import params as parameters
 from service.api.http.errors import SKIPPED, RequestRefused, no_room
 from service.api.http.types import Answer, Environ
 from service.domain.codec import encode
-from service.domain.commands import Origin, RestoreAbandon, RestoreBegin, RestoreCommit, RestorePart
+from service.domain.commands import RestoreAbandon, RestoreBegin, RestoreCommit, RestorePart
 from service.domain.entries import Row
 from service.domain.levels import needed
+from service.domain.origin import Origin
 from service.domain.results import decode
 from service.domain.sessions import SessionIdRefused, canonical_id
 from service.errors import (
@@ -85,7 +85,9 @@ _LENGTH_BYTES = 4
 _BEHAVIORS = ("release", "delete")
 
 
-def restore_archive(backend: AgentClient, settings: Settings, environ: Environ) -> Answer:
+def restore_archive(
+    backend: AgentClient, settings: Settings, environ: Environ, origin: Origin
+) -> Answer:
     """Restore the archive in the body of a request. The response has no body. A header contains the
     number of records that were skipped because kvorum can't store them.
     """
@@ -112,7 +114,7 @@ def restore_archive(backend: AgentClient, settings: Settings, environ: Environ) 
                 f"the archive can't be written to the disk for verification: {error.strerror}"
             ) from error
         restore = _Restore(backend, parts, partial(check_again, environ))
-        restore.execute(parameters.origin(environ))
+        restore.execute(origin)
     skipped = ", ".join(f"{count} {name}" for (_, name), count in sorted(parts.skipped.items()))
     log.info("restored an archive with %s; ignored: %s", parts.summary, skipped or "nothing")
     return b"", 200, [(SKIPPED, skipped)] if skipped else []

@@ -5,7 +5,7 @@ from flask import Blueprint, request
 from service.api.acl.guard import MANAGEMENT, permission
 from service.api.http.params import parse_for_write
 from service.api.http.types import Answer, Stream
-from service.api.services import local_params, services
+from service.api.services import local_params, request_origin, services
 from service.features.backup.restore import restore_archive
 from service.features.backup.save import save_archive
 
@@ -24,4 +24,5 @@ def save() -> Stream:
 def restore() -> Answer:
     """Replace the state with an archive."""
     local_params(parse_for_write)
-    return restore_archive(services().backend, services().settings, request.environ)
+    origin = request_origin(services().permissions.local(request.environ).accessor)
+    return restore_archive(services().backend, services().settings, request.environ, origin)

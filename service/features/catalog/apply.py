@@ -4,6 +4,7 @@ from service.domain.autopilot import Stored
 from service.domain.commands import RecordServers, SetAutopilot
 from service.domain.servers import Server
 from service.features.catalog import rows
+from service.store.changes import Notice
 from service.store.registry import StatePart
 from service.store.transaction import Transaction
 
@@ -26,6 +27,11 @@ def record_servers(
         checks_differ = old is None or old.alive != one.alive
         if not (nodes_differ or checks_differ):
             continue
+        if nodes_differ:
+            role = "voter" if one.voter else "learner"
+            verb = "added" if old is None else "changed"
+            text = f"{verb} {one.name}: a {role} at {one.address}"
+            transaction.notices.append(Notice(index, "members", text))
         created = index if old is None else old.create_index
         modified = index if old is None or nodes_differ else old.modify_index
         checked = index if old is None or checks_differ else old.check_index
@@ -34,7 +40,8 @@ def record_servers(
             Server(one.id, one.name, one.address, one.voter, one.alive, created, modified, checked),
         )
         nodes, checks = nodes or nodes_differ, checks or checks_differ
-    for gone in kept.keys() - wanted.keys():
+    for gone in sorted(kept.keys() - wanted.keys()):
+        transaction.notices.append(Notice(index, "members", f"removed {kept[gone].name}"))
         rows.delete_server(connection, gone)
         nodes = checks = True
     if nodes or checks:

@@ -22,7 +22,7 @@ from service.api.http.responses import JSON, json, pretty
 from service.api.http.types import Answer
 from service.api.keys.conditions import written
 from service.api.reads.queries import Query
-from service.api.services import local_params, services
+from service.api.services import local_params, request_origin, services
 from service.domain.acl.rules import WRITE
 from service.domain.autopilot import DEFAULT, Stored
 from service.domain.codec import encode
@@ -78,9 +78,7 @@ def configure_autopilot() -> Answer:
         except ValueError as error:
             raise RequestRefused(400, f"Bad request: Error parsing cas value: {error}") from None
     result = decode(
-        services().backend.propose(
-            encode(SetAutopilot(wanted, cas, parameters.origin(environ, actor)))
-        )
+        services().backend.propose(encode(SetAutopilot(wanted, cas, request_origin(actor))))
     )
     return written(result, parameters.NO_PARAMS, [])
 

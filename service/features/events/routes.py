@@ -20,7 +20,7 @@ from service.api.http.errors import RequestRefused
 from service.api.http.responses import JSON, json_answer, pretty, text
 from service.api.http.types import Answer, Environ
 from service.api.reads.queries import Query, Result, Source
-from service.api.services import local_params, request_params, services
+from service.api.services import local_params, request_origin, request_params, services
 from service.domain.acl.authorizer import Authorizer
 from service.domain.acl.rules import READ, WRITE
 from service.domain.codec import encode
@@ -59,11 +59,11 @@ def fire(name: bytes) -> Answer:
     params, environ = local_params(parameters.parse_for_write), request.environ
     body = _read_payload(environ)
     node, service, tag = (params.query.get(filter_, ("",))[0] for filter_ in _FILTERS)
-    event = FireEvent(str(uuid.uuid4()), name, body, node, service, tag, parameters.origin(environ))
+    event = FireEvent(str(uuid.uuid4()), name, body, node, service, tag, request_origin(""))
     _check(event)
     if services().permissions.enabled:
         who = _may_fire(name)
-        event = msgspec.structs.replace(event, origin=parameters.origin(environ, who.accessor))
+        event = msgspec.structs.replace(event, origin=request_origin(who.accessor))
     _check_filters(event)
     decode(services().backend.propose(encode(event)))
     return json_answer(

@@ -3,7 +3,7 @@ command, the worker validates the change against the current ACL. Therefore the 
 only if the ACL has not changed in the meantime.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from sqlite3 import Connection
 
 import msgspec
@@ -18,6 +18,7 @@ from service.domain.acl.records import (
 )
 from service.domain.commands import AclChange, Command, Permitted, ReapTokens, SwitchAcl
 from service.domain.results import AclMoved, AclResult, Result
+from service.store.changes import Notice
 from service.store.rows import acl as acl_rows
 from service.store.transaction import Transaction
 
@@ -39,6 +40,7 @@ def change(view: Transaction, index: int, stamp_ms: int, command: AclChange) -> 
     found = acl_rows.indexes(connection)
     if found.get(acl_rows.TABLE, 0) != command.seen_index:
         return AclResult(ok=False, index=index, stamp_ms=stamp_ms)
+    view.notices += _notices(connection, index, command.puts, command.deletes)
     moved = {acl_rows.BOOTSTRAP} if command.bootstraps else set()
     moved |= {
         acl_rows.put(connection, _completed(connection, record, index, stamp_ms))
@@ -52,11 +54,9 @@ def change(view: Transaction, index: int, stamp_ms: int, command: AclChange) -> 
 def reap(view: Transaction, index: int, stamp_ms: int, _command: ReapTokens) -> bool:
     """Remove the expired tokens."""
     connection = view.open()
-    _record_change(
-        view,
-        index,
-        {acl_rows.delete(connection, id_) for id_ in acl_rows.expired(connection, stamp_ms)},
-    )
+    expired = acl_rows.expired(connection, stamp_ms)
+    view.notices += _notices(connection, index, [], expired)
+    _record_change(view, index, {acl_rows.delete(connection, id_) for id_ in expired})
     return True
 
 
@@ -67,7 +67,12 @@ def switch(view: Transaction, index: int, stamp_ms: int, command: SwitchAcl) -> 
     connection = view.open()
     if command.initial and acl_rows.switch(connection) is not None:
         return False
+    before = acl_rows.switch(connection)
     acl_rows.put_switch(connection, index, enabled=command.enabled, denies=command.denies)
+    if not command.initial and (after := acl_rows.switch(connection)) and after != before:
+        policy = "deny" if after.denies else "allow"
+        text = f"on, with the default policy {policy}" if after.enabled else "off"
+        view.notices.append(Notice(index, acl_rows.TABLE, f"turned access control {text}"))
     view.changed(acl_rows.SWITCH)
     if command.enabled:
         missing = (
@@ -84,6 +89,26 @@ def switch(view: Transaction, index: int, stamp_ms: int, command: SwitchAcl) -> 
             },
         )
     return True
+
+
+def _notices(
+    connection: Connection, index: int, puts: Sequence[Record], deletes: Sequence[str]
+) -> list[Notice]:
+    """Describe a change of the ACL before it is made."""
+    verbs = [
+        ("changed" if acl_rows.find(connection, row_id_of(record)) else "created", record)
+        for record in puts
+    ]
+    verbs += [("deleted", found) for id_ in deletes if (found := acl_rows.find(connection, id_))]
+    return [Notice(index, acl_rows.TABLE, f"{verb} the {_named(record)}") for verb, record in verbs]
+
+
+def _named(record: Record) -> str:
+    if isinstance(record, Token):
+        return f"token {record.accessor}" + (
+            f" ({record.description})" if record.description else ""
+        )
+    return f"{type(record).__name__.lower()} {record.name}"
 
 
 def _completed(connection: Connection, record: Record, index: int, stamp_ms: int) -> Record:

@@ -9,19 +9,7 @@ from typing import Protocol
 
 import msgspec
 
-from service.domain.commands import (
-    Command,
-    KvConditional,
-    KvDelete,
-    KvDeleteTree,
-    KvExpiring,
-    KvLock,
-    KvPut,
-    Once,
-    SessionCreate,
-    SessionDestroy,
-    Txn,
-)
+from service.domain.commands import Command, Once, origin_of
 from service.domain.effects import effects
 from service.domain.results import OnceResult, Result, Verdict, WriteResult, encode
 from service.store.apply import kv
@@ -50,7 +38,7 @@ def execute(
 
     :param apply: applies the command in the :class:`service.domain.commands.Once` to the state.
     """
-    owner = _inner(command).origin.actor if view.level >= OWNERS_LEVEL else ""
+    owner = origin_of(command).actor if view.level >= OWNERS_LEVEL else ""
     idempotency.forget(view.open(), index - command.entries_max, command.bytes_max)
     known = idempotency.find(view.open(), command.key, owner)
     if known is not None:
@@ -69,16 +57,6 @@ def execute(
     )
     idempotency.forget(view.open(), index - command.entries_max, command.bytes_max)
     return OnceResult(index, Verdict.FIRST, result, command.memo, index)
-
-
-def _inner(
-    command: Once,
-) -> KvPut | KvDelete | KvDeleteTree | KvLock | Txn | SessionCreate | SessionDestroy:
-    """Return the write of a command, without its condition and its TTL."""
-    write = command.command
-    while isinstance(write, KvConditional | KvExpiring):
-        write = write.command
-    return write
 
 
 def _settled(view: View, command: Once, result: Result) -> Result:

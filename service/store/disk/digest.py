@@ -135,7 +135,7 @@ def _statements(table: Table, condition: str) -> tuple[str, str]:
     size in bytes. The second returns the number of rows, the last key, and all rows as one text, in
     the order of their keys.
     """
-    key = "key" if "key" in table.columns else table.primary_key.columns[0].name
+    key = table.primary_key.columns[0].name if table.primary_key.columns else "key"
     row = " || ',' || ".join(f"quote({column.name})" for column in table.columns)
     size = " + ".join(f"ifnull(octet_length({column.name}), 0)" for column in table.columns)
     rows = f"FROM {table.name} {condition.format(key=key)} ORDER BY {key} LIMIT ?"

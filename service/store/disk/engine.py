@@ -6,8 +6,8 @@ old. In SQLite versions before 3.51.3, a checkpoint could corrupt the file if an
 committed at the same time.
 """
 
-from collections.abc import Sequence
-from contextlib import closing
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager
 from pathlib import Path
 from sqlite3 import Connection
 from typing import Any, cast
@@ -149,7 +149,23 @@ def complete(connection: Connection, tables: Sequence[StateTable], at: int) -> N
     """
     wanted = at_level(tables, at)
     _create_missing(connection, [one.table for one in wanted])
-    for table in wanted:
+    _create_triggers(connection, wanted)
+
+
+@contextmanager
+def without_triggers(connection: Connection, tables: Sequence[StateTable]) -> Iterator[None]:
+    """Remove the triggers of some tables during a ``with`` block. The caller must have begun a
+    transaction, and must undo it if the block fails.
+    """
+    for table in tables:
+        for name in table.triggers:
+            connection.execute(f"DROP TRIGGER {name}")
+    yield
+    _create_triggers(connection, tables)
+
+
+def _create_triggers(connection: Connection, tables: Sequence[StateTable]) -> None:
+    for table in tables:
         for name, text in table.triggers.items():
             connection.execute(f"CREATE TRIGGER IF NOT EXISTS {name} {text}")
 

@@ -139,7 +139,12 @@ def test_the_normal_path_has_no_step_that_the_short_path_forgets(acl: Keeper) ->
         sys.setprofile(None)
     checks = {"check_headers", "_require", "parse_put", "read_body", "check_datacenter", "may"}
     sending = {"put_one", "_write", "execute", "origin", "_put", "propose", "_send", "encode"}
-    assert steps - {"<lambda>"} == checks | sending | {"acl_moved", "decode", "written"}
+    assert steps - {"<lambda>"} == checks | sending | {
+        "client_of",
+        "acl_moved",
+        "decode",
+        "written",
+    }
 
 
 @pytest.mark.parametrize("seed", range(3))
@@ -161,7 +166,7 @@ def test_both_paths_agree_on_damaged_writes(acl: Keeper, seed: int) -> None:
     "line",
     [
         'If-Match: "1"',
-        "X-Change-Reason: why",
+        f"X-Change-Reason: {'why' * 400}",
         "X-Request-Id: 7",
         "Origin: http://elsewhere",
         "Expect: 100-continue",

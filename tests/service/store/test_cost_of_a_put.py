@@ -12,7 +12,7 @@ import pytest
 from raft import Entry, EntryKind
 from service.agent.early_results import EarlyResults
 from service.domain import codec, levels
-from service.domain.commands import KvPut, Permitted
+from service.domain.commands import KvPut, Permitted, RaiseLevel
 from service.domain.plain_puts import keys_of_puts
 from service.features.state import REGISTRY
 from service.ipc.shared_memory import LeasePage
@@ -38,7 +38,7 @@ def calls_of(work: Callable[[], object]) -> int:
     return count
 
 
-@pytest.mark.parametrize(("awaited", "calls_max"), [(False, 24), (True, 31)])
+@pytest.mark.parametrize(("awaited", "calls_max"), [(False, 25), (True, 32)])
 def test_a_plain_put_needs_few_calls(tmp_path: Path, awaited: bool, calls_max: int) -> None:
     """A put is encoded, admitted, predicted, gathered and applied with no more calls than before.
     What a whole batch needs only once does not count.
@@ -55,6 +55,8 @@ def test_a_plain_put_needs_few_calls(tmp_path: Path, awaited: bool, calls_max: i
             assert keys_of_puts([entry.data for entry in entries])
             machine.apply([(entry.index, 1, entry.data) for entry in entries], awaited=awaited)
 
+        machine.apply([(1, 1, codec.stamp(codec.encode(RaiseLevel(levels.FEATURE_LEVEL)), 1))])
+        predict([Entry(1, 1, EntryKind.COMMAND, codec.stamp(codec.encode(KvPut(b"k", b"")), 1))])
         write(PUTS)  # fills the caches of statements
         write(2 * PUTS)
         more = calls_of(lambda: write(2 * PUTS)) - calls_of(lambda: write(PUTS))

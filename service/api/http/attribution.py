@@ -1,0 +1,61 @@
+"""Finds out where a write comes from: the client's token and address, its name and its reason."""
+
+from contextlib import suppress
+from functools import lru_cache
+from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
+
+from service.api.http.errors import RequestRefused
+from service.api.http.params import request_id
+from service.api.http.types import Environ
+from service.domain.origin import Origin
+
+AUTHOR, REASON = "HTTP_X_CHANGE_AUTHOR", "HTTP_X_CHANGE_REASON"
+FORWARDED_FOR = "HTTP_X_FORWARDED_FOR"
+AUTHOR_BYTES_MAX, REASON_BYTES_MAX = 256, 1024
+
+
+def origin(environ: Environ, actor: str, peer: str, trusted_proxies: str) -> Origin:
+    """Return the origin of a request, which is replicated together with its command.
+
+    :param actor: the accessor of the client's token; empty if access control is off.
+    :param peer: the address at the other end of the connection.
+    :param trusted_proxies: the setting ``api_trusted_proxies``.
+    :raises RequestRefused: when the author or the reason is too long.
+    """
+    if trusted_proxies and FORWARDED_FOR in environ:
+        peer = _behind_proxies(peer, environ[FORWARDED_FOR], trusted_proxies)
+    return Origin(
+        actor,
+        request_id(environ),
+        _text(environ[REASON], "X-Change-Reason", REASON_BYTES_MAX) if REASON in environ else "",
+        _text(environ[AUTHOR], "X-Change-Author", AUTHOR_BYTES_MAX) if AUTHOR in environ else "",
+        peer.removeprefix("::ffff:"),
+    )
+
+
+def _text(value: str, header: str, bytes_max: int) -> str:
+    raw = value.encode("latin-1")
+    if len(raw) > bytes_max:
+        raise RequestRefused(
+            400, f"{header} is {len(raw)} bytes long; at most {bytes_max} are allowed."
+        )
+    return raw.decode("utf-8", "replace")
+
+
+@lru_cache(256)
+def _networks(setting: str) -> list[IPv4Network | IPv6Network]:
+    return [ip_network(one, strict=False) for one in setting.split(",")]
+
+
+def _behind_proxies(peer: str, forwarded_for: str, trusted_proxies: str) -> str:
+    """Return the nearest address that is not a trusted proxy. Each proxy appends the address of its
+    own peer to ``X-Forwarded-For``, so a client can forge only the addresses further to the left.
+    """
+    hops = forwarded_for.split(",")
+    with suppress(ValueError):
+        while hops:
+            address = ip_address(peer.removeprefix("::ffff:"))
+            if not any(address in network for network in _networks(trusted_proxies)):
+                break
+            peer = str(ip_address(hops.pop().strip().partition("%")[0]))
+    return peer

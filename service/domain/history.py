@@ -1,0 +1,68 @@
+"""The commands of the history; see :mod:`service.domain.commands`. All indexes are data indexes."""
+
+from typing import Annotated
+
+import msgspec
+
+from service.domain.origin import NOBODY, Origin
+from service.domain.redaction import Redacted
+
+Natural = Annotated[int, msgspec.Meta(ge=0)]
+
+
+class Revert(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=72):
+    """Give each key of a change the value that it had before that change.
+
+    :param change: the index of the change.
+    :param force: do so even if a key has changed since.
+    """
+
+    change: Natural
+    force: bool = False
+    origin: Origin = NOBODY
+
+
+class Rollback(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=73):
+    """Return the key ``name``, or with ``tree`` all keys with this prefix, to the index ``to``.
+
+    :param seen: change nothing if one of these keys has changed after this index.
+    """
+
+    name: bytes
+    tree: bool
+    to: Natural
+    seen: Natural | None = None
+    origin: Origin = NOBODY
+
+
+class Purge(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=74):
+    """Remove the old values of the key ``name``, or with ``tree`` of all keys with this prefix.
+
+    :param revision: remove only the value that was written at this index.
+    """
+
+    name: bytes
+    tree: bool = False
+    revision: Natural | None = None
+    origin: Origin = NOBODY
+
+
+class SetRetention(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=75):
+    """Change what the history keeps. A limit that is None stays as it is.
+
+    :param rules: maps a prefix to whether its replaced values are kept; None removes the rule.
+    """
+
+    days: Natural | None = None
+    bytes_max: Natural | None = None
+    rules: dict[bytes, bool | None] = {}
+    origin: Origin = NOBODY
+
+
+class TrimHistory(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=76):
+    """Remove some of the history that is over its limits. Only the leader proposes this command.
+
+    :param now_ms: as ``until_ms`` of ``ExpireKeys``; 0 to apply only the limit of the size.
+    """
+
+    now_ms: Natural

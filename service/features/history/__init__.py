@@ -1,0 +1,3 @@
+"""The record of changes: who changed a key, what it was before, and how to put it back (decision
+49).
+"""

@@ -1,0 +1,123 @@
+"""Applies the commands that undo changes, purge values, and set or enforce the retention."""
+
+from collections.abc import Callable
+from functools import wraps
+from typing import Any
+
+from service.domain.history import Purge, Revert, Rollback, SetRetention, TrimHistory
+from service.domain.results import HistoryResult
+from service.errors import CommandInvalid
+from service.features.history import changes, errors, past, recording, retention, rows, undo
+from service.features.history.errors import Refused
+from service.store.changes import Notice
+from service.store.registry import Apply, StatePart
+from service.store.transaction import Transaction
+
+
+def _command(execute: Callable[[Transaction, int, int, Any], int]) -> Apply:
+    """Decorate a function that returns a count, or raises ``Refused`` and changes nothing."""
+
+    @wraps(execute)
+    def apply(transaction: Transaction, index: int, stamp_ms: int, command: Any) -> HistoryResult:
+        if transaction.level < rows.LEVEL:
+            raise CommandInvalid(f"the history needs feature level {rows.LEVEL}")
+        try:
+            return HistoryResult(index, execute(transaction, index, stamp_ms, command))
+        except Refused as refused:
+            return HistoryResult(index, refusal=(refused.kind, refused.keys, refused.oldest))
+
+    return apply
+
+
+@_command
+def put_back(
+    transaction: Transaction, index: int, stamp_ms: int, command: Revert | Rollback
+) -> int:
+    """Write the old contents of keys, as one new change."""
+    connection = transaction.open()
+    steps = undo.plan(connection, command)
+    for step in steps:
+        if (content := undo.wanted(connection, step)) is None:
+            transaction.delete(index, stamp_ms, step.key)
+        else:
+            transaction.put(index, step.key, content.value or b"", content.flags)
+    if steps:
+        summary = (
+            f"reverted change {command.change}"
+            if isinstance(command, Revert)
+            else f"rolled back to index {command.to}"
+        )
+        transaction.notices.append(Notice(index, rows.KEYS, summary))
+    return len(steps)
+
+
+@_command
+def purge(transaction: Transaction, index: int, _stamp_ms: int, command: Purge) -> int:
+    """Remove old values from the history. The record of who changed the keys stays."""
+    connection = transaction.open()
+    condition, parameters = past.within([undo.keys_of(command.name, tree=command.tree)])
+    what = f"the old values {'below' if command.tree else 'of'}"
+    if command.revision is not None:
+        newest = next(changes.revisions(connection, command.name, index), None)
+        if newest is not None and newest.index == command.revision and newest.content is not None:
+            raise Refused(errors.CURRENT_VALUE, [command.name])
+        condition += " AND previous = :revision AND old_flags IS NOT NULL"
+        parameters["revision"] = command.revision
+        if not connection.execute(
+            f"SELECT 1 FROM revisions WHERE {condition}", parameters
+        ).fetchall():
+            raise Refused(errors.NO_SUCH_CHANGE)
+        what = f"revision {command.revision} of"
+    count = retention.drop_values(connection, condition, parameters)
+    transaction.notices.append(Notice(index, "purge", f"purged {what} {_shown(command.name)}"))
+    return count
+
+
+@_command
+def set_retention(
+    transaction: Transaction, index: int, _stamp_ms: int, command: SetRetention
+) -> int:
+    """Change the limits and the rules for values. Values that are already kept stay."""
+    connection = transaction.open()
+    rules = rows.read_rules(connection) | command.rules
+    if sum(keep is not None for keep in rules.values()) > errors.RULES_MAX:
+        raise Refused(errors.TOO_MANY_RULES)
+    connection.execute(
+        "UPDATE history SET days = coalesce(?, days), bytes_max = coalesce(?, bytes_max)",
+        (command.days, command.bytes_max),
+    )
+    limits = (("days", command.days), ("bytes", command.bytes_max))
+    done = [f"set the retention to {limit} {unit}" for unit, limit in limits if limit is not None]
+    for prefix, keep in command.rules.items():
+        connection.execute("DELETE FROM value_rules WHERE prefix = ?", (prefix,))
+        if keep is not None:
+            connection.execute("INSERT INTO value_rules VALUES (?, ?)", (prefix, keep))
+        verb = {True: "turned on", False: "turned off", None: "removed the rule for"}[keep]
+        done.append(f"{verb} old values below {_shown(prefix)}")
+    transaction.notices += [Notice(index, "purge", summary) for summary in done]
+    return 0
+
+
+@_command
+def trim(transaction: Transaction, _index: int, stamp_ms: int, command: TrimHistory) -> int:
+    """Remove a part of what is over the limits."""
+    retention.trim(transaction.open(), min(command.now_ms, stamp_ms))
+    return 0
+
+
+def _shown(name: bytes) -> str:
+    """Quote a key. The text becomes part of the state, so it can't depend on Unicode's version."""
+    return f'"{name[:200].decode("utf-8", "backslashreplace")}"'
+
+
+STATE = StatePart(
+    tables=rows.TABLES,
+    commands={
+        Revert: put_back,
+        Rollback: put_back,
+        Purge: purge,
+        SetRetention: set_retention,
+        TrimHistory: trim,
+    },
+    observer=recording.observe,
+)

@@ -1,0 +1,212 @@
+"""Reads the list of changes, and the revisions of one key.
+
+Each function needs a connection with an open transaction.
+"""
+
+import heapq
+from collections.abc import Iterator, Sequence
+from itertools import groupby
+from sqlite3 import Connection
+from typing import NamedTuple
+
+from service.domain.acl.authorizer import Range
+from service.features.history import past, rows
+from service.features.history.past import Content, Difference
+
+PART_KEYS_MAX, PART_BYTES = 10_000, 4 * 1024 * 1024
+"""A part of a change ends with the key that reaches one of these limits."""
+
+
+class Change(NamedTuple):
+    """Who has made a change, when, and why.
+
+    :param accessor: None if no token was used.
+    :param keys: the number of keys that were changed.
+    :param summary: what the change has done, if its keys don't tell.
+    """
+
+    index: int  # type: ignore[assignment]  # hides tuple.index, which is not needed
+    stamp_ms: int
+    kind: str
+    keys: int
+    accessor: str | None
+    description: str | None
+    author: str
+    address: str
+    reason: str
+    summary: str
+
+
+class Part(NamedTuple):
+    """A change with some of its keys, in byte order.
+
+    :param next: the first key of the next part; None if this is the last part.
+    :param trimmed: whether the retention has removed some keys of the change.
+    """
+
+    change: Change
+    differences: list[Difference]
+    next: bytes | None
+    trimmed: bool
+
+
+class Selection(NamedTuple):
+    """The changes that a client asks for and may see.
+
+    :param ranges: the keys, in byte order.
+    :param other_kinds: whether to include changes that are not changes of keys.
+    :param author: only the changes of this author; empty for all.
+    """
+
+    ranges: Sequence[Range]
+    other_kinds: bool = False
+    author: str = ""
+
+
+class Revision(NamedTuple):
+    """What a change has made of a key.
+
+    :param change: None if the key got this content before the history began.
+    :param content: None if the change has deleted the key.
+    """
+
+    index: int  # type: ignore[assignment]  # hides tuple.index, which is not needed
+    change: Change | None
+    content: Content | None
+
+
+def find(connection: Connection, index: int) -> Change | None:
+    """Read a change without its keys."""
+    row = connection.execute(
+        "SELECT at, stamp_ms, kind, keys, accessor, description, author, address, reason, summary"
+        " FROM changes LEFT JOIN actors ON id = actor WHERE at = ?",
+        (index,),
+    ).fetchone()
+    return Change(*row) if row else None
+
+
+def is_trimmed(connection: Connection, change: Change) -> bool:
+    """Whether the retention has removed some keys of a change."""
+    query = "SELECT count(*) < ? FROM revisions WHERE at = ?"
+    return change.keys > 1 and bool(
+        connection.execute(query, (change.keys, change.index)).fetchone()[0]
+    )
+
+
+def parts(
+    connection: Connection,
+    selection: Selection,
+    indexes: tuple[int, int],
+    start: bytes = b"",
+    *,
+    newest_first: bool,
+) -> Iterator[Part]:
+    """List changes, each in one or more parts.
+
+    :param indexes: the lowest and the highest index.
+    :param start: the change at which ``indexes`` begins is listed from this key on.
+    """
+    first = indexes[1] if newest_first else indexes[0]
+    for index in _indexes(connection, selection, indexes, newest_first=newest_first):
+        change = find(connection, index)
+        if change is None or selection.author not in ("", change.author):
+            continue
+        trimmed = is_trimmed(connection, change)
+        ranges = past.starting_at(selection.ranges, start) if index == first else selection.ranges
+        found: list[Difference] = []
+        size = 0
+        for difference in differences(connection, index, ranges):
+            if len(found) == PART_KEYS_MAX or size >= PART_BYTES:
+                yield Part(change, found, difference.key, trimmed)
+                found, size = [], 0
+            found.append(difference)
+            size += difference.size
+        if found or change.kind != rows.KEYS:
+            yield Part(change, found, None, trimmed)
+
+
+def _indexes(
+    connection: Connection, selection: Selection, indexes: tuple[int, int], *, newest_first: bool
+) -> Iterator[int]:
+    """The indexes of the selected changes, and perhaps of some more."""
+    keys, parameters = past.within(selection.ranges)
+    parameters |= {"low": indexes[0], "high": indexes[1], "author": selection.author}
+    rest = f"AND at BETWEEN :low AND :high ORDER BY at {'DESC' if newest_first else ''}"
+    if selection.author:
+        keys += " AND (SELECT author FROM changes WHERE changes.at = revisions.at) = :author"
+    if not selection.other_kinds:
+        keys += f" AND at NOT IN (SELECT at FROM changes WHERE kind != '{rows.KEYS}' AND keys)"
+    queries = [f"SELECT DISTINCT at FROM revisions WHERE {keys} {rest}"] if selection.ranges else []
+    if selection.other_kinds:
+        queries.append(f"SELECT at FROM changes WHERE kind != '{rows.KEYS}' {rest}")
+    found = [connection.execute(query, parameters) for query in queries]
+    return (index for (index,), _ in groupby(heapq.merge(*found, reverse=newest_first)))
+
+
+def differences(
+    connection: Connection, index: int, ranges: Sequence[Range]
+) -> Iterator[Difference]:
+    """What a change has done to the keys in some ranges, in byte order."""
+    for one in ranges:
+        condition, parameters = past.within([one], "this.key")
+        found = connection.execute(
+            _DIFFERENCES + f"{condition} ORDER BY this.key", parameters | {"at": index}
+        )
+        for key, old, old_flags, deleted, new, new_flags in found:
+            written = None if deleted else past.content(new, new_flags or 0)
+            yield Difference(key, past.content(old, old_flags), written)
+
+
+_DIFFERENCES = f"""
+    SELECT this.key, this.old, this.old_flags, this.deleted,
+        coalesce(next.old, kv.value), coalesce(next.old_flags, kv.flags)
+    FROM revisions AS this CROSS JOIN heads USING (key)
+    LEFT JOIN kv ON heads.at = :at AND kv.key = this.key
+    LEFT JOIN revisions AS next ON heads.at > :at AND next.key = this.key
+        AND next.at = {past.first_after(":at")}
+    WHERE this.at = :at AND
+"""
+
+
+def revisions(connection: Connection, key: bytes, start: int) -> Iterator[Revision]:
+    """The revisions of a key up to the index ``start``, newest first."""
+    index, content, trimmed = _revision_at(connection, key, start)
+    while index > trimmed:
+        row = connection.execute(
+            "SELECT previous, old, old_flags FROM revisions WHERE at = ? AND key = ?", (index, key)
+        ).fetchone()
+        if row is None:
+            break
+        yield Revision(index, find(connection, index), content)
+        index, content = row[0], past.content(*row[1:])
+    if content is not None and (index > trimmed or _is_current(connection, key, index)):
+        yield Revision(index, None, content)
+
+
+def _is_current(connection: Connection, key: bytes, index: int) -> bool:
+    query = "SELECT 1 FROM heads WHERE key = ? AND at = ?"
+    return connection.execute(query, (key, index)).fetchone() is not None
+
+
+def _revision_at(connection: Connection, key: bytes, index: int) -> tuple[int, Content | None, int]:
+    """Return the index and the content of the key's last revision up to an index, and the index of
+    its newest trimmed revision.
+    """
+    parameters = {"key": key, "at": index}
+    head = connection.execute(
+        "SELECT at, trimmed FROM heads WHERE key = :key", parameters
+    ).fetchone()
+    newest, trimmed = head or (0, 0)
+    if newest > index:
+        row = connection.execute(
+            "SELECT previous, old, old_flags FROM heads CROSS JOIN revisions USING (key)"
+            f" WHERE key = :key AND revisions.at = {past.first_after(':at')}",
+            parameters,
+        ).fetchone()
+    else:
+        row = connection.execute(
+            "SELECT min(modify_index, floor), value, flags FROM kv, history WHERE key = :key",
+            parameters,
+        ).fetchone()
+        row = (newest or row[0], *row[1:]) if row else (newest, None, None)
+    return (row[0], past.content(*row[1:]), trimmed) if row else (0, None, trimmed)

@@ -1,0 +1,30 @@
+"""The reasons for which the history refuses a question or a command."""
+
+from collections.abc import Sequence
+
+TRIMMED = "history-gone"
+PURGED = "values-gone"
+NO_SUCH_CHANGE = "no-such-change"
+CHANGED_SINCE = "changed-since"
+LOCKED = "locked"
+TOO_MANY_KEYS = "too-many-keys"
+CURRENT_VALUE = "current-value"
+TOO_MANY_RULES = "too-many-rules"
+
+KEYS_NAMED_MAX = 20
+RULES_MAX = 256
+"""The number of rules for values. Each write of a key may compare the key with all of them."""
+
+
+class Refused(Exception):
+    """The request is refused, and has changed nothing. The state can store the arguments as the
+    result of a command, so they contain no sentences.
+
+    :param kind: one of this module's constants.
+    :param keys: the first keys that cause the refusal.
+    :param oldest: the oldest index for which the question can be answered.
+    """
+
+    def __init__(self, kind: str, keys: Sequence[bytes] = (), oldest: int | None = None) -> None:
+        super().__init__(kind)
+        self.kind, self.keys, self.oldest = kind, list(keys[:KEYS_NAMED_MAX]), oldest

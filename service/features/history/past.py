@@ -1,0 +1,196 @@
+"""Reads keys as they were at an index, and compares two moments.
+
+Each function needs a connection with an open transaction. A function that can't answer exactly
+raises :class:`service.features.history.errors.Refused`.
+"""
+
+import heapq
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import groupby
+from operator import itemgetter
+from sqlite3 import Connection
+from typing import NamedTuple
+
+from service.domain.acl.authorizer import Range
+from service.domain.entries import Row
+from service.domain.redaction import summary
+from service.features.history import rows
+from service.features.history.errors import PURGED, TRIMMED, Refused
+from service.store import index_offset, statements
+from service.store.tables import to_unsigned
+
+RANGES_MAX = 32
+"""The number of ranges in one SQL condition."""
+
+
+class Content(NamedTuple):
+    """What an existing key contains.
+
+    :param value: None if the value is no longer kept.
+    """
+
+    value: bytes | None
+    flags: int
+
+    def __repr__(self) -> str:
+        return summary(self)
+
+
+class Difference(NamedTuple):
+    """A key at two moments. None means that the key did not exist."""
+
+    key: bytes
+    old: Content | None
+    new: Content | None
+
+    @property
+    def size(self) -> int:
+        """About the number of bytes that the difference needs."""
+        values = (len(one.value or b"") for one in (self.old, self.new) if one)
+        return 64 + len(self.key) + sum(values)
+
+
+def content(value: bytes | None, flags: int | None) -> Content | None:
+    """Convert the columns of a value. The flags are NULL if the key did not exist."""
+    return None if flags is None else Content(value, to_unsigned(flags))
+
+
+def first_after(index: str) -> str:
+    """An SQL expression: for the row ``heads``, the index of the key's first revision after the
+    SQL expression ``index``. The head itself must be after that index.
+    """
+    return f"""(
+        WITH RECURSIVE walk (at) AS (
+            SELECT coalesce((
+                SELECT min(at) FROM revisions INDEXED BY revisions_of_keys
+                WHERE key = heads.key AND at > {index} AND number % {rows.STRIDE} = 0
+            ), heads.at)
+            UNION ALL
+            SELECT previous FROM walk CROSS JOIN revisions AS step
+            ON step.at = walk.at AND step.key = heads.key WHERE previous > {index}
+        ) SELECT min(at) FROM walk
+    )"""
+
+
+def within(ranges: Sequence[Range], column: str = "key") -> tuple[str, dict[str, object]]:
+    """An SQL condition for the keys in some ranges, and its parameters. Of more than
+    :data:`RANGES_MAX` ranges, the condition also includes the keys between the last ones.
+    """
+    if len(ranges) > RANGES_MAX:
+        ranges = [*ranges[: RANGES_MAX - 1], Range(ranges[RANGES_MAX - 1].first, ranges[-1].end)]
+    terms: list[str] = []
+    parameters: dict[str, object] = {}
+    for number, (first, end) in enumerate(ranges):
+        below = "" if end is None else f" AND {column} < :end{number}"
+        terms.append(f"{column} >= :first{number}{below}")
+        parameters |= {f"first{number}": first, f"end{number}": end}
+    return f"({' OR '.join(terms) or 0})", parameters
+
+
+def starting_at(ranges: Iterable[Range], start: bytes) -> list[Range]:
+    """The parts of some ranges that are not before the key ``start``."""
+    return [Range(max(first, start), end) for first, end in ranges if end is None or start < end]
+
+
+def now(connection: Connection) -> int:
+    """The index of the last entry in the state."""
+    applied: int = connection.execute(statements.META).fetchone()[0]
+    return applied + index_offset.read(connection)
+
+
+def index_at(connection: Connection, time_ms: int) -> int:
+    """The index of the last change that was stamped at or before a time; 0 if there is none."""
+    ledger = rows.read_ledger(connection)
+    # The clocks of two leaders can differ, so the stamps are not sorted.
+    found = connection.execute(
+        "SELECT at FROM changes WHERE stamp_ms <= ? ORDER BY at DESC LIMIT 1", (time_ms,)
+    ).fetchone()
+    return max(found[0] if found else 0, ledger.floor if ledger.floor_ms <= time_ms else 0)
+
+
+def check_complete(connection: Connection, ranges: Sequence[Range], index: int) -> None:
+    """Refuse an index unless all later changes of some keys are known, with or without values."""
+    ledger = rows.read_ledger(connection)
+    if index < max(ledger.floor, ledger.trimmed):
+        oldest = _oldest_complete(connection, ranges)
+        if index < oldest:
+            raise Refused(TRIMMED, oldest=oldest)
+
+
+def check_readable(connection: Connection, ranges: Sequence[Range], index: int) -> None:
+    """Like :func:`check_complete`, but the error names an index that also has all values."""
+    try:
+        check_complete(connection, ranges, index)
+    except Refused as refused:
+        raise Refused(TRIMMED, oldest=oldest_readable(connection, ranges)) from refused
+
+
+def _oldest_complete(connection: Connection, ranges: Sequence[Range]) -> int:
+    oldest = rows.read_ledger(connection).floor
+    for one in ranges:
+        condition, parameters = within([one])
+        query = f"SELECT max(trimmed) FROM heads WHERE {condition}"
+        oldest = max(oldest, connection.execute(query, parameters).fetchone()[0] or 0)
+    return oldest
+
+
+def oldest_readable(connection: Connection, ranges: Sequence[Range]) -> int:
+    """The oldest index from which on all values of some keys are known."""
+    oldest = _oldest_complete(connection, ranges)
+    condition, parameters = within(ranges)
+    without_value = connection.execute(
+        f"SELECT at, key FROM revisions WHERE at > :oldest AND {condition} AND old IS NULL"
+        " AND old_flags IS NOT NULL ORDER BY at DESC",
+        parameters | {"oldest": oldest},
+    )
+    visible = (at for at, key in without_value if any(one.includes(key) for one in ranges))
+    return next(visible, oldest)
+
+
+def keys_at(
+    connection: Connection, ranges: Sequence[Range], index: int, changed_after: int = -1
+) -> Iterator[Row]:
+    """The keys that existed right after an index, in byte order and without locks. A value that is
+    no longer kept is None. Call :func:`check_readable` first.
+
+    :param changed_after: leave out the keys that have no revision after this index.
+    """
+    for one in ranges:
+        condition, parameters = within([one])
+        parameters |= {"at": index, "changed": changed_after}
+        replaced = connection.execute(_REPLACED.format(condition), parameters)
+        unchanged = connection.execute(_UNCHANGED.format(condition), parameters)
+        for key, value, flags, created, modified in heapq.merge(replaced, unchanged):
+            yield Row(key, value, to_unsigned(flags), 0, None, created, modified)
+
+
+_REPLACED = f"""
+    SELECT heads.key, old, old_flags, old_create_index, previous
+    FROM (SELECT * FROM heads WHERE {{}} AND at > :at) AS heads CROSS JOIN revisions
+    ON revisions.key = heads.key AND revisions.at = {first_after(":at")}
+    WHERE old_flags IS NOT NULL ORDER BY heads.key
+"""
+_UNCHANGED = """
+    SELECT key, value, flags, create_index, coalesce(at, min(modify_index, :at))
+    FROM kv LEFT JOIN heads USING (key)
+    WHERE {} AND coalesce(at, 0) <= :at AND coalesce(at, 0) > :changed ORDER BY key
+"""
+
+
+def with_values(
+    connection: Connection, ranges: Sequence[Range], found: Iterable[Row]
+) -> Iterator[Row]:
+    """Pass on the result of :func:`keys_at`, but refuse a key whose value is no longer kept."""
+    for row in found:
+        if row.value is None:
+            raise Refused(PURGED, [row.key], oldest_readable(connection, ranges))
+        yield row
+
+
+def differences(old: Iterable[Row], new: Iterable[Row]) -> Iterator[Difference]:
+    """Compare two lists of keys in byte order."""
+    sides = ((row.key, 0, row) for row in old), ((row.key, 1, row) for row in new)
+    for key, group in groupby(heapq.merge(*sides), itemgetter(0)):
+        both = {side: Content(row.value, row.flags) for _, side, row in group}
+        if both.get(0) != both.get(1):
+            yield Difference(key, both.get(0), both.get(1))

@@ -1,0 +1,166 @@
+"""Records the time and the origin of each change. Triggers have already recorded its revisions."""
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from functools import cache
+from hashlib import sha256
+from sqlite3 import Connection
+
+from service.domain import commands
+from service.domain.acl.records import TOKENS, Token, row_id
+from service.domain.commands import Command, origin_of
+from service.domain.effects import effects
+from service.features.history import rows
+from service.store.changes import Notice
+from service.store.registry import Entries
+from service.store.rows import acl as acl_rows
+from service.store.transaction import Transaction
+
+ROWS_MAX = 128
+SUMMARY_CHARACTERS_MAX = 1_000
+_REASONS = {
+    commands.ExpireKeys: "the TTL has ended",
+    commands.SessionExpire: "the session has expired",
+    commands.ReapTokens: "the token has expired",
+}
+"""The reasons of changes that no client has asked for."""
+
+Actor = tuple[int, str, str]
+"""A row of the table of actors."""
+
+
+@contextmanager
+def observe(transaction: Transaction, entries: Entries) -> Iterator[None]:
+    """Record the changes of some entries; see :data:`service.store.registry.Observer`."""
+    first, stamp_ms, command = entries[0]
+    if transaction.level < rows.LEVEL:
+        yield
+        if transaction.level >= rows.LEVEL:
+            _begin(transaction.open(), first, stamp_ms)
+        return
+    connection = transaction.open()
+    origins = [origin_of(entry[2]) for entry in entries]
+    # An entry can delete its own token, so the descriptions are read first.
+    actors = {one: _actor(connection, one) for one in {origin.actor for origin in origins} if one}
+    before = {key: _fingerprint(connection, key) for key in _keys_written_twice(command)}
+    known = len(transaction.notices)
+    yield
+    transaction.open()  # writes the collected puts
+    for key, fingerprint in before.items():
+        _keep_net_effect(connection, first, key, fingerprint)
+    found = [
+        (
+            index,
+            at_ms,
+            actors[one.actor][0] if one.actor else None,
+            one.author,
+            one.address,
+            one.reason,
+        )
+        for (index, at_ms, _), one in zip(entries, origins, strict=True)
+    ]
+    if type(command) in _REASONS:
+        found[0] = (*found[0][:-1], _REASONS[type(command)])
+    if notices := transaction.notices[known:]:
+        _add_notice(connection, notices, found[0][1:])
+    else:
+        _add_changes(connection, found)
+    for actor in actors.values():
+        connection.execute(_ADD_ACTOR, actor)
+    connection.execute(_COUNT_BYTES, (first,))
+
+
+def _begin(connection: Connection, index: int, stamp_ms: int) -> None:
+    """Begin the history. If there are keys already, their owners may expect that replaced values
+    are gone. So no values are kept until an operator asks for them.
+    """
+    if connection.execute("SELECT kv_index FROM meta").fetchone()[0] == 0:
+        index = stamp_ms = 0  # no key has ever existed, so the history is complete
+    rows.store_ledger(connection, rows.Ledger(index, stamp_ms))
+    connection.execute("INSERT INTO value_rules SELECT x'', 0 FROM kv LIMIT 1")
+
+
+def _actor(connection: Connection, accessor: str) -> Actor:
+    token = acl_rows.find(connection, row_id(TOKENS, accessor))
+    description = token.description if isinstance(token, Token) else ""
+    digest = sha256(f"{accessor}/{description}".encode()).digest()
+    return int.from_bytes(digest[:8], "big", signed=True), accessor, description
+
+
+def _keys_written_twice(command: Command) -> list[bytes]:
+    """The keys that a command may write more than once. Only a transaction can do so."""
+    while isinstance(command, commands.Permitted | commands.Once):
+        command = command.command
+    if not isinstance(command, commands.Txn) or effects(command).names_each_key_once:
+        return []
+    return [operation.key for operation in command.operations]
+
+
+def _fingerprint(connection: Connection, key: bytes) -> tuple[int, bytes] | None:
+    row = connection.execute("SELECT flags, value FROM kv WHERE key = ?", (key,)).fetchone()
+    return (row[0], sha256(row[1]).digest()) if row else None
+
+
+def _keep_net_effect(connection: Connection, index: int, key: bytes, before: object) -> None:
+    """Correct the revision of a key that an entry may have written twice."""
+    after, where = _fingerprint(connection, key), {"at": index, "key": key}
+    if after != before:
+        connection.execute(
+            "UPDATE revisions SET deleted = :deleted WHERE at = :at AND key = :key",
+            where | {"deleted": after is None},
+        )
+        return
+    for (previous,) in connection.execute(
+        "DELETE FROM revisions WHERE at = :at AND key = :key RETURNING previous", where
+    ).fetchall():
+        connection.execute(
+            "UPDATE heads SET at = ?, number = number - 1 WHERE key = ?", (previous, key)
+        )
+        connection.execute("DELETE FROM heads WHERE key = ? AND number = 0", (key,))
+
+
+def _add_notice(
+    connection: Connection, notices: Sequence[Notice], origin: Sequence[object]
+) -> None:
+    """Add the change of an entry that has described its effects."""
+    index, kind, _ = notices[0]
+    summary = "; ".join(notice.summary for notice in notices)[:SUMMARY_CHARACTERS_MAX]
+    connection.execute(
+        "INSERT INTO changes (at, stamp_ms, actor, author, address, reason, kind, summary, keys)"
+        " VALUES (?, ?, ?, ?, ?, ?, ?, ?, (SELECT count(*) FROM revisions WHERE at = ?1))",
+        (index, *origin, kind, summary),
+    )
+    if kind == "restore":
+        connection.execute("UPDATE history SET floor = ?, floor_ms = ?", (index, origin[0]))
+
+
+def _add_changes(connection: Connection, found: Sequence[Sequence[object]]) -> None:
+    """Add a change for each entry that has revisions."""
+    for start in range(0, len(found), ROWS_MAX):
+        chunk = found[start : start + ROWS_MAX]
+        # Each number of rows needs its own prepared statement, so empty rows round the number up.
+        count = 1 << (len(chunk) - 1).bit_length()
+        values = [value for row in chunk for value in row] + [None] * 6 * (count - len(chunk))
+        connection.execute(_insert(count), values)
+
+
+@cache
+def _insert(count: int) -> str:
+    return f"""
+        INSERT INTO changes (at, stamp_ms, actor, author, address, reason, keys, kind, summary)
+        SELECT *, '{rows.KEYS}', '' FROM (
+            SELECT *, (SELECT count(*) FROM revisions WHERE at = column1) AS keys
+            FROM (VALUES {", ".join(["(?, ?, ?, ?, ?, ?)"] * count)}) LIMIT -1 OFFSET 0
+        ) WHERE keys
+    """  # OFFSET makes SQLite count only once
+
+
+_ADD_ACTOR = (
+    "INSERT OR IGNORE INTO actors SELECT ?1, ?2, ?3"
+    " WHERE EXISTS (SELECT 1 FROM changes WHERE actor = ?1)"
+)
+_COUNT_BYTES = f"""
+    UPDATE history SET bytes = bytes
+        + (SELECT coalesce(sum({rows.REVISION_BYTES}), 0) FROM revisions WHERE at >= ?1)
+        + (SELECT coalesce(sum({rows.CHANGE_BYTES}), 0) FROM changes WHERE at >= ?1)
+"""

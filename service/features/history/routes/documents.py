@@ -1,0 +1,155 @@
+"""The JSON of the history's responses."""
+
+from datetime import UTC, datetime, timedelta
+from typing import Annotated, Any, NotRequired, TypedDict, cast
+
+import msgspec
+
+from service.api.http.responses import text
+from service.api.openapi.annotations import Next, note, one_of
+from service.features.history.changes import Change, Part, Revision
+from service.features.history.past import Content, Difference
+
+_EPOCH = datetime.fromtimestamp(0, UTC)
+
+Value = Annotated[bytes | None, note("Null if the key did not exist; left out if it is not kept.")]
+Purged = Annotated[bool, note("Present if a value is left out, because it is no longer kept.")]
+
+
+class Actor(TypedDict):
+    """The token that made a change, with its description at that time."""
+
+    Accessor: str
+    Description: str
+
+
+class Attribution(TypedDict):
+    """When a change was made, by whom and why."""
+
+    Index: int
+    Time: Annotated[str | None, note("RFC 3339. Null for a value that is older than the history.")]
+    Actor: Actor | None
+    Author: Annotated[str, note("The header X-Change-Author. It is not verified.")]
+    Address: str
+    Reason: str
+    Summary: NotRequired[Annotated[str, note("What was done, if the keys don't tell.")]]
+
+
+class KeyDifference(TypedDict):
+    """A key before and after."""
+
+    Key: str
+    Old: NotRequired[Value]
+    New: NotRequired[Value]
+    OldFlags: int
+    NewFlags: int
+    Purged: NotRequired[Purged]
+
+
+class ChangePart(Attribution):
+    """A change, or a part of a large change."""
+
+    Kind: Annotated[str, one_of("keys", "acl", "members", "restore", "purge")]
+    Keys: list[KeyDifference]
+    More: NotRequired[Annotated[bool, note("Present if another part with this Index follows.")]]
+    Trimmed: NotRequired[Annotated[bool, note("Present if some of its keys are no longer kept.")]]
+
+
+class KeyRevision(Attribution):
+    """What a change has made of a key."""
+
+    Type: Annotated[str, one_of("put", "delete")]
+    Value: NotRequired[Value]
+    Flags: int
+    Purged: NotRequired[Purged]
+
+
+class RevisionPage(TypedDict):
+    """Revisions of a key, newest first."""
+
+    revisions: list[KeyRevision]
+    next: Next
+
+
+class ChangePage(TypedDict):
+    """Changes, newest first."""
+
+    changes: list[ChangePart]
+    next: Next
+
+
+class DifferencePage(TypedDict):
+    """Keys that differ, in byte order."""
+
+    Keys: list[KeyDifference]
+    next: Next
+
+
+def time_text(stamp_ms: int) -> str:
+    """Format milliseconds since 1970 as in RFC 3339."""
+    moment = _EPOCH + timedelta(milliseconds=stamp_ms)
+    return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
+
+
+def key_text(key: bytes, *, exact: bool) -> str:
+    """A key for a JSON document. For ``exact`` see :func:`service.api.http.responses.text`."""
+    return cast("str", msgspec.Raw(text(key, exact=exact)))
+
+
+def attribution(index: int, change: Change | None) -> Attribution:
+    """Describe who has made a change. For None, everything but the index is unknown."""
+    if change is None:
+        return Attribution(Index=index, Time=None, Actor=None, Author="", Address="", Reason="")
+    found = Attribution(
+        Index=index,
+        Time=time_text(change.stamp_ms),
+        Actor=Actor(Accessor=change.accessor, Description=change.description or "")
+        if change.accessor
+        else None,
+        Author=change.author,
+        Address=change.address,
+        Reason=change.reason,
+    )
+    if change.summary:
+        found["Summary"] = change.summary
+    return found
+
+
+def difference(found: Difference, *, exact: bool) -> KeyDifference:
+    """Describe a key before and after."""
+    made: dict[str, Any] = {"Key": key_text(found.key, exact=exact)}
+    _add_content(made, "Old", "OldFlags", found.old)
+    _add_content(made, "New", "NewFlags", found.new)
+    return cast("KeyDifference", made)
+
+
+def part(found: Part, *, exact: bool) -> ChangePart:
+    """Describe a part of a change."""
+    made: dict[str, Any] = {
+        **attribution(found.change.index, found.change),
+        "Kind": found.change.kind,
+        "Keys": [difference(one, exact=exact) for one in found.differences],
+    }
+    if found.next is not None:
+        made["More"] = True
+    if found.trimmed:
+        made["Trimmed"] = True
+    return cast("ChangePart", made)
+
+
+def revision(found: Revision) -> KeyRevision:
+    """Describe a revision of a key."""
+    made: dict[str, Any] = {
+        **attribution(found.index, found.change),
+        "Type": "delete" if found.content is None else "put",
+    }
+    _add_content(made, "Value", "Flags", found.content)
+    return cast("KeyRevision", made)
+
+
+def _add_content(made: dict[str, Any], value: str, flags: str, content: Content | None) -> None:
+    if content is not None and content.value is None:
+        made["Purged"] = True
+    else:
+        made[value] = None if content is None else content.value
+    made[flags] = 0 if content is None else content.flags

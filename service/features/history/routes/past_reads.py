@@ -1,0 +1,173 @@
+"""``/v1/kv/KEY?at=`` and ``/v1/diff``: keys as they were, and how two moments differ."""
+
+from collections.abc import Iterator, Sequence
+from functools import partial
+from http import HTTPStatus
+from itertools import groupby
+from pathlib import Path
+from sqlite3 import Connection
+
+from flask import Blueprint
+from flask.blueprints import BlueprintSetupState
+
+from service.api.acl.guard import permission, view_checks
+from service.api.acl.resolver import denied
+from service.api.http import params as parameters
+from service.api.http.errors import RequestRefused
+from service.api.http.params import Params
+from service.api.http.problem_json import bytes_of, limit_of
+from service.api.http.responses import FILTERED, JSON, NOT_FOUND, OK, RAW_HEADERS, entries, texts
+from service.api.http.types import Answer, Environ, Headers, LongAnswer
+from service.api.openapi.annotations import STALE, Parameter, documented, paging
+from service.api.reads import listings
+from service.api.services import Services, local_params, services
+from service.domain.acl.authorizer import Authorizer, Range
+from service.domain.acl.rules import READ
+from service.domain.entries import Row
+from service.domain.keys import fold
+from service.errors import BackendError
+from service.features.history import past
+from service.features.history.errors import Refused
+from service.features.history.past import Difference
+from service.features.history.routes import common, documents, problems
+from service.features.history.routes.common import LIMIT_MAX, MOMENT, Moment
+from service.store.rows.scans import pieces
+from service.worker.spool import Spool
+
+AT = "X-Kvorum-At"
+LIMIT_DEFAULT = 1_000
+
+blueprint = Blueprint("past_reads", __name__)
+
+
+@blueprint.record_once
+def _set_up(setup: BlueprintSetupState) -> None:
+    shared = services(setup.app)
+    shared.kv.add_handler("GET", "at", partial(get_at, shared))
+
+
+def get_at(shared: Services, key: bytes, params: Params, environ: Environ) -> LongAnswer:
+    """Read a key or a prefix as it was, in Consul's format."""
+    try:
+        moment = Moment.parse("at", params.query["at"][0])
+        if params.keys or params.recurse:
+            parameters.check_headers(environ, params)
+            shared.access.check_datacenter(params)
+        else:
+            shared.kv.check_read(key, params, environ)
+        query = partial(_read_at, key, params, moment, directory=shared.state.data_dir)
+        (body, own), headers = common.read(shared, environ, params, query)
+    except (Refused, RequestRefused, BackendError) as error:
+        return problems.answer({"REQUEST_METHOD": "GET"}, error)
+    return (b"", NOT_FOUND, headers + own) if body is None else (body, OK, headers + own)
+
+
+def _read_at(
+    key: bytes,
+    params: Params,
+    moment: Moment,
+    who: Authorizer,
+    connection: Connection,
+    *,
+    directory: Path,
+) -> tuple[bytes | Spool | None, Headers]:
+    """Return the body, or None if there was no such key, and the headers that depend on it."""
+    many = params.keys or params.recurse
+    if not (many or who.may(READ, "key", key)):
+        raise denied(READ, "key", key)
+    ranges = who.ranges(key) if many else [Range.only(key)]
+    index = moment.resolve(connection)
+    headers = [(AT, str(index))]
+    if many and not who.may_on_all(READ, key):
+        headers.append(FILTERED)
+    past.check_readable(connection, ranges, index)
+    found = past.keys_at(connection, ranges, index)
+    array = partial(listings.array, directory=directory, indent=params.pretty)
+    if params.keys:
+        names = (
+            (name, b"")
+            for name, _ in groupby(fold(row.key, key, params.separator) for row in found)
+        )
+        encode = partial(texts, exact=params.exact_keys)
+        body = array(encode, pages=([name for name, _ in some] for some in pieces(names)))
+        body = body or (None if key else b"[]")
+    elif params.raw and not many:
+        row = next(past.with_values(connection, ranges, found), None)
+        return (None, headers) if row is None else (row.value, [*RAW_HEADERS, *headers])
+    else:
+        found = past.with_values(connection, ranges, found)
+        body = array(partial(entries, exact=params.exact_keys), pages=pieces(found))
+    return body, headers if body is None else [JSON, *headers]
+
+
+@blueprint.get("/v1/diff")
+@permission(view_checks("Shows only keys that the token may read."))
+@documented(
+    documents.DifferencePage,
+    query=[
+        Parameter("from", f"The moment of Old. {MOMENT} With other, the default is now."),
+        Parameter("to", f"The moment of New; now by default. {MOMENT}"),
+        Parameter("other", "The prefix of New. The keys are then relative to their prefixes."),
+        *paging(LIMIT_DEFAULT, 1, LIMIT_MAX),
+        STALE,
+    ],
+)
+def diff() -> Answer:
+    """Compare two moments or two prefixes."""
+    params = local_params()
+    prefix, start = bytes_of(params, "prefix"), bytes_of(params, "start")
+    moments = common.moment_of(params, "from"), common.moment_of(params, "to")
+    limit = limit_of(params, LIMIT_DEFAULT, 1, LIMIT_MAX)
+    if moments[0] is None and "other" not in params.query:
+        text = "from and other are missing; name an index or a time, or another prefix"
+        raise RequestRefused(HTTPStatus.BAD_REQUEST, text)
+
+    def query(who: Authorizer, connection: Connection) -> documents.DifferencePage:
+        indexes = [one.resolve(connection) if one else past.now(connection) for one in moments]
+        if "other" in params.query:
+            prefixes = prefix, bytes_of(params, "other")
+            found = _between_prefixes(connection, who, prefixes, indexes, start)
+        else:
+            found = _between_moments(connection, who.ranges(prefix), indexes, start)
+        taken, following = common.page(found, limit, lambda one: one.size)
+        return {
+            "Keys": [documents.difference(one, exact=params.exact_keys) for one in taken],
+            "next": common.next_text(following and following.key),
+        }
+
+    return common.show(params, prefix, query)
+
+
+def _between_moments(
+    connection: Connection, ranges: Sequence[Range], indexes: Sequence[int], start: bytes
+) -> Iterator[Difference]:
+    past.check_readable(connection, ranges, min(indexes))
+    rest = past.starting_at(ranges, start)
+    old, new = (
+        past.with_values(connection, ranges, past.keys_at(connection, rest, index, min(indexes)))
+        for index in indexes
+    )
+    return past.differences(old, new)
+
+
+def _between_prefixes(
+    connection: Connection,
+    who: Authorizer,
+    prefixes: Sequence[bytes],
+    indexes: Sequence[int],
+    start: bytes,
+) -> Iterator[Difference]:
+    """Compare the keys that the client may read below both prefixes. A key that is hidden on one
+    side would otherwise look as if it were missing there.
+    """
+
+    def side(prefix: bytes, index: int) -> Iterator[Row]:
+        ranges = who.ranges(prefix)
+        past.check_readable(connection, ranges, index)
+        found = past.keys_at(connection, past.starting_at(ranges, prefix + start), index)
+        for row in past.with_values(connection, ranges, found):
+            name = row.key.removeprefix(prefix)
+            if all(who.may(READ, "key", one + name) for one in prefixes):
+                yield row._replace(key=name)
+
+    return past.differences(*map(side, prefixes, indexes))

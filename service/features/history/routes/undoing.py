@@ -1,0 +1,193 @@
+"""``/v1/revert`` and ``/v1/rollback``: undo one change, or return keys to a moment."""
+
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from sqlite3 import Connection
+from typing import Annotated, TypedDict
+
+import msgspec
+from flask import Blueprint, request
+
+from service.api.acl.guard import permission, view_checks
+from service.api.acl.resolver import denied
+from service.api.http.errors import RequestRefused
+from service.api.http.params import NO_PARAMS, Params, parse_for_write
+from service.api.http.responses import JSON, OK, json
+from service.api.http.types import Answer
+from service.api.openapi.annotations import documented, note
+from service.api.services import local_params, request_origin, services
+from service.api.writes import PermissionOutdated
+from service.domain.acl.authorizer import Authorizer
+from service.domain.acl.rules import READ, WRITE
+from service.domain.history import Revert, Rollback
+from service.domain.quoting import quote_start
+from service.errors import BackendError, RequestRejected
+from service.features.history import changes, past, undo
+from service.features.history.past import Difference
+from service.features.history.routes import common, documents
+from service.features.history.routes.common import Moment
+from service.store.rows import acl as acl_rows
+
+KEYS_SHOWN_MAX = 1_000
+ATTEMPTS = 3
+
+Prepare = Callable[[Authorizer, Connection], Revert | Rollback]
+"""Checks the permissions of a request, and creates its command."""
+
+
+class RevertRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, rename="pascal"):
+    """The change to undo.
+
+    :param Force: undo the change even if one of its keys has changed since.
+    """
+
+    index: int | str
+    force: bool = False
+    dry_run: bool = False
+
+
+class RollbackRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, rename="pascal"):
+    """The keys and the moment. It needs Prefix or Key, and one of DryRun, Seen and Force.
+
+    :param To: an index, or an RFC 3339 time.
+    :param Seen: the Index of a dry run. Nothing is written if one of the keys has changed since.
+    """
+
+    to: int | str
+    prefix: str | None = None
+    key: str | None = None
+    seen: int | str | None = None
+    force: bool = False
+    dry_run: bool = False
+
+
+class Undone(TypedDict):
+    """What was changed, or what would be changed."""
+
+    Index: Annotated[int, note("The new change, or the moment that a dry run has seen.")]
+    Count: int
+    Keys: Annotated[list[documents.KeyDifference], note("The first 1,000 keys; fewer if large.")]
+
+
+blueprint = Blueprint("undoing", __name__)
+
+
+@blueprint.post("/v1/revert")
+@permission(view_checks("Needs the right to write all keys of the change."))
+@documented(Undone, body=RevertRequest)
+def revert() -> Answer:
+    """Undo one change, and keep later ones."""
+    params, asked = local_params(parse_for_write), common.body_as(RevertRequest)
+    moment = Moment.parse("Index", str(asked.index))
+
+    def prepare(who: Authorizer, connection: Connection) -> Revert:
+        index = moment.resolve(connection)
+        _check_change(who, connection, index)
+        return Revert(index, asked.force)
+
+    return _dry_run(params, prepare) if asked.dry_run else _execute(params, prepare)
+
+
+@blueprint.post("/v1/rollback")
+@permission(view_checks("Needs the right to write the key or the whole prefix."))
+@documented(Undone, body=RollbackRequest)
+def rollback() -> Answer:
+    """Return a key or a prefix to a moment."""
+    params, asked = local_params(parse_for_write), common.body_as(RollbackRequest)
+    name, tree = _keys(asked)
+    if not (asked.dry_run or asked.force or asked.seen is not None):
+        text = 'the body needs "DryRun": true, "Seen" with the Index of a dry run, or "Force": true'
+        raise RequestRefused(400, text)
+    to = Moment.parse("To", str(asked.to))
+    seen = None if asked.seen is None else Moment.parse("Seen", str(asked.seen))
+
+    def prepare(who: Authorizer, connection: Connection) -> Rollback:
+        if not (who.may_on_all(WRITE, name) if tree else who.may(WRITE, "key", name)):
+            raise denied(WRITE, "key_prefix" if tree else "key", name)
+        guard = None if seen is None or asked.force else seen.resolve(connection)
+        return Rollback(name, tree, to.resolve(connection), guard)
+
+    return _dry_run(params, prepare) if asked.dry_run else _execute(params, prepare)
+
+
+def _keys(asked: RollbackRequest) -> tuple[bytes, bool]:
+    """Return the key or the prefix of a rollback, and whether it is a prefix."""
+    if asked.key and asked.prefix is None:
+        return asked.key.encode(), False
+    if asked.key is not None or asked.prefix is None:
+        raise RequestRefused(400, 'the body needs either a "Prefix" or a "Key" that is not empty')
+    # A rollback of everything would also rewind the data of programs such as Vault.
+    if not asked.prefix.endswith("/"):
+        raise RequestRefused(400, f'Prefix is {quote_start(asked.prefix)}; it must end in "/"')
+    return asked.prefix.encode(), True
+
+
+def _check_change(who: Authorizer, connection: Connection, index: int) -> None:
+    """Refuse a client that may not write all keys of a change. If it may read none of them, the
+    change looks as if it did not exist.
+    """
+    if who.may_on_all(WRITE, b""):
+        return
+    is_visible, is_writable = False, True
+    for (key,) in connection.execute("SELECT key FROM revisions WHERE at = ?", (index,)):
+        is_visible = is_visible or who.may(READ, "key", key)
+        is_writable = is_writable and who.may(WRITE, "key", key)
+    if not is_visible:
+        raise undo.unknown_change(connection, index)
+    if not is_writable:
+        raise denied(WRITE, "key")
+
+
+def _dry_run(params: Params, prepare: Prepare) -> Answer:
+    def query(who: Authorizer, connection: Connection) -> bytes:
+        steps = undo.plan(connection, prepare(who, connection))
+        found = (
+            Difference(step.key, _current(connection, step.key), undo.wanted(connection, step))
+            for step in steps
+        )
+        return _document(params, past.now(connection), len(steps), found)
+
+    return common.read(services(), request.environ, NO_PARAMS, query)[0], OK, [JSON]
+
+
+def _current(connection: Connection, key: bytes) -> past.Content | None:
+    row = connection.execute("SELECT value, flags FROM kv WHERE key = ?", (key,)).fetchone()
+    return past.content(*row) if row else None
+
+
+def _execute(params: Params, prepare: Prepare) -> Answer:
+    shared, environ = services(), request.environ
+
+    def check(who: Authorizer, connection: Connection) -> tuple[Revert | Rollback, str, int]:
+        acl_index = acl_rows.indexes(connection).get(acl_rows.TABLE, 0)
+        return prepare(who, connection), who.accessor, acl_index
+
+    for _ in range(ATTEMPTS):
+        (command, actor, acl_index), _headers = common.read(shared, environ, NO_PARAMS, check)
+        command = msgspec.structs.replace(command, origin=request_origin(actor))
+        with suppress(PermissionOutdated):
+            done = shared.access.writes.propose(command, environ, seen_index=acl_index)
+            result = common.outcome(done.result)
+            return _report(params, result.index, result.count), OK, [JSON, *done.headers]
+    raise RequestRejected(f"the ACL has changed {ATTEMPTS} times during this request; try again")
+
+
+def _report(params: Params, index: int, count: int) -> bytes:
+    """Describe a change that was just made. It must not look as if it had failed, so the list of
+    keys stays empty if it can't be read.
+    """
+
+    def query(who: Authorizer, connection: Connection) -> bytes:
+        found = changes.differences(connection, index, who.ranges(b""))
+        return _document(params, index, count, found)
+
+    with suppress(BackendError, RequestRefused):
+        return common.read(services(), request.environ, NO_PARAMS, query)[0]
+    return _document(params, index, count, [])
+
+
+def _document(params: Params, index: int, count: int, found: Iterable[Difference]) -> bytes:
+    # Values of a usual size must not shorten the list, so it can be as long as a part of a change.
+    shown, _ = common.page(found, KEYS_SHOWN_MAX, lambda one: one.size, changes.PART_BYTES)
+    keys = [documents.difference(one, exact=params.exact_keys) for one in shown]
+    return json(Undone(Index=index, Count=count, Keys=keys))

@@ -1,0 +1,31 @@
+"""The leader's task that keeps the history within its limits."""
+
+import time
+from functools import partial
+
+from service.agent.feature_context import FeatureContext
+from service.domain.history import TrimHistory
+from service.domain.results import failure
+from service.features.history import retention, rows
+
+PAUSE_SECONDS = 0.5
+
+
+async def trim(context: FeatureContext) -> float | None:
+    """Propose one step if the history is over a limit. Return the seconds until the next one."""
+    now_ms = time.time_ns() // 1_000_000 if context.clock_agrees() else 0
+    if not context.read(partial(retention.is_due, now_ms)):
+        return None
+    (result,) = await context.propose(TrimHistory(now_ms))
+    is_behind = context.read(partial(retention.is_due, now_ms, urgent=True))
+    return 0 if is_behind and not failure(result) else None
+
+
+def register(context: FeatureContext) -> None:
+    """Add the task."""
+    context.add_leader_task(
+        partial(trim, context),
+        purpose="trim the history",
+        pause_seconds=PAUSE_SECONDS,
+        level=rows.LEVEL,
+    )

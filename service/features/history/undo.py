@@ -1,0 +1,133 @@
+"""Works out what a revert or a rollback must write.
+
+A worker uses this plan for a dry run. For the real command, each node makes the plan again when it
+applies the entry, so the entry stays small, and no write can come in between.
+"""
+
+from collections.abc import Iterable, Sequence
+from sqlite3 import Connection
+from typing import NamedTuple
+
+from service.domain.acl.authorizer import Range
+from service.domain.history import Revert, Rollback
+from service.domain.keys import upper_bound
+from service.features.history import changes, errors, past, rows
+from service.features.history.errors import KEYS_NAMED_MAX, Refused
+from service.features.history.past import Content
+
+KEYS_MAX = 100_000
+
+
+class Step(NamedTuple):
+    """Gives a key the old content of the revision with the id ``revision``."""
+
+    key: bytes
+    revision: int
+
+
+def keys_of(name: bytes, *, tree: bool) -> Range:
+    """One key, or all keys with a prefix."""
+    return Range(name, upper_bound(name)) if tree else Range.only(name)
+
+
+def plan(connection: Connection, command: Revert | Rollback) -> list[Step]:
+    """Return the steps of a command, in the order of their keys.
+
+    :raises Refused: when the command must change nothing.
+    """
+    if isinstance(command, Revert):
+        check_change(connection, command.change)
+        found = connection.execute(_REVERTED, {"at": command.change})
+        return _steps(connection, found, None if command.force else command.change, None)
+    ranges = [keys_of(command.name, tree=command.tree)]
+    past.check_readable(connection, ranges, command.to)
+    condition, parameters = past.within(ranges)
+    if command.seen is not None:
+        _refuse_later_changes(connection, ranges, command.seen)
+    found = connection.execute(_ROLLED_BACK.format(condition), parameters | {"at": command.to})
+    return _steps(connection, found, None, ranges)
+
+
+def check_change(connection: Connection, index: int) -> None:
+    """Refuse an index unless it is a change of keys whose keys are all known."""
+    change, ledger = changes.find(connection, index), rows.read_ledger(connection)
+    if change is None or change.kind != rows.KEYS:
+        raise unknown_change(connection, index)
+    restored = connection.execute(
+        f"SELECT 1 FROM changes WHERE kind != '{rows.KEYS}' AND kind = 'restore' AND at > ?"
+        " AND at <= ?",
+        (index, ledger.floor),
+    ).fetchone()
+    if restored or changes.is_trimmed(connection, change):
+        raise Refused(errors.TRIMMED, oldest=max(ledger.floor, ledger.trimmed) + 1)
+
+
+def unknown_change(connection: Connection, index: int) -> Refused:
+    """The error for an index at which a client sees no change."""
+    ledger = rows.read_ledger(connection)
+    if 0 < index <= (complete := max(ledger.floor, ledger.trimmed)):
+        return Refused(errors.TRIMMED, oldest=complete + 1)
+    return Refused(errors.NO_SUCH_CHANGE)
+
+
+def wanted(connection: Connection, step: Step) -> Content | None:
+    """What a step makes of its key; None if it deletes the key."""
+    query = "SELECT old, old_flags FROM revisions WHERE id = ?"
+    return past.content(*connection.execute(query, (step.revision,)).fetchone())
+
+
+_COLUMNS = """
+    revisions.key, id, heads.at, session IS NOT NULL, old IS NULL AND old_flags IS NOT NULL,
+    old_flags IS flags AND old IS value
+"""
+_REVERTED = f"""
+    SELECT {_COLUMNS} FROM revisions CROSS JOIN heads USING (key) LEFT JOIN kv USING (key)
+    WHERE revisions.at = :at ORDER BY revisions.key
+"""
+_ROLLED_BACK = f"""
+    SELECT {_COLUMNS} FROM (SELECT * FROM heads WHERE {{}} AND at > :at) AS heads
+    CROSS JOIN revisions ON revisions.key = heads.key AND revisions.at = {past.first_after(":at")}
+    LEFT JOIN kv ON kv.key = heads.key ORDER BY heads.key
+"""
+
+
+def _steps(
+    connection: Connection,
+    found: Iterable[tuple[bytes, int, int, bool, bool, bool]],
+    seen: int | None,
+    ranges: Sequence[Range] | None,
+) -> list[Step]:
+    """Check the rows of one of the two statements above.
+
+    :param seen: refuse keys that have changed after this index.
+    :param ranges: the keys of a rollback.
+    """
+    steps: list[Step] = []
+    locked: list[bytes] = []
+    changed: list[bytes] = []
+    for key, revision, changed_at, is_locked, is_purged, is_same in found:
+        if is_purged:
+            oldest = past.oldest_readable(connection, ranges or [Range.only(key)])
+            raise Refused(errors.PURGED, [key], oldest)
+        if seen is not None and changed_at > seen and len(changed) < KEYS_NAMED_MAX:
+            changed.append(key)
+        if is_same:
+            continue
+        if len(steps) == KEYS_MAX:
+            raise Refused(errors.TOO_MANY_KEYS)
+        steps.append(Step(key, revision))
+        if is_locked:
+            locked.append(key)
+    if locked or changed:
+        raise Refused(errors.LOCKED if locked else errors.CHANGED_SINCE, locked or changed)
+    return steps
+
+
+def _refuse_later_changes(connection: Connection, ranges: Sequence[Range], seen: int) -> None:
+    condition, parameters = past.within(ranges)
+    changed = connection.execute(
+        f"SELECT key FROM heads WHERE {condition} AND at > :seen ORDER BY key LIMIT :limit",
+        parameters | {"seen": seen, "limit": KEYS_NAMED_MAX},
+    ).fetchall()
+    if changed:
+        raise Refused(errors.CHANGED_SINCE, [key for (key,) in changed])
