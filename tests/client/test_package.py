@@ -101,7 +101,7 @@ def test_every_package_of_the_extra_is_known() -> None:
 def test_other_missing_modules_are_no_excuse() -> None:
     """A module that the extra does not install is a fault of the program, and shown as one."""
     done = subprocess.run(
-        [sys.executable, "-c", WITHOUT.format("kvorum.cli.version"), "version"],
+        [sys.executable, "-c", WITHOUT.format("kvorum.cli.cluster.version"), "version"],
         capture_output=True,
         text=True,
         check=False,

@@ -16,7 +16,7 @@ import requests
 
 from kvorum import Client
 from kvorum.archive.container import Writer
-from kvorum.cli import import_command
+from kvorum.cli.keys import import_command
 from service.features.backup import consul_records
 from tests.support.cluster import Cluster, Node, wait_until
 

@@ -26,21 +26,22 @@ from kvorum.cli.console import (
 from kvorum.errors import UNKNOWN, KvorumError
 
 _COMMANDS = {
-    "server": "Run a node in the foreground.",
-    "dev": "Run a whole cluster on this machine.",
-    "kv": "Read and write keys.",
-    "snapshot": "Save, inspect and restore the whole state.",
-    "data": "Inspect and repair the data directory of a stopped node.",
-    "tls": "Create and renew certificates.",
-    "member": "List and change the members of the cluster.",
-    "acl": "Manage access control: tokens, policies and roles.",
-    "reload": "Make a node reload its settings.",
-    "check": "Compare the state of all nodes.",
-    "status": "Show whether the cluster works.",
-    "healthcheck": "Check the local node; the exit code is the result.",
-    "version": "Show the version.",
+    "server": ("", "Run a node in the foreground."),
+    "dev": ("", "Run a whole cluster on this machine."),
+    "kv": ("keys.kv", "Read and write keys."),
+    "snapshot": ("cluster.snapshot", "Save, inspect and restore the whole state."),
+    "data": ("", "Inspect and repair the data directory of a stopped node."),
+    "tls": ("", "Create and renew certificates."),
+    "member": ("cluster.member", "List and change the members of the cluster."),
+    "acl": ("cluster.acl", "Manage access control: tokens, policies and roles."),
+    "reload": ("cluster.reload", "Make a node reload its settings."),
+    "check": ("cluster.check", "Compare the state of all nodes."),
+    "status": ("cluster.status", "Show whether the cluster works."),
+    "healthcheck": ("cluster.healthcheck", "Check the local node; the exit code is the result."),
+    "version": ("cluster.version", "Show the version."),
 }
-"""The help text of each command. With these texts, ``kvorum --help`` does not import the commands.
+"""The module of each command below ``kvorum.cli``, and its help text. With these texts, ``kvorum
+--help`` does not import the commands. The commands of the server have no module here.
 """
 _PRIVATE = 0o077
 
@@ -62,7 +63,8 @@ class CommandsOnDemand(Group):
         del ctx
         if cmd_name not in _COMMANDS or cmd_name in plugins.OF_SERVER:
             return plugins.load(cmd_name)
-        command: click.Command = getattr(import_module(f"kvorum.cli.{cmd_name}"), cmd_name)
+        module = import_module(f"kvorum.cli.{_COMMANDS[cmd_name][0]}")
+        command: click.Command = getattr(module, cmd_name)
         return command
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
@@ -74,7 +76,7 @@ class CommandsOnDemand(Group):
 
     def _about(self, ctx: click.Context, name: str) -> str:
         if name in _COMMANDS:
-            return _COMMANDS[name]
+            return _COMMANDS[name][1]
         command = self.get_command(ctx, name)
         return "" if command is None else command.get_short_help_str()
 

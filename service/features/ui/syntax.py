@@ -20,8 +20,8 @@ from typing import Any, NamedTuple
 
 import yaml
 
-from kvorum.cli.sources import without_duplicates
-from kvorum.cli.yaml_source import check_maps
+from kvorum.cli.formats.sources import without_duplicates
+from kvorum.cli.formats.yaml_source import check_maps
 
 CHARACTERS_MAX = {"json": 512 * 1024, "yaml": 64 * 1024, "toml": 64 * 1024}
 YAML_SECONDS_MAX = 1.0

@@ -13,8 +13,8 @@ from typing import Any
 
 import pytest
 
-from kvorum.cli import bulk
-from kvorum.cli.bulk import MANY, TOGETHER_MAX
+from kvorum.cli.keys import bulk
+from kvorum.cli.keys.bulk import MANY, TOGETHER_MAX
 
 Run = Callable[..., Any]
 Spawn = Callable[..., subprocess.Popen[bytes]]

@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from kvorum.cli.errors import ImportInvalid
-from kvorum.cli.sources import open_source
+from kvorum.cli.formats.errors import ImportInvalid
+from kvorum.cli.formats.sources import open_source
 
 
 def read(tmp_path: Path, name: str, content: str | bytes, form: str = "auto") -> dict[str, bytes]:
@@ -161,7 +161,7 @@ def test_an_alias_bomb_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
     """Aliases that multiply end at the limit of keys instead of filling the memory."""
     lines = ["a0: &a0 {x0: 1, x1: 1, x2: 1, x3: 1, x4: 1, x5: 1, x6: 1, x7: 1, x8: 1, x9: 1}"]
     lines += [f"a{n}: &a{n} [{', '.join([f'*a{n - 1}'] * 10)}]" for n in range(1, 7)]
-    monkeypatch.setattr("kvorum.cli.sources.KEYS_MAX", 10_000)
+    monkeypatch.setattr("kvorum.cli.formats.sources.KEYS_MAX", 10_000)
     with pytest.raises(ImportInvalid, match="more than 10000 keys"):
         read(tmp_path, "bomb.yaml", "\n".join(lines))
 
@@ -173,7 +173,7 @@ def test_an_alias_bomb_without_keys_is_refused(
     """Aliases that multiply without giving a key, or merge the same few keys again and again, end
     at the limit of values.
     """
-    monkeypatch.setattr("kvorum.cli.yaml_source.NODES_MAX", 1_000)
+    monkeypatch.setattr("kvorum.cli.formats.yaml_source.NODES_MAX", 1_000)
     lines = [f"a0: &a0 {first}"]
     lines += [f"a{n}: &a{n} {form.format(', '.join([f'*a{n - 1}'] * 10))}" for n in range(1, 30)]
     if form.startswith("["):
@@ -194,7 +194,7 @@ def test_what_is_repeated_is_limited(
     """A long value that many aliases stand for, or a long name above many values, does not fill the
     memory.
     """
-    monkeypatch.setattr("kvorum.cli.sources.GROWTH_BYTES_MAX", 1_000)
+    monkeypatch.setattr("kvorum.cli.formats.sources.GROWTH_BYTES_MAX", 1_000)
     repeated = ", ".join(["*a" if name == "a.yaml" else "1"] * 1_000)
     with pytest.raises(ImportInvalid, match="bytes in total, including repeated parts"):
         read(tmp_path, name, content.format("x" * 1_000, repeated))

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 
 import yaml
 
-from kvorum.cli.errors import ImportInvalid
+from kvorum.cli.formats.errors import ImportInvalid
 
 DEPTH_MAX = 100
 NODES_MAX = 2_000_000

@@ -12,7 +12,6 @@ from pathlib import Path
 import click
 
 from kvorum import Client, ClientError
-from kvorum.cli.bulk import MESSAGES_MAX, BulkWriter, Digest, Tally, digest
 from kvorum.cli.commands import Command
 from kvorum.cli.console import (
     FAILED,
@@ -25,9 +24,10 @@ from kvorum.cli.console import (
     printable,
     say,
 )
-from kvorum.cli.errors import ImportInvalid
+from kvorum.cli.formats.errors import ImportInvalid
+from kvorum.cli.formats.sources import FORMATS, Source, open_source
+from kvorum.cli.keys.bulk import MESSAGES_MAX, BulkWriter, Digest, Tally, digest
 from kvorum.cli.progress import progress
-from kvorum.cli.sources import FORMATS, Source, open_source
 
 
 @click.command(

@@ -16,12 +16,12 @@ from datetime import date, datetime, time
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from kvorum.cli.consul_source import read_consul
-from kvorum.cli.directory_source import find_files
-from kvorum.cli.env_file import read_env
-from kvorum.cli.errors import ImportInvalid
-from kvorum.cli.properties_file import read_properties
-from kvorum.cli.yaml_source import flatten_yaml
+from kvorum.cli.formats.consul_source import read_consul
+from kvorum.cli.formats.directory_source import find_files
+from kvorum.cli.formats.env_file import read_env
+from kvorum.cli.formats.errors import ImportInvalid
+from kvorum.cli.formats.properties_file import read_properties
+from kvorum.cli.formats.yaml_source import flatten_yaml
 
 FORMATS = ("auto", "dir", "consul", "json", "yaml", "toml", "env", "properties")
 KEYS_MAX = 1_000_000

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from decimal import Decimal
 from typing import Any
 
-from kvorum.cli.errors import ImportInvalid
+from kvorum.cli.formats.errors import ImportInvalid
 
 FLAGS_MAX = 2**64 - 1
 _FIELDS = ("key", "flags", "value")

@@ -10,10 +10,10 @@ from typing import IO, Any
 import yaml
 
 from kvorum import Entry
-from kvorum.cli.directory_source import is_internal
-from kvorum.cli.env_file import quoted
-from kvorum.cli.errors import ExportInvalid
-from kvorum.cli.sources import DEPTH_MAX, as_folder
+from kvorum.cli.formats.directory_source import is_internal
+from kvorum.cli.formats.env_file import quoted
+from kvorum.cli.formats.errors import ExportInvalid
+from kvorum.cli.formats.sources import DEPTH_MAX, as_folder
 from kvorum.text import is_utf8
 from kvorum.transactions import key_path
 

@@ -19,7 +19,7 @@ from uuid import uuid4
 
 from kvorum import Client, ClientError, Once
 from kvorum.cli.console import printable
-from kvorum.cli.sources import Record
+from kvorum.cli.formats.sources import Record
 from kvorum.errors import UNKNOWN
 from kvorum.text import is_utf8
 

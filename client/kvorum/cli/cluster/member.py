@@ -10,6 +10,7 @@ from urllib.parse import urlencode
 import click
 
 from kvorum import Client, ClientError
+from kvorum.cli.cluster.status import last_contact
 from kvorum.cli.console import (
     CLEAN,
     FAILED,
@@ -23,7 +24,6 @@ from kvorum.cli.console import (
     yes_option,
 )
 from kvorum.cli.plugins import MEMBER_GROUP, Extensible
-from kvorum.cli.status import last_contact
 
 _COLUMNS = (
     ("NAME", "name"),

@@ -30,10 +30,10 @@ from kvorum.cli.console import (
     write_data,
     yes_option,
 )
-from kvorum.cli.export_command import export_command
-from kvorum.cli.import_command import import_command
-from kvorum.cli.scan_command import scan_command
-from kvorum.cli.sources import as_folder
+from kvorum.cli.formats.sources import as_folder
+from kvorum.cli.keys.export_command import export_command
+from kvorum.cli.keys.import_command import import_command
+from kvorum.cli.keys.scan_command import scan_command
 
 FLAGS_MAX = 2**64 - 1
 INDEX_MAX = 2**64 - 1

@@ -21,9 +21,9 @@ from kvorum.cli.console import (
     print_result,
     say,
 )
-from kvorum.cli.errors import ExportInvalid
+from kvorum.cli.formats.errors import ExportInvalid
+from kvorum.cli.formats.targets import FORMATS, loss, write_directory, write_stream
 from kvorum.cli.progress import progress
-from kvorum.cli.targets import FORMATS, loss, write_directory, write_stream
 
 
 @click.command("export", cls=Command, examples=["--to backup.json", "app/ --format yaml"])

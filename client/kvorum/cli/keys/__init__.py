@@ -1,0 +1,1 @@
+"""``kvorum kv`` and its subcommands."""
