@@ -25,7 +25,7 @@ async def installing(servers: Servers, commands: list[bytes]) -> tuple[NodeId, N
     """
     leader = await servers.led()
     late = next(name for name in "abc" if name != leader)
-    await servers.stop(late)
+    await lose(servers, leader, late)
     await write(servers, leader, commands, 60)
     await until(lambda: servers[leader].status().first_index > 30, "the leader cuts its log")
     servers.machines[late].restore_gate.shut()
@@ -34,6 +34,18 @@ async def installing(servers: Servers, commands: list[bytes]) -> tuple[NodeId, N
         lambda: servers.machines[late].restore_gate.waiting, "the snapshot is being installed"
     )
     return leader, late
+
+
+async def lose(servers: Servers, leader: NodeId, peer: NodeId) -> None:
+    """Stop a follower, and wait until the leader misses it. Before that, the leader would still
+    start to send it a snapshot.
+    """
+    await servers.stop(peer)
+    node = servers[leader].driver.node
+    await until(
+        lambda: node.ticks_since_contact(peer) > node.config.election_ticks,
+        "the leader misses the follower",
+    )
 
 
 async def write(servers: Servers, leader: NodeId, commands: list[bytes], count: int) -> None:
@@ -89,15 +101,16 @@ def test_a_log_is_not_kept_for_ever(run: Run) -> None:
 
 
 def test_a_broken_attempt_frees_the_log(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
-    """When the sending of a snapshot fails, what was kept for its receiver is cut, although nobody
-    writes any more.
+    """When the sending of a snapshot fails, what was kept for its receiver is cut, although no
+    more writes follow.
     """
 
     async def scenario() -> None:
         async with Servers("abc", config=SHORT_LOG, keeps=True) as servers:
-            broken = asyncio.Event()
+            sending, broken = asyncio.Event(), asyncio.Event()
 
             async def send_snapshot(*_: object) -> None:
+                sending.set()
                 await broken.wait()
                 raise OSError("the connection broke")
 
@@ -105,13 +118,11 @@ def test_a_broken_attempt_frees_the_log(run: Run, monkeypatch: pytest.MonkeyPatc
             commands: list[bytes] = []
             leader = await servers.led()
             late = next(name for name in "abc" if name != leader)
-            await servers.stop(late)
+            await lose(servers, leader, late)
             await write(servers, leader, commands, 30)
             await until(lambda: servers[leader].status().first_index > 1, "the leader cuts its log")
             await servers.start(late)
-            await until(
-                lambda: state_of(servers, leader, late) == "snapshot", "the leader sends a snapshot"
-            )
+            await until(sending.is_set, "the leader sends a snapshot")
             await write(servers, leader, commands, 40)
             held = servers[leader].status()
             assert held.last_index - held.first_index > SHORT_LOG.snapshot_threshold_entries + 5, (
