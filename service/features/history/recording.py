@@ -4,6 +4,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from functools import cache
 from hashlib import sha256
+from itertools import chain
 from sqlite3 import Connection
 
 from service.domain import commands
@@ -24,6 +25,9 @@ _REASONS = {
     commands.ReapTokens: "the token has expired",
 }
 """The reasons of changes that no client has asked for."""
+
+_NO_ACTOR = 0
+"""Becomes NULL. The driver needs much longer for a parameter that is None."""
 
 Actor = tuple[int, str, str]
 """A row of the table of actors."""
@@ -48,15 +52,9 @@ def observe(transaction: Transaction, entries: Entries) -> Iterator[None]:
     transaction.open()  # writes the collected puts
     for key, fingerprint in before.items():
         _keep_net_effect(connection, first, key, fingerprint)
+    ids = {accessor: actor[0] for accessor, actor in actors.items()} | {"": _NO_ACTOR}
     found = [
-        (
-            index,
-            at_ms,
-            actors[one.actor][0] if one.actor else None,
-            one.author,
-            one.address,
-            one.reason,
-        )
+        (index, at_ms, ids[one.actor], one.author, one.address, one.reason)
         for (index, at_ms, _), one in zip(entries, origins, strict=True)
     ]
     if type(command) in _REASONS:
@@ -127,7 +125,8 @@ def _add_notice(
     summary = "; ".join(notice.summary for notice in notices)[:SUMMARY_CHARACTERS_MAX]
     connection.execute(
         "INSERT INTO changes (at, stamp_ms, actor, author, address, reason, kind, summary, keys)"
-        " VALUES (?, ?, ?, ?, ?, ?, ?, ?, (SELECT count(*) FROM revisions WHERE at = ?1))",
+        f" VALUES (?, ?, nullif(?, {_NO_ACTOR}), ?, ?, ?, ?, ?,"
+        " (SELECT count(*) FROM revisions WHERE at = ?1))",
         (index, *origin, kind, summary),
     )
     if kind == "restore":
@@ -140,7 +139,7 @@ def _add_changes(connection: Connection, found: Sequence[Sequence[object]]) -> N
         chunk = found[start : start + ROWS_MAX]
         # Each number of rows needs its own prepared statement, so empty rows round the number up.
         count = 1 << (len(chunk) - 1).bit_length()
-        values = [value for row in chunk for value in row] + [None] * 6 * (count - len(chunk))
+        values = [*chain.from_iterable(chunk), *[0] * 6 * (count - len(chunk))]
         connection.execute(_insert(count), values)
 
 
@@ -148,7 +147,8 @@ def _add_changes(connection: Connection, found: Sequence[Sequence[object]]) -> N
 def _insert(count: int) -> str:
     return f"""
         INSERT INTO changes (at, stamp_ms, actor, author, address, reason, keys, kind, summary)
-        SELECT *, '{rows.KEYS}', '' FROM (
+        SELECT column1, column2, nullif(column3, {_NO_ACTOR}), column4, column5, column6, keys,
+            '{rows.KEYS}', '' FROM (
             SELECT *, (SELECT count(*) FROM revisions WHERE at = column1) AS keys
             FROM (VALUES {", ".join(["(?, ?, ?, ?, ?, ?)"] * count)}) LIMIT -1 OFFSET 0
         ) WHERE keys

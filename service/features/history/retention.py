@@ -60,7 +60,7 @@ def is_due(now_ms: int, connection: Connection, *, urgent: bool = False) -> bool
     return (
         ledger.bytes > ledger.bytes_max + (SLACK_BYTES if urgent else 0)
         or (other is not None and other[1] < before_ms)
-        or _last_older(connection, ledger.aged, before_ms, 1) is not None
+        or _last_older(connection, ledger.aged, before_ms, 1) > 0
     )
 
 
@@ -90,7 +90,8 @@ def drop_values(connection: Connection, condition: str, parameters: dict[str, ob
 
 def _trim_by_age(connection: Connection, before_ms: int) -> None:
     aged = rows.read_ledger(connection).aged
-    if (last := _last_older(connection, aged, before_ms, ROWS_MAX)) is not None:
+    if _last_older(connection, aged, before_ms, 1):
+        last = _last_older(connection, aged, before_ms, ROWS_MAX)
         connection.execute("UPDATE history SET aged = ?", (last,))
         _remove(connection, _REPLACED, aged, last)
         drop_values(connection, _WINDOW, {"after": aged, "last": last})
@@ -101,9 +102,9 @@ def _trim_by_age(connection: Connection, before_ms: int) -> None:
         _remove_change(connection, *other)
 
 
-def _last_older(connection: Connection, after: int, before_ms: int, limit: int) -> int | None:
-    """Of the next revisions, find the last one up to which all are older than a time. So a leader
-    whose clock was late can't make revisions expire before earlier ones.
+def _last_older(connection: Connection, after: int, before_ms: int, limit: int) -> int:
+    """Of the next revisions, find the last one up to which all are older than a time; 0 if
+    there is none. So a leader whose clock was late can't make revisions expire before earlier ones.
     """
     last, newer = connection.execute(
         "SELECT max(id), min(id) FILTER (WHERE stamp_ms >= ?) FROM"
@@ -113,7 +114,7 @@ def _last_older(connection: Connection, after: int, before_ms: int, limit: int) 
     if newer is not None:
         query = "SELECT max(id) FROM revisions WHERE id > ? AND id < ?"
         (last,) = connection.execute(query, (after, newer)).fetchone()
-    return int(last) if last else None
+    return int(last or 0)
 
 
 def _trim_by_size(connection: Connection, ledger: Ledger, excess: int, limit: int) -> int:
