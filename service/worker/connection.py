@@ -26,6 +26,7 @@ import logging
 import time
 from collections.abc import Mapping
 from dataclasses import replace
+from functools import partial
 from http import HTTPStatus
 from typing import Any
 
@@ -37,9 +38,18 @@ from service.worker.body import NO_ROOM, PIECE_BYTES, Body, BodyBroken, Decoder,
 from service.worker.buffers import COPIES, HOLD_FILE
 from service.worker.channel import ANSWERING, BODY, HEAD, HEAD_BYTES, ClientGone
 from service.worker.parser import Fields, Head, Refused
-from service.worker.response import CONTINUE, FAILED, EncodedResponse, Response, refusal
+from service.worker.response import (
+    CONTINUE,
+    FAILED,
+    OUTLET,
+    EncodedResponse,
+    Outlet,
+    Response,
+    refusal,
+)
 from service.worker.shared import Service
 from service.worker.short_path import SHORT_BYTES, ShortPathChannel
+from service.worker.spool import Spool
 
 log = logging.getLogger(__name__)
 log.addFilter(BUDGET)
@@ -232,8 +242,10 @@ class Connection(ShortPathChannel):
         service = self._service
         response = Response(head, service.date, self._send_piece, self._send, self._is_last)
         stream = io.BytesIO(body) if isinstance(body, bytes) else body.stream()
+        outlet = Outlet(partial(self._offer, response), partial(self._drain, self._held))
         try:
-            pieces = service.application(self._make_environ(head, stream), response.start_response)
+            environ = self._make_environ(head, stream) | {OUTLET: outlet}
+            pieces = service.application(environ, response.start_response)
             try:
                 response.send_all(pieces)
             finally:
@@ -260,6 +272,23 @@ class Connection(ShortPathChannel):
             return False
         self._buffer = body.rest
         return True
+
+    def _offer(self, response: Response, piece: bytes | Spool) -> bool:
+        """See :class:`service.worker.response.Outlet`."""
+        before, after = response.frame(len(piece))
+        if isinstance(piece, bytes):
+            self._send(before + piece + after)
+        else:
+            self._send(before)
+            self._keep(piece)
+            self._send(after)
+        return not self._unsent
+
+    def _drain(self, request_bytes: int) -> None:
+        """Send the rest of a piece. Afterwards, only the request counts for the buffers."""
+        self._flush()
+        self._release()
+        self._hold(request_bytes)
 
     def _is_last(self) -> bool:
         return self._service.is_last()  # give_way can replace the service during a request

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from email.utils import formatdate
 from http import HTTPStatus
 from types import TracebackType
-from typing import Any
+from typing import Any, NamedTuple
 
 from gunicorn import SERVER
 
@@ -24,6 +24,8 @@ JOINED_BYTES_MAX = 64 * 1024
 """The largest body that is copied into one buffer with the headers. A larger body is sent
 separately, because copying it would cost more than another system call.
 """
+OUTLET = "kvorum.outlet"
+"""The name of the :class:`Outlet` in WSGI's environment."""
 RETRY_AFTER_SECONDS = 1
 _TRY_AGAIN = f"Retry-After: {RETRY_AFTER_SECONDS}\r\nX-Kvorum-Outcome: rejected\r\n"
 CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
@@ -158,6 +160,19 @@ FAILED = refusal(HTTPStatus.INTERNAL_SERVER_ERROR)
 """The response if the application raises an exception."""
 
 
+class Outlet(NamedTuple):
+    """Sends further pieces of a stream that has begun, without a switch to the stream's greenlet.
+    So one greenlet can send an event to thousands of clients.
+
+    :ivar offer: sends a piece, from any greenlet. It never blocks, and returns whether the kernel
+        has taken everything. If not, the stream's own greenlet must call ``drain``.
+    :ivar drain: waits until the rest is sent.
+    """
+
+    offer: Callable[[bytes | Spool], bool]
+    drain: Callable[[], None]
+
+
 class Response:
     """Sends the response of a WSGI application (PEP 3333).
 
@@ -261,13 +276,17 @@ class Response:
         if self._length is not None and self._sent < self._length and not self._bodiless:
             self.keeps = False  # the client would read the next response as the rest of this one
 
+    def frame(self, size: int) -> tuple[bytes, bytes]:
+        """The bytes before and after a piece of a body whose length is unknown."""
+        return (b"%X\r\n" % size, b"\r\n") if self._chunked else (b"", b"")
+
     def _framed(self, data: bytes) -> bytes:
         if not data or self._bodiless:
             return b""
         if self._length is not None:
             data = data[: self._length - self._sent]
         self._sent += len(data)
-        return b"%X\r\n%b\r\n" % (len(data), data) if self._chunked else data
+        return data.join(self.frame(len(data))) if self._chunked else data
 
     def _send_first(self, piece: bytes) -> None:
         if not self._status:

@@ -15,11 +15,15 @@ after every change of the table that it reads.
 After a reconnection to the agent, the worker evaluates all queries again. When the node opens
 another state file, restores an archive or stops, all waiting requests get a response at once.
 When the node is cut off, the requests that need a leader fail (:mod:`service.api.reads.cut_off`).
+
+A stream of changes is a waiting request too (:meth:`Blocking.stream`), with the same limits. It has
+no query. Instead, its feed is woken (:meth:`Blocking.follow`).
 """
 
 import logging
 import random
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -32,7 +36,7 @@ from service.api.reads.consistency import Freshness
 from service.api.reads.cut_off import CutOffAlarm
 from service.api.reads.latch import Latch
 from service.api.reads.queries import SESSIONS_TABLE, Query, Result, StateReads
-from service.api.reads.subscriptions import Subscriptions
+from service.api.reads.subscriptions import Feed, Subscriptions
 from service.errors import BackendError, StateUnreadable
 from service.ipc.client import AgentClient
 from service.ipc.protocol import Changed, NodeState
@@ -56,6 +60,8 @@ milliseconds. Between two steps, the worker handles other requests.
 KEPT_BYTES_MAX = 2 * 1024
 """A waiting request keeps a result only up to this size. A longer result is read again."""
 _NOT_KEPT = object()
+_ENDLESS = -1
+"""Stands for the index of a stream."""
 
 
 @dataclass(slots=True, eq=False)
@@ -66,6 +72,7 @@ class _Waiter:
     """
 
     index: int
+    greenlet: Any
     client: str = ""
     answer: Latch[Result] = field(default_factory=Latch)
 
@@ -95,7 +102,9 @@ class Blocking:
         three quarters of the allowed connections. At the limit, the client with the most waiting
         requests must give way: its further requests are refused with status 429. For a request of
         another client, one of its waiting requests gets its response early.
-    :ivar alarm: reports that the node is cut off. Streams of changes can subscribe to it too.
+    :ivar alarm: reports that the node is cut off.
+    :ivar reported: feeds were woken for all changes up to this log index.
+    :ivar quitting: whether the worker stops.
     """
 
     def __init__(
@@ -112,7 +121,8 @@ class Blocking:
             if connections == live.now.connections_max
             else connections * 3 // 4
         )
-        self._waiting = 0
+        self.reported = 0
+        self._feeds: set[Feed] = set()
         # With access control, requests for the same query are in one group only if they have the
         # same token.
         self._groups: dict[Query, _Group] = {}
@@ -122,13 +132,13 @@ class Blocking:
         self._subscriptions = Subscriptions(backend, reads)
         self._subscription_lock = BoundedSemaphore()
         self._generation = 0
-        self._quitting = False
+        self.quitting = False
         backend.on_changed = self.changed
 
     @property
     def waiting(self) -> int:
         """The number of waiting requests."""
-        return self._waiting
+        return len(self._waiters)
 
     def wait(
         self,
@@ -148,14 +158,10 @@ class Blocking:
         :raises RequestRefused: when too many queries are waiting, or the token lacks a permission.
         :raises BackendError: when the first evaluation failed, or the node is cut off.
         """
-        if self._quitting:
+        if self.quitting:
             return self._reads.read(query, **freshness._asdict())
-        greenlet = gevent.getcurrent()
-        waiter = _Waiter(index, getattr(greenlet, "client", ""))
-        if self._waiting >= (capacity := min(self._live.now.blocking_queries_max, self._room)):
-            self._make_room(waiter.client, capacity)
-        self._waiters[greenlet] = waiter
-        self._clients.setdefault(waiter.client, {})[waiter] = None
+        self.make_room()
+        waiter = self._enter(index)
         group = self._register(query, waiter)
         try:
             self._subscribe()
@@ -177,17 +183,48 @@ class Blocking:
             self._reads.check_token(query)  # a token can expire without any change of the state
             return latest
         finally:
-            self.alarm.unsubscribe(waiter.answer.fail)
-            del self._waiters[greenlet]
-            self._forget_client(waiter)
             self._unregister(group, waiter)
+            self._leave(waiter)
 
-    def _make_room(self, client: str, capacity: int) -> None:
-        """Let the client with the most waiting requests give way to a new request.
+    @contextmanager
+    def stream(self) -> Iterator[Latch[Any]]:
+        """Count the current request as waiting. Call :meth:`make_room` before the response begins.
 
-        :param client: the client that has sent the new request.
-        :raises RequestRefused: when this client itself has the most waiting requests.
+        :returns: a latch that is set when the client has gone or must give way, or when the worker
+            stops. It fails when the node is cut off.
+        :raises BackendError: when the agent does not report changes.
         """
+        waiter = self._enter(_ENDLESS)
+        try:
+            self._subscribe()
+            self.alarm.subscribe(waiter.answer.fail)
+            if self.quitting:
+                waiter.answer.set(None)
+            yield waiter.answer
+        finally:
+            waiter.answer.set(None)
+            self._leave(waiter)
+
+    def follow(self, feed: Feed) -> None:
+        """Wake a feed after each of its changes. This works while any :meth:`stream` is open."""
+        self._feeds.add(feed)
+        self._subscriptions.add(feed)
+
+    def unfollow(self, feed: Feed) -> None:
+        """Stop waking a feed."""
+        self._feeds.remove(feed)
+        self._subscriptions.remove(feed)
+
+    def make_room(self) -> None:
+        """At the limit, let the client with the most waiting requests give way to the current
+        request.
+
+        :raises RequestRefused: when the client of this request has the most waiting requests.
+        """
+        capacity = min(self._live.now.blocking_queries_max, self._room)
+        if len(self._waiters) < capacity:
+            return
+        client = getattr(gevent.getcurrent(), "client", "")
         greediest = max(self._clients, key=lambda one: len(self._clients[one]), default=client)
         waiting = self._clients.get(greediest, {})
         if len(waiting) <= len(self._clients.get(client, ())) + 1:
@@ -196,6 +233,19 @@ class Blocking:
         oldest = next(iter(waiting))
         self._forget_client(oldest)
         oldest.answer.set(None)
+
+    def _enter(self, index: int) -> _Waiter:
+        greenlet = gevent.getcurrent()
+        waiter = self._waiters[greenlet] = _Waiter(index, greenlet, getattr(greenlet, "client", ""))
+        self._clients.setdefault(waiter.client, {})[waiter] = None
+        return waiter
+
+    def _leave(self, waiter: _Waiter) -> None:
+        self.alarm.unsubscribe(waiter.answer.fail)
+        del self._waiters[waiter.greenlet]
+        self._forget_client(waiter)
+        if not self._waiters and self._subscribed:
+            gevent.spawn_later(UNSUBSCRIBE_SECONDS, self._unsubscribe)
 
     def _forget_client(self, waiter: _Waiter) -> None:
         waiting = self._clients.get(waiter.client)
@@ -231,13 +281,17 @@ class Blocking:
         permission stops waiting, and a client with more permissions waits for more keys.
         """
         self._mark(group for group in self._groups.values() if group.query.token is not None)
+        _wake(self._feeds)
 
     def release(self) -> None:
         """Respond to all waiting requests with the current results. From now on, new requests don't
         wait. Called when the worker stops.
         """
-        self._quitting = True
+        self.quitting = True
         self._mark(self._groups.values(), forced=True)
+        for waiter in self._waiters.values():
+            if waiter.index == _ENDLESS:
+                waiter.answer.set(None)
 
     # -- called with the agent's messages --
 
@@ -247,10 +301,17 @@ class Blocking:
         """
         if message.everything:
             self._mark(self._groups.values(), forced=REPLACED in message.tables)
-            return
+            _wake(self._feeds)
+        else:
+            self._mark_touched(message)
+        self.reported = message.index
+
+    def _mark_touched(self, message: Changed) -> None:
         touched = self._subscriptions.touched(message.keys, message.prefixes)
-        self._mark(self._groups[query] for query in touched)
+        self._mark(self._groups[one] for one in touched if isinstance(one, Query))
+        _wake(one for one in touched if not isinstance(one, Query))
         for table in message.tables:
+            _wake(feed for feed in self._feeds if table in feed.tables)
             self._mark(
                 group for group in self._groups.values() if group.query.source.table == table
             )
@@ -274,7 +335,8 @@ class Blocking:
                 log.warning("state file %d can't be opened: %s", state.generation, error)
             if not first:
                 self._mark(self._groups.values(), forced=True)
-        if state.quitting and not self._quitting:
+                _wake(self._feeds)
+        if state.quitting and not self.quitting:
             self.release()
 
     def _mark(self, groups: Iterable[_Group], *, forced: bool = False) -> None:
@@ -329,17 +391,13 @@ class Blocking:
         if group is None:
             group = self._groups[query] = _Group(query)
         group.waiters[waiter] = None
-        self._waiting += 1
         return group
 
     def _unregister(self, group: _Group, waiter: _Waiter) -> None:
         del group.waiters[waiter]
-        self._waiting -= 1
         if not group.waiters:
             del self._groups[group.query]
             self._subscriptions.remove(group.query)
-        if not self._waiting and self._subscribed:
-            gevent.spawn_later(UNSUBSCRIBE_SECONDS, self._unsubscribe)
 
     def _subscribe(self) -> None:
         with self._subscription_lock:
@@ -355,13 +413,18 @@ class Blocking:
 
     def _unsubscribe(self) -> None:
         with self._subscription_lock:
-            if self._waiting or not self._subscribed:
+            if self._waiters or not self._subscribed:
                 return
             self._subscribed = False
             try:
                 self._backend.subscribe(on=False)
             except BackendError as error:
                 log.debug("the worker could not unsubscribe from key changes: %s", error)
+
+
+def _wake(feeds: Iterable[Feed]) -> None:
+    for feed in feeds:
+        feed.wake()
 
 
 def _to_keep(result: Result) -> Result:

@@ -39,8 +39,12 @@ class Latch(Generic[Value]):
         self._error = error
         self.set(None)
 
+    def interrupt(self) -> None:
+        """End the current wait without making the latch ready. Never blocks."""
+        self._hub.loop.run_callback(self._resume)
+
     def wait(self, seconds: float) -> None:
-        """Wait until the latch is ready, for at most ``seconds``.
+        """Wait until the latch is ready or interrupted, for at most ``seconds``.
 
         :raises Exception: the error that was passed to :meth:`fail`.
         """

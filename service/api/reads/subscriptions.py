@@ -1,4 +1,4 @@
-"""Knows the keys that the blocking queries of this worker wait for.
+"""Knows the keys that the blocking queries and the streams of this worker wait for.
 
 A query waits only for the keys that its token may read. So a change of a hidden key causes no work
 for this query, and has no effect on the time of any response.
@@ -9,8 +9,10 @@ large batch. Clients can observe when a put is applied, so a range must never co
 """
 
 from collections import Counter
+from collections.abc import Container, Iterable
 from dataclasses import dataclass, field
 from os.path import commonprefix
+from typing import Protocol
 
 from service.api.reads.queries import KEY, KEYS_TABLE, Query, StateReads
 from service.domain.acl.authorizer import Authorizer, Range
@@ -26,13 +28,28 @@ so the number of lengths must be limited.
 """
 
 
+class Feed(Protocol):
+    """Reads the changes of some keys for streams, and checks the permissions of these streams."""
+
+    @property
+    def ranges(self) -> Iterable[Range]:
+        """The keys. They never change, and all streams may read them."""
+
+    @property
+    def tables(self) -> Container[str]:
+        """The tables whose changes also wake the feed."""
+
+    def wake(self) -> None:
+        """Note that the keys, the tables or any permissions may have changed. Never blocks."""
+
+
 @dataclass(slots=True, eq=False)
 class _Scope:
     """The queries that have the same token, and the same key or prefix. ``ranges`` are the keys
-    that these queries can show with the permissions ``may``.
+    that these queries can show with the permissions ``may``. A feed has a scope of its own.
     """
 
-    queries: set[Query] = field(default_factory=set)
+    queries: set[Query | Feed] = field(default_factory=set)
     may: Authorizer | None = None
     ranges: frozenset[Range] = frozenset()
 
@@ -43,7 +60,7 @@ class Subscriptions:
     def __init__(self, backend: AgentClient, reads: StateReads) -> None:
         self._backend = backend
         self._reads = reads
-        self._scopes: dict[tuple[str | None, bytes, bool], _Scope] = {}
+        self._scopes: dict[tuple[str | None, bytes, bool] | Feed, _Scope] = {}
         self._ranges: dict[Range, set[_Scope]] = {}
         self._stems: dict[bytes, set[Range]] = {}
         self._lengths: Counter[int] = Counter()
@@ -62,16 +79,21 @@ class Subscriptions:
             scope.may = may
             self._move(scope, frozenset(_readable(query, may)))
 
-    def remove(self, query: Query) -> None:
-        """Record that a query no longer waits."""
-        name = _scope_name(query)
+    def add(self, feed: Feed) -> None:
+        """Record that a feed waits for its keys."""
+        self._scopes[feed] = _Scope({feed})
+        self._move(self._scopes[feed], frozenset(feed.ranges))
+
+    def remove(self, query: Query | Feed) -> None:
+        """Record that a query or a feed no longer waits."""
+        name = _scope_name(query) if isinstance(query, Query) else query
         if scope := self._scopes.get(name):
             scope.queries.discard(query)
             if not scope.queries:
                 self._move(self._scopes.pop(name), frozenset())
 
-    def touched(self, keys: list[bytes], prefixes: list[bytes]) -> list[Query]:
-        """Return the queries whose results may have changed, each of them once.
+    def touched(self, keys: list[bytes], prefixes: list[bytes]) -> list[Query | Feed]:
+        """Return the queries and feeds whose results may have changed, each of them once.
 
         :param keys: the keys that were written or deleted.
         :param prefixes: all keys with these prefixes were deleted.

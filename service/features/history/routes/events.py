@@ -1,0 +1,94 @@
+"""The server-sent events of ``/v1/watch``, and how they are read from the history."""
+
+from pathlib import Path
+from sqlite3 import Connection
+from typing import NamedTuple
+
+from service.api.http.responses import json
+from service.features.history import changes, errors, past, rows
+from service.features.history.changes import Selection
+from service.features.history.errors import Refused
+from service.features.history.routes import documents
+from service.worker.spool import PIECE_BYTES, Spool
+
+BATCH_BYTES = 48 * 1024
+"""A batch ends with the event that reaches this size."""
+
+
+class Cursor(NamedTuple):
+    """The position of a stream.
+
+    :param after: all changes up to this index were sent.
+    :param key: the first key of the next part, if the change ``after + 1`` was sent in part.
+    """
+
+    after: int
+    key: bytes = b""
+
+
+class Batch(NamedTuple):
+    """Encoded events, and the position after them.
+
+    :param data: in a file if it is long, so that slow clients need no memory for it.
+    """
+
+    data: bytes | Spool
+    next: Cursor
+
+
+class Restored(Refused):
+    """A restore has replaced the keys. No event describes this, so a stream can't cross it."""
+
+
+def check_resumable(connection: Connection, selection: Selection, after: int) -> None:
+    """Refuse an index unless the later events tell everything that has happened to some keys."""
+    (restored,) = connection.execute(
+        f"SELECT max(at) FROM changes WHERE kind != '{rows.KEYS}' AND kind = 'restore' AND at > ?",
+        (after,),
+    ).fetchone()
+    past.check_complete(connection, selection.ranges, restored or after)
+    if restored:
+        raise Restored(errors.TRIMMED, oldest=restored)
+
+
+def read(
+    connection: Connection, selection: Selection, cursor: Cursor, until: int, *, exact: bool
+) -> tuple[bytes, Cursor]:
+    """Encode the next events up to the index ``until``, and return the position after them.
+
+    :raises Refused: when changes after the cursor are no longer known.
+    """
+    check_resumable(connection, selection, cursor.after)
+    found = bytearray()
+    indexes = cursor.after + 1, until
+    for part in changes.parts(connection, selection, indexes, cursor.key, newest_first=False):
+        index, is_last = part.change.index, part.next is None
+        found += encode("change", documents.part(part, exact=exact), index if is_last else None)
+        if part.next is not None:
+            return bytes(found), Cursor(index - 1, part.next)
+        if len(found) >= BATCH_BYTES:
+            return bytes(found), Cursor(index)
+    return bytes(found), Cursor(until)
+
+
+def stored(data: bytes, directory: Path) -> bytes | Spool:
+    """Move long data to a file, if the disk has room."""
+    if len(data) <= PIECE_BYTES:
+        return data
+    try:
+        spool = Spool(directory)
+        spool.write(data)
+    except OSError:
+        return data  # the web server limits the memory for unread responses
+    return spool
+
+
+def heartbeat(index: int) -> bytes:
+    """The event that tells a client its position. Browsers ignore an event without data."""
+    return encode("heartbeat", {"Index": index}, index)
+
+
+def encode(name: str, document: object, index: int | None = None) -> bytes:
+    """Encode an event (HTML standard, section 9.2). Compact JSON contains no line break."""
+    id_line = b"" if index is None else b"id: %d\n" % index
+    return b"event: %b\n%bdata: %b\n\n" % (name.encode(), id_line, json(document))

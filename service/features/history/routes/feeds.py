@@ -1,0 +1,326 @@
+"""Sends changes to the open streams of a worker.
+
+All streams that may see the same changes belong to one *feed*. The feed's greenlet reads and
+encodes each change once, and writes it to all sockets. If a socket is full, the stream's own
+greenlet sends the rest, and then gives the stream back to the feed. The feed reads from the cursor
+of such a stream until the stream has caught up.
+"""
+
+import logging
+import time
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from functools import partial
+from sqlite3 import Connection
+from typing import Any, NamedTuple
+
+import gevent
+from gevent.event import Event
+
+from service.api.acl.resolver import DENIED, FORBIDDEN
+from service.api.http.errors import RequestRefused
+from service.api.reads.latch import Latch
+from service.api.reads.queries import KEYS_TABLE, Query, Result, Source
+from service.api.services import Services
+from service.domain.acl.authorizer import Authorizer
+from service.errors import BackendError, RequestRejected
+from service.features.history import past, rows
+from service.features.history.changes import Selection
+from service.features.history.errors import Refused
+from service.features.history.routes import events
+from service.features.history.routes.events import Batch, Cursor
+from service.features.history.routes.listing import select
+from service.process.logs import BUDGET
+from service.store.reader import Reader
+from service.worker.response import Outlet
+from service.worker.spool import Spool
+
+log = logging.getLogger(__name__)
+log.addFilter(BUDGET)
+
+HEARTBEAT_SECONDS = 5.0
+SENT_AT_ONCE = 256
+"""After this number of streams, a feed pauses so that the worker can handle other requests."""
+_PARKED_SECONDS = 3600.0
+
+
+class Topic(NamedTuple):
+    """What a stream shows. Streams with equal topics get the same bytes.
+
+    :param selection: its ranges are a tuple, so that the topic can be hashed.
+    :param exact: see :func:`service.api.http.responses.text`.
+    """
+
+    prefix: bytes
+    selection: Selection
+    exact: bool
+
+    @classmethod
+    def of(cls, who: Authorizer, prefix: bytes, *, exact: bool) -> "Topic":
+        """The topic of a client that asks for a prefix."""
+        selection = select(who, prefix)
+        return cls(prefix, selection._replace(ranges=tuple(selection.ranges)), exact)
+
+
+@dataclass(slots=True, eq=False, repr=False)
+class Stream:
+    """An open request. At any time, either its feed or its own greenlet may send.
+
+    :param address: the address of the client.
+    :param token: the client's secret; None if access control is off.
+    :param may: the permissions at the last check. They contain the token's accessor.
+    :param cursor: the position after the last event. Its index is the last delivered one.
+    :param outlet: None if the web server has none. Then all events go through WSGI.
+    :param ended: ends the stream when it is set, or when it fails.
+    :param unsent: not None while the stream's own greenlet must send. It is empty if the outlet
+        has the data.
+    """
+
+    topic: Topic
+    address: str
+    token: str | None
+    may: Authorizer
+    cursor: Cursor
+    outlet: Outlet | None
+    ended: Latch[Any]
+    unsent: bytes | Spool | None = None
+
+    def offer(self, data: bytes | Spool) -> bool:
+        """Send events without waiting. Return whether the client has taken all of them."""
+        if self.outlet is not None and self.outlet.offer(data):
+            return True
+        self.unsent = b"" if self.outlet else data
+        self.ended.interrupt()
+        return False
+
+    def drain(self) -> Iterator[bytes]:
+        """Wait until the client has taken the rest."""
+        if self.outlet is not None:
+            self.outlet.drain()
+        elif self.unsent:
+            yield from [self.unsent] if isinstance(self.unsent, bytes) else self.unsent
+        self.unsent = None
+
+
+class Feeds:
+    """The feeds of a worker."""
+
+    def __init__(self, shared: Services) -> None:
+        self._shared = shared
+        self._feeds: dict[Topic, _Feed] = {}
+
+    def streams(self) -> list[Stream]:
+        """All open streams."""
+        return [stream for feed in self._feeds.values() for stream in feed.streams]
+
+    def serve(self, stream: Stream) -> Iterator[bytes]:
+        """Send changes to a stream until it ends. Yield the pieces that must go through WSGI.
+
+        :raises Exception: the error with which the stream has ended.
+        """
+        blocking = self._shared.access.blocking
+        if (feed := self._feeds.get(stream.topic)) is None:
+            feed = self._feeds[stream.topic] = _Feed(self._shared, stream.topic)
+            blocking.follow(feed)
+            gevent.spawn(feed.run)
+        feed.streams.add(stream)
+        try:
+            feed.take(stream)
+            while not stream.ended.ready:
+                stream.ended.wait(_PARKED_SECONDS)
+                if stream.unsent is not None:
+                    yield from stream.drain()
+                    feed.take(stream)
+            stream.ended.wait(0)  # raises the error
+        finally:
+            feed.streams.remove(stream)
+            if not feed.streams:
+                blocking.unfollow(self._feeds.pop(stream.topic))
+                feed.wake()  # its greenlet ends
+
+
+class _Feed:
+    """The streams of one topic; see :class:`service.api.reads.subscriptions.Feed`.
+
+    The *head* is the cursor of the streams that are up to date. A read for other streams ends at
+    the head, so that these streams join the rest even while changes keep coming.
+    """
+
+    def __init__(self, shared: Services, topic: Topic) -> None:
+        self.streams: set[Stream] = set()
+        self.ranges = topic.selection.ranges
+        self.tables = [rows.changes.name] if topic.selection.other_kinds else []
+        self._access = shared.access
+        self._topic = topic
+        self._head = Cursor(-1)
+        # The streams that can take events. Those that have ended leave with the next delivery.
+        self._ready: dict[Cursor, list[Stream]] = {}
+        self._dirty = True
+        # The data index minus the log index; None unless the head includes all reported changes.
+        self._offset: int | None = None
+        self._resting = False
+        self._work = Event()
+
+    def wake(self) -> None:
+        """Read the changes after the head soon. Never blocks."""
+        if self._resting:
+            self._skip()
+        self._dirty = True
+        self._work.set()
+
+    def take(self, stream: Stream) -> None:
+        """Send further events to a stream. Never blocks."""
+        self._ready.setdefault(stream.cursor, []).append(stream)
+        if stream.cursor.after > self._head.after:
+            self.wake()
+        elif stream.cursor != self._head or self._dirty:
+            self._work.set()
+
+    def run(self) -> None:
+        """Serve the streams until the last one has ended."""
+        beat_at = time.monotonic() + HEARTBEAT_SECONDS
+        while self.streams:
+            try:
+                if time.monotonic() >= beat_at:
+                    beat_at = time.monotonic() + HEARTBEAT_SECONDS
+                    self._beat()
+                if not self._step():
+                    self._rest(beat_at - time.monotonic())
+            except Exception as error:
+                is_bug = not isinstance(error, BackendError)
+                log.warning("streams of changes have ended: %s", error, exc_info=is_bug)
+                self._ready.clear()
+                self._dirty = True
+                for stream in self.streams:
+                    stream.ended.fail(RequestRejected("this node can't read its history"))
+                self._rest(HEARTBEAT_SECONDS)
+
+    def _rest(self, seconds: float) -> None:
+        self._work.clear()
+        self._resting = True
+        if self.streams:
+            self._work.wait(max(seconds, 0))
+        self._resting = False
+
+    def _step(self) -> bool:
+        """Send one batch at the head, and one to the streams that have waited longest behind the
+        head. Return False if there was nothing to do.
+        """
+        if was_dirty := self._dirty:
+            self._advance()
+        behind = next((one for one in self._ready if one.after < self._head.after), None)
+        if behind is not None and (found := self._read(behind, self._head.after)):
+            self._deliver(behind, found.found)
+        return was_dirty or behind is not None
+
+    def _advance(self) -> None:
+        """Move the head towards the end of the history."""
+        head, reported = self._head, self._access.blocking.reported
+        self._dirty, self._offset = False, None
+        is_wanted = head in self._ready
+        found = self._read(head if is_wanted else None)
+        if found is None or found.found.next != Cursor(found.index):
+            self._dirty = True
+        elif found.applied >= reported:  # otherwise the worker still reads a replaced file
+            self._offset = found.index - found.applied
+        if found is not None:
+            self._head = found.found.next
+            if is_wanted:
+                self._deliver(head, found.found)
+
+    def _skip(self) -> None:
+        """Move the head past the reported changes of other keys. Otherwise each quiet feed would
+        have to search all changes of a busy cluster.
+        """
+        if self._dirty or self._offset is None:
+            return
+        head = Cursor(self._access.blocking.reported + self._offset)
+        if head > self._head:
+            if streams := self._ready.pop(self._head, None):
+                self._ready.setdefault(head, []).extend(streams)
+            self._head = head
+
+    def _beat(self) -> None:
+        """Send the heartbeats, but none between the parts of a change."""
+        self._skip()
+        self._dirty = self._dirty or self._offset is None
+        for cursor in [one for one in self._ready if not one.key]:
+            self._deliver(cursor, Batch(events.heartbeat(cursor.after), cursor))
+
+    def _read(self, cursor: Cursor | None, until: int | None = None) -> Result | None:
+        """Read a batch in a thread. If the cursor is too old, end its streams and return None.
+
+        :param cursor: None to get only the position at the end of the history.
+        :param until: the last index to read; None for the end of the history.
+        :returns: the batch as ``found``, and the end of the history as ``index``.
+        """
+        _, selection, exact = self._topic
+
+        def batch(connection: Connection) -> tuple[int, bytes, Cursor]:
+            if (now := past.now(connection)) < self._head.after:
+                raise RequestRejected("the state of this node was replaced by an older one")
+            if cursor is None:
+                return now, b"", Cursor(now)
+            end = now if until is None else until
+            return now, *events.read(connection, selection, cursor, end, exact=exact)
+
+        def read(_query: Query, state: Reader, _who: Authorizer) -> Result:
+            (now, data, following), applied = state.tables(batch)
+            return Result(now, applied, found=Batch(events.stored(data, state.data_dir), following))
+
+        waiting = self._ready[cursor] if cursor else self.streams
+        # The work counts as that of a waiting client.
+        gevent.getcurrent().client = next((one.address for one in waiting), "")  # type: ignore[attr-defined]  # gevent allows further attributes
+        try:
+            return self._access.reads.local(Query(Source(read, KEYS_TABLE)))
+        except Refused as refused:
+            for stream in self._ready.pop(cursor or self._head):
+                stream.ended.fail(refused)
+            return None
+
+    def _deliver(self, cursor: Cursor, batch: Batch) -> None:
+        """Send a batch to the streams at a cursor, unless their permissions have changed."""
+        data, following = batch
+        is_allowed, still_ready = self._checker(), []
+        for number, stream in enumerate(self._ready.pop(cursor), 1):
+            if number % SENT_AT_ONCE == 0:
+                gevent.sleep(0)
+            if stream.ended.ready:
+                continue
+            if not is_allowed(stream):
+                stream.ended.fail(RequestRefused(FORBIDDEN, DENIED))
+                continue
+            stream.cursor = following
+            if not data or stream.offer(data):
+                still_ready.append(stream)
+        if still_ready:
+            self._ready.setdefault(following, []).extend(still_ready)
+
+    def _checker(self) -> Callable[[Stream], bool]:
+        """Return a function that checks a stream against an ACL that is at least as new as
+        everything that was read so far.
+        """
+        if self._access.permissions.enabled:
+            self._access.resolver.resolve("")  # empties the resolver's cache if the ACL has changed
+        return partial(self._is_allowed, {})
+
+    def _is_allowed(self, checked: dict[str, bool], stream: Stream) -> bool:
+        token, enabled = stream.token, self._access.permissions.enabled
+        if token is None or not enabled:
+            return token is None and not enabled
+        if token not in checked:
+            checked[token] = self._has_same_rights(stream, token)
+        return checked[token]
+
+    def _has_same_rights(self, stream: Stream, token: str) -> bool:
+        resolver = self._access.resolver
+        known = resolver.remembered(token)
+        try:
+            may = known[0] if known else resolver.resolve(token)
+        except RequestRefused:
+            return False
+        prefix, _, exact = self._topic
+        if may is not stream.may and Topic.of(may, prefix, exact=exact) != self._topic:
+            return False
+        stream.may = may
+        return True

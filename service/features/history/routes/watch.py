@@ -1,0 +1,110 @@
+"""``/v1/watch``: a stream of server-sent events, one for each change."""
+
+from collections.abc import Callable, Iterator
+from functools import partial
+from sqlite3 import Connection
+from typing import Any
+
+import gevent
+from flask import Blueprint, current_app, request
+from flask.blueprints import BlueprintSetupState
+
+from service.api.acl.guard import permission, view_checks
+from service.api.acl.resolver import denied
+from service.api.http import types
+from service.api.http.errors import RequestRefused
+from service.api.http.params import NO_PARAMS
+from service.api.http.problem_json import bytes_of
+from service.api.http.responses import FILTERED
+from service.api.openapi.annotations import Parameter, documented
+from service.api.reads.blocking import Blocking
+from service.api.reads.latch import Latch
+from service.api.services import local_params, services
+from service.domain.acl.authorizer import Authorizer
+from service.domain.acl.rules import READ
+from service.errors import BackendError, NoLeader
+from service.features.history import errors, past
+from service.features.history.errors import Refused
+from service.features.history.routes import common, documents, events
+from service.features.history.routes.common import MOMENT, PREFIX, Moment
+from service.features.history.routes.events import Cursor, Restored
+from service.features.history.routes.feeds import Feeds, Stream, Topic
+from service.worker.response import OUTLET
+from service.worker.shared import client_of
+
+EXTENSION = "kvorum.feeds"
+"""The name of the worker's :class:`Feeds` in ``app.extensions``."""
+MEDIA = "text/event-stream"
+_HEADERS = [("Content-Type", MEDIA), ("Cache-Control", "no-store"), ("X-Accel-Buffering", "no")]
+
+blueprint = Blueprint("watch", __name__)
+
+
+@blueprint.record
+def _add_feeds(state: BlueprintSetupState) -> None:
+    state.app.extensions[EXTENSION] = Feeds(services(state.app))
+
+
+@blueprint.get("/v1/watch")
+@permission(view_checks("Shows only keys that the token may read; other kinds need management."))
+@documented(
+    documents.ChangePart,
+    query=[
+        PREFIX,
+        Parameter("since", f"Only later changes; Last-Event-ID overrides it. {MOMENT}"),
+    ],
+    media=MEDIA,
+)
+def watch() -> types.Stream:
+    """Stream changes as server-sent events."""
+    shared, environ, params = services(), request.environ, local_params()
+    prefix, token = bytes_of(params, "prefix"), shared.permissions.token(environ)
+    if params.index:
+        raise RequestRefused(400, "this request has no parameter index; use since")
+    last = environ.get("HTTP_LAST_EVENT_ID")
+    since = Moment.parse("Last-Event-ID", last) if last else common.moment_of(params, "since")
+
+    def start(who: Authorizer, connection: Connection) -> tuple[Authorizer, Topic, int]:
+        topic = Topic.of(who, prefix, exact=params.exact_keys)
+        if not (topic.selection.ranges or topic.selection.other_kinds):
+            raise denied(READ, "key_prefix", prefix)
+        after = past.now(connection) if since is None else since.resolve(connection)
+        events.check_resumable(connection, topic.selection, after)
+        return who, topic, after
+
+    # Always with a barrier: the client's position may come from a node that is further ahead.
+    (who, topic, after), _ = common.read(shared, environ, NO_PARAMS, start)
+    shared.access.blocking.make_room()
+    address = client_of(gevent.getcurrent())
+    create = partial(Stream, topic, address, token, who, Cursor(after), environ.get(OUTLET))
+    pieces = _pieces(shared.access.blocking, current_app.extensions[EXTENSION], create)
+    return pieces, 200, _HEADERS if who.may_on_all(READ, prefix) else [*_HEADERS, FILTERED]
+
+
+def _pieces(
+    blocking: Blocking, feeds: Feeds, create: Callable[[Latch[Any]], Stream]
+) -> Iterator[bytes]:
+    try:
+        with blocking.stream() as ended:
+            stream = create(ended)
+            yield events.heartbeat(stream.cursor.after)
+            yield from feeds.serve(stream)
+    except (Refused, RequestRefused, BackendError) as error:
+        reason, detail = _explain(error)
+    else:
+        reason, detail = (
+            ("stopping", "the node stops, or replaces its workers")
+            if blocking.quitting
+            else ("limit", "the node has too many waiting requests or connections")
+        )
+    yield events.encode("end", {"Reason": reason, "Detail": detail})
+
+
+def _explain(error: Refused | RequestRefused | BackendError) -> tuple[str, str]:
+    if isinstance(error, Restored):
+        return "restore", "a restore has replaced all keys; read them again"
+    if isinstance(error, Refused):
+        return errors.TRIMMED, "the next changes are no longer kept; read the keys again"
+    if isinstance(error, RequestRefused):
+        return "permission", "the token no longer exists, or its permissions have changed"
+    return "no-leader" if isinstance(error, NoLeader) else "unavailable", str(error)
