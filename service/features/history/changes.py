@@ -3,7 +3,6 @@
 Each function needs a connection with an open transaction.
 """
 
-import heapq
 from collections.abc import Iterator, Sequence
 from itertools import groupby
 from sqlite3 import Connection
@@ -140,7 +139,7 @@ def _indexes(
     if selection.other_kinds:
         queries.append(f"SELECT at FROM changes WHERE kind != '{rows.KEYS}' {rest}")
     found = [connection.execute(query, parameters) for query in queries]
-    return (index for (index,), _ in groupby(heapq.merge(*found, reverse=newest_first)))
+    return (index for (index,), _ in groupby(past.merged(found, reverse=newest_first)))
 
 
 def differences(

@@ -8,8 +8,8 @@ import heapq
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import groupby
 from operator import itemgetter
-from sqlite3 import Connection
-from typing import NamedTuple
+from sqlite3 import Connection, Cursor
+from typing import Any, NamedTuple
 
 from service.domain.acl.authorizer import Range
 from service.domain.entries import Row
@@ -87,6 +87,12 @@ def within(ranges: Sequence[Range], column: str = "key") -> tuple[str, dict[str,
     return f"({' OR '.join(terms) or 0})", parameters
 
 
+def merged(cursors: Iterable[Cursor], *, reverse: bool = False) -> Iterator[Any]:
+    """Merge the sorted results of some statements."""
+    # The merge would close a cursor when it is discarded, which fails if the connection is closed.
+    return iter(heapq.merge(*(iter(one.fetchone, None) for one in cursors), reverse=reverse))
+
+
 def starting_at(ranges: Iterable[Range], start: bytes) -> list[Range]:
     """The parts of some ranges that are not before the key ``start``."""
     return [Range(max(first, start), end) for first, end in ranges if end is None or start < end]
@@ -160,7 +166,7 @@ def keys_at(
         parameters |= {"at": index, "changed": changed_after}
         replaced = connection.execute(_REPLACED.format(condition), parameters)
         unchanged = connection.execute(_UNCHANGED.format(condition), parameters)
-        for key, value, flags, created, modified in heapq.merge(replaced, unchanged):
+        for key, value, flags, created, modified in merged([replaced, unchanged]):
             yield Row(key, value, to_unsigned(flags), 0, None, created, modified)
 
 

@@ -104,7 +104,7 @@ def set_retention() -> HistoryChanged:
 )
 def purge(key: bytes) -> HistoryChanged:
     """Remove the old values of a key or a prefix for good."""
-    params = local_params(parse_for_write)
+    params = local_params()
     refuse_conflicts(params.query, "revision", "recurse")
     if not (key or params.recurse):
         raise RequestRefused(400, "the path has no key; to purge all keys, add ?recurse")
