@@ -138,11 +138,6 @@ def test_a_broken_attempt_frees_the_log(run: Run, monkeypatch: pytest.MonkeyPatc
     run(scenario())
 
 
-def state_of(servers: Servers, leader: NodeId, peer: NodeId) -> str:
-    """How the leader serves a peer."""
-    return next(one.state for one in servers[leader].status().peers if one.peer == peer)
-
-
 def length(servers: Servers, node: NodeId) -> int:
     """Of its log."""
     status = servers[node].status()

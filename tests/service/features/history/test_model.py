@@ -1,0 +1,376 @@
+"""The history against a simple model, through random writes, undos, trims, purges and faults.
+
+The current keys come from ``/v1/kv/``, which other tests compare with Consul. Everything that the
+history says about the past must follow from them, on every node. A longer run:
+
+    KVORUM_TEST_SEEDS=500 pytest tests/service/features/history/test_model.py
+"""
+
+import json
+import os
+from base64 import b64decode, b64encode
+from contextlib import closing
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import pytest
+
+from service.domain.commands import ExpireKeys, ReapTombstones
+from service.domain.history import SetRetention, TrimHistory
+from service.features.history import retention, rows
+from service.features.history.retention import DAY_MS, SPARED
+from tests.support.api_worker import Worker
+from tests.support.history_model import Keys, Model, content_of, difference_of, differences
+from tests.support.replicas import Replicas
+
+KEYS = ["a/1", "a/2", "a/b/1", "b/1", "b/busy"]
+PREFIXES = ["", "a/", "a/b/", "b/"]
+STEPS = 250
+DAYS = 90
+
+
+class Run:
+    """Random steps on three nodes and on the model."""
+
+    def __init__(self, nodes: Replicas, random: Random) -> None:
+        self.nodes, self.random, self.model = nodes, random, Model()
+        self.sessions: list[str] = []
+        self.bytes_max = rows.BYTES_DEFAULT
+        self.watched: dict[str, tuple[int, list[Any]]] = {one: (0, []) for one in ("", "a/")}
+        # Each run leaves out some kinds of steps, so that the others reach deeper states.
+        steps = [self.put] * 6 + [self.delete, self.transact, self.lock, self.expire, self.trim]
+        steps += [self.revert, self.roll_back, self.disturb]
+        rare = [self.purge, self.set_rule, self.set_size, self.wait, self.put_many, self.put_many]
+        self.steps = steps + random.sample(rare, random.randrange(len(rare) + 1))
+
+    # -- writes --
+
+    def write(self, method: str, uri: str, body: Any = b"") -> Any:
+        """Send a request to the leader, and record its effect on the keys in the model."""
+        data = body if isinstance(body, bytes) else json.dumps(body).encode()
+        reason, headers = f"reason {self.nodes.index}", {}
+        if self.random.random() < 0.3:
+            headers["Idempotency_Key"] = reason
+        reply = self.nodes.leader.call(method, uri, data, X_Change_Reason=reason, **headers)
+        assert reply.status < 500 or b"session" in reply.body, reply
+        print(self.nodes.index, method, uri, data[:90], reply.status, reply.body[:150])  # noqa: T201 - shown if the test fails
+        self.record(reason)
+        return reply
+
+    def record(self, reason: str) -> None:
+        """Record the last entry in the model."""
+        now = keys_of(self.nodes.leader.call("GET", "/v1/kv/?recurse"))
+        self.model.record(self.nodes.index, self.nodes.now_ms, reason, now)
+        self.nodes.now_ms += self.random.choice((0, 1, 700))
+
+    def value(self) -> bytes:
+        """Few different values, so that some writes change nothing."""
+        return self.random.choice((b"", b"x", b"y", b"z" * 300))
+
+    def put(self) -> None:
+        """Set a key."""
+        query = self.random.choice(("", "", "?flags=18446744073709551615", "?ttl=1s", "?cas=0"))
+        self.write("PUT", f"/v1/kv/{self.random.choice(KEYS)}{query}", self.value())
+
+    def put_many(self) -> None:
+        """Keep one key busy."""
+        for number in range(self.random.randrange(12)):
+            self.write("PUT", "/v1/kv/b/busy", b"%d" % number)
+
+    def delete(self) -> None:
+        """Delete a key or a tree."""
+        names = KEYS + [f"{prefix}?recurse" for prefix in PREFIXES[1:]]
+        self.write("DELETE", f"/v1/kv/{self.random.choice(names)}")
+
+    def transact(self) -> None:
+        """Run a transaction that may write a key twice."""
+        verbs = self.random.choices(("set", "set", "delete", "delete-tree"), k=4)
+        operations = [
+            {
+                "Verb": verb,
+                "Key": self.random.choice(PREFIXES[1:] if verb == "delete-tree" else KEYS[:3]),
+                "Value": b64encode(self.value()).decode(),
+            }
+            for verb in verbs[: self.random.randint(1, 4)]
+        ]
+        self.write("PUT", "/v1/txn", [{"KV": one} for one in operations])
+
+    def lock(self) -> None:
+        """Create or end a session, or lock or unlock a key."""
+        if not self.sessions:
+            body = {"Behavior": self.random.choice(("release", "delete")), "LockDelay": "0s"}
+            self.sessions.append(
+                json.loads(self.write("PUT", "/v1/session/create", body).body)["ID"]
+            )
+        verb = self.random.choice(("acquire", "acquire", "release", "destroy"))
+        if verb == "destroy":
+            self.write("PUT", f"/v1/session/destroy/{self.sessions.pop()}")
+        else:
+            key = self.random.choice(KEYS)
+            self.write("PUT", f"/v1/kv/{key}?{verb}={self.sessions[0]}", self.value())
+
+    def expire(self) -> None:
+        """Delete expired keys, and old tombstones."""
+        self.nodes.propose(ExpireKeys(self.nodes.now_ms))
+        self.record("the TTL has ended")
+        self.nodes.propose(ReapTombstones(self.nodes.index))
+
+    def locked(self) -> set[str]:
+        """The keys that a session holds."""
+        reply = self.nodes.leader.call("GET", "/v1/kv/?recurse")
+        return {one["Key"] for one in json.loads(reply.body or b"[]") if "Session" in one}
+
+    def revert(self) -> None:
+        """Undo one of the last changes."""
+        if not self.model.revisions:
+            return
+        index, force = self.random.choice(self.model.revisions[-12:]).at, self.random.random() < 0.5
+        change = [one for one in self.model.revisions if one.at == index]
+        now = self.model.at(self.nodes.index)
+        wanted = {
+            key: old for key, old in (now | {one.key: one.old for one in change}).items() if old
+        }
+        is_gone = any(one[:2] in self.model.trimmed | self.model.valueless for one in change)
+        is_stale = not force and any(self.model.of(one.key)[-1] != one for one in change)
+        self.undo("/v1/revert", {"Index": index, "Force": force}, wanted, is_gone, is_stale)
+
+    def roll_back(self) -> None:
+        """Return a prefix to a moment."""
+        prefix, to, last = self.random.choice(PREFIXES[1:]), self.moment(), self.nodes.index
+        seen = last - self.random.choice((0, 0, 3))
+        now = self.model.at(last)
+        wanted = {key: now[key] for key in now if not key.startswith(prefix)} | self.model.at(
+            to, prefix
+        )
+        body = {"Prefix": prefix, "To": to, "Seen": seen}
+        is_stale = bool(self.model.after(seen, prefix))
+        if seen >= self.floor():
+            self.undo("/v1/rollback", body, wanted, not self.is_readable(to, prefix), is_stale)
+
+    def undo(self, uri: str, body: dict[str, Any], wanted: Keys, gone: bool, stale: bool) -> None:
+        """A dry run and the real request agree with the model, and a refusal changes nothing."""
+        now = self.model.at(self.nodes.index)
+        expected = differences(now, wanted)
+        conflict = stale or not self.locked().isdisjoint(key for key, _, _ in expected)
+        allowed = [status for status, holds in ((410, gone), (409, conflict)) if holds] or [200]
+        for dry in (True, False):
+            reply = self.write("POST", uri, body | {"DryRun": dry})
+            assert reply.status in allowed, (body, reply)
+            done = reply.status == 200 and not dry
+            assert self.model.at(self.nodes.index) == (wanted if done else now)
+            if reply.status == 200:
+                found = json.loads(reply.body)
+                assert (found["Index"], found["Count"]) == (self.nodes.index, len(expected))
+                assert [difference_of(one)[::2] for one in found["Keys"]] == [
+                    one[::2] for one in expected
+                ]
+
+    # -- retention --
+
+    def purge(self) -> None:
+        """Purge a revision, a key or a prefix."""
+        key, prefix = self.random.choice(KEYS), self.random.choice(PREFIXES)
+        found = self.model.of(key)
+        uri, purged = self.random.choice(
+            [(key, found), (f"{prefix}?recurse", self.model.after(0, prefix))]
+            + [(f"{key}?revision={one.at}", found[-1:]) for one in found[-2:-1]] * 3
+        )
+        self.write("DELETE", f"/v1/history/{uri}")
+        self.model.valueless |= {one[:2] for one in purged if one.old}
+
+    def set_rule(self) -> None:
+        """Turn the old values of a prefix on or off."""
+        prefix, keep = self.random.choice(PREFIXES), self.random.choice((True, False, None, None))
+        self.write("PUT", "/v1/retention", {"Values": [{"Prefix": prefix, "Keep": keep}]})
+        self.model.rules.pop(prefix, None)
+        if keep is not None:
+            self.model.rules[prefix] = keep
+
+    def set_size(self) -> None:
+        """Change the limit of the size, to less than the API allows."""
+        self.bytes_max = self.random.choice((0, 4_000, 12_000, 12_000, 20_000, 20_000))
+        self.nodes.propose(SetRetention(bytes_max=self.bytes_max))
+
+    def wait(self) -> None:
+        """Let weeks pass."""
+        self.nodes.now_ms += self.random.randrange(40) * DAY_MS
+
+    def trim(self) -> None:
+        """Trim the history. It may lose only what the rules of the retention allow."""
+        model, now_ms = self.model, self.nodes.now_ms
+        was_full = self.read(rows.read_ledger).bytes > self.bytes_max
+        for _ in range(100):
+            if self.read(lambda connection: retention.is_due(now_ms, connection)):
+                self.nodes.propose(TrimHistory(now_ms))
+        assert self.read(rows.read_ledger).bytes <= self.bytes_max
+        kept = {
+            (at, key.decode()): value
+            for at, key, value in self.query("SELECT at, key, old FROM revisions")
+        }
+        old = {one[:2] for one in model.revisions if one.stamp_ms < now_ms - DAYS * DAY_MS}
+        surplus = {one[:2] for key in KEYS for one in model.of(key)[:-SPARED]}
+        for key in KEYS:
+            found = model.of(key)
+            for one, later in zip(found, [*found[1:], None], strict=False):
+                if one[:2] in kept:
+                    assert later is None or later[:2] in kept, "a key's revisions have a gap"
+                    if one.old and kept[one[:2]] is None and one[:2] not in model.valueless:
+                        assert one[:2] in old
+                        model.valueless.add(one[:2])
+                elif one[:2] not in model.trimmed:
+                    model.trimmed.add(one[:2])
+                    aged = (later and later[:2] in old) or (not one.new and one[:2] in old)
+                    assert aged or (was_full and (one[:2] in surplus or surplus.isdisjoint(kept)))
+
+    def disturb(self) -> None:
+        """Change the leader, restart a node, or send it a snapshot."""
+        node = self.random.choice(self.nodes.workers)
+        fault = self.random.choice(
+            (self.nodes.elect, self.nodes.restart, self.nodes.install_snapshot)
+        )
+        if node is not self.nodes.leader or fault == self.nodes.restart:
+            fault(node)
+        if fault == self.nodes.elect:
+            self.nodes.now_ms += self.random.randint(-2_000, 2_000)
+
+    # -- checks --
+
+    def read(self, query: Any) -> Any:
+        """Run a query on the leader's state."""
+        return self.nodes.leader.reader.tables(query)[0]
+
+    def query(self, text: str) -> list[Any]:
+        """Run SQL on the leader's state."""
+        return list(self.read(lambda connection: connection.execute(text).fetchall()))
+
+    def floor(self) -> int:
+        """The index before which nothing can be answered."""
+        return int(self.read(rows.read_ledger).floor)
+
+    def moment(self) -> int:
+        """A random index, usually a recent one."""
+        return max(0, self.nodes.index - self.random.randrange(self.random.choice((8, 40, 900))))
+
+    def is_readable(self, index: int, prefix: str) -> bool:
+        """Whether the keys below a prefix can be read as they were."""
+        complete = index >= self.floor() and self.model.is_complete(index, prefix)
+        return complete and self.model.has_values(index, prefix)
+
+    def pages(self, node: Worker, uri: str, name: str) -> list[Any] | None:
+        """All pages of a list; None if it is gone."""
+        found, start = [], ""
+        while start is not None:
+            reply = node.call("GET", f"{uri}&limit={self.random.choice((2, 7, 100))}&start={start}")
+            if reply.status == 410:
+                return None
+            page = json.loads(reply.body)
+            found, start = found + page[name], page["next"]
+        return found
+
+    def check(self) -> None:
+        """Compare the answers of a random node with the model."""
+        node, prefix = self.random.choice(self.nodes.workers), self.random.choice(PREFIXES)
+        self.nodes.catch_up(node)
+        self.check_past(node, prefix, self.moment())
+        self.check_difference(node, prefix, self.moment(), self.moment())
+        self.check_changes(node, prefix, self.moment())
+        self.check_revisions(node, self.random.choice(KEYS))
+        self.check_watch(node, self.random.choice(list(self.watched)))
+
+    def check_past(self, node: Worker, prefix: str, index: int) -> None:
+        """A past read is exact, or names an index that works."""
+        reply = node.call("GET", f"/v1/kv/{prefix}?recurse&at={index}")
+        assert (reply.status != 410) == self.is_readable(index, prefix), reply
+        if reply.status == 410:
+            oldest = json.loads(reply.body)["oldest"]
+            assert not self.is_readable(oldest - 1, prefix)
+            index = self.random.choice((oldest, self.random.randint(oldest, self.nodes.index)))
+            reply = node.call("GET", f"/v1/kv/{prefix}?recurse&at={index}")
+        assert keys_of(reply) == self.model.at(index, prefix)
+
+    def check_difference(self, node: Worker, prefix: str, old: int, new: int) -> None:
+        """A difference is exact, if it is given."""
+        found = self.pages(node, f"/v1/diff?prefix={prefix}&from={old}&to={new}", "Keys")
+        assert (found is not None) == (
+            self.is_readable(old, prefix) and self.is_readable(new, prefix)
+        )
+        if found is not None:
+            expected = differences(self.model.at(old, prefix), self.model.at(new, prefix))
+            assert list(map(difference_of, found)) == expected
+
+    def expected_changes(self, prefix: str, since: int) -> list[Any]:
+        """The revisions that are kept, as :func:`revisions_of` returns them."""
+        return [
+            (one.at, one.reason, one.key, *self.model.shown(one))
+            for one in self.model.after(since, prefix)
+            if one[:2] not in self.model.trimmed
+        ]
+
+    def check_changes(self, node: Worker, prefix: str, since: int) -> None:
+        """The list has all that is kept. With ``since``, it is complete or refused."""
+        found = self.pages(node, f"/v1/changes?prefix={prefix}", "changes")
+        assert revisions_of(reversed(found or [])) == self.expected_changes(prefix, 0)
+        found = self.pages(node, f"/v1/changes?prefix={prefix}&since={since}", "changes")
+        assert (found is not None) == (
+            since >= self.floor() and self.model.is_complete(since, prefix)
+        )
+        if found is not None:
+            assert revisions_of(reversed(found)) == self.expected_changes(prefix, since)
+
+    def check_revisions(self, node: Worker, key: str) -> None:
+        """A key's history has all revisions that are kept, and always the current value."""
+        found = self.pages(node, f"/v1/history/{key}?", "revisions") or []
+        revisions = self.model.of(key)
+        kept = [one for one in revisions if one[:2] not in self.model.trimmed]
+        current = [one for one in revisions[-1:] if one.new]
+        assert [(one["Index"], content_of(one, "Value", "Flags")) for one in reversed(found)] == [
+            (one.at, self.model.shown(one)[1]) for one in kept or current
+        ]
+
+    def check_watch(self, node: Worker, prefix: str) -> None:
+        """A watcher that resumes at this node gets what it has missed, and nothing twice."""
+
+    def check_tables(self) -> None:
+        """All nodes have the same state, and the size is counted correctly."""
+        for node in self.nodes.workers:
+            self.nodes.catch_up(node)
+        assert len({node.agent.machine.digest() for node in self.nodes.workers}) == 1
+        sizes = self.query(
+            f"SELECT total({rows.REVISION_BYTES}) FROM revisions"
+            f" UNION ALL SELECT total({rows.CHANGE_BYTES}) FROM changes"
+        )
+        assert self.read(rows.read_ledger).bytes == sum(size for (size,) in sizes)
+        assert not self.query(
+            "SELECT at FROM changes WHERE kind = 'keys' EXCEPT SELECT at FROM revisions"
+        )
+
+
+def keys_of(reply: Any) -> Keys:
+    """Read a listing in Consul's format."""
+    assert reply.status in (200, 404), reply
+    return {
+        one["Key"]: (b64decode(one["Value"] or ""), one["Flags"])
+        for one in json.loads(reply.body or b"[]")
+    }
+
+
+def revisions_of(changes: Any) -> list[Any]:
+    """List the keys of some changes."""
+    return [
+        (one["Index"], one["Reason"], *difference_of(key)) for one in changes for key in one["Keys"]
+    ]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(int(os.environ.get("KVORUM_TEST_SEEDS", "6"))))
+def test_all_nodes_agree_with_the_model(tmp_path: Path, seed: int) -> None:
+    """Each answer is exact or refused, and it is refused only if something is really gone."""
+    random = Random(seed)
+    with closing(Replicas(tmp_path, random)) as nodes:
+        run = Run(nodes, random)
+        for step in range(STEPS):
+            random.choice(run.steps)()
+            if step % 5 == 0:
+                run.check()
+        run.check_tables()

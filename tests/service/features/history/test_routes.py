@@ -1,0 +1,313 @@
+"""The history as clients see it: origins, permissions, moments, pages and errors."""
+
+import json
+from base64 import b64encode
+from typing import Any
+
+import pytest
+
+from service.domain import codec
+from service.domain.commands import KvPut, RaiseLevel
+from service.features.history import changes, undo
+from tests.support.acl_keeper import Keeper
+from tests.support.api_worker import Worker
+
+APP = 'key_prefix "app/" { policy = "write" } key "app/secret" { policy = "deny" }'
+
+
+@pytest.fixture
+def node(worker: Worker) -> Worker:
+    """A worker whose history has begun with the cluster."""
+    worker.raise_level()
+    return worker
+
+
+@pytest.fixture
+def guarded(acl: Keeper) -> Keeper:
+    """The same with access control."""
+    acl.worker.raise_level()
+    return acl
+
+
+def get(node: Any, uri: str, **more: Any) -> Any:
+    """The JSON of a successful read."""
+    reply = node.call("GET", uri, **more)
+    assert reply.status == 200, reply
+    return json.loads(reply.body)
+
+
+def post(node: Any, uri: str, body: Any, **more: Any) -> tuple[int, Any]:
+    """The status and the JSON of a POST."""
+    reply = node.call("POST", uri, json.dumps(body).encode(), **more)
+    assert reply.status == 200 or reply.headers["Content-Type"] == "application/problem+json"
+    return reply.status, json.loads(reply.body)
+
+
+def put_at(node: Worker, stamp_ms: int, value: bytes) -> int:
+    """Set the key ``k`` with a time stamp, and return the index."""
+    node.agent.apply(codec.stamp(codec.encode(KvPut(b"k", value)), stamp_ms))
+    return node.agent.machine.applied_index
+
+
+def test_a_change_names_its_origin(guarded: Keeper) -> None:
+    """The description is the one that the token had at the time, even after it was deleted."""
+    token = guarded.token(APP)
+    uri = f"/v1/acl/token/{token['AccessorID']}"
+    headers = {"X_Change_Author": "zoë@laptop".encode().decode("latin-1"), "X_Change_Reason": "why"}
+    for value in (b"first", b"second"):
+        guarded.put(uri, {"Description": value.decode(), "Policies": token["Policies"]})
+        guarded.call("PUT", "/v1/kv/app/k", value, token["SecretID"], **headers)
+    guarded.call("DELETE", uri)
+    second, first = get(guarded, "/v1/history/app/k")["revisions"]
+    assert first["Actor"] == {"Accessor": token["AccessorID"], "Description": "first"}
+    assert (second["Actor"]["Description"], second["Author"], second["Reason"]) == (
+        "second",
+        "zoë@laptop",
+        "why",
+    )
+    assert len(get(guarded, "/v1/changes?author=zo%C3%AB@laptop")["changes"]) == 2
+    status, text = guarded.get("/v1/changes")
+    deletion = json.loads(text)["changes"][0]
+    assert (status, deletion["Kind"], deletion["Keys"]) == (200, "acl", [])
+    assert deletion["Summary"] == f"deleted the token {token['AccessorID']} (second)"
+    assert token["SecretID"] not in text
+
+
+def test_a_rollback_to_the_first_revision_keeps_the_key(node: Worker) -> None:
+    """Scenario 1: the key has its first value, and is not deleted."""
+    first = node.put("k", b"1")
+    node.put("k", b"2")
+    assert post(node, "/v1/rollback", {"Key": "k", "To": first, "Force": True})[0] == 200
+    assert node.call("GET", "/v1/kv/k?raw").body == b"1"
+
+
+@pytest.mark.parametrize(
+    ("moment", "expected"),
+    [
+        ("2001-09-09T01:46:39.999Z", (404, b"")),  # before the first change
+        ("2001-09-09T01:46:40Z", (200, b"1")),
+        ("2001-09-09t01:46:40.000000001z", (200, b"1")),
+        ("2001-09-09T03:46:41%2B02:00", (200, b"1")),
+        ("2001-09-09T03:46:41+02:00", (200, b"1")),  # the plus sign arrives as a space
+        ("2001-09-08T23:46:41-02:00", (200, b"1")),
+        ("2001-09-09T02:00:00Z", (200, b"1")),  # the cluster was down
+        ("2001-09-10T00:00:00Z", (200, b"3")),  # the third leader's clock was behind the second's
+        ("9999-12-31T23:59:59Z", (200, b"3")),
+    ],
+)
+def test_a_time_stands_for_the_last_change_before_it(
+    node: Worker, moment: str, expected: Any
+) -> None:
+    """Scenario 4. Only the index orders changes."""
+    for stamp_ms, value in ((10**12, b"1"), (10**12 + 10**9, b"2"), (10**12 + 10**7, b"3")):
+        put_at(node, stamp_ms, value)
+    reply = node.call("GET", f"/v1/kv/k?raw&at={moment}")
+    assert (reply.status, reply.body) == expected
+    assert "X-Kvorum-At" in reply.headers
+
+
+@pytest.mark.parametrize(
+    "uri",
+    [
+        "/v1/kv/k?at=",
+        "/v1/kv/k?at=-1",
+        "/v1/kv/k?at=999",
+        "/v1/kv/k?at=9999999999999999999",
+        "/v1/kv/k?at=2026-13-01T00:00:00Z",
+        "/v1/kv/k?at=2026-01-01T00:00:00",
+        "/v1/kv/k?at=%ff",
+        "/v1/kv/k?at=1&index=3",
+        "/v1/changes?since=999",
+        "/v1/changes?start=x",
+        "/v1/changes?limit=0",
+        "/v1/history/",
+        "/v1/diff?prefix=a",
+        "/v1/diff?from=1&to=999",
+    ],
+)
+def test_a_bad_question_is_a_problem(node: Worker, uri: str) -> None:
+    """The status is 400, and the body says why."""
+    reply = node.call("GET", uri)
+    assert (reply.status, reply.headers["Content-Type"]) == (400, "application/problem+json")
+    assert json.loads(reply.body)["detail"]
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        {"Prefix": "", "To": 1, "Force": True},
+        {"Prefix": "app", "To": 1, "Force": True},
+        {"Prefix": "app/", "Key": "app/k", "To": 1, "Force": True},
+        {"Prefix": "app/", "To": 1},
+        {"Prefix": "app/", "To": -1, "Force": True},
+        {"Prefix": "app/", "To": 1, "Seen": 999},
+        {"Prefix": "app/", "To": 1, "Force": True, "DryRnu": True},
+        [],
+    ],
+)
+def test_a_bad_rollback_changes_nothing(node: Worker, body: Any) -> None:
+    """A rollback needs a prefix or a key, a moment, and a guard."""
+    node.put("app/k")
+    assert post(node, "/v1/rollback", body)[0] == 400
+    assert node.call("GET", "/v1/kv/app/k").status == 200
+
+
+def test_a_hidden_key_leaves_no_trace(guarded: Keeper) -> None:
+    """Scenario 5: no list, count or reason reveals a change of only a hidden key."""
+    token = guarded.token(APP)["SecretID"]
+    guarded.put("/v1/kv/app/k", b"1")
+    since = guarded.worker.agent.machine.applied_index
+    guarded.call("PUT", "/v1/kv/app/secret", b"s", X_Change_Reason="classified")
+    hidden, missing = since + 1, since + 2
+    guarded.worker.agent.apply(None)
+    operations = [
+        {"KV": {"Verb": "set", "Key": key, "Value": "Mg=="}} for key in ("app/k", "app/secret")
+    ]
+    guarded.put("/v1/txn", operations)
+    for uri in (
+        "/v1/changes?limit=1",
+        "/v1/changes?prefix=app/secret",
+        f"/v1/changes?since={since}",
+        f"/v1/diff?from={since}",
+        "/v1/diff?prefix=app/&other=elsewhere/",
+        f"/v1/kv/?recurse&at={hidden}",
+        f"/v1/kv/?keys&at={hidden}",
+    ):
+        text = json.dumps(get(guarded, uri, token=token))
+        assert "secret" not in text
+        assert "classified" not in text
+    assert get(guarded, "/v1/changes?limit=1", token=token)["next"] == str(since)
+    for uri in ("/v1/history/app/secret", f"/v1/kv/app/secret?at={hidden}"):
+        assert guarded.call("GET", uri, token=token).status == 403
+    answers = [post(guarded, "/v1/revert", {"Index": at}, token=token) for at in (hidden, missing)]
+    assert answers[0] == answers[1]
+    assert (
+        post(guarded, "/v1/revert", {"Index": missing + 1, "DryRun": True}, token=token)[0] == 403
+    )
+    body = {"Prefix": "app/", "To": since, "DryRun": True}
+    assert post(guarded, "/v1/rollback", body, token=token)[0] == 403
+    assert post(guarded, "/v1/revert", {"Index": since, "Force": True}, token=token)[0] == 200
+
+
+@pytest.mark.parametrize("request_line", ["DELETE /v1/history/app/k", "PUT /v1/retention"])
+def test_purges_and_limits_need_a_management_token(guarded: Keeper, request_line: str) -> None:
+    """The right to write all keys is not enough."""
+    token = guarded.token('key_prefix "" { policy = "write" } operator = "write"')["SecretID"]
+    method, uri = request_line.split()
+    assert guarded.call(method, uri, b"{}", token).status == 403
+    assert guarded.call(method, uri, b"{}").status == 200
+
+
+def test_a_revert_names_the_key_that_has_changed_since(node: Worker) -> None:
+    """Scenario 6. With force, the revert succeeds, and can itself be reverted."""
+    node.put("a", b"1")
+    operations = [{"KV": {"Verb": "set", "Key": key, "Value": "Mg=="}} for key in "ab"]
+    node.call("PUT", "/v1/txn", json.dumps(operations).encode())
+    change = node.agent.machine.applied_index
+    node.put("b", b"3")
+    status, problem = post(node, "/v1/revert", {"Index": change})
+    assert (status, problem["keys"]) == (409, ["b"])
+    assert '"b"' in problem["detail"]
+    _, done = post(node, "/v1/revert", {"Index": change, "Force": True})
+    assert get(node, "/v1/kv/?keys") == ["a"]
+    assert post(node, "/v1/revert", {"Index": done["Index"]})[1]["Count"] == 2
+    assert node.call("GET", "/v1/kv/b?raw").body == b"3"
+
+
+def test_a_repeated_revert_is_applied_once(node: Worker) -> None:
+    """The second request with an idempotency key gets the first answer."""
+    body = {"Index": node.put("a")}
+    first = post(node, "/v1/revert", body, Idempotency_Key="once")
+    assert post(node, "/v1/revert", body, Idempotency_Key="once") == first
+    assert post(node, "/v1/revert", body)[0] == 409
+
+
+def test_too_many_keys_are_refused(node: Worker, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A rollback is atomic, so it never stops halfway."""
+    monkeypatch.setattr(undo, "KEYS_MAX", 2)
+    for key in "abc":
+        node.put(f"app/{key}")
+    assert post(node, "/v1/rollback", {"Prefix": "app/", "To": 0, "Force": True})[0] == 413
+    assert len(get(node, "/v1/kv/?keys")) == 3
+
+
+def test_a_large_change_comes_in_parts(node: Worker, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each page has one part, and all but the last part say that more follows."""
+    monkeypatch.setattr(changes, "PART_KEYS_MAX", 2)
+    for key in ("a", "b", "c:%FF", "d", "e"):
+        node.call("PUT", f"/v1/kv/{key}", b"v")
+    since = node.agent.machine.applied_index
+    node.call("DELETE", "/v1/kv/?recurse")
+    parts, start = [], ""
+    while start is not None:
+        page = get(node, f"/v1/changes?since={since}&start={start}")
+        parts, start = [*parts, *page["changes"]], page["next"]
+    assert [(one["Index"], len(one["Keys"]), one.get("More")) for one in parts] == [
+        (since + 1, 2, True),
+        (since + 1, 2, True),
+        (since + 1, 1, None),
+    ]
+
+
+def test_two_prefixes_are_compared_by_relative_keys(node: Worker) -> None:
+    """Equal keys are left out."""
+    for key, value in {
+        "dev/a": b"1",
+        "dev/b": b"1",
+        "prod/a": b"1",
+        "prod/b": b"",
+        "prod/c": b"2",
+    }.items():
+        node.put(key, value)
+    found = get(node, "/v1/diff?prefix=dev/&other=prod/")["Keys"]
+    assert [(one["Key"], one["Old"], one["New"]) for one in found] == [
+        ("b", "MQ==", ""),
+        ("c", None, "Mg=="),
+    ]
+
+
+def test_a_cluster_with_keys_keeps_no_values_at_first(worker: Worker) -> None:
+    """Before the level has risen, the routes answer 501. Afterwards, who and when are recorded."""
+    before = worker.put("k", b"0")
+    for uri in ("/v1/changes", "/v1/history/k", "/v1/kv/k?at=1", "/v1/retention"):
+        assert worker.call("GET", uri).status == 501
+    worker.raise_level()
+    began = worker.agent.machine.applied_index
+    assert get(worker, "/v1/retention")["Values"] == [{"Prefix": "", "Keep": False}]
+    first = worker.put("k", b"1")
+    assert post(worker, "/v1/revert", {"Index": first})[0] == 410
+    for index in (before, began):
+        assert json.loads(worker.call("GET", f"/v1/kv/k?at={index}").body)["oldest"] == first
+    worker.call("PUT", "/v1/retention", b'{"Values": [{"Prefix": "", "Keep": true}]}')
+    worker.put("k", b"2")
+    found = get(worker, "/v1/history/k")["revisions"]
+    assert [one.get("Value") for one in found] == [b64encode(b"2").decode(), "MQ==", None]
+    assert (found[-1]["Index"], found[-1]["Time"], found[-1]["Purged"]) == (before, None, True)
+
+
+def test_a_later_level_does_not_begin_the_history_again(node: Worker) -> None:
+    """A repeated command keeps the record."""
+    node.put("k")
+    node.agent.apply(codec.stamp(codec.encode(RaiseLevel(node.agent.machine.level)), 1))
+    assert get(node, "/v1/retention")["Values"] == []
+
+
+@pytest.mark.parametrize(
+    ("trusted", "forwarded", "address"),
+    [
+        ("", "1.1.1.1", "10.0.0.1"),
+        ("10.0.0.2", "1.1.1.1", "10.0.0.1"),
+        ("10.0.0.0/8", "6.6.6.6, 1.1.1.1, 10.0.0.9", "1.1.1.1"),
+        ("::1,10.0.0.1", "2001:db8::1", "2001:db8::1"),
+        ("10.0.0.0/8", "<script>", "10.0.0.1"),
+    ],
+)
+def test_only_trusted_proxies_name_the_address(
+    make_worker: Any, monkeypatch: pytest.MonkeyPatch, trusted: str, forwarded: str, address: str
+) -> None:
+    """A client can't forge its address."""
+    node = make_worker(api_trusted_proxies=trusted)
+    node.raise_level()
+    monkeypatch.setattr("service.api.writes.client_of", lambda _: "::ffff:10.0.0.1")
+    node.call("PUT", "/v1/kv/k", b"v", X_Forwarded_For=forwarded)
+    assert get(node, "/v1/changes")["changes"][0]["Address"] == address
