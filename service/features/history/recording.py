@@ -61,7 +61,7 @@ def observe(transaction: Transaction, entries: Entries) -> Iterator[None]:
         found[0] = (*found[0][:-1], _REASONS[type(command)])
     if notices := transaction.notices[known:]:
         _add_notice(connection, notices, found[0][1:])
-        transaction.changed(rows.changes.name)  # wakes the streams that show all kinds
+        transaction.changed(rows.OTHER_KINDS)  # wakes the streams that show all kinds
     else:
         _add_changes(connection, found)
     for actor in actors.values():

@@ -31,6 +31,8 @@ LEVEL = 4
 STRIDE = 8
 KEYS = "keys"
 """The kind of the changes that consist of revisions."""
+OTHER_KINDS = "changes"
+"""The table that is reported to the workers after a change of another kind."""
 DAYS_DEFAULT, BYTES_DEFAULT = 90, 256 * 1024 * 1024
 
 REVISION_BYTES = "40 + 2 * length(key) + coalesce(length(old), 0)"

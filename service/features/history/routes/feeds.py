@@ -149,7 +149,7 @@ class _Feed:
     def __init__(self, shared: Services, topic: Topic) -> None:
         self.streams: set[Stream] = set()
         self.ranges = topic.selection.ranges
-        self.tables = [rows.changes.name] if topic.selection.other_kinds else []
+        self.tables = [rows.OTHER_KINDS] if topic.selection.other_kinds else []
         self._access = shared.access
         self._topic = topic
         self._head = Cursor(-1)
