@@ -9,6 +9,7 @@ history says about the past must follow from them, on every node. A longer run:
 import json
 import os
 from base64 import b64decode, b64encode
+from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 from random import Random
@@ -37,7 +38,7 @@ class Run:
         self.nodes, self.random, self.model = nodes, random, Model()
         self.sessions: list[str] = []
         self.bytes_max = rows.BYTES_DEFAULT
-        self.watched: dict[str, tuple[int, list[Any]]] = {one: (0, []) for one in ("", "a/")}
+        self.watched = {"": 0, "a/": 0}
         # Each run leaves out some kinds of steps, so that the others reach deeper states.
         steps = [self.put] * 6 + [self.delete, self.transact, self.lock, self.expire, self.trim]
         steps += [self.revert, self.roll_back, self.disturb]
@@ -330,6 +331,21 @@ class Run:
 
     def check_watch(self, node: Worker, prefix: str) -> None:
         """A watcher that resumes at this node gets what it has missed, and nothing twice."""
+        position = self.watched[prefix]
+        if position < self.floor() or not self.model.is_complete(position, prefix):
+            assert node.call("GET", f"/v1/watch?prefix={prefix}&since={position}").status == 410
+            self.watched[prefix] = self.nodes.index
+            return
+        expected, found = self.expected_changes(prefix, position), []
+        wanted = self.random.choice((len(expected), self.random.randint(0, len(expected))))
+        uri = f"/v1/watch?prefix={prefix}&since=0"
+        with closing(node.open("GET", uri, Last_Event_ID=str(position))) as pieces:
+            events = events_of(pieces)
+            while len(found) < wanted:  # then the connection breaks
+                event = next(events)
+                found += revisions_of([json.loads(event["data"])] * (event["event"] == "change"))
+                self.watched[prefix] = int(event["id"])
+        assert found == [one for one in expected if one[0] <= self.watched[prefix]]
 
     def check_tables(self) -> None:
         """All nodes have the same state, and the size is counted correctly."""
@@ -353,6 +369,15 @@ def keys_of(reply: Any) -> Keys:
         one["Key"]: (b64decode(one["Value"] or ""), one["Flags"])
         for one in json.loads(reply.body or b"[]")
     }
+
+
+def events_of(pieces: Iterator[bytes]) -> Iterator[dict[str, str]]:
+    """Read server-sent events."""
+    rest = ""
+    for piece in pieces:
+        *complete, rest = (rest + piece.decode()).split("\n\n")
+        for event in complete:
+            yield dict(line.split(": ", 1) for line in event.splitlines())
 
 
 def revisions_of(changes: Any) -> list[Any]:
