@@ -24,9 +24,11 @@ import requests
 
 from kvorum import Client
 from raft.transport.versions import PROTOCOL_VERSION, VERSIONS_PATH, common_version
+from service.api.keys.conditions import INDEX
 from service.certificates import invitation
 from service.certificates.authority import Authority
 from service.domain.commands import Permitted
+from service.features.history import rows as history
 from tests.support.cluster import Cluster, Node, wait_until
 from tests.support.disturbances import WHOLE_LOG
 from tests.tools.faults.lock_log import Logged, read_log
@@ -210,6 +212,7 @@ class Upgrade:
         for node in self._cluster.nodes:
             self._compare(node)
         levels = self._levels()
+        self._check_history(has_begun=min(levels) >= history.LEVEL)
         versions = [self._protocol_version(node) for node in self._cluster.nodes]
         leader = self._cluster.leader().name
         print(f"{leader} leads; protocol versions {versions}, feature levels {levels}", flush=True)
@@ -224,6 +227,24 @@ class Upgrade:
             self.violations.append(f"{node.name} finds the states {found['verdict']}: {digests}")
         for line in lost(self._shown, self._data.shown(node)):
             self.violations.append(f"{node.name} shows other data than before: {line}")
+
+    def _check_history(self, *, has_begun: bool) -> None:
+        """The history begins when all nodes know it. It keeps no replaced values at first."""
+        token, index = {"X-Consul-Token": self._data.secret}, 0
+        for value in (b"old", b"new"):
+            url = f"{self._cluster.leader().url}/v1/kv/with-history"
+            index = int(requests.put(url, value, headers=token, timeout=30).headers[INDEX])
+        for node in self._cluster.nodes:
+            if node.python != sys.executable:
+                continue
+            answer = requests.get(f"{node.url}/v1/history/with-history", headers=token, timeout=30)
+            if has_begun:
+                new, old = answer.json()["revisions"][:2]
+                is_right = new["Index"] == index and new["Actor"] and "Value" not in old
+            else:
+                is_right = answer.status_code == 501
+            if not is_right:
+                self.violations.append(f"{node.name} shows the history {answer.text}")
 
     def _protocol_version(self, node: Node) -> int:
         """The version that a node speaks with present ones."""

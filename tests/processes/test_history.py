@@ -1,0 +1,77 @@
+"""The history on real nodes, while leaders are killed and a node gets a snapshot."""
+
+import json
+from base64 import b64decode
+from pathlib import Path
+from typing import Any
+
+import pytest
+import requests
+
+from tests.support.cluster import REQUEST_SECONDS, Node, running, wait_until
+
+pytestmark = pytest.mark.processes
+
+SHORT_LOG = {"KVORUM_RAFT_SNAPSHOT_THRESHOLD_ENTRIES": "10", "KVORUM_RAFT_TRAILING_ENTRIES": "0"}
+
+
+def get(node: Node, path: str) -> Any:
+    """The JSON of a read, as soon as the node can answer."""
+
+    def attempt() -> Any:
+        answer = requests.get(node.url + path, timeout=REQUEST_SECONDS)
+        return answer.ok and answer.json()
+
+    return wait_until(attempt, f"{node.name} answers {path}")
+
+
+def watch(node: Node, since: int, count: int) -> list[Any]:
+    """The next changes below ``app/``."""
+    found = []
+    url = f"{node.url}/v1/watch?prefix=app/&since={since}"
+    with requests.get(url, stream=True, timeout=REQUEST_SECONDS) as answer:
+        for line in answer.iter_lines(chunk_size=None):
+            if line.startswith(b"data: ") and "Keys" in (event := json.loads(line[6:])):
+                found.append(event)
+            if len(found) == count:
+                break
+    return found
+
+
+def test_the_first_write_of_a_cluster_is_recorded(tmp_path: Path) -> None:
+    """A client that is faster than the first election loses neither its change nor old values."""
+    with running(tmp_path, 1) as cluster:
+        (node,) = cluster.nodes
+        node.kill()
+        node.wipe()
+        node.start()
+        node.store("k", b"1")
+        assert get(node, "/v1/history/k")["revisions"][0]["Address"] == "127.0.0.1"
+        assert get(node, "/v1/retention")["Values"] == []
+
+
+def test_all_nodes_tell_the_same_story(tmp_path: Path) -> None:
+    """Each write is listed once, a watcher that moves between the nodes misses none, and the leader
+    trims a busy key without harm to the others.
+    """
+    with running(tmp_path, settings=SHORT_LOG) as cluster:
+        leader, seen = cluster.leader(), [{"Index": 0}]
+        requests.put(f"{leader.url}/v1/retention", json={"Bytes": 65_536}, timeout=REQUEST_SECONDS)
+        for round_ in range(2):
+            lost = cluster.leader()
+            lost.kill()
+            node = next(one for one in cluster.nodes if one is not lost)
+            for number in range(20):
+                node.store("busy", b"%02d" % number * 2_500)
+                node.store(f"app/{number % 4}", b"%d-%d" % (round_, number))
+            lost.start()
+            cluster.wait_ready()
+            get(lost, "/v1/retention")
+            seen += watch(lost, seen[-1]["Index"], 20)
+        written = [b"%d-%d" % (round_, number) for round_ in range(2) for number in range(20)]
+        assert [b64decode(one["Keys"][0]["New"]) for one in seen[1:]] == written
+        wait_until(lambda: get(node, "/v1/retention")["UsedBytes"] <= 65_536, "the leader trims")
+        assert any("installed a snapshot" in one.log() for one in cluster.nodes)
+        for one in cluster.nodes:
+            assert get(one, "/v1/changes?prefix=app/")["changes"] == seen[:0:-1]
+            assert one.get("app/0", f"raw&at={seen[4]['Index']}").content == b"0-0"
