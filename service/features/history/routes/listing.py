@@ -74,7 +74,7 @@ def list_changes() -> Answer:
     def query(who: Authorizer, connection: Connection) -> documents.ChangePage:
         selection = select(who, prefix)._replace(author=text_of(params, "author"))
         after = 0
-        if since is not None:
+        if since is not None and (selection.ranges or selection.other_kinds):
             after = since.resolve(connection)
             past.check_complete(connection, selection.ranges, after)
         parts = changes.parts(

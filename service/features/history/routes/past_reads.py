@@ -76,7 +76,8 @@ def _read_at(
     if not (many or who.may(READ, "key", key)):
         raise denied(READ, "key", key)
     ranges = who.ranges(key) if many else [Range.only(key)]
-    index = moment.resolve(connection)
+    # The search for a time is costly, so a client that may read nothing must not start it.
+    index = moment.resolve(connection) if ranges else past.now(connection)
     headers = [(AT, str(index))]
     if many and not who.may_on_all(READ, key):
         headers.append(FILTERED)
@@ -123,6 +124,8 @@ def diff() -> Answer:
         raise RequestRefused(HTTPStatus.BAD_REQUEST, text)
 
     def query(who: Authorizer, connection: Connection) -> documents.DifferencePage:
+        if not who.ranges(prefix):
+            return {"Keys": [], "next": None}
         indexes = [one.resolve(connection) if one else past.now(connection) for one in moments]
         if "other" in params.query:
             prefixes = prefix, bytes_of(params, "other")

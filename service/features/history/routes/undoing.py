@@ -81,6 +81,8 @@ def revert() -> Answer:
     moment = Moment.parse("Index", str(asked.index))
 
     def prepare(who: Authorizer, connection: Connection) -> Revert:
+        if not who.may_on_any(WRITE, "key"):
+            raise denied(WRITE, "key")
         index = moment.resolve(connection)
         _check_change(who, connection, index)
         return Revert(index, asked.force)

@@ -8,7 +8,7 @@ import pytest
 
 from service.domain import codec
 from service.domain.commands import KvPut, RaiseLevel
-from service.features.history import changes, undo
+from service.features.history import changes, past, undo
 from tests.support.acl_keeper import Keeper
 from tests.support.api_worker import Worker
 
@@ -187,6 +187,17 @@ def test_a_hidden_key_leaves_no_trace(guarded: Keeper) -> None:
     body = {"Prefix": "app/", "To": since, "DryRun": True}
     assert post(guarded, "/v1/rollback", body, token=token)[0] == 403
     assert post(guarded, "/v1/revert", {"Index": since, "Force": True}, token=token)[0] == 200
+
+
+def test_a_client_without_rights_starts_no_search(
+    guarded: Keeper, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The search for a time may read the whole history."""
+    monkeypatch.setattr(past, "index_at", None)
+    time = "2026-01-01T00:00:00Z"
+    for uri in (f"/v1/changes?since={time}", f"/v1/diff?from={time}", f"/v1/kv/?keys&at={time}"):
+        assert guarded.get(uri, token="")[0] == 200
+    assert post(guarded, "/v1/revert", {"Index": time}, token="")[0] == 403
 
 
 @pytest.mark.parametrize("request_line", ["DELETE /v1/history/app/k", "PUT /v1/retention"])
