@@ -1,0 +1,426 @@
+"""``/v1/watch``, with the real web server on pairs of sockets."""
+
+import base64
+import json
+import random
+import time
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import gevent
+import gevent.socket
+import pytest
+
+from service.api.reads import cut_off
+from service.domain import codec, commands
+from service.domain.history import SetRetention, TrimHistory
+from service.features.history import changes
+from service.features.history.routes import events, feeds, watch
+from service.ipc import protocol
+from service.worker.buffers import Buffers
+from service.worker.connection import Connection
+from service.worker.shared import Service
+from tests.support.acl_keeper import Keeper
+from tests.support.api_worker import Worker
+from tests.support.watching import PATIENCE_SECONDS, Watcher
+from tests.support.worker.serving import ENVIRON
+
+KIB = 1024
+APP = 'key_prefix "app/" { policy = "read" } key "app/secret" { policy = "deny" }'
+
+
+class Server:
+    """Serves the streams of a worker. Its sockets take only a few bytes."""
+
+    def __init__(self, worker: Worker) -> None:
+        worker.raise_level()
+        self.worker = worker
+        self.buffers = Buffers(worker.reader.data_dir)
+        self.feeds: feeds.Feeds = worker.app.extensions[watch.EXTENSION]
+        self.served: list[Any] = []
+        self._watchers: list[Watcher] = []
+        self._service = Service(
+            application=worker.fast, environ={}, is_last=bool, buffers=self.buffers
+        )
+
+    def watch(
+        self, query: str = "", *, client: str = "a", version: str = "1.1", **headers: object
+    ) -> Watcher:
+        """Open a stream. Header names are given with underscores."""
+        ours, theirs = gevent.socket.socketpair()
+        theirs.setsockopt(gevent.socket.SOL_SOCKET, gevent.socket.SO_SNDBUF, 16 * KIB)
+        self.served.append(gevent.spawn(lambda: Connection(self._service, theirs, ENVIRON).serve()))
+        self.served[-1].client = client
+        named = {name.replace("_", "-"): value for name, value in headers.items()}
+        self._watchers.append(Watcher(ours, query, named, version))
+        return self._watchers[-1]
+
+    def apply(self, *batch: Any) -> int:
+        """Apply commands as one batch, and return the last index."""
+        machine, now = self.worker.agent.machine, time.time_ns() // 1_000_000
+        entries = [codec.stamp(codec.encode(command), now) for command in batch]
+        first = machine.applied_index + 1
+        machine.apply([(index, 1, entry) for index, entry in enumerate(entries, first)])
+        self.worker.agent.announce(protocol.Changed(*machine.take_changes()[:6]))
+        return machine.data_index
+
+    def put(self, key: str, value: bytes = b"v") -> int:
+        """Write a key without a token, and return the index."""
+        return self.apply(commands.KvPut(key.encode(), value, 0))
+
+    def trim(self) -> None:
+        """Keep only 64 KiB of history."""
+        self.apply(SetRetention(None, 64 * KIB), *[TrimHistory(0)] * 10)
+
+    def close(self) -> None:
+        """End all streams. Nothing of them may remain."""
+        for watcher in self._watchers:
+            watcher.close()
+        self.worker.fast.release()
+        gevent.joinall(self.served, PATIENCE_SECONDS, raise_error=True)
+        assert (self.worker.blocking.waiting, self.feeds.streams()) == (0, [])
+        assert (self.buffers.memory.total, self.buffers.disk.total) == (0, 0)
+
+
+@pytest.fixture
+def serve(
+    worker: Worker, make_worker: object, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[Callable[[Worker], Server]]:
+    """Makes servers, which end before their workers. No heartbeat hides a missed wake-up."""
+    del worker, make_worker
+    monkeypatch.setattr(feeds, "HEARTBEAT_SECONDS", 10 * PATIENCE_SECONDS)
+    made: list[Server] = []
+
+    def make(one: Worker) -> Server:
+        made.append(Server(one))
+        return made[-1]
+
+    yield make
+    for one in made:
+        one.close()
+
+
+@pytest.fixture
+def server(serve: Callable[[Worker], Server], worker: Worker) -> Server:
+    """A server without access control."""
+    return serve(worker)
+
+
+@pytest.fixture
+def guarded(serve: Callable[[Worker], Server], acl: Keeper) -> Server:
+    """A server with access control."""
+    return serve(acl.worker)
+
+
+@pytest.fixture
+def beating(serve: object, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Frequent heartbeats."""
+    del serve
+    monkeypatch.setattr(feeds, "HEARTBEAT_SECONDS", 0.02)
+
+
+@pytest.fixture
+def reads(monkeypatch: pytest.MonkeyPatch) -> list[events.Cursor]:
+    """The cursors from which feeds have read."""
+    found: list[events.Cursor] = []
+    read = events.read
+
+    def counted(connection: Any, selection: Any, cursor: Any, *rest: Any, **named: Any) -> Any:
+        found.append(cursor)
+        return read(connection, selection, cursor, *rest, **named)
+
+    monkeypatch.setattr(events, "read", counted)
+    return found
+
+
+@pytest.mark.parametrize("version", ["1.0", "1.1"])
+def test_an_event_is_the_change_of_the_list(server: Server, version: str) -> None:
+    """The stream starts now, shows only its prefix, and is neither compressed nor cached."""
+    before = server.put("app/a", b"old")
+    watcher = server.watch("prefix=app/", version=version, Accept_Encoding="gzip")
+    assert watcher.position == before
+    headers = watcher.response.headers
+    names = "Content-Type", "Cache-Control", "X-Accel-Buffering", "Content-Encoding"
+    assert [headers[name] for name in names] == ["text/event-stream", "no-store", "no", None]
+    server.put("other")
+    for value in (b"new", bytes(200 * KIB)):
+        server.worker.call("PUT", "/v1/kv/app/a", value, X_Change_Reason="why")
+        (listed,) = json.loads(server.worker.call("GET", "/v1/changes?limit=1").body)["changes"]
+        assert base64.b64decode(listed["Keys"][0]["New"]) == value
+        assert watcher.event() == ("change", listed["Index"], listed)
+    assert protocol.Interest(b"app/", b"app0", on=True) in server.worker.agent.frames
+
+
+def test_where_a_stream_starts(server: Server) -> None:
+    """``since`` is an index or a time, and the header overrides it."""
+    first, second, third = (server.put(key) for key in "abc")
+    assert server.watch(f"since={first}").next().id == second
+    assert server.watch(f"since={first}", Last_Event_ID=second).next().id == third
+    assert server.watch("prefix=a&since=2001-01-01T00:00:00Z").next().id == first
+    assert server.watch("since=2999-01-01T00:00:00Z").position == third
+    for refused in (
+        server.watch(f"since={third + 1}"),
+        server.watch("since=yesterday"),
+        server.watch("index=1"),
+        server.watch(Last_Event_ID="x"),
+    ):
+        assert refused.problem()[0] == 400
+
+
+def test_a_lagging_node_catches_up_first(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The client's position is in this node's future until the barrier has passed."""
+    position, barrier = server.put("a") + 1, server.worker.client.barrier
+
+    def catch_up(*arguments: Any, **named: Any) -> Any:
+        server.put("b")
+        return barrier(*arguments, **named)
+
+    monkeypatch.setattr(server.worker.client, "barrier", catch_up)
+    assert server.watch("stale", Last_Event_ID=position).position == position
+
+
+@pytest.mark.usefixtures("beating")
+def test_a_quiet_prefix_moves_on_without_reads(server: Server, reads: list[Any]) -> None:
+    """The heartbeat follows the changes of other keys, and nothing searches these changes."""
+    watcher = server.watch("prefix=quiet/")
+    assert watcher.event().name == "heartbeat"
+    reads.clear()
+    last = [server.put("busy", bytes([number])) for number in range(5)][-1]
+    while watcher.position != last:
+        assert watcher.event().name == "heartbeat"
+    index = server.put("quiet/a")
+    assert (watcher.next().id, reads) == (index, [events.Cursor(last)])
+
+
+def test_streams_share_one_read(guarded: Server, acl: Keeper, reads: list[Any]) -> None:
+    """This includes streams with other tokens that may read the same keys."""
+    secrets = [acl.token(APP, f"p{number}")["SecretID"] for number in range(3)]
+    watchers = [guarded.watch("prefix=app/", X_Consul_Token=one) for one in secrets * 100]
+    for value in (b"joins them", b"counts"):
+        reads.clear()
+        index = guarded.put("app/a", value)
+        assert {watcher.next().id for watcher in watchers} == {index}
+    assert len(reads) == 1
+    facts = {(one.topic.prefix, one.address, one.cursor.after) for one in guarded.feeds.streams()}
+    assert facts == {(b"app/", "a", index)}
+    assert len({one.may.accessor for one in guarded.feeds.streams()}) == 3
+
+
+def test_a_break_in_a_large_deletion(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Only the last part has the id, so a client that resumes gets the whole change."""
+    monkeypatch.setattr(changes, "PART_KEYS_MAX", 1_000)
+    keys = [f"tree/{number:05}" for number in range(4_500)]
+    before = server.apply(*(commands.KvPut(key.encode(), b"v", 0) for key in keys))
+    broken = server.watch("prefix=tree/")
+    server.worker.call("DELETE", "/v1/kv/tree/?recurse")
+    assert [broken.event().data["More"] for _ in range(2)] == [True, True]
+    broken.close()
+    assert broken.position == before
+    resumed = server.watch("prefix=tree/", Last_Event_ID=broken.position)
+    parts = [resumed.event() for _ in range(5)]
+    assert [key for part in parts for key in part.keys] == keys
+    assert {part.data["Index"] for part in parts} == {before + 1}
+    assert [(part.id, "More" in part.data) for part in parts] == [(None, True)] * 4 + [
+        (before + 1, False)
+    ]
+
+
+def test_slow_clients_cost_a_cursor(server: Server) -> None:
+    """They delay no other client, share one file, and later get every change."""
+    slow = [server.watch() for _ in range(20)]
+    fast, indexes = server.watch(), [server.put("small")]
+    assert fast.next().id == indexes[0]
+    server.worker.until(lambda: {one.cursor.after for one in server.feeds.streams()} == {*indexes})
+    for number in range(6):
+        indexes.append(server.put("large", bytes([number]) * 100 * KIB))
+        assert fast.next().id == indexes[-1]
+    server.worker.until(lambda: 100 * KIB < server.buffers.disk.total < 200 * KIB)
+    assert server.buffers.memory.total == 0
+    for watcher in slow[:3]:
+        assert [watcher.next().id for _ in indexes] == indexes
+
+
+@pytest.mark.usefixtures("beating")
+@pytest.mark.parametrize("seed", range(3))
+def test_no_gap_and_no_repetition(server: Server, seed: int) -> None:
+    """Clients pause and reconnect at random while keys change, and the agent's socket breaks."""
+    rng, written, start = random.Random(seed), list[int](), server.put("start")
+
+    def follow(own: random.Random) -> list[int]:
+        seen: list[int] = []
+        watcher = server.watch("prefix=app/", Last_Event_ID=start)
+        while True:
+            event = watcher.event()
+            if event.name == "change":
+                seen.append(event.data["Index"])
+                if event.keys == ["app/end"]:
+                    return seen
+            if own.random() < 0.05 or event.name == "end":
+                watcher.close()
+                position = watcher.position
+                while (
+                    watcher := server.watch("prefix=app/", Last_Event_ID=position)
+                ).position is None:
+                    watcher.close()  # refused while the agent is away
+            gevent.sleep(own.choice([0, 0, 0, 0.01]))
+
+    clients = [gevent.spawn(follow, random.Random(rng.random())) for _ in range(5)]
+    for number in range(150):
+        key = rng.choice(["app/a", "app/b", "other"])
+        index = server.put(key, b"%d" % number + bytes(rng.choice([0, 0, 0, 9, 40]) * KIB))
+        written += [index] if key != "other" else []
+        if number == 75:
+            server.worker.agent.drop()
+        gevent.sleep(rng.choice([0, 0.001, 0.005]))
+    written.append(server.put("app/end"))
+    assert [client.get(timeout=PATIENCE_SECONDS) for client in clients] == [written] * 5
+
+
+def test_behind_the_retention(server: Server) -> None:
+    """A stream never skips trimmed changes. It ends, and can't be resumed."""
+    slow, start = server.watch("prefix=busy"), server.put("quiet")
+    first = server.put("busy", bytes(100 * KIB))
+    server.worker.until(lambda: server.buffers.disk.total)
+    for number in range(1, 30):
+        server.put("busy", bytes([number]) * 40 * KIB)
+    server.trim()
+    assert (slow.next().id, slow.reason()) == (first, "history-gone")
+    status, problem = server.watch("prefix=busy", Last_Event_ID=first).problem()
+    assert status == 410
+    assert server.watch(f"prefix=busy&since={problem['oldest']}").position == problem["oldest"]
+    assert server.watch(f"prefix=quiet&since={start}").position == start
+
+
+def test_hidden_keys_leave_no_trace(guarded: Server, acl: Keeper, reads: list[Any]) -> None:
+    """A change of only a hidden key causes no event and no read; other kinds are hidden too."""
+    secret = acl.token(APP)["SecretID"]
+    assert guarded.watch("prefix=app/").problem()[0] == 403
+    assert guarded.watch("prefix=other/", X_Consul_Token=secret).problem()[0] == 403
+    assert guarded.watch(X_Consul_Token="unknown").problem()[0] == 403  # noqa: S106 - no secret
+    watcher = guarded.watch(X_Consul_Token=secret)
+    assert watcher.response.headers["X-Consul-Results-Filtered-By-ACLs"] == "true"
+    acl.token(APP, "another")
+    assert (guarded.put("app/a"), ["app/a"]) == ((event := watcher.event()).id, event.keys)
+    reads.clear()
+    guarded.put("app/secret")
+    assert acl.get("/v1/changes")[0] == 200
+    assert reads == []
+    acl.call("DELETE", "/v1/kv/app/?recurse")
+    assert watcher.event().keys == ["app/a"]
+
+
+def test_management_sees_other_kinds(guarded: Server, acl: Keeper) -> None:
+    """Changes that touch no key wake the stream too."""
+    guarded.put("a")
+    watcher = guarded.watch(X_Consul_Token=acl.secret)
+    assert guarded.put("a", b"new") == watcher.event().id
+    acl.put("/v1/acl/policy", {"Name": "p", "Rules": APP})
+    assert watcher.event().data["Kind"] == "acl"
+    acl.call("DELETE", "/v1/history/a")
+    assert watcher.event().data["Kind"] == "purge"
+    assert acl.worker.client.connection == 1  # a reconnection would wake the stream too
+
+
+@pytest.mark.parametrize("rules", [None, "", 'key_prefix "" { policy = "read" }'])
+def test_other_rights_end_the_stream(guarded: Server, acl: Keeper, rules: str | None) -> None:
+    """The token is deleted, loses keys or gains keys. Streams of the same feed go on."""
+    token, other = acl.token(APP), acl.token(APP, "other")
+    watcher = guarded.watch("prefix=app/", X_Consul_Token=token["SecretID"])
+    staying = guarded.watch("prefix=app/", X_Consul_Token=other["SecretID"])
+    assert guarded.put("app/a") == watcher.next().id == staying.next().id
+    if rules is None:
+        acl.call("DELETE", f"/v1/acl/token/{token['AccessorID']}")
+    else:
+        acl.put(f"/v1/acl/policy/{token['Policies'][0]['ID']}", {"Name": "p", "Rules": rules})
+    assert watcher.reason() == "permission"
+    assert guarded.put("app/b") == staying.next().id
+
+
+def test_nothing_after_the_revocation(
+    guarded: Server, acl: Keeper, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The worker learns of the revocation only together with a later change."""
+    token = acl.token(APP)
+    watcher = guarded.watch("prefix=app/", X_Consul_Token=token["SecretID"])
+    assert guarded.put("app/a") == watcher.next().id
+    with monkeypatch.context() as patch:
+        patch.setattr(acl.worker.agent, "announce", lambda _: None)
+        acl.call("DELETE", f"/v1/acl/token/{token['AccessorID']}")
+    guarded.put("app/b")
+    assert watcher.reason() == "permission"
+
+
+@pytest.mark.usefixtures("beating")
+def test_an_expired_token(guarded: Server, acl: Keeper, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The stream ends although the state has not changed."""
+    acl.token(APP)
+    _, token = acl.put("/v1/acl/token", {"Policies": [{"Name": "p"}], "ExpirationTTL": "1h"})
+    watcher = guarded.watch("prefix=app/", X_Consul_Token=json.loads(token)["SecretID"])
+    assert watcher.event().name == "heartbeat"
+    later = time.time_ns() + 2 * 3600 * 10**9
+    monkeypatch.setattr(time, "time_ns", lambda: later)
+    assert watcher.reason() == "permission"
+
+
+def test_access_control_is_turned_on(server: Server) -> None:
+    """The stream's permission was never checked."""
+    watcher = server.watch()
+    assert server.put("a") == watcher.next().id
+    server.worker.agent.configure(acl_enabled=True, acl_default_policy="deny")
+    assert watcher.reason() == "permission"
+
+
+@pytest.mark.parametrize("query", ["", "?format=kvorum"])
+def test_a_restore_ends_the_stream(server: Server, query: str) -> None:
+    """No event says what a restore has changed, so the client must read the keys again."""
+    server.put("app/a")
+    archive = server.worker.call("GET", f"/v1/snapshot{query}").body
+    watcher = server.watch("prefix=app/")
+    assert server.put("app/b") == watcher.next().id
+    assert server.worker.call("PUT", "/v1/snapshot", archive).status == 200
+    assert watcher.reason() == "restore"
+    status, problem = server.watch("prefix=app/", Last_Event_ID=watcher.position).problem()
+    assert status == 410
+    resumed = server.watch(f"prefix=app/&since={problem['oldest']}")
+    assert server.put("app/c") == resumed.next().id
+
+
+def test_a_node_that_is_cut_off(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its streams end, and it refuses new ones."""
+    monkeypatch.setattr(cut_off, "PAUSE_SECONDS", 0.01)
+    watcher = server.watch()
+    server.worker.agent.failing = "no-leader"
+    monkeypatch.setattr(cut_off, "CUT_OFF_SECONDS", 0.05)
+    assert watcher.reason() == "no-leader"
+    assert server.watch().problem()[0] >= 500
+
+
+def test_a_worker_that_stops(server: Server) -> None:
+    """Open streams end, and so do later ones."""
+    watcher = server.watch()
+    server.worker.fast.release()
+    assert (watcher.reason(), server.watch().reason()) == ("stopping", "stopping")
+
+
+def test_streams_count_as_waiting(
+    serve: Callable[[Worker], Server], make_worker: Callable[..., Worker]
+) -> None:
+    """At the limit, the client with the most streams gives way. A client that has gone leaves."""
+    server = serve(make_worker(blocking_queries_max=3))
+    oldest, *_ = [server.watch(f"prefix={number}") for number in range(3)]
+    assert server.watch().problem()[0] == 429
+    server.watch(client="b")
+    assert oldest.reason() == "limit"
+    server.worker.fast.gone(server.served[1])
+    server.worker.until(lambda: server.worker.blocking.waiting == 2)
+    assert protocol.Interest(b"0", b"1", on=False) in server.worker.agent.frames
+
+
+def test_through_wsgi_alone(server: Server) -> None:
+    """Another web server has no outlet. A HEAD request opens no stream."""
+    assert server.worker.call("HEAD", "/v1/watch").body == b""
+    pieces = server.worker.open("GET", "/v1/watch")
+    assert next(pieces).startswith(b"event: heartbeat\n")
+    index = server.put("a")
+    assert next(pieces).startswith(b"event: change\nid: %d\ndata: {" % index)
+    del pieces
