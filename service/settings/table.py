@@ -286,7 +286,7 @@ class Settings:
     )
     blocking_queries_max: int = _row(
         12_000,
-        "The most blocking queries in a worker.",
+        "The most blocking queries and watch streams in a worker.",
         unit="requests",
         range=(1, 1_000_000),
         live=True,

@@ -129,7 +129,7 @@ METRICS = {
         "Log lines that one web worker has dropped for the same reason.",
     ),
     "ui_watched": (GAUGE, "1 while this node collects live data for the web UI of any node."),
-    "blocking_queries": (GAUGE, "The number of blocking queries that wait in one web worker."),
+    "blocking_queries": (GAUGE, "The blocking queries and watch streams of one web worker."),
 }
 
 _INTRODUCTION = """# Metrics

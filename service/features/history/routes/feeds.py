@@ -15,7 +15,6 @@ from sqlite3 import Connection
 from typing import Any, NamedTuple
 
 import gevent
-from gevent.event import Event
 
 from service.api.acl.resolver import DENIED, FORBIDDEN
 from service.api.http.errors import RequestRefused
@@ -159,14 +158,14 @@ class _Feed:
         # The data index minus the log index; None unless the head includes all reported changes.
         self._offset: int | None = None
         self._resting = False
-        self._work = Event()
+        self._pause: Latch[None] = Latch()
 
     def wake(self) -> None:
         """Read the changes after the head soon. Never blocks."""
         if self._resting:
             self._skip()
         self._dirty = True
-        self._work.set()
+        self._pause.interrupt()
 
     def take(self, stream: Stream) -> None:
         """Send further events to a stream. Never blocks."""
@@ -174,15 +173,15 @@ class _Feed:
         if stream.cursor.after > self._head.after:
             self.wake()
         elif stream.cursor != self._head or self._dirty:
-            self._work.set()
+            self._pause.interrupt()
 
     def run(self) -> None:
         """Serve the streams until the last one has ended."""
-        beat_at = time.monotonic() + HEARTBEAT_SECONDS
+        beat_at = _next_beat()
         while self.streams:
             try:
                 if time.monotonic() >= beat_at:
-                    beat_at = time.monotonic() + HEARTBEAT_SECONDS
+                    beat_at = _next_beat()
                     self._beat()
                 if not self._step():
                     self._rest(beat_at - time.monotonic())
@@ -196,10 +195,9 @@ class _Feed:
                 self._rest(HEARTBEAT_SECONDS)
 
     def _rest(self, seconds: float) -> None:
-        self._work.clear()
         self._resting = True
         if self.streams:
-            self._work.wait(max(seconds, 0))
+            self._pause.wait(max(seconds, 0))
         self._resting = False
 
     def _step(self) -> bool:
@@ -324,3 +322,9 @@ class _Feed:
             return False
         stream.may = may
         return True
+
+
+def _next_beat() -> float:
+    """The time of a feed's next heartbeat. It is rounded, so that the worker wakes less often."""
+    due = time.monotonic() + HEARTBEAT_SECONDS
+    return due - due % (HEARTBEAT_SECONDS / 25)

@@ -296,7 +296,7 @@ def test_hidden_keys_leave_no_trace(guarded: Server, acl: Keeper, reads: list[An
     secret = acl.token(APP)["SecretID"]
     assert guarded.watch("prefix=app/").problem()[0] == 403
     assert guarded.watch("prefix=other/", X_Consul_Token=secret).problem()[0] == 403
-    assert guarded.watch(X_Consul_Token="unknown").problem()[0] == 403  # noqa: S106 - no secret
+    assert guarded.watch(X_Consul_Token="unknown").problem()[0] == 403
     watcher = guarded.watch(X_Consul_Token=secret)
     assert watcher.response.headers["X-Consul-Results-Filtered-By-ACLs"] == "true"
     acl.token(APP, "another")
