@@ -48,7 +48,7 @@ RARE = (
     "/v1/snapshot",
 )
 """What costs all nodes so much, or changes the leader, that it is asked seldom."""
-ENDLESS = ("/v1/agent/monitor", "/v1/cluster/events")
+ENDLESS = ("/v1/agent/monitor", "/v1/cluster/events", "/v1/watch")
 _FILES = ("/", "/ui/keys/<key>", "/ui/static/<name>", "/ui/static/index.html")
 """Paths of the web UI, which are served before the router runs."""
 _NEEDED = {
