@@ -31,6 +31,7 @@ def api(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
         single.start_all()
         made = Api(single.nodes[0], settings.get("KVORUM_ACL_INITIAL_MANAGEMENT", ""))
         made.wait_for_token()
+        made.wait_for_history()
         made.put(KEYS)
         yield made
     finally:

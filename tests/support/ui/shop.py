@@ -1,6 +1,7 @@
 """The configuration of a small shop, as example data for the web UI."""
 
 import base64
+import copy
 import json
 from typing import Any
 
@@ -58,6 +59,17 @@ class Api:
     def __init__(self, node: Node, secret: str = "") -> None:
         self.url = node.url
         self._headers = {"X-Consul-Token": secret}
+
+    def by(self, author: str, reason: str = "") -> "Api":
+        """The same API, for changes with an author and a reason."""
+        other = copy.copy(self)
+        other._headers = self._headers | {"X-Change-Author": author, "X-Change-Reason": reason}
+        return other
+
+    def wait_for_history(self) -> None:
+        """Wait until the history has begun. Earlier keys would turn old values off."""
+        url = f"{self.url}/v1/heads"
+        wait_until(lambda: requests.get(url, headers=self._headers, timeout=20).ok, "the history")
 
     def wait_for_token(self) -> None:
         """Wait until a new cluster has created its first token."""

@@ -32,6 +32,8 @@ PAGES = {
     "key-new": "keys/shop/?do=new",
     "key-delete": f"keys/{KEY}?do=delete",
     "folder-delete": "keys/shop/prod/?do=delete",
+    "key-deleted": "keys/shop/prod/coupon",
+    "changes": "changes?prefix=shop/",
     "search": "search?q=data",
     "members": "members",
     "member-add": "members/add",
@@ -87,6 +89,31 @@ def customers(api: Api) -> Iterator[None]:
     finally:
         stopped.set()
         thread.join()
+
+
+def past(api: Api, node: Node) -> None:
+    """Create the shop's keys in several changes, so that the history has something to show."""
+    first = DATABASE.replace(": 20,", ": 10,").replace("2000", "500")
+    imported = {KEY: first.encode(), "shop/prod/release": b"4.11.2", "shop/prod/coupon": b"WINTER"}
+    policies = [{"Name": "global-management"}]
+    token = api.call("PUT", "acl/token", {"Description": "ops", "Policies": policies})
+    api = Api(node, token["SecretID"])
+    api.by("import", "Taken over from Consul").put(KEYS | imported)
+    api.by("maria@laptop", "Reports need more time").put(
+        {KEY: first.replace("500", "2000").encode()}
+    )
+    api.by("lena@office", "The winter sale is over").call("DELETE", "kv/shop/prod/coupon")
+    api.by("jonas@laptop", "More connections for the sale").put({KEY: KEYS[KEY]})
+    api.by("deploy-bot").put({"shop/prod/release": KEYS["shop/prod/release"]})
+
+
+def reverting(camera: Camera) -> None:
+    """A change, and its revert after a later change of the same key."""
+    camera.tab.open("changes?author=maria@laptop")
+    camera.tab.page.get_by_role("link", name="Details").click()
+    camera.take("change")
+    camera.tab.follow("Revert this change…")
+    camera.take("revert")
 
 
 def limited(camera: Camera, api: Api) -> None:
@@ -160,7 +187,8 @@ def tour(camera: Camera, cluster: Cluster, keys: int) -> None:
     """Visit every page and state. The tab shows the last node."""
     api = Api(cluster.nodes[-1], MANAGEMENT)
     api.wait_for_token()
-    api.put(KEYS)
+    api.wait_for_history()
+    past(api, cluster.nodes[-1])
     session = api.lock("billing/leader", "invoice-worker-1")
     api.lock("warehouse/stocktaking", "nightly-stocktaking")
     timings.first_load(camera.tab)
@@ -168,6 +196,7 @@ def tour(camera: Camera, cluster: Cluster, keys: int) -> None:
         limited(camera, api)
         for name, address in (PAGES | {"session": f"locks/{session}"}).items():
             camera.take(name, address)
+        reverting(camera)
         editing(camera, api)
         failures(camera, cluster, api, cluster.nodes[-1])
     if keys:

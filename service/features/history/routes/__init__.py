@@ -7,10 +7,18 @@ from service.api.http.types import Answer
 from service.api.monitoring.security_log import AS_PROBLEM
 from service.errors import BackendError
 from service.features.history.errors import Refused
-from service.features.history.routes import listing, past_reads, problems, settings, undoing, watch
+from service.features.history.routes import (
+    heads,
+    listing,
+    past_reads,
+    problems,
+    settings,
+    undoing,
+    watch,
+)
 
 blueprint = Blueprint("history", __name__)
-for _part in (listing, past_reads, undoing, settings, watch):
+for _part in (heads, listing, past_reads, undoing, settings, watch):
     blueprint.register_blueprint(_part.blueprint)
 
 

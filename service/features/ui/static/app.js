@@ -4,6 +4,8 @@ import { accessPage } from "./access/page.js";
 import { signInPage } from "./access/sign-in.js";
 import { cluster, connect, watch } from "./cluster/connection.js";
 import { showContext, showSection, startFrame } from "./frame.js";
+import { changesPage } from "./history/page.js";
+import { findHistory } from "./history/record.js";
 import { keysPage } from "./keys/page.js";
 import { searchPage } from "./keys/search.js";
 import { get } from "./lib/api.js";
@@ -19,9 +21,11 @@ import { pageHead } from "./parts/layout.js";
 import { failure } from "./parts/notice.js";
 
 // Besides the router's fields, each page finds the response of /v1/ui/context in `visit.context`.
+// Its field `history` is the result of `findHistory`.
 const SECTIONS = new Map([
   ["", { title: "Overview", page: overviewPage, showsCluster: true }],
   ["keys", { title: "Keys", page: keysPage }],
+  ["changes", { title: "Changes", page: changesPage }],
   ["search", { title: "Search", page: searchPage }],
   ["live", { title: "Live", page: livePage, showsCluster: true }],
   ["members", { title: "Members", page: membersPage, showsCluster: true }],
@@ -52,7 +56,9 @@ async function renderPage(name, visit) {
 
 async function refreshContext() {
   try {
-    context = await get("ui/context");
+    const [found, history] =
+      await Promise.all([get("ui/context"), findHistory().catch(() => context?.history)]);
+    context = { ...found, history };
   } catch (error) {
     // Without its node, the UI can still show what it has recorded.
     if (error.status === 403 || !context) throw error;
@@ -64,6 +70,7 @@ const clusterHiddenPage = () =>
   pageHead("Your token isn't allowed to see the nodes.",
     ["It needs the rule ", h("code", 'operator = "read"'), " in one of its policies."],
     linkButton("Open your keys", "keys/", "primary"),
+    context.history && linkButton("See their changes", "changes"),
     linkButton("Use another token", "sign-in"));
 
 function errorPage(error, signal) {

@@ -43,7 +43,8 @@ export function showSection(name, query) {
   showCluster();
 }
 
-export function showContext({ node, version, datacenter, acl, token }) {
+export function showContext({ node, version, datacenter, acl, token, history }) {
+  find("[data-section=changes]").hidden = !history;
   const account = token?.anonymous === false
     ? h("a", { href: "access" }, `Signed in: ${token.description || token.accessor}`)
     : h("a", { href: "sign-in" }, "Sign in");

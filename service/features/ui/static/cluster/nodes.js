@@ -44,10 +44,10 @@ export const canCompareLogs = ({ leader, leader_since_ms }) => Boolean(leader &&
 export const addressOf = ({ url }) =>
   /^https?:\/\//.test(url) ? `${url.replace(/\/$/, "")}/ui/` : null;
 
-/** An element that always shows `draw(overview)` for the newest overview. */
-export function following(signal, draw) {
+/** An element that always shows `draw(overview)` for the newest overview, or else `without()`. */
+export function following(signal, draw, without = waiting) {
   const element = h("div.following");
-  watch(signal, () => patch(element, cluster.overview ? draw(cluster.overview) : waiting()));
+  watch(signal, () => patch(element, cluster.overview ? draw(cluster.overview) : without()));
   return element;
 }
 

@@ -11,8 +11,14 @@ import { folderHref, keyHref, nameOf, parentOf } from "./paths.js";
 import { deleteFolder, deleteKey, keysBelow, listFolder } from "./store.js";
 
 const LISTED_MAX = 50;
+// By the result of `keptValues`.
+const WAYS_BACK = {
+  all: "You can undo this from the history.",
+  some: "Not all old values are kept here, so you may not be able to undo this.",
+  none: "Old values are not kept here, so this can't be undone.",
+};
 
-export function deleteKeyPage(entry) {
+export function deleteKeyPage(entry, kept) {
   const back = keyHref(entry.path);
   const reason = reasonInput();
   async function submit() {
@@ -22,7 +28,7 @@ export function deleteKeyPage(entry) {
   }
   return [
     pathHead(entry.path),
-    question("Delete this key?", "This can't be undone."),
+    question("Delete this key?", WAYS_BACK[kept]),
     entry.session && notice("warning", "A session has locked this key", "It loses the lock."),
     confirmByName({ name: nameOf(entry.path), label: "Delete the key", back, submit },
       reasonField(reason)),
@@ -30,7 +36,7 @@ export function deleteKeyPage(entry) {
   ];
 }
 
-export async function deleteFolderPage(path) {
+export async function deleteFolderPage(path, kept) {
   const [folder, { entries }] =
     await Promise.all([listFolder(path, "", 1), keysBelow(path, LISTED_MAX)]);
   const keys = keyCount(folder);
@@ -39,7 +45,7 @@ export async function deleteFolderPage(path) {
   return [
     pathHead(path),
     question("Delete this folder?",
-      `This deletes ${keys}, including those in subfolders. It can't be undone.`),
+      `This deletes ${keys}, including those in subfolders. ${WAYS_BACK[kept]}`),
     confirmByName({
       name: nameOf(path),
       label: `Delete ${keys}`,

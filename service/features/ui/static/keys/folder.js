@@ -1,6 +1,10 @@
 // One page of a folder, beside the tree that leads to it.
 
 import { signInPage } from "../access/sign-in.js";
+import { deletedSection, readDeleted } from "../history/deleted.js";
+import { followed } from "../history/follow.js";
+import { changesHref } from "../history/list.js";
+import { filterOf, readHeads } from "../history/record.js";
 import { fill, h } from "../lib/dom.js";
 import { go } from "../lib/router.js";
 import { token } from "../lib/token.js";
@@ -18,21 +22,39 @@ const TREE_LEVELS_MAX = 8;
 const previousPages = new Map();
 
 /** `from` is the part of a path after the folder. The page begins there. */
-export async function folderPage(path, from) {
+export function folderPage(path, from, visit) {
   const trail = ["", ...trailOf(path)].slice(-TREE_LEVELS_MAX);
   const above = trail.slice(0, -1).map(listForTree);
-  const page = await listFolder(path, path + from, PAGE_ROWS);
+  const start = path + from;
+  // The keys matter more than their history, so the page also opens without it.
+  const optional = (read) => visit.context.history && read().catch(console.warn);
+  const load = () => Promise.all([
+    listFolder(path, start, PAGE_ROWS),
+    optional(() => readHeads(`prefix=${path}&start=${start}&limit=${PAGE_ROWS}`)),
+    optional(() => readDeleted(`prefix=${path}`, start)),
+  ]);
+  return followed(visit, filterOf(path), load, (pages) =>
+    folderView(path, from, pages, tree(trail, [...above, pages[0]]), visit.signal));
+}
+
+const labelIn = (path) => (full) =>
+  nameOf(canonical(full).slice(path.length)) || "(the folder's own key)";
+
+function folderView(path, from, [page, heads, deleted], folders, signal) {
   const isEmpty = page.entries.length === 0 && !from && !page.next;
   if (isEmpty && page.filtered && !page.writable && !token()) return signInPage();
   const more = Boolean(path) && page.writable && h("details.more", h("summary", "More actions"),
     linkButton("Delete this folder…", folderHref(path, { do: "delete" }), "bad"));
   return [
     pathHead(path, describe(page),
+      heads && linkButton("Changes here", changesHref(path)),
       page.writable && linkButton("New key", folderHref(path, { do: "new" }), "primary")),
     page.stale && staleNotice(),
     h("div.browser",
-      isEmpty ? emptyFolder(path, page) : h("div", listing(path, from, page), more),
-      tree(trail, [...above, page])),
+      h("div",
+        isEmpty ? emptyFolder(path, page, deleted) : [listing(path, from, page, heads), more],
+        deleted && deletedSection(`prefix=${path}`, labelIn(path), signal, deleted)),
+      folders),
   ];
 }
 
@@ -45,7 +67,8 @@ function describe(page) {
     : [`Without a token, you may read ${keyCount(page)}. `, h("a", { href: "sign-in" }, "Sign in")];
 }
 
-function emptyFolder(path, { writable }) {
+function emptyFolder(path, { writable }, deleted) {
+  if (deleted?.Keys.length) return h("p.empty", "All keys of this folder were deleted.");
   const prefix = path && ` --prefix ${shellWord(nameOf(path))}`;
   if (!writable) return h("p.empty", "There are no keys to show here.");
   return h("div.narrow",
@@ -53,7 +76,7 @@ function emptyFolder(path, { writable }) {
     command(`kvorum kv import DIRECTORY${prefix}`));
 }
 
-function listing(path, from, { entries, next }) {
+function listing(path, from, { entries, next }, heads) {
   const inside = (full) => canonical(full).slice(path.length);
   const start = input({ "aria-label": "Jump to a name", placeholder: "Jump to a name…" });
   const jump = () => go(folderHref(path, { from: pathOf(start.value) }));
@@ -69,7 +92,7 @@ function listing(path, from, { entries, next }) {
     Boolean(from)
       && h("p.hint", `Showing from ${nameOf(from)}. `, pageLink("Back to the start", "")),
     entries.length > 0
-      ? keyTable(rows, (full) => nameOf(inside(full)) || "(the folder's own key)")
+      ? keyTable(rows, labelIn(path), heads?.Keys)
       : h("p.empty", `No name comes after ${nameOf(from)}.`),
     h("p.pager",
       from ? pageLink(back, previous ?? "") : h("span"),

@@ -1,5 +1,6 @@
 // One key: its value first, and beside it what else is known about it.
 
+import { restoreHref, signature } from "../history/revisions.js";
 import { withQuery } from "../lib/address.js";
 import { get } from "../lib/api.js";
 import { fill, h } from "../lib/dom.js";
@@ -14,7 +15,6 @@ import { concealed, looksSecret } from "../values/secrets.js";
 import { countdown, keyCount, pathHead, staleNotice } from "./parts.js";
 import { folderHref, keyHref, lastName, nameOf } from "./paths.js";
 import { snippets } from "./snippets.js";
-import { listFolder } from "./store.js";
 
 /** The text and the format of a value. Both are null if the value is binary. */
 function decoded({ path, value }) {
@@ -22,7 +22,11 @@ function decoded({ path, value }) {
   return { text, format: text === null ? null : guessFormat(path, text) };
 }
 
-export function keyPage(entry, access, context) {
+/** The newest revisions of a key, if its page has them. */
+const newestOf = (history) => (history && !history.start ? history.revisions : []);
+
+export function keyPage({ entry, access, history }, context) {
+  const [newest] = newestOf(history);
   const { path, value, session } = entry;
   const { text, format } = decoded(entry);
   const why = h("a", { href: withQuery("access", { key: nameOf(path) }) }, "Why?");
@@ -38,7 +42,9 @@ export function keyPage(entry, access, context) {
           Format: [FORMATS[format] ?? "Binary", text?.includes("\r\n") && ", CRLF line ends"],
           Size: size(value.length),
           ...(entry.deadline && { Expires: countdown(entry.deadline) }),
-          Changed: `in log entry ${number(entry.version)}`,
+          Changed: newest?.Time
+            ? ["by ", signature(newest)]
+            : `in log entry ${number(entry.version)}`,
           Created: `in log entry ${number(entry.created)}`,
           Flags: entry.flags,
           Lock: session ? lockHolder(session) : "none",
@@ -47,12 +53,21 @@ export function keyPage(entry, access, context) {
   ];
 }
 
-export async function missingKeyPage(path, access) {
-  const folder = await listFolder(`${path}/`, "", 1);
+export function missingKeyPage({ entry: { path }, access, history, folder }) {
+  const [deletion, last] = newestOf(history);
+  const canReturn = typeof last?.Value === "string";
   const link = h("a", { href: folderHref(`${path}/`) }, `a folder with ${keyCount(folder)}`);
   return pathHead(path,
-    ["This key does not exist.", folder.count > 0 && [" But ", link, " has this name."]],
-    access.write && linkButton("Create it", keyHref(path, { do: "edit" }), "primary"));
+    [
+      deletion?.Type === "delete"
+        ? ["This key was deleted by ", signature(deletion), "."]
+        : "This key does not exist.",
+      folder.count > 0 && [" But ", link, " has this name."],
+    ],
+    access.write && canReturn
+      && linkButton("Bring it back…", restoreHref(path, last.Index), "primary"),
+    access.write
+      && linkButton("Create it", keyHref(path, { do: "edit" }), !canReturn && "primary"));
 }
 
 /** The session's name arrives later, and only if the token may see the session. */

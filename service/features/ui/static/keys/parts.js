@@ -1,12 +1,13 @@
 // What the pages about keys have in common.
 
+import { changeHref, when, who } from "../history/parts.js";
 import { h, patch, svg } from "../lib/dom.js";
 import { counted, duration, moment, number, size } from "../lib/words.js";
 import { field, input } from "../parts/form.js";
 import { pageHead, quiet, table } from "../parts/layout.js";
 import { notice } from "../parts/notice.js";
 import { concealed, looksSecret } from "../values/secrets.js";
-import { folderHref, keyHref, lastName, trailOf } from "./paths.js";
+import { canonical, folderHref, keyHref, lastName, trailOf } from "./paths.js";
 
 /** The top of a page whose title is a path. Each folder in the path is a link. */
 export function pathHead(path, lead, ...controls) {
@@ -35,20 +36,33 @@ const folderIcon = () =>
   svg("svg", { viewBox: "0 0 16 14", "aria-hidden": "true" },
     svg("path", { d: "M1 1h5l2 2h7v10H1z" }));
 
-/** A table of the rows of /v1/ui/tree or /v1/ui/search. `label(path)` names a row. */
-export function keyTable(rows, label) {
-  const ofFolder = (row) => [
-    h("a.folder", { href: folderHref(row.path) }, folderIcon(), label(row.path)),
-    quiet(keyCount(row)),
-    null,
-  ];
+export const folderLink = (path, label) =>
+  h("a.folder", { href: folderHref(path) }, folderIcon(), label(path));
+
+/** The cells "Changed" and "By". The time leads to the whole change. */
+export const changeCells = (change) =>
+  (change
+    ? [h("a", { href: changeHref(change.Index) }, when(change)), quiet(who(change))]
+    : [null, null]);
+
+/**
+ * A table of the rows of /v1/ui/tree or /v1/ui/search. `label(path)` names a row.
+ * With the `heads` of these keys, the table shows their newest changes instead of their sizes.
+ */
+export function keyTable(rows, label, heads) {
+  const changes = new Map(heads?.map(({ path, Change }) => [path, Change]));
+  const last = (row) => (heads
+    ? changeCells(changes.get(canonical(row.path)))
+    : [!row.folder && quiet(size(row.size))]);
+  const ofFolder = (row) => [folderLink(row.path, label), quiet(keyCount(row))];
   const ofKey = (row) => [
     [h("a", { href: keyHref(row.path) }, label(row.path)), row.session && h("small", " locked")],
     row.preview ? preview(row) : quiet(row.size ? "binary" : "empty"),
-    quiet(size(row.size)),
   ];
-  const cells = (row) => (row.folder ? ofFolder(row) : ofKey(row));
-  return table("keys", ["Name", "Value", "Size"], rows.map(cells));
+  const cells = rows.map((row) => [...(row.folder ? ofFolder(row) : ofKey(row)), ...last(row)]);
+  return heads
+    ? table("keys.with-changes", ["Name", "Value", "Changed", "By"], cells)
+    : table("keys", ["Name", "Value", "Size"], cells);
 }
 
 /** "in 25 s, at 14:02:11". The text counts down while it is in the page. */
@@ -66,7 +80,7 @@ export function countdown({ atMs, remainingMs }) {
 export const reasonInput = () => input({ maxlength: 200 });
 
 export const reasonField = (control) =>
-  field("Reason (optional)", control, "The cluster's log records it with the change.");
+  field("Reason (optional)", control, "The cluster records it with the change.");
 
 export const staleNotice = () =>
   notice("warning", "This may be out of date", "The node has no leader, so it shows its own copy.");

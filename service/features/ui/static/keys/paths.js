@@ -21,6 +21,12 @@ function bytesOf(path) {
 /** The path of a name that the user has typed. */
 export const pathOf = (name) => encode(toBytes(name));
 
+/** The path of a key in a response with `exact-keys`. U+DCNN stands for the invalid byte NN. */
+export const pathOfExact = (name) =>
+  name.split(/([\udc80-\udcff])/u)
+    .map((part, place) => (place % 2 ? `%${toHex(part.charCodeAt(0) & 0xff)}` : pathOf(part)))
+    .join("");
+
 /** Of the many ways to percent-encode a key, return the one that the UI uses. */
 export const canonical = (path) => encode(bytesOf(path));
 

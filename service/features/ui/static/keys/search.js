@@ -1,5 +1,6 @@
 // Finds keys by a part of their name. The node searches in steps, so results appear as they come.
 
+import { deletedSection } from "../history/deleted.js";
 import { get } from "../lib/api.js";
 import { fill, h, patch } from "../lib/dom.js";
 import { counted } from "../lib/words.js";
@@ -40,5 +41,6 @@ export function searchPage({ query, signal, context }) {
   search();
   const scope = context.acl.enabled ? "names that your token may read" : "names";
   const lead = [status, ` The search looks at ${scope}, not at values.`];
-  return [pageHead(`Keys with “${wanted}”`, lead), results, end];
+  const deleted = context.history && deletedSection(`q=${pathOf(wanted)}`, label, signal);
+  return [pageHead(`Keys with “${wanted}”`, lead), results, end, deleted];
 }

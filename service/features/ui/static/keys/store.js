@@ -11,7 +11,8 @@ import { exactName, fitsInUrl } from "./paths.js";
 const EVEN_WITHOUT_LEADER = "?consistency=available";
 const TTL_MS_MAX = 365 * 24 * 3_600_000;
 
-const headersFor = (reason) => (reason ? { "X-Change-Reason": toLatin1(toBytes(reason)) } : {});
+export const headersFor = (reason) =>
+  (reason ? { "X-Change-Reason": toLatin1(toBytes(reason)) } : {});
 
 export const absentEntry = (path) => ({ path, value: new Uint8Array(), flags: 0, version: 0 });
 
@@ -90,14 +91,29 @@ export const deleteFolder = (path, reason) =>
     ? send("DELETE", `kv/${path}?recurse`, { headers: headersFor(reason) })
     : transact(path, [{ Verb: "delete-tree" }], { headers: headersFor(reason) });
 
-/** Run operations on one key. Return the response, or null if a condition did not hold. */
+/**
+ * Give each key `{ path, version }` the content `after`, or delete it if that is null. Return the
+ * index of the change, or null if a key no longer has its version. Then no key is changed.
+ */
+export async function writeTogether(keys, reason) {
+  const operations = keys.map(({ path, version, after }) => ({
+    Verb: after ? "cas" : "delete-cas",
+    Key: exactName(path),
+    Index: version,
+    ...(after && { Value: toBase64(after.value), Flags: after.flags }),
+  }));
+  const response = await transact("", operations, { headers: headersFor(reason) });
+  return response && Math.max(...response.body.Results.map(({ KV }) => KV.ModifyIndex));
+}
+
+/** Run operations, by default on the key `path`. Return null if a condition did not hold. */
 async function transact(path, operations, options = {}, query = "") {
   const Key = exactName(path);
   if (Key === null) {
     throw new ApiError("This name fits neither into a URL nor into JSON.", { status: 400 });
   }
   // Large integers are strings in the UI, but the node expects numbers.
-  const body = JSON.stringify(operations.map((operation) => ({ KV: { ...operation, Key } })))
+  const body = JSON.stringify(operations.map((operation) => ({ KV: { Key, ...operation } })))
     .replace(/(,"(?:Flags|Index)":)"(\d+)"/g, "$1$2");
   try {
     return await request("PUT", `txn${query}`, { ...options, body });

@@ -6,16 +6,20 @@ import { token } from "./token.js";
 const API = new URL("../v1/", ROOT);
 const TIMEOUT_MS = 60_000;
 
+/** The author of all changes that the UI makes. */
+export const AUTHOR = "web UI";
+
 /**
  * A request has failed.
  *
  * `status` is 0 if no response arrived. `denied` is the header X-Kvorum-Denied. If `uncertain` is
- * true, the request was a change that may still have taken effect.
+ * true, the request was a change that may still have taken effect. `problem` is the body, if it
+ * is problem+json.
  */
 export class ApiError extends Error {
-  constructor(message, { status = 0, denied = null, uncertain = false }) {
+  constructor(message, { status = 0, denied = null, uncertain = false, problem = null }) {
     super(message);
-    Object.assign(this, { status, denied, uncertain });
+    Object.assign(this, { status, denied, uncertain, problem });
   }
 }
 
@@ -33,6 +37,7 @@ export async function open(method, path, options = {}) {
   const { json, secret = token(), changes = method !== "GET" } = options;
   const headers = new Headers(options.headers);
   if (secret) headers.set("X-Consul-Token", secret);
+  if (changes) headers.set("X-Change-Author", AUTHOR);
   if (json) headers.set("Content-Type", "application/json");
   const response = await fetch(apiUrl(path), {
     method,
@@ -78,14 +83,16 @@ function noAnswer(uncertain) {
 async function errorOf(response, changes) {
   const { status, headers } = response;
   const isProblem = headers.get("Content-Type")?.includes("problem+json");
-  const detail = isProblem ? response.json().then((problem) => problem.detail) : response.text();
-  const [text, reason] = [await detail.catch(() => ""), headers.get("X-Kvorum-Reason")];
+  const problem = isProblem ? await response.json().catch(() => null) : null;
+  const detail = isProblem ? problem?.detail : await response.text().catch(() => "");
+  const [text, reason] = [detail ?? "", headers.get("X-Kvorum-Reason")];
   // The header replaces a body that it rewords.
   const parts = [!reason?.startsWith(text.split(":")[0]) && text, reason].filter(Boolean);
   // The error of a proxy has no outcome, and the node may have received the request.
   const outcome = headers.get("X-Kvorum-Outcome") ?? (status >= 500 ? "unknown" : "rejected");
   return new ApiError(parts.join(": ") || `The response has the status ${status}.`, {
     status,
+    problem,
     denied: headers.get("X-Kvorum-Denied"),
     uncertain: changes && outcome === "unknown",
   });

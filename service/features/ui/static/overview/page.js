@@ -2,6 +2,7 @@
 
 import { cluster } from "../cluster/connection.js";
 import { following, toneOf } from "../cluster/nodes.js";
+import { latestChanges } from "../history/list.js";
 import { withQuery } from "../lib/address.js";
 import { h } from "../lib/dom.js";
 import { clock, duration, moment, number } from "../lib/words.js";
@@ -12,20 +13,29 @@ import { chart, linear, logarithmic } from "./chart.js";
 import { eventList, lastOutage, milestonesOf, toldEvents } from "./events.js";
 import { nodeTable } from "./node-table.js";
 
-export const overviewPage = ({ signal, query }) =>
-  following(signal, (overview) => draw(overview, query.get("events") === "all"));
-
-function draw(overview, showsAllEvents) {
-  const events = toldEvents(overview);
+export function overviewPage(visit) {
+  const { signal, query, context } = visit;
+  const showsAllEvents = query.get("events") === "all";
   return [
-    h("div", { role: "status" }, headline(overview, events)),
+    following(signal, drawState),
+    context.history && latestChanges(visit),
+    following(signal, (overview) => drawPast(overview, showsAllEvents), () => null),
+  ];
+}
+
+function drawState(overview) {
+  return [
+    h("div", { role: "status" }, headline(overview, toldEvents(overview))),
     h("div.problems",
       cluster.lost && h("p.hint", `This is the last report from ${overview.node}:`),
       overview.problems.map(problem)),
     nodeTable(overview),
-    charts(overview, milestonesOf(events)),
-    eventList(events, showsAllEvents),
   ];
+}
+
+function drawPast(overview, showsAllEvents) {
+  const events = toldEvents(overview);
+  return [charts(overview, milestonesOf(events)), eventList(events, showsAllEvents)];
 }
 
 function headline(overview, events) {

@@ -1,0 +1,163 @@
+"""``/v1/heads``: who has last changed the keys of a folder, and which keys were deleted.
+
+The work for a page does not depend on the number of keys: a subfolder is skipped with one lookup,
+and the search for deleted keys examines a limited number of names.
+"""
+
+from collections.abc import Iterator, Sequence
+from sqlite3 import Connection
+from typing import Annotated, TypedDict
+
+from flask import Blueprint
+
+from service.api.acl.guard import permission, view_checks
+from service.api.http.errors import RequestRefused
+from service.api.http.problem_json import bytes_of, limit_of
+from service.api.http.types import Answer
+from service.api.openapi.annotations import STALE, Next, Parameter, documented, note, one_of, paging
+from service.api.services import local_params
+from service.domain.acl.authorizer import Authorizer, Range
+from service.domain.keys import fold, upper_bound
+from service.features.history import changes, past, rows
+from service.features.history.routes import common, documents
+
+LIMIT_DEFAULT, LIMIT_MAX = 100, 500
+EXAMINED_MAX = 20_000
+SEARCH_BYTES_MAX = 256
+
+
+class Head(TypedDict):
+    """A key with its newest change, or a subfolder."""
+
+    Key: str
+    Folder: bool
+    Change: Annotated[
+        documents.Attribution | None, note("Null for a folder, and if none is recorded.")
+    ]
+
+
+class HeadPage(TypedDict):
+    """Keys and subfolders, in byte order. A page can be empty although another one follows."""
+
+    Keys: list[Head]
+    KeptValues: Annotated[
+        str, one_of("all", "some", "none"), note("Which keys with the prefix keep old values.")
+    ]
+    next: Next
+
+
+blueprint = Blueprint("heads", __name__)
+
+
+@blueprint.get("/v1/heads")
+@permission(view_checks("Shows only keys that the token may read."))
+@documented(
+    HeadPage,
+    query=[
+        Parameter("deleted", "If present, list deleted keys, and the subfolders that have some."),
+        Parameter("q", "List the deleted keys with this text in their name, also in subfolders."),
+        *paging(LIMIT_DEFAULT, 1, LIMIT_MAX),
+        STALE,
+    ],
+)
+def list_heads() -> Answer:
+    """List the keys of a folder, each with its newest change."""
+    params = local_params()
+    prefix, start, part = (bytes_of(params, name) for name in ("prefix", "start", "q"))
+    limit = limit_of(params, LIMIT_DEFAULT, 1, LIMIT_MAX)
+    if len(part) > SEARCH_BYTES_MAX:
+        raise RequestRefused(400, f"q has {len(part)} bytes; the limit is {SEARCH_BYTES_MAX}")
+    separator = b"" if part else b"/"
+
+    def query(who: Authorizer, connection: Connection) -> HeadPage:
+        ranges, end = past.starting_at(who.ranges(prefix), start), None
+        source = "kv WHERE"
+        if part or "deleted" in params.query:
+            ranges, end = _examined(connection, ranges)
+            source = _DELETED
+        names = _names(connection, source, ranges, (prefix, separator, part))
+        found, following = common.page(names, limit, len)
+        if following is None and end is not None and found and is_folder(found[-1]):
+            # The next page must not list this folder again.
+            end = upper_bound(found[-1]) if end.startswith(found[-1]) else end
+        return {
+            "Keys": [head(connection, name) for name in found],
+            "KeptValues": _kept_values(connection, who, prefix),
+            "next": common.next_text(following or end),
+        }
+
+    def is_folder(name: bytes) -> bool:
+        return not part and name != prefix and name.endswith(b"/")
+
+    def head(connection: Connection, name: bytes) -> Head:
+        return Head(
+            Key=documents.key_text(name, exact=params.exact_keys),
+            Folder=is_folder(name),
+            Change=None if is_folder(name) else _newest_change(connection, name),
+        )
+
+    return common.show(params, prefix, query)
+
+
+_DELETED = (
+    "heads WHERE instr(CAST(lower(key) AS BLOB), :part)"
+    " AND NOT EXISTS (SELECT 1 FROM kv WHERE kv.key = heads.key) AND"
+)
+
+
+def _examined(connection: Connection, ranges: Sequence[Range]) -> tuple[list[Range], bytes | None]:
+    """Cut ranges after :data:`EXAMINED_MAX` heads. Also return the first key that was cut off."""
+    budget = EXAMINED_MAX
+    for place, one in enumerate(ranges):
+        condition, parameters = past.within([one])
+        count, last = connection.execute(
+            "SELECT count(*), max(key) FROM"
+            f" (SELECT key FROM heads WHERE {condition} ORDER BY key LIMIT :limit)",
+            parameters | {"limit": budget + 1},
+        ).fetchone()
+        if count > budget:
+            return [*ranges[:place], Range(one.first, last)], last
+        budget -= count
+    return list(ranges), None
+
+
+def _names(
+    connection: Connection, source: str, ranges: Sequence[Range], asked: tuple[bytes, bytes, bytes]
+) -> Iterator[bytes]:
+    """The keys in some ranges. Each subfolder appears once, in the place of its keys.
+
+    :param source: the SQL between ``FROM`` and the condition for a range.
+    :param asked: the prefix, the separator, and the text to search for.
+    """
+    prefix, separator, part = asked
+    at: bytes | None = b""
+    for first, end in ranges:
+        while at is not None:
+            condition, parameters = past.within([Range(max(first, at), end)])
+            row = connection.execute(
+                f"SELECT key FROM {source} {condition} ORDER BY key LIMIT 1",
+                parameters | {"part": part.lower()},
+            ).fetchone()
+            if row is None:
+                break
+            name = fold(row[0], prefix, separator)
+            yield name
+            is_folder = separator and separator in name[len(prefix) :]
+            at = upper_bound(name) if is_folder else name + b"\0"
+
+
+def _newest_change(connection: Connection, key: bytes) -> documents.Attribution | None:
+    row = connection.execute("SELECT at FROM heads WHERE key = ?", (key,)).fetchone()
+    change = changes.find(connection, row[0]) if row else None
+    return documents.attribution(change.index, change) if change else None
+
+
+def _kept_values(connection: Connection, who: Authorizer, prefix: bytes) -> str:
+    """Sum up the rules for a prefix. Rules for keys that the client may not read don't count."""
+    rules = {
+        one: keep for one, keep in rows.read_rules(connection).items() if not one or who.ranges(one)
+    }
+    own = rules.get(max((one for one in rules if prefix.startswith(one)), default=b""), True)
+    if any(keep != own for one, keep in rules.items() if one.startswith(prefix)):
+        return "some"
+    return "all" if own else "none"

@@ -1,0 +1,63 @@
+// Lists deleted keys, below a folder or the results of a search.
+
+import { changeCells, folderLink } from "../keys/parts.js";
+import { keyHref } from "../keys/paths.js";
+import { fill, focus, h } from "../lib/dom.js";
+import { button } from "../parts/form.js";
+import { quiet, section, table } from "../parts/layout.js";
+import { failure } from "../parts/notice.js";
+import { readHeads } from "./record.js";
+import { restoreHref } from "./revisions.js";
+
+const PAGE_ROWS = 20;
+
+export const readDeleted = (query, start) =>
+  readHeads(`deleted&${query}&start=${start}&limit=${PAGE_ROWS}`);
+
+/**
+ * A section that begins with the page `first` of `readDeleted(query)`. It is empty if there is
+ * nothing to show. Without `first`, it searches by itself. `label(path)` names a row.
+ */
+export function deletedSection(query, label, signal, first) {
+  const element = h("div.deleted");
+  const rows = [...first?.Keys ?? []];
+  let next = first ? first.next : "";
+
+  const cells = ({ path, Folder, Change }) => (Folder
+    ? [folderLink(path, label), quiet("has deleted keys"), null, null]
+    : [
+      h("a", { href: keyHref(path) }, label(path)),
+      Change && h("a", { href: restoreHref(path, Change.Index - 1) }, "Bring back…"),
+      ...changeCells(Change),
+    ]);
+  function draw(end) {
+    fill(element, rows.length === 0 ? end : section("Deleted keys", null,
+      table("keys.with-changes", ["Name", "Value", "Deleted", "By"], rows.map(cells)), end));
+  }
+  const more = () => next !== null && h("p.hint",
+    button(`Look for ${rows.length > 0 ? "more " : ""}deleted keys`, findMore, "plain"));
+
+  /** The node examines a limited number of names for each page, so a page can be empty. */
+  async function find() {
+    const known = rows.length;
+    try {
+      while (next !== null && rows.length === known && !signal.aborted) {
+        const page = await readDeleted(query, next);
+        rows.push(...page.Keys);
+        next = page.next;
+      }
+      draw(more());
+    } catch (error) {
+      draw(failure(error, "The search for deleted keys stopped"));
+    }
+  }
+  async function findMore() {
+    draw(h("p.hint", "Searching…"));
+    await find();
+    if (!element.hasChildNodes()) draw(h("p.hint", "No deleted keys are recorded here."));
+    focus(element, { preventScroll: true });
+  }
+  if (first) draw(more());
+  else find();
+  return element;
+}

@@ -1,0 +1,130 @@
+// Lists of changes: the latest ones on the overview, and all of them with a filter.
+
+import { signInPage } from "../access/sign-in.js";
+import { nameOf, pathInQuery, pathOf } from "../keys/paths.js";
+import { h } from "../lib/dom.js";
+import { go } from "../lib/router.js";
+import { token } from "../lib/token.js";
+import { counted, number } from "../lib/words.js";
+import { field, form, input } from "../parts/form.js";
+import { pageHead, section, separated } from "../parts/layout.js";
+import { failure } from "../parts/notice.js";
+import { changes as changedLines, splitLines } from "../values/diff.js";
+import { followed } from "./follow.js";
+import {
+  changeHref, isSecret, keyLink, revertHref, textIn, untrusted, valuesOffNotice, when, who,
+} from "./parts.js";
+import { differenceOf, filterOf, readChanges } from "./record.js";
+
+const LATEST_ROWS = 5;
+const PAGE_ROWS = 50;
+const NAMED_KEYS_MAX = 3;
+const COMPARED_CHARACTERS_MAX = 2000;
+const SHORT_LINE = /^.{1,40}$/;
+
+/** The address of the changes of the keys that begin with a path. */
+export function changesHref(path, author, start) {
+  const given = Object.entries({ prefix: path, author: encodeURIComponent(author ?? ""), start })
+    .filter(([, value]) => value).map((pair) => pair.join("="));
+  return ["changes", given.join("&")].filter(Boolean).join("?");
+}
+
+/** A section for the overview. The overview matters most during trouble, so it does not wait. */
+export function latestChanges(visit) {
+  const filter = filterOf("");
+  const list = h("div", { "aria-busy": "true" });
+  followed(visit, filter, () => readChanges(filter, null, LATEST_ROWS), changeList)
+    .catch((error) => failure(error, "The changes did not load"))
+    .then((content) => {
+      list.append(content);
+      list.ariaBusy = "false";
+    });
+  return section("Latest changes", h("a", { href: "changes" }, "All changes"),
+    valuesNotice(visit.context), list);
+}
+
+export async function listPage(visit) {
+  const { query, context } = visit;
+  const [path, author] = [pathInQuery("prefix") ?? "", query.get("author") ?? ""];
+  const [filter, start] = [filterOf(path, author), query.get("start")];
+  const load = () => readChanges(filter, start, PAGE_ROWS);
+  const link = (label, first) => h("a", { href: changesHref(path, author, first) }, label);
+  const draw = (page) => [
+    changeList(page),
+    h("p.pager",
+      start ? link("Back to the newest") : h("span"),
+      page.next && link("Older changes", page.next)),
+  ];
+  const isAnonymous = context.acl.enabled && !token();
+  if (isAnonymous && (await readChanges(filterOf(""), null, 1)).changes.length === 0) {
+    return signInPage();
+  }
+  return [
+    pageHead("Who changed what, and why", [
+      "“Revert” undoes one change and keeps the later ones. It shows the difference first.",
+      context.acl.enabled && " You see only what your token may read.",
+    ]),
+    valuesNotice(context),
+    filterForm(path, author),
+    start ? draw(await load()) : await followed(visit, filter, load, draw),
+  ];
+}
+
+const valuesNotice = (context) => context.history.keptValues === "none" && valuesOffNotice(context);
+
+function filterForm(path, author) {
+  const prefix = input({ value: nameOf(path), placeholder: "All keys" });
+  const name = input({ value: author, placeholder: "All authors" });
+  // The field shows escapes for some bytes, so an unchanged text stands for the same path.
+  const typedPath = () => (prefix.value === nameOf(path) ? path : pathOf(prefix.value));
+  return h("div.filter", form(() => go(changesHref(typedPath(), name.value.trim())),
+    h("div.inline",
+      field("Keys that begin with", prefix),
+      field("Exact author", name),
+      h("button", "Filter"))));
+}
+
+const changeList = ({ changes }) =>
+  (changes.length > 0 ? h("ol.changes", changes.map(row)) : h("p.empty", "No changes to show."));
+
+function row(change) {
+  const { Index, Kind, Reason, Summary } = change;
+  const link = (label, href) =>
+    h("a", { href, "aria-label": `${label}: change ${number(Index)}` }, label);
+  return h("li",
+    h("time", when(change)),
+    h("div",
+      h("p", who(change), Kind === "keys" ? [" ", effect(change)] : [": ", untrusted(Summary)]),
+      Boolean(Reason) && h("p.reason", "“", untrusted(Reason), "”"),
+      Kind === "keys" && Summary && h("p.reason", "This ", untrusted(Summary), ".")),
+    h("div.actions",
+      link("Details", changeHref(Index)),
+      Kind === "keys" && link("Revert", revertHref(Index))));
+}
+
+/** "changed a, b, c and 4 more keys". */
+function effect({ Keys, More }) {
+  const isAll = (side) => Keys.every((key) => key[side] === null);
+  const verb = (isAll("New") && "deleted") || (isAll("Old") && "created") || "changed";
+  const named = Keys.slice(0, NAMED_KEYS_MAX).map(differenceOf);
+  const rest = Keys.length - named.length;
+  return [
+    `${verb} `,
+    separated(named.map((one) => [keyLink(one.path), shortDifference(one)])),
+    (rest > 0 || More) && ` and ${More ? "over " : ""}${counted(rest, "more key")}`,
+  ];
+}
+
+/** "20 → 48", if the values differ in one short line. */
+function shortDifference(difference) {
+  const values = [difference.before, difference.after].map(textIn);
+  const isSmall = (text) => text && text.length <= COMPARED_CHARACTERS_MAX;
+  if (!values.every(isSmall) || isSecret(difference)) return null;
+  const [before, after] = values.map(splitLines);
+  const [found, other] = changedLines(before, after);
+  if (!found || other) return null;
+  const texts =
+    [before.slice(found.start, found.end), found.added].map((one) => one.join("").trim());
+  if (!texts.every((text) => SHORT_LINE.test(text))) return null;
+  return [" ", h("span.brief", separated(texts.map((text) => h("code", untrusted(text))), " → "))];
+}

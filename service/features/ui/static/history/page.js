@@ -1,0 +1,43 @@
+// Chooses the page for an address below /ui/changes, and shows one change.
+
+import { h } from "../lib/dom.js";
+import { setTitle } from "../lib/router.js";
+import { counted, number } from "../lib/words.js";
+import { linkButton } from "../parts/form.js";
+import { pageHead } from "../parts/layout.js";
+import { notice } from "../parts/notice.js";
+import { listPage } from "./list.js";
+import { changeFacts, differenceList, revertHref, when, who, why } from "./parts.js";
+import { differenceOf, readChange } from "./record.js";
+import { revertPage } from "./revert.js";
+
+export async function changesPage(visit) {
+  const { rest, query, context } = visit;
+  if (!context.history) {
+    return pageHead("This cluster records no history.",
+      "The history begins when all nodes run a version that has it.");
+  }
+  if (!rest) return listPage(visit);
+  const change = /^\d{1,15}$/.test(rest) && await readChange(Number(rest));
+  if (!change) {
+    return pageHead("This change is not in the history.",
+      "It is too old, or your token may not read its keys.", linkButton("All changes", "changes"));
+  }
+  setTitle(`Change ${number(change.Index)}`);
+  const hasKeys = change.Kind === "keys";
+  return hasKeys && query.get("do") === "revert" ? revertPage(change) : changePage(change, hasKeys);
+}
+
+function changePage(change, hasKeys) {
+  const { Keys, More, Trimmed, Index } = change;
+  const keys = hasKeys && ` changed ${More ? "over " : ""}${counted(Keys.length, "key")}`;
+  return [
+    pageHead(why(change), [who(change), keys, `, ${when(change)}.`],
+      hasKeys && !Trimmed && linkButton("Revert this change…", revertHref(Index))),
+    Trimmed && notice("warning", "Some keys of this change are no longer in the history",
+      "So it can't be reverted as a whole. The page of a key can still restore its value."),
+    h("div.with-aside",
+      differenceList(Keys.map(differenceOf), ["Before", "After"], Keys.length, More),
+      changeFacts(change)),
+  ];
+}

@@ -1,0 +1,106 @@
+// How all pages show a change: who made it, when, why, and what it did to a key.
+
+import { keyHref, nameOf } from "../keys/paths.js";
+import { AUTHOR } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { counted, moment, number, size } from "../lib/words.js";
+import { command, shellWord } from "../parts/command.js";
+import { facts, quiet } from "../parts/layout.js";
+import { notice } from "../parts/notice.js";
+import { diffView } from "../values/diff-view.js";
+import { textOf } from "../values/formats.js";
+import { concealed, looksSecret } from "../values/secrets.js";
+
+const DIFFERENCES_MAX = 20;
+
+export const changeHref = (index) => `changes/${index}`;
+export const revertHref = (index) => `changes/${index}?do=revert`;
+
+/** Text from a client. It can't change the direction of the text around it. */
+export const untrusted = (text) => h("bdi", text);
+
+export const when = ({ Time }, style) =>
+  (Time ? moment(Date.parse(Time), style) : "before the history began");
+
+const tokenName = ({ Description, Accessor }) => untrusted(Description || Accessor.slice(0, 8));
+
+/** Any client can claim any author, so the name of its token always stands beside the author. */
+export function who({ Actor, Author, Address }) {
+  if (!Actor) return untrusted(Author || Address || "the cluster");
+  if (!Author) return tokenName(Actor);
+  const names = [untrusted(Author), tokenName(Actor)];
+  const [first, second] = Author === AUTHOR ? names.toReversed() : names;
+  return [first, quiet(" (", second, ")")];
+}
+
+export function why({ Reason, Summary }) {
+  const summary = Summary && untrusted(Summary[0].toUpperCase() + Summary.slice(1));
+  return Reason ? untrusted(Reason) : summary ?? quiet("No reason given");
+}
+
+export function changeFacts(change) {
+  const { Actor, Author, Address, Reason, Summary, Index } = change;
+  const others =
+    h("a", { href: `changes?author=${encodeURIComponent(Author)}` }, untrusted(Author));
+  return facts({
+    Reason: Reason ? untrusted(Reason) : quiet("No reason given"),
+    ...(Summary && { Effect: untrusted(Summary) }),
+    Time: when(change, "medium"),
+    ...(Actor && { Token: [tokenName(Actor), h("br"), h("small", Actor.Accessor)] }),
+    ...(Author && { Author: [others, quiet(", not verified")] }),
+    ...(Address && { Address }),
+    "Log entry": number(Index),
+  });
+}
+
+export const keyLink = (path) => h("a.key", { href: keyHref(path) }, nameOf(path));
+
+/** The text of a content; null if it is absent, binary or not kept. */
+export const textIn = (content) => (content?.value ? textOf(content.value) : null);
+
+export const isSecret = ({ path, before, after }) =>
+  [before, after].some((content) => looksSecret(nameOf(path), textIn(content)));
+
+/** What the text of a content can't show. */
+function remark(content, other) {
+  if (!content) return "the key does not exist";
+  if (!content.value) return "the value was purged, or not kept";
+  return [
+    textIn(content) === null && `binary, ${size(content.value.length)}`,
+    content.value.length === 0 && "empty",
+    other?.value && other.flags !== content.flags && `flags ${content.flags}`,
+  ].filter(Boolean).join(", ");
+}
+
+/** Two contents of a key, side by side. `before` is undefined if it is not known. */
+export function differenceView(difference, beforeTitle, afterTitle) {
+  const { before, after } = difference;
+  const title = (text, content, other) => {
+    const added = content !== undefined && remark(content, other);
+    return [text, Boolean(added) && quiet(` · ${added}`)];
+  };
+  const [old, fresh] = [textIn(before) ?? "", textIn(after) ?? ""];
+  const view =
+    diffView(title(beforeTitle, before, after), old, title(afterTitle, after, before), fresh);
+  const hides = (old || fresh) && isSecret(difference);
+  return h("div", hides ? concealed("Show the difference", view) : view);
+}
+
+/** The first differences of `count` keys. If `isCut`, there are more than `count`. */
+export function differenceList(differences, titles, count = differences.length, isCut = false) {
+  const shown = differences.slice(0, DIFFERENCES_MAX);
+  const rest = counted(count - shown.length, "more key");
+  return h("div.differences",
+    shown.map((one) => [h("p.differing", keyLink(one.path)), differenceView(one, ...titles)]),
+    (count > shown.length || isCut) && h("p.hint", `And ${isCut ? "over " : ""}${rest}.`));
+}
+
+/** Says how to turn old values on, for the whole cluster or for the keys that begin with `name`. */
+export function valuesOffNotice({ acl }, name = "") {
+  return notice("warning", `Old values are not kept${name ? " for this key" : ""}`,
+    "The history says who changed a key and when, but it can't show or restore what was there.",
+    [
+      h("p", `To keep them from now on, run this${acl.enabled ? " with a management token" : ""}:`),
+      command(`kvorum retention --keep-values ${shellWord(name)}`),
+    ]);
+}

@@ -1,0 +1,115 @@
+// The revisions of one key, and the page that restores one of them.
+
+import { pathHead, reasonField, reasonInput } from "../keys/parts.js";
+import { keyHref, nameOf } from "../keys/paths.js";
+import { writeKey } from "../keys/store.js";
+import { fill, h } from "../lib/dom.js";
+import { go, reload } from "../lib/router.js";
+import { number } from "../lib/words.js";
+import { actions, form, linkButton, submitButton } from "../parts/form.js";
+import { section } from "../parts/layout.js";
+import { notice } from "../parts/notice.js";
+import { changeHref, differenceView, valuesOffNotice, when, who, why } from "./parts.js";
+import { contentOfRevision, keptValues, readRevisions } from "./record.js";
+
+const PAGE_ROWS = 8;
+
+/** The address that restores what a key held at an index. */
+export const restoreHref = (path, index) => keyHref(path, { do: "restore", revision: index });
+
+/** What `revisionSection` needs. The page begins at the index `start`. */
+export async function loadRevisions(path, start) {
+  const [page, kept] =
+    await Promise.all([readRevisions(path, start, PAGE_ROWS + 1), keptValues(path)]);
+  return { ...page, kept, start };
+}
+
+/** "maria, 14:21". */
+export function signature(revision) {
+  if (!revision.Time) return when(revision);
+  return [who(revision), !revision.Actor && revision.Author !== "" && ", not verified", ", ",
+    when(revision)];
+}
+
+/** `choice.index` remembers the chosen revision while the page follows changes. */
+export function revisionSection({ entry, access, history }, context, choice) {
+  const { revisions, next, start, kept } = history;
+  if (revisions.length === 0) return null;
+  // If more revisions follow, the last one serves only for the difference of the one before it.
+  const listed = next ? revisions.slice(0, -1) : revisions;
+  const detail = h("div");
+  const buttons = listed.map((revision, place) =>
+    h("button", { type: "button", onclick: () => choose(place, true), autofocus: start && !place },
+      h("span", revision.Time ? why(revision) : "The oldest known value"),
+      h("small",
+        h("span", revision.Type === "delete" && "deleted by ", signature(revision)),
+        Boolean(revision.Time) && h("span", number(revision.Index)))));
+
+  function choose(place, byUser) {
+    buttons.forEach((button, other) => (button.ariaCurrent = other === place ? "true" : null));
+    const isCurrent = place === 0 && !start;
+    fill(detail, revisionView(entry.path, revisions.slice(place), isCurrent, access.write));
+    if (!byUser) return;
+    choice.index = listed[place].Index;
+    detail.scrollIntoView({ block: "nearest" });
+  }
+  choose(Math.max(0, listed.findIndex(({ Index }) => Index === choice.index)), false);
+
+  const link = (label, first) => h("a", { href: keyHref(entry.path, { start: first }) }, label);
+  const scope = context.history.keptValues === "none" ? "" : nameOf(entry.path);
+  return section("Who changed it, and why", null,
+    kept === "none" && valuesOffNotice(context, scope),
+    h("div.revisions",
+      h("div",
+        h("ol", buttons.map((button) => h("li", button))),
+        (start || next) && h("p.pager",
+          start ? link("Back to the newest") : h("span"),
+          next && link("Older revisions", revisions.at(-1).Index))),
+      detail));
+}
+
+function revisionView(path, [revision, earlier], isCurrent, mayWrite) {
+  const [after, before] = [contentOfRevision(revision), earlier && contentOfRevision(earlier)];
+  const whole = h("a", { href: changeHref(revision.Index) }, "See the whole change");
+  const restore = (label, { Index }) => linkButton(label, restoreHref(path, Index));
+  return [
+    differenceView({ path, before, after },
+      earlier ? "Before" : "No earlier value is recorded",
+      revision.Time ? `After the change of ${when(revision)}` : "The oldest known value"),
+    actions(
+      Boolean(revision.Time) && whole,
+      mayWrite && before?.value && restore("Restore the earlier value…", earlier),
+      mayWrite && !isCurrent && after?.value && restore("Restore this value…", revision)),
+  ];
+}
+
+/** Restoring is a save like any other, so it can't overwrite an unseen change. */
+export async function restorePage(entry, index) {
+  const { path, version, session } = entry;
+  const [revision] = (await readRevisions(path, index, 1)).revisions;
+  const after = revision && contentOfRevision(revision);
+  if (!after?.value) {
+    return pathHead(path, "This value can't be restored: it was purged, or not kept.",
+      linkButton("See the revisions", keyHref(path)));
+  }
+  const reason = reasonInput();
+  async function submit() {
+    const text = reason.value.trim() || `Restored the value of log entry ${revision.Index}`;
+    const isSaved = await writeKey({ ...entry, flags: after.flags }, after.value, text);
+    if (!reason.isConnected) return null;
+    if (isSaved) return go(keyHref(path), notice("good", "Restored", text));
+    return reload(notice("warning", "Not restored: the key has just changed",
+      "This page now shows the new difference."));
+  }
+  return [
+    pathHead(path),
+    h("div.task",
+      h("h2", version ? "Restore this value?" : "Bring this key back?"),
+      h("p.quiet", "The value is from ", signature(revision), ".")),
+    form(submit,
+      session && notice("warning", "A session has locked this key", "The session keeps its lock."),
+      differenceView({ path, before: version ? entry : null, after }, "Now", "After restoring"),
+      reasonField(reason),
+      actions(submitButton(`Restore ${nameOf(path)}`), linkButton("Cancel", keyHref(path)))),
+  ];
+}

@@ -1,0 +1,47 @@
+"""``/v1/heads``, compared with a plain filter over all keys."""
+
+import json
+from typing import Any
+from urllib.parse import quote
+
+import pytest
+
+from service.domain import codec, commands
+from service.domain.keys import fold
+from service.features.history.routes import heads
+from tests.service.features.ui.test_keys import KEYS, READABLE, RULES, pages, store
+
+
+def listed(acl: Any, query: str, token: str | None) -> list[bytes]:
+    """The names on all pages."""
+    found = pages(acl, f"/v1/heads?exact-keys&limit=7&{query}", token)
+    return [one["Key"].encode(errors="surrogateescape") for page in found for one in page["Keys"]]
+
+
+def test_pages_are_complete_and_filtered(acl: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each name appears once, although a page examines only a few keys."""
+    monkeypatch.setattr(heads, "EXAMINED_MAX", 9)
+    acl.worker.raise_level()
+    store(acl.worker, KEYS)
+    deleted = KEYS[::3]
+    for key in deleted:
+        acl.worker.agent.apply(codec.stamp(codec.encode(commands.KvDelete(key=key)), 1))
+    for token, visible in ((None, KEYS), (acl.token(RULES)["SecretID"], READABLE), ("", [])):
+        for prefix in (b"", b"a", b"a/", b"\xff"):
+            for query, is_deleted in (("", False), ("&deleted", True)):
+                keys = [key for key in visible if (key in deleted) == is_deleted]
+                names = {fold(key, prefix, b"/") for key in keys if key.startswith(prefix)}
+                assert listed(acl, f"prefix={quote(prefix)}{query}", token) == sorted(names)
+        matches = [key for key in visible if key in deleted and b"b" in key.lower()]
+        assert listed(acl, "q=b", token) == matches
+    assert len(pages(acl, "/v1/heads?q=nothing", None)) > len(KEYS) // 10
+
+
+def test_which_values_are_kept(acl: Any) -> None:
+    """A rule for keys that the token may not read has no effect on the response."""
+    acl.worker.raise_level()
+    assert acl.put("/v1/retention", {"Values": [{"Prefix": "vault/", "Keep": False}]})[0] == 200
+    limited = acl.token(RULES)["SecretID"]
+    for prefix, expected in {"": "some", "a/": "all", "vault/x": "none"}.items():
+        for token, kept in ((None, expected), (limited, "all")):
+            assert json.loads(acl.get(f"/v1/heads?prefix={prefix}", token)[1])["KeptValues"] == kept

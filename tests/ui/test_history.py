@@ -1,0 +1,181 @@
+"""The history in a real browser: finding a change, and putting back what it has replaced."""
+
+from collections.abc import Callable
+
+import pytest
+import requests
+from playwright.sync_api import expect
+
+from tests.support.ui.shop import MANAGEMENT, WITH_ACL, Api
+from tests.support.ui.tab import SCRIPT, Tab
+
+pytestmark = pytest.mark.processes
+
+SETTINGS = WITH_ACL
+
+
+@pytest.fixture
+def admin(tab: Tab) -> Tab:
+    """A tab with the management token."""
+    tab.open("sign-in")
+    tab.sign_in(MANAGEMENT)
+    return tab
+
+
+def values(api: Api, *keys: str) -> list[bytes | None]:
+    """The present values of some keys; None for a key that does not exist."""
+    return [entry["Value"] if (entry := api.entry(key)) else None for key in keys]
+
+
+def revert(tab: Tab, text: str) -> None:
+    """Follow "Revert" in the listed change that contains a text."""
+    row = tab.page.locator(".changes li", has_text=text)
+    row.get_by_role("link", name="Revert").press("Enter")
+    tab.sees("Revert this change?")
+
+
+def test_one_prefix_on_a_phone(new_tab: Callable[..., Tab], api: Api) -> None:
+    """A token for one prefix finds a change below many later ones, reverts it, and undoes that."""
+    keys = ("shop/test/limit", "shop/test/added")
+    api.put({keys[0]: b"120"})
+    api.by(SCRIPT, f"Trying {SCRIPT}").put({keys[0]: b"0", keys[1]: SCRIPT.encode()})
+    for number in range(50):
+        api.by("robot").put({"shop/test/counter": b"%d" % number})
+    api.put({"billing/hidden": b"1"})
+    tab = new_tab(api.url, color_scheme="dark", viewport={"width": 390, "height": 800})
+    tab.open("changes")
+    tab.sign_in(api.limited_token("shop-team")["SecretID"])
+    expect(tab.page.locator(".changes li")).to_have_count(50)
+    assert "billing" not in tab.page.content()
+    tab.follow("Older changes")
+    tab.sees("120 → 0")
+    tab.type("Exact author", SCRIPT)
+    tab.press("Filter")
+    expect(tab.page.locator(".changes li")).to_have_count(1)
+    tab.audit()
+    revert(tab, f"Trying {SCRIPT}")
+    tab.type("Reason", "Nothing could be ordered")
+    tab.audit()
+    assert values(api, *keys) == [b"0", SCRIPT.encode()]
+    tab.press("Revert 2 keys")
+    tab.sees("shop-team (web UI) changed 2 keys")
+    tab.sees("Nothing could be ordered", "h1")
+    assert values(api, *keys, "shop/test/counter") == [b"120", None, b"49"]
+    tab.follow("Undo the revert")
+    tab.press("Revert 2 keys")
+    tab.sees("Undo the revert")
+    assert values(api, *keys) == [b"0", SCRIPT.encode()]
+
+    api.put({"shop/prod/currency": b"USD"})
+    tab.follow("Changes")
+    revert(tab, "EUR → USD")
+    tab.sees("This change can't be reverted")
+
+
+def test_reverting_after_later_changes(admin: Tab, api: Api) -> None:
+    """Later changes of other lines stay. Others are dropped only after the user has seen them."""
+    api.put({"later": b"a\nb\nc\n"})
+    api.by("jonas", "the mistake").put({"later": b"bad\nb\nc\n"})
+    api.by("maria", "the improvement").put({"later": b"bad\nb\ngood\n"})
+    revert(admin, "the mistake")  # on the overview, which has followed these changes
+    admin.sees("the improvement", ".notice")
+    admin.press("Revert and keep the later changes")
+    admin.sees("Undo the revert")
+    assert values(api, "later") == [b"a\nb\ngood\n"]
+
+    api.put({"later": b"other\n"})
+    admin.follow("Changes")
+    revert(admin, "the mistake")
+    expect(admin.button("Revert and keep the later changes")).to_have_count(0)
+    api.put({"later": b"unseen\n"})
+    admin.press("Revert 1 key and drop the later changes")
+    admin.sees("unseen", ".diff")
+    assert values(api, "later") == [b"unseen\n"]
+    admin.press("Revert 1 key and drop the later changes")
+    admin.sees("Undo the revert")
+    assert values(api, "later") == [b"a\nb\nc\n"]
+
+
+def test_revisions_of_a_key(admin: Tab, api: Api) -> None:
+    """The page follows its key, keeps the focus, and restores a value with its flags."""
+    key = "revised/../é"
+    api.by("maria", "first").put({key: b"one"}, Flags=2**64 - 1)
+    api.by("jonas", SCRIPT).put({key: b"two"})
+    admin.open(f"keys/?key={key}")
+    chosen = admin.page.get_by_role("button", name=SCRIPT)
+    chosen.press("Enter")
+    api.by("lena").put({key: b"three"})
+    admin.sees("three", ".value")
+    expect(chosen).to_be_focused()
+    expect(admin.page.locator(".diff mark")).to_have_text(["one", "two"])
+    admin.audit()
+    admin.follow("Restore the earlier value…")
+    expect(admin.page.locator(".diff mark")).to_have_text(["three", "one"])
+    admin.press(f"Restore {key}")
+    admin.sees("Restored the value of log entry", ".revisions")
+    entry = api.entry(key)
+    assert (entry["Value"], entry["Flags"]) == (b"one", 2**64 - 1)
+
+
+def test_a_deleted_folder_is_found_and_brought_back(admin: Tab, api: Api) -> None:
+    """A folder says who changed its keys. The search and the folders lead to deleted keys."""
+    url, headers = f"{api.url}/v1/kv/gone/sub/%FF?raw", {"X-Consul-Token": MANAGEMENT}
+    requests.put(url, b"\0binary", headers=headers, timeout=60).raise_for_status()
+    api.by("maria").put({"gone/sub/needle": b"v"})
+    admin.open("keys/gone/sub/")
+    admin.sees("maria (", "tr:has-text('needle')")
+    api.by("jonas").call("DELETE", "kv/gone/?recurse")
+    admin.sees("All keys of this folder were deleted")
+    admin.open("search?q=NEEDLE")
+    admin.sees("jonas (", ".deleted")
+    admin.follow("gone/sub/needle")
+    admin.sees("This key was deleted by")
+    admin.follow("Keys")
+    admin.follow("gone/")
+    admin.follow("sub/")
+    admin.audit()
+    admin.page.locator("tr", has_text=r"\xFF").get_by_text("Bring back…").press("Enter")
+    admin.press(r"Restore gone/sub/\xFF")
+    admin.sees("Restored")
+    assert requests.get(url, headers=headers, timeout=60).content == b"\0binary"
+
+
+def test_secret_and_missing_values(admin: Tab, api: Api) -> None:
+    """Old secrets stay hidden. Pages name purged values, and say how to turn old values on."""
+    api.put({"vault/db": b"password=hunter2"})
+    api.put({"vault/db": b"moved"})
+    index = api.entry("vault/db")["ModifyIndex"]
+    for address in ("changes", f"changes/{index}", f"changes/{index}?do=revert", "keys/vault/db"):
+        admin.open(address)
+        admin.sees("vault/")
+        assert "hunter2" not in admin.page.content()
+    admin.press("Show the difference")
+    admin.sees("hunter2")
+    admin.follow("Delete")
+    admin.sees("You can undo this")
+
+    api.call("DELETE", "history/vault/db")
+    api.call("PUT", "retention", {"Values": [{"Prefix": "", "Keep": False}]})
+    try:
+        admin.follow("Cancel")
+        admin.sees("the value was purged")
+        admin.sees("kvorum retention --keep-values ''")
+        expect(admin.page.get_by_role("link", name="Restore")).to_have_count(0)
+        admin.follow("Delete")
+        admin.sees("can't be undone")
+    finally:
+        api.call("PUT", "retention", {"Values": [{"Prefix": "", "Keep": None}]})
+
+
+def test_a_server_without_a_history(admin: Tab) -> None:
+    """The pages lack these parts, and use no other route of the history."""
+    admin.page.route("**/v1/heads*", lambda route: route.fulfill(status=404))
+    admin.open("keys/shop/prod/")
+    admin.requested.clear()
+    admin.sees("Size", "thead")
+    expect(admin.page.get_by_role("link", name="Changes")).to_have_count(0)
+    admin.follow("release")
+    admin.sees("4.12.0", ".value")
+    admin.follow("Overview")
+    admin.sees("Cluster requests per second")
+    assert not [url for url in admin.requested if "/v1/history" in url or "/v1/changes" in url]
