@@ -1,10 +1,10 @@
 """A client for kvorum and for Consul's key-value store.
 
-Keys are text, and values are bytes. A :class:`Client` talks to one node over HTTP::
+Keys are text, and values are bytes. A :class:`Client` talks to the nodes over HTTP::
 
     from kvorum import Client
 
-    with Client("127.0.0.1:8500") as client:
+    with Client("127.0.0.1:8501,127.0.0.1:8502") as client:
         client.put("app/db/host", b"10.0.0.7")
         entry = client.get("app/db/host")       # None if the key does not exist
         print(entry.value)                      # b'10.0.0.7'
@@ -13,29 +13,72 @@ Without an address, the client uses the address in the environment variable ``KV
 this variable is not set, the client uses ``CONSUL_HTTP_ADDR``. If neither variable is set, the
 address is ``127.0.0.1:8500``.
 
-A request that fails raises a :class:`ClientError`. For a write, the error's ``outcome`` is
-``rejected`` if the write had no effect, and ``unknown`` if the write may have taken effect. The
-client never repeats a write automatically. To repeat a write safely yourself, pass the same
-idempotency key with every attempt (:class:`Once`).
+If a node fails, the client repeats the request at the next address, and a write still takes effect
+only once. A request that fails in the end raises a :class:`ClientError`. For a write, the error's
+``outcome`` is ``rejected`` if the write had no effect, and ``unknown`` if the write may have taken
+effect.
 """
 
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-from kvorum.errors import AddressInvalid, ClientError
+from kvorum.errors import AddressInvalid, ClientError, Conflict, HistoryGone, PermissionDenied
 
 if TYPE_CHECKING:
     from kvorum.answers import Entry, Page
     from kvorum.client import Client
+    from kvorum.history.moments import Moment
+    from kvorum.history.records import (
+        Actor,
+        Change,
+        Content,
+        Difference,
+        Retention,
+        Revision,
+        Undone,
+    )
+    from kvorum.history.watch import Disconnected, Heartbeat, Watch
     from kvorum.once import Once
 
-__all__ = ["AddressInvalid", "Client", "ClientError", "Entry", "Once", "Page"]
+__all__ = [
+    "Actor",
+    "AddressInvalid",
+    "Change",
+    "Client",
+    "ClientError",
+    "Conflict",
+    "Content",
+    "Difference",
+    "Disconnected",
+    "Entry",
+    "Heartbeat",
+    "HistoryGone",
+    "Moment",
+    "Once",
+    "Page",
+    "PermissionDenied",
+    "Retention",
+    "Revision",
+    "Undone",
+    "Watch",
+]
 
 _LOADED_WHEN_USED = {
+    "Actor": "kvorum.history.records",
+    "Change": "kvorum.history.records",
     "Client": "kvorum.client",
+    "Content": "kvorum.history.records",
+    "Difference": "kvorum.history.records",
+    "Disconnected": "kvorum.history.watch",
     "Entry": "kvorum.answers",
+    "Heartbeat": "kvorum.history.watch",
+    "Moment": "kvorum.history.moments",
     "Once": "kvorum.once",
     "Page": "kvorum.answers",
+    "Retention": "kvorum.history.records",
+    "Revision": "kvorum.history.records",
+    "Undone": "kvorum.history.records",
+    "Watch": "kvorum.history.watch",
 }
 
 

@@ -1,73 +1,183 @@
-"""Sends requests to one node over HTTP. If a write fails, the error says whether the write may have
-taken effect.
+"""Sends requests over HTTP, to the next node if one fails. If a write fails in the end, the error
+says whether the write may have taken effect.
 """
 
 import os
-from collections.abc import Iterator, Mapping
-from typing import Any, NoReturn
+import random
+import threading
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from http.cookiejar import DefaultCookiePolicy
+from typing import Any, NamedTuple, Protocol
 from urllib.parse import urlencode, urlsplit
+from weakref import WeakSet
 
 import requests
 from requests.adapters import HTTPAdapter
 from urllib3.exceptions import HTTPError as TransportError
 from urllib3.exceptions import MaxRetryError, NewConnectionError
 
-from kvorum import answers, tls
-from kvorum.endpoint import checked, find_token, find_url
-from kvorum.errors import REJECTED, UNKNOWN, ClientError, causes
+from kvorum import answers, errors, tls
+from kvorum.endpoint import checked, find_token, find_urls
+from kvorum.errors import REJECTED, UNKNOWN, ClientError, TlsFailed, Unreachable, causes
+from kvorum.once import KEY_HEADER, SINCE_HEADER, Once
+from kvorum.text import escaped
 from kvorum.variables import Variables
 
 CONNECT_SECONDS = 3.0
+IDLE_CONNECTIONS_MAX = 64
+"""How many connections to one node stay open. More threads can send requests at the same time."""
+_PAUSE_SECONDS_MIN, _PAUSE_SECONDS_MAX = 0.1, 1.0
+_ERRORS = {403: errors.PermissionDenied, 409: errors.Conflict, 410: errors.HistoryGone}
 
 Body = bytes | Iterator[bytes]
-"""The body of a request. An iterator is sent in pieces."""
+"""The body of a request. An iterator is sent in pieces, and only once."""
 Parameters = Mapping[str, str | int | bytes]
 Headers = Mapping[str, str]
 NOTHING: Mapping[str, str] = {}
 
 
+class Request(NamedTuple):
+    """A request that any node can get.
+
+    :ivar reads: True if the request changes nothing, although its method is not GET.
+    :ivar stream: whether the caller reads the body of the response as it arrives.
+    :ivar answer_seconds: replaces the client's time limit.
+    """
+
+    method: str
+    path: str
+    parameters: Parameters = NOTHING
+    body: Body | None = None
+    headers: Headers = NOTHING
+    reads: bool = False
+    stream: bool = False
+    answer_seconds: float | None = None
+
+    @property
+    def writes(self) -> bool:
+        """Whether the request may change something."""
+        return self.method != "GET" and not self.reads
+
+
+class Closable(Protocol):
+    """Something that ends when its client is closed."""
+
+    def close(self) -> None:
+        """End it."""
+
+
+class _Latest(threading.local):
+    """The node that got a thread's latest request, and the headers of the response."""
+
+    url = ""
+    headers = NOTHING
+
+
+class _Process:
+    """The sockets and the lock of one process. After a fork, the child must use neither: the parent
+    reads from the same sockets, and a thread that no longer exists may hold the lock.
+    """
+
+    def __init__(self, adapter: HTTPAdapter, parent: "_Process | None") -> None:
+        self.pid = os.getpid()
+        self.lock = threading.Lock()
+        self.dependents: WeakSet[Closable] = WeakSet()
+        self.adapter = adapter
+        self.session = requests.Session()
+        self.session.trust_env = False  # ignore proxies and ~/.netrc
+        # Threads can't share a cookie jar that changes.
+        self.session.cookies.set_policy(DefaultCookiePolicy(allowed_domains=[]))
+        self.session.mount("http://", adapter)
+        self.session.mount("https://", adapter)
+        self._parent = parent  # collecting its pools as garbage would take their locks
+
+
 class Connection:
-    """The connection to a node; see :class:`kvorum.Client` for the parameters.
+    """The connections to the nodes of a cluster; see :class:`kvorum.Client` for the parameters.
 
     :ivar index: the highest log index in a response to a write; 0 before the first write. Responses
         of Consul do not contain this index.
-    :ivar headers: the headers of the latest response.
     """
 
     def __init__(
         self,
-        address: str | None,
+        address: str | Sequence[str] | None,
         token: str | None,
         *,
         answer_seconds: float,
+        retry_seconds: float,
+        author: str,
+        reason: str,
         environ: Mapping[str, str] | None,
     ) -> None:
         variables = Variables(os.environ if environ is None else environ)
-        self.url = find_url(address, variables)
+        self.urls = find_urls(address, variables)
         self.index = 0
-        self.headers = NOTHING
-        self._timeout = (CONNECT_SECONDS, answer_seconds)
-        self._session = requests.Session()
-        # Ignore proxies and ~/.netrc.
-        self._session.trust_env = False
-        if self.url.startswith("https"):
-            self._session.mount("https://", tls.adapter(variables))
+        self._preferred = self.urls[0]
+        self._latest = _Latest()
+        self._is_kvorum = False
+        self._answer_seconds, self._retry_seconds = answer_seconds, retry_seconds
+        self._attribution = attribution(author, reason)
+        self._new_adapter: Callable[..., HTTPAdapter] = (
+            tls.adapters(variables) if self._preferred.startswith("https") else HTTPAdapter
+        )
         found = checked(token or find_token(variables))
-        if found:
-            self._session.headers["X-Consul-Token"] = found
+        self._token = {"X-Consul-Token": found} if found else {}
+        self._auth = None
         if user := variables.get("HTTP_AUTH"):
             name, _, password = user.partition(":")
-            self._session.auth = (_as_sent(name), _as_sent(password))
+            self._auth = (_as_sent(name), _as_sent(password))
+        self._made: _Process | None = None
+        self._process()
+
+    @property
+    def url(self) -> str:
+        """The URL of the node that got this thread's latest request."""
+        return self._latest.url or self._preferred
+
+    @property
+    def headers(self) -> Headers:
+        """The headers of this thread's latest response."""
+        return self._latest.headers
+
+    def _process(self) -> _Process:
+        if (made := self._made) is None or made.pid != os.getpid():
+            adapter = self._new_adapter(
+                pool_connections=len(self.urls), pool_maxsize=IDLE_CONNECTIONS_MAX
+            )
+            made = self._made = _Process(adapter, made)
+        return made
+
+    def close_with(self, dependent: Closable) -> None:
+        """Close something, such as a watch, when :meth:`close` is called in this process."""
+        process = self._process()
+        with process.lock:
+            process.dependents.add(dependent)
 
     def close(self) -> None:
         """Close all connections immediately. Closing only the session would leave a connection open
         while a response object still refers to it.
         """
-        adapter = self._session.get_adapter(self.url)
-        if isinstance(adapter, HTTPAdapter):
-            for key in list(adapter.poolmanager.pools.keys()):
-                adapter.poolmanager.pools[key].close()
-        self._session.close()
+        process = self._process()
+        with process.lock:
+            dependents = list(process.dependents)
+        for dependent in dependents:
+            dependent.close()
+        pools = process.adapter.poolmanager.pools
+        for key in list(pools.keys()):
+            if (pool := pools.get(key)) is not None:
+                pool.close()
+        process.session.close()
+
+    def note_write(self, index: int) -> None:
+        """Raise :attr:`index` to the index of a write."""
+        with self._process().lock:
+            self.index = max(self.index, index)
+
+    def write_headers(self, once: Once | None, author: str, reason: str) -> Headers:
+        """The headers of a write that the node can recognize if it is repeated."""
+        return (once or Once.new()).headers | attribution(author, reason)
 
     def found(self, response: requests.Response) -> requests.Response:
         """Check that the server has the requested route, and return the response.
@@ -96,70 +206,140 @@ class Connection:
 
         :raises ClientError: when the response has another status, or when there is no response.
         """
-        response = self.send(method, path, parameters, body, headers=headers, stream=stream)
+        request = Request(method, path, parameters, body, headers, stream=stream)
+        response = self.send(request)
         if response.status_code < 300 or (response.status_code == 404 and method == "GET"):
             return response
         with response:
-            raise self.refused(method, response)
+            raise self.refused(request, response)
 
-    def send(
-        self,
-        method: str,
-        path: str,
-        parameters: Parameters = NOTHING,
-        body: Body | None = None,
-        *,
-        headers: Headers = NOTHING,
-        stream: bool = False,
+    def send(self, request: Request, *, patient: bool = True) -> requests.Response:
+        """Send a request until a node gives a final response, and return this response.
+
+        :param patient: False to try each address only once.
+        :raises ClientError: when no node gives one, or the outcome of a write stays unknown.
+        """
+        give_up_at = time.monotonic() + (self._retry_seconds if patient else 0)
+        pause, since, is_first = _PAUSE_SECONDS_MIN, self.index, True
+        doubt: ClientError | None = None  # the first attempt that may have taken effect
+        while True:
+            failures: list[ClientError] = []
+            first = self.urls.index(self._preferred)
+            for url in self.urls[first:] + self.urls[:first]:
+                try:
+                    return self._conclude(url, request, doubt, since)
+                except ClientError as error:
+                    failures.append(error)
+                    doubt = doubt or (error if error.outcome == UNKNOWN else None)
+                    if not _may_repeat(request, error):
+                        raise _summary([error], doubt) from error.__cause__
+                    self.avoid(url)
+            may_pass = any(_may_pass(one, is_first, doubt is not None) for one in failures)
+            if time.monotonic() >= give_up_at or not may_pass:
+                raise _summary(failures, doubt)
+            threading.Event().wait(random.uniform(pause / 2, pause))  # noqa: S311 - no secret
+            pause, is_first = min(2 * pause, _PAUSE_SECONDS_MAX), False
+
+    def avoid(self, url: str) -> None:
+        """Begin later requests with the node after this one."""
+        if url == self._preferred:
+            self._preferred = self.urls[(self.urls.index(url) + 1) % len(self.urls)]
+
+    def _conclude(
+        self, url: str, request: Request, doubt: ClientError | None, since: int
     ) -> requests.Response:
-        """Send a request and return the response, with any status."""
-        query = "&".join(
-            name if value == "" else urlencode({name: value}) for name, value in parameters.items()
-        )
-        request = self._session.prepare_request(
-            requests.Request(method, self.url, headers=headers, data=body)
-        )
-        # Set the URL here, because the library ``requests`` would otherwise normalize the path.
-        request.url = self.url + path + ("?" + query if query else "")
-        try:
-            response = self._session.send(
-                request, timeout=self._timeout, stream=stream, allow_redirects=False
-            )
-        except (requests.RequestException, TransportError) as error:
-            self.unanswered(method, error)
-        self.index = max(self.index, answers.index(response))
-        self.headers = response.headers
+        """Make one attempt. Return the response if it decides the request, and raise otherwise."""
+        if doubt is not None:
+            self._check_kvorum(url)
+            # A first attempt needs no index, and an old index would make the node refuse it.
+            if since:
+                request = request._replace(headers={SINCE_HEADER: str(since), **request.headers})
+        response = self.attempt(url, request)
+        status = response.status_code
+        # A conflict is a result that the cluster stores with the idempotency key. Any other refusal
+        # says nothing about an earlier attempt.
+        if status == 429 or status >= 500 or (doubt and status >= 300 and status != 409):
+            with response:
+                raise self.refused(request, response)
         return response
 
-    def unanswered(self, method: str, error: Exception) -> NoReturn:
-        """Raise an error for a request whose response is missing or incomplete."""
-        if (failure := tls.explain(self.url, error)) is not None:
-            raise failure from error
-        never_left = _never_left(error)
-        outcome = REJECTED if method == "GET" or never_left else UNKNOWN
-        if never_left:
-            hint = "is a node running there? set the address with --http-addr or KVORUM_HTTP_ADDR"
-            raise ClientError(
-                f"{self.url} can't be reached: {_cause(error)} ({hint})", outcome
-            ) from error
-        if isinstance(error, requests.Timeout):
-            raise ClientError(
-                f"{self.url} did not answer within {self._timeout[1]:g} s", outcome
-            ) from error
-        hint = tls.BROKEN if self.url.startswith("https") else ""
-        raise ClientError(
-            f"the connection to {self.url} broke: {_cause(error)}{hint}", outcome
-        ) from error
+    def _check_kvorum(self, url: str) -> None:
+        """Refuse to repeat a write at Consul, which ignores the idempotency key."""
+        if not self._is_kvorum:
+            request = Request("GET", "/livez")
+            response = self.attempt(url, request)
+            if response.status_code >= 500:
+                raise self.refused(request, response)
+            if (response.status_code, answers.text(response)) != (200, "ok"):
+                raise ClientError(f"{url} is not kvorum, so the write was not repeated", status=404)
+            self._is_kvorum = True
 
-    def refused(self, method: str, response: requests.Response, reason: str = "") -> ClientError:
+    def attempt(self, url: str, request: Request) -> requests.Response:
+        """Send a request once to one node, and return the response, with any status."""
+        process, self._latest.url = self._process(), url
+        headers = {
+            **self._token,
+            **(self._attribution if request.writes else {}),
+            **request.headers,
+        }
+        prepared = process.session.prepare_request(
+            requests.Request(request.method, url, headers, data=request.body, auth=self._auth)
+        )
+        query = "&".join(
+            name if value == "" else urlencode({name: value})
+            for name, value in request.parameters.items()
+        )
+        # Set the URL here, because the library ``requests`` would otherwise normalize the path.
+        prepared.url = url + request.path + ("?" + query if query else "")
+        timeout = CONNECT_SECONDS, request.answer_seconds or self._answer_seconds
+        try:
+            response = process.session.send(
+                prepared, timeout=timeout, stream=request.stream, allow_redirects=False
+            )
+            if response.status_code >= 300:
+                _ = response.content  # the connection can also break within an error's text
+        except (requests.RequestException, TransportError) as error:
+            raise self.unanswered(error, request) from error
+        if index := answers.index(response):
+            self.note_write(index)
+        if index or answers.OUTCOME_HEADER in response.headers:
+            self._is_kvorum = True
+        self._latest.headers = response.headers
+        return response
+
+    def unanswered(
+        self, error: Exception, request: Request | None = None, url: str = ""
+    ) -> ClientError:
+        """Create the error for a response that is missing or incomplete.
+
+        :param request: None for a read whose response has begun.
+        :param url: the node, if it is not the one that got this thread's latest request.
+        """
+        request, url = request or Request("GET", ""), url or self.url
+        if (failure := tls.explain(url, error)) is not None:
+            return failure
+        if _never_left(error):
+            return Unreachable(f"{url} can't be reached: {_cause(error)}")
+        outcome = UNKNOWN if request.writes else REJECTED
+        if _is_timeout(error):
+            seconds = request.answer_seconds or self._answer_seconds
+            return ClientError(f"{url} did not answer within {seconds:g} s", outcome)
+        hint = tls.BROKEN if url.startswith("https") else ""
+        return ClientError(f"the connection to {url} broke: {_cause(error)}{hint}", outcome)
+
+    def refused(
+        self, request: Request, response: requests.Response, reason: str = ""
+    ) -> ClientError:
         """Create the error for a response that does not report a success.
 
         :param reason: the text of the error; empty to use the body of the response.
         """
         status = response.status_code
         told = response.headers.get(answers.OUTCOME_HEADER, "").lower()
-        if told not in (REJECTED, UNKNOWN):
-            told = REJECTED if method == "GET" or 300 <= status < 500 else UNKNOWN
+        if not request.writes:
+            told = REJECTED
+        elif told not in (REJECTED, UNKNOWN):
+            told = REJECTED if 300 <= status < 500 else UNKNOWN
         problem = answers.problem(response)
         if response.is_redirect:
             reason = f"a redirect to {response.headers['Location']}; the client follows no redirect"
@@ -170,7 +350,8 @@ class Connection:
             text = details if rewords else f"{text} ({details})"
         if response.headers.get(answers.DENIED_HEADER) == "missing-token" and not problem:
             text += "; the request has no token, so set one, for example in KVORUM_HTTP_TOKEN"
-        return ClientError(f"{self.url} answered {status}: {text}", told, status, problem)
+        kind = _ERRORS.get(status, ClientError) if told == REJECTED else ClientError
+        return kind(f"{self.url} answered {status}: {text}", told, status, problem)
 
     def verdict(self, response: requests.Response) -> bool:
         """Return the result of a write: True if the condition of the write was met."""
@@ -204,13 +385,64 @@ class Connection:
         try:
             yield from answers.array_items(answers.text_chunks(response))
         except (requests.RequestException, TransportError, OSError) as error:
-            self.unanswered("GET", error)
+            raise self.unanswered(error) from error
         except ValueError as error:
             raise ClientError(f"{self.url} sent a listing that can't be read: {error}") from error
 
 
+def _may_repeat(request: Request, error: ClientError) -> bool:
+    """Whether another attempt is safe, and may have another result."""
+    if isinstance(error, Unreachable | TlsFailed):
+        return True
+    if isinstance(request.body, Iterator) or error.status == 501:
+        return False
+    return error.retryable or (error.outcome == UNKNOWN and KEY_HEADER in request.headers)
+
+
+def _may_pass(error: ClientError, is_first: bool, in_doubt: bool) -> bool:
+    """Whether it is worth waiting and asking the same node again.
+
+    :param is_first: whether this was the first attempt at this node.
+    :param in_doubt: whether the outcome of an attempt is unknown. Only a node can settle this, so
+        the client then also waits for a node that is down.
+    """
+    if isinstance(error, TlsFailed):
+        return False
+    if in_doubt or isinstance(error, Unreachable):
+        return in_doubt
+    if error.status == 500:  # Consul's API also reports invalid input with this status
+        return "leader" in str(error)
+    # An idle connection can break once. If a new one breaks too, the node refuses this client.
+    return error.status != 0 or is_first or _is_timeout(error)
+
+
+def _is_timeout(error: BaseException) -> bool:
+    return any(isinstance(one, requests.Timeout | TimeoutError) for one in causes(error))
+
+
+def _summary(failures: Sequence[ClientError], doubt: ClientError | None) -> ClientError:
+    """Combine the errors of the last attempts. The class and the status are those of the attempt
+    that may have taken effect, or else of a node that has responded.
+    """
+    error = doubt or max(failures, key=lambda one: (one.status, not isinstance(one, Unreachable)))
+    text = "; ".join(dict.fromkeys(map(str, [error, *failures])))
+    if isinstance(error, Unreachable):
+        text += " (is a node running there? set the address with --http-addr or KVORUM_HTTP_ADDR)"
+    if doubt is not None and UNKNOWN not in text:
+        text += "; the outcome of the write is unknown"
+    error.args = (text,)
+    return error
+
+
+def attribution(author: str, reason: str) -> dict[str, str]:
+    """The headers that say who makes a change, and why. A header has only one line."""
+    texts = {"X-Change-Author": author, "X-Change-Reason": reason}
+    lines = {name: escaped(" ".join(text.split())) for name, text in texts.items()}
+    return {name: _as_sent(line) for name, line in lines.items() if line}
+
+
 def _as_sent(text: str) -> str:
-    """Encode a name or a password so that the library ``requests`` sends the text in UTF-8."""
+    """Encode the text of a header so that the library ``requests`` sends it in UTF-8."""
     return text.encode("utf-8", "surrogateescape").decode("latin-1")
 
 

@@ -1,5 +1,6 @@
-"""Finds the address of a node and the ACL token, from arguments and environment variables."""
+"""Finds the addresses of the nodes and the ACL token, from arguments and environment variables."""
 
+from collections.abc import Sequence
 from pathlib import Path
 
 from kvorum.addresses import API_PORT, parse_address
@@ -35,14 +36,24 @@ def base_url(address: str, *, tls: bool = False) -> str:
         raise AddressInvalid(f"the address {address!r} is invalid: {error}") from error
 
 
-def find_url(address: str | None, variables: Variables) -> str:
-    """Return the URL of the node at ``address``. Without an address, use the environment variables.
-    If these variables are not set, use the local node.
+def find_urls(address: str | Sequence[str] | None, variables: Variables) -> list[str]:
+    """Return the URLs of the nodes at ``address``, which is a list or has commas between the
+    addresses. Without an address, use the environment variables. If these variables are not set,
+    use the local node.
 
     :raises AddressInvalid: when an address or a variable can't be used.
     """
     wants_tls = variables.flag("HTTP_SSL", default=False)
-    return base_url(address or variables.get("HTTP_ADDR") or _LOCAL, tls=wants_tls)
+    given = address or variables.get("HTTP_ADDR") or _LOCAL
+    text = given if isinstance(given, str) else ",".join(given)
+    # A password can contain a comma, and no error may show a part of it.
+    parts = [text] if "@" in text else text.split(",")
+    urls = list(dict.fromkeys(base_url(part.strip(), tls=wants_tls) for part in parts))
+    if len({url.partition(":")[0] for url in urls}) > 1:
+        raise AddressInvalid(
+            f"only some of the addresses {text!r} use TLS; begin each of them with https://"
+        )
+    return urls
 
 
 def find_token(variables: Variables) -> str:

@@ -5,9 +5,14 @@
     KvorumError
     └── ClientError          a request failed
         ├── AddressInvalid   an address, a token or a variable can't be used
-        └── TlsFailed        there was no TLS connection
+        ├── Conflict         a revert, a rollback or a purge conflicts with the current keys
+        ├── HistoryGone      the history no longer has the answer
+        ├── PermissionDenied the token lacks a permission
+        ├── TlsFailed        there was no TLS connection
+        └── Unreachable      there was no connection
 """
 
+import re
 from collections.abc import Iterator
 from typing import Any
 
@@ -52,12 +57,44 @@ class ClientError(KvorumError):
         self.problem = problem or {}
 
     @property
+    def kind(self) -> str:
+        """The end of the problem's ``type``, such as ``changed-since``; empty if there is none."""
+        return re.split("[:/#]", str(self.problem.get("type", "")))[-1]
+
+    @property
     def retryable(self) -> bool:
         """Whether it is safe and useful to send the same request again. This is the case if the
         request had no effect and the problem may be temporary. Examples are a failed connection, a
         missing leader, and too many requests (status 429).
         """
-        return self.outcome == REJECTED and (self.status in {0, 429} or self.status >= 500)
+        may_pass = self.status in {0, 429} or (self.status >= 500 and self.status != 501)
+        return self.outcome == REJECTED and may_pass
+
+
+class Unreachable(ClientError):
+    """No connection could be established, so no request was sent."""
+
+
+class PermissionDenied(ClientError):
+    """The token does not exist, or lacks a permission (status 403)."""
+
+
+class Conflict(ClientError):
+    """Nothing was written, for example because a key has changed since, or is locked (409)."""
+
+    @property
+    def keys(self) -> list[str]:
+        """The first keys that are in the way."""
+        return list(self.problem.get("keys", ()))
+
+
+class HistoryGone(ClientError):
+    """The history does not reach back this far, or an old value is not kept (status 410)."""
+
+    @property
+    def oldest(self) -> int | None:
+        """The oldest index that works; None if the node has named none."""
+        return self.problem.get("oldest")
 
 
 class TlsFailed(ClientError):

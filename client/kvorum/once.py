@@ -1,24 +1,29 @@
 """Idempotency keys for writes."""
 
+import os
+import time
 from typing import NamedTuple
 
 from kvorum.errors import ClientError
 
 KEY_CHARACTERS_MAX = 255
+KEY_HEADER = "Idempotency-Key"
+SINCE_HEADER = "X-Kvorum-Since"
 
 
 class Once(NamedTuple):
     """Makes a write repeatable: the write takes effect only once, even if the client sends it
     several times.
 
-    Use this to repeat a write whose outcome is unknown. Use the same object for every attempt. Only
+    The client gives each write of keys such a key by itself. Use your own to repeat a write after
+    the client has given up with an unknown outcome. Use the same object for every attempt. Only
     kvorum supports idempotency keys. Consul ignores these keys, and would write again. ::
 
-        once = Once(str(uuid4()), client.index)
+        once = Once.new(client.index)
         client.put("app/counter", b"8", once=once)      # may be repeated after a ClientError
 
     :param key: the idempotency key: 1 to 255 printable ASCII characters. Use a new one for each
-        write, for example a random UUID.
+        write, for example from :meth:`new`.
     :param since: the value of :attr:`Client.index` before the first attempt. Nodes delete old
         idempotency keys. With this index, a node can tell whether it may have deleted this key
         since the first attempt. If so, the node reports an unknown outcome instead of writing
@@ -27,6 +32,13 @@ class Once(NamedTuple):
 
     key: str
     since: int = 0
+
+    @classmethod
+    def new(cls, since: int = 0) -> "Once":
+        """Create a random key. It begins with the time, because a node stores rising keys with
+        less work than scattered ones.
+        """
+        return cls(f"{time.time_ns() // 1_000_000:012x}{os.urandom(10).hex()}", since)
 
     @property
     def headers(self) -> dict[str, str]:
@@ -43,6 +55,4 @@ class Once(NamedTuple):
                 f"{self.key!r} is not a valid Idempotency-Key; expected 1 to {KEY_CHARACTERS_MAX}"
                 " printable ASCII characters"
             )
-        return {"Idempotency-Key": self.key} | (
-            {"X-Kvorum-Since": str(self.since)} if self.since else {}
-        )
+        return {KEY_HEADER: self.key} | ({SINCE_HEADER: str(self.since)} if self.since else {})

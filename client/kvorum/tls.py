@@ -1,6 +1,8 @@
 """Configures TLS with the environment variables of Consul's client, and explains TLS errors."""
 
 import ssl
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -32,11 +34,11 @@ class TlsAdapter(HTTPAdapter):
         certificate must contain the host in the URL.
     """
 
-    def __init__(self, context: ssl.SSLContext, server_name: str) -> None:
+    def __init__(self, context: ssl.SSLContext, server_name: str, **pools: Any) -> None:
         self._tls: dict[str, Any] = {"ssl_context": context}
         if server_name:
             self._tls["server_hostname"] = server_name
-        super().__init__()
+        super().__init__(**pools)
 
     def build_connection_pool_key_attributes(self, request: Any, *given: Any, **named: Any) -> Any:
         """See the base class. Requests with the same attributes share a pool of connections."""
@@ -49,8 +51,8 @@ class TlsAdapter(HTTPAdapter):
         """
 
 
-def adapter(variables: Variables) -> TlsAdapter:
-    """The adapter that sends requests over TLS.
+def adapters(variables: Variables) -> Callable[..., HTTPAdapter]:
+    """Load the certificates, and return a function that creates adapters for TLS.
 
     :raises AddressInvalid: when a variable can't be used; the text names the variable.
     """
@@ -67,7 +69,7 @@ def adapter(variables: Variables) -> TlsAdapter:
     _load_authorities(context, variables)
     _load_own_certificate(context, variables)
     name = variables.get("TLS_SERVER_NAME")
-    return TlsAdapter(context, name if name.count(":") != 1 else name.partition(":")[0])
+    return partial(TlsAdapter, context, name if name.count(":") != 1 else name.partition(":")[0])
 
 
 def explain(url: str, error: BaseException) -> TlsFailed | None:

@@ -10,6 +10,7 @@ import sys
 import threading
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from socketserver import TCPServer
 from typing import Any, NamedTuple
@@ -17,6 +18,7 @@ from urllib.parse import parse_qs, quote, unquote_to_bytes, urlsplit
 
 import pytest
 
+from kvorum import Client
 from kvorum.cli.main import run
 
 
@@ -63,6 +65,8 @@ class Double:
         self.on_put: Callable[[], None] = lambda: None
         self.extra: dict[str, str] = {}
         self.on_unknown: Callable[[], None] = lambda: None
+        self.streams: list[tuple[bytes, bool]] = []
+        self.ports: list[int] = []
         self.index = 10
         self.unwanted: set[str] = set()
         self.lock = threading.Lock()
@@ -114,12 +118,13 @@ class Handler(BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(body)
 
-    def do_any(self) -> None:
+    def do_any(self) -> None:  # noqa: C901, PLR0912 - one branch for each route
         """Read a request, note it, and answer by its path."""
         body = self.rfile.read(int(self.headers.get("Content-Length") or 0))
         self.double.requests.append((self.command, self.path))
         self.double.headers.append(dict(self.headers))
         self.double.bodies.append(body)
+        self.double.ports.append(self.client_address[1])
         parts = urlsplit(self.path)
         query = {
             name: values[0]
@@ -141,6 +146,8 @@ class Handler(BaseHTTPRequestHandler):
             self.kv(unquote_to_bytes(parts.path.removeprefix("/v1/kv/")), query, body)
         elif parts.path == "/v1/txn":
             self.txn([operation["KV"] for operation in json.loads(body)])
+        elif parts.path == "/v1/watch" and self.double.streams:
+            self.stream(*self.double.streams.pop(0))
         elif parts.path == "/v1/scan":
             self.answer(200, self.scan(query))
         elif parts.path == "/v1/cluster/status":
@@ -157,6 +164,13 @@ class Handler(BaseHTTPRequestHandler):
             self.answer(404, b"")
 
     do_GET = do_PUT = do_POST = do_DELETE = do_any  # noqa: N815 - the names that http.server asks for
+
+    def stream(self, events: bytes, stays: bool) -> None:
+        """Send events. Then hang up, or stay silent until the client does."""
+        self.close_connection = True
+        self.wfile.write(b"HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n" + events)
+        if stays:
+            self.rfile.read(1)
 
     def scan(self, query: dict[str, str]) -> bytes:
         """A page."""
@@ -260,21 +274,35 @@ class Server(ThreadingHTTPServer):
         TCPServer.server_bind(self)
 
 
-@pytest.fixture
-def node(monkeypatch: pytest.MonkeyPatch) -> Iterator[Double]:
-    """The double, listening; KVORUM_HTTP_ADDR names it."""
+@contextmanager
+def _listening() -> Iterator[Double]:
     double = Double()
     handler = type("BoundHandler", (Handler,), {"double": double, "timeout": 60})
     with Server(("127.0.0.1", 0), handler) as server:
         thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.01})
         thread.start()
         double.address = f"127.0.0.1:{server.server_address[1]}"
+        yield double
+        server.shutdown()
+        thread.join()
+
+
+@pytest.fixture
+def node(monkeypatch: pytest.MonkeyPatch) -> Iterator[Double]:
+    """The double, listening; KVORUM_HTTP_ADDR names it. Clients try it only once by default."""
+    monkeypatch.setitem(Client.__init__.__kwdefaults__, "retry_seconds", 0)
+    with _listening() as double:
         for name in [name for name in os.environ if name.startswith(("KVORUM_", "CONSUL_"))]:
             monkeypatch.delenv(name)
         monkeypatch.setenv("KVORUM_HTTP_ADDR", double.address)
         yield double
-        server.shutdown()
-        thread.join()
+
+
+@pytest.fixture
+def other() -> Iterator[Double]:
+    """A second double, with its own keys."""
+    with _listening() as double:
+        yield double
 
 
 class Ran(NamedTuple):

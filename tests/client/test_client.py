@@ -112,7 +112,9 @@ def test_a_silent_node_makes_a_write_unknown() -> None:
     """A node that accepts and never answers: the write times out with an unknown outcome."""
     with (
         socket.create_server(("127.0.0.1", 0)) as silent,
-        Client(f"127.0.0.1:{silent.getsockname()[1]}", answer_seconds=0.2) as client,
+        Client(
+            f"127.0.0.1:{silent.getsockname()[1]}", answer_seconds=0.2, retry_seconds=0
+        ) as client,
     ):
         with pytest.raises(ClientError, match=r"did not answer within 0\.2 s") as caught:
             client.put("k", b"v")
@@ -245,7 +247,7 @@ def test_an_error_shows_no_password() -> None:
 
 def test_a_write_under_a_key(node: Any) -> None:
     """Put, delete and delete of a tree carry the key and since when it is asked; others carry
-    neither. What can't be a key is not sent.
+    only a key of the client. What can't be a key is not sent.
     """
     with Client() as client:
         client.put("k", b"1", once=Once("one"))
@@ -259,7 +261,7 @@ def test_a_write_under_a_key(node: Any) -> None:
     sent = [
         (headers.get("Idempotency-Key"), headers.get("X-Kvorum-Since")) for headers in node.headers
     ]
-    assert sent == [("one", None), ("two", "42"), ("three", None), (None, None)]
+    assert sent == [("one", None), ("two", "42"), ("three", None), (sent[3][0] or "a key", None)]
 
 
 def test_the_index_of_the_last_write_is_kept(node: Any) -> None:

@@ -138,7 +138,7 @@ def test_a_server_without_exact_keys(
     client: Client, capsysbinary: Capture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An export reports a key whose name the server can't list, instead of renaming the key."""
-    monkeypatch.setattr("kvorum.client._EXACT", {})
+    monkeypatch.setattr("kvorum.operations.keys.EXACT", {})
     client.put("a\udcff", b"bytes")
     client.put("a\ufffd", b"text")
     assert run(["kv", "export"]) == 1

@@ -19,6 +19,9 @@ _OTHER_WORDS = {
     "backup": ("snapshot", "save"),
     "agent": ("server",),
     "info": ("status",),
+    "undo": ("revert", "rollback"),
+    "blame": ("log", "history"),
+    "audit": ("log",),
 }
 """The commands of other programs, and the names that kvorum uses instead."""
 

@@ -5,6 +5,7 @@ node.
 import functools
 import json
 import os
+import socket
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -14,6 +15,7 @@ from typing import IO, Any, TypeVar, cast
 
 import click
 
+import kvorum
 from kvorum.cli.quick_start import find_quick_start
 from kvorum.endpoint import read_token
 from kvorum.text import escaped
@@ -46,6 +48,7 @@ Exit codes:
 FILTERED = "the token may not read all keys with this prefix, so keys may be missing"
 """The warning for a listing after which :attr:`kvorum.Client.filtered` is true."""
 
+_REASON = "kvorum.reason"
 _Command = TypeVar("_Command", bound=Callable[..., Any])
 
 
@@ -89,11 +92,41 @@ def node_options(command: _Command) -> _Command:
         "address",
         metavar="HOST:PORT",
         help=(
-            "The address of the node. Default: KVORUM_HTTP_ADDR, CONSUL_HTTP_ADDR, or the first"
-            " node at 127.0.0.1:8500 to 8503."
+            "The address of a node, or of several with commas between them. Default:"
+            " KVORUM_HTTP_ADDR, CONSUL_HTTP_ADDR, or the first node at 127.0.0.1:8500 to 8503."
         ),
     )
     return cast("_Command", address(token(file(with_token))))
+
+
+def write_options(command: _Command) -> _Command:
+    """Add the options of :func:`node_options` and ``--reason`` to a command that writes. The
+    command's function gets its client from :func:`writer`, which sends the reason.
+    """
+    reason = click.option(
+        "--reason",
+        "-m",
+        metavar="TEXT",
+        expose_value=False,
+        callback=lambda context, _option, text: context.meta.update({_REASON: text}),
+        help='Why you make this change; "kvorum log" shows it.',
+    )
+    return reason(node_options(command))
+
+
+def writer(address: str | None, token: str | None, **options: Any) -> "kvorum.Client":
+    """Create a client whose writes name ``user@host`` as their author, and have the ``--reason`` of
+    the running command.
+    """
+    import getpass  # noqa: PLC0415 - the health check does not need it
+
+    try:
+        user = getpass.getuser()
+    except (KeyError, OSError):  # the user of a container may have no name
+        user = str(os.getuid())
+    reason = click.get_current_context().meta.get(_REASON) or ""
+    author = f"{user}@{socket.gethostname()}"
+    return kvorum.Client(address, token, author=author, reason=reason, **options)
 
 
 def consistency_options(command: _Command) -> _Command:

@@ -29,6 +29,14 @@ _COMMANDS = {
     "server": ("", "Run a node in the foreground."),
     "dev": ("", "Run a whole cluster on this machine."),
     "kv": ("keys.kv", "Read and write keys."),
+    "log": ("history.reading", "Show who changed which keys, when and why."),
+    "history": ("history.reading", "Show the revisions of one key."),
+    "diff": ("history.reading", "Compare two moments or two prefixes."),
+    "watch": ("history.reading", "Show changes as they happen."),
+    "revert": ("history.undoing", "Undo one change, and keep the later ones."),
+    "rollback": ("history.undoing", "Return a key or a prefix to an earlier moment."),
+    "retention": ("history.keeping", "Show or change what the history keeps."),
+    "purge": ("history.keeping", "Remove old values from the history for good."),
     "snapshot": ("cluster.snapshot", "Save, inspect and restore the whole state."),
     "data": ("", "Inspect and repair the data directory of a stopped node."),
     "tls": ("", "Create and renew certificates."),
@@ -85,7 +93,11 @@ class CommandsOnDemand(Group):
     cls=CommandsOnDemand,
     epilog=EXIT_CODES,
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 120},
-    examples=["kv put app/db/host 10.0.0.7", "status --http-addr 127.0.0.1:8502"],
+    examples=[
+        "kv put app/db/host 10.0.0.7",
+        "log app/ --since '2h ago'",
+        "status --http-addr 127.0.0.1:8502",
+    ],
 )
 def cli() -> None:
     """A replicated configuration store that stays available and consistent when machines fail."""

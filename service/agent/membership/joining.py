@@ -189,7 +189,7 @@ def _ask_api(url: str, operation: asking.Operation) -> Reply:
     from kvorum import Client, ClientError  # noqa: PLC0415 - only a node that joins by a URL needs it
 
     try:
-        with Client(url, answer_seconds=ASK_API_SECONDS) as client:
+        with Client(url, answer_seconds=ASK_API_SECONDS, retry_seconds=0) as client:
             if isinstance(operation, asking.Add):
                 one = operation
                 return 200, client.add_member(

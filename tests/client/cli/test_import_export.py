@@ -149,7 +149,7 @@ def test_an_unknown_write_to_a_consul_is_counted_and_never_repeated(
     ran = kvorum("kv", "import", str(files), "--parallel", "1", "-o", "json")
     counts = json.loads(ran.out)
     assert (ran.code, counts["unknown"], counts["written"]) == (9, 1, 3)
-    assert ["Idempotency-Key" in headers for headers in puts(node)] == [False] * 4
+    assert len({headers["Idempotency-Key"] for headers in puts(node)}) == len(puts(node)) == 4
     assert "the connection to" in ran.err
 
 

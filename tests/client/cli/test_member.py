@@ -148,7 +148,9 @@ def test_refusals(node: Any, kvorum: Run, status: int, outcome: str, code: int) 
     )
     ran = kvorum("member", "remove", "n4", "--yes")
     assert ran.code == code
-    assert ran.err == f"kvorum: error: http://{node.address} answered {status}: n4 is alive\n"
+    doubt = "; the outcome of the write is unknown" if code == 9 else ""
+    told = f"http://{node.address} answered {status}: n4 is alive{doubt}"
+    assert ran.err == f"kvorum: error: {told}\n"
 
 
 @pytest.mark.parametrize("arguments", [("remove", "n4"), ("replace", "n4", "n5", "h5:1")])

@@ -13,7 +13,16 @@ import click
 
 from kvorum import Client
 from kvorum.cli.commands import Command, Group
-from kvorum.cli.console import columns, node_options, output_option, print_result, printable, say
+from kvorum.cli.console import (
+    columns,
+    node_options,
+    output_option,
+    print_result,
+    printable,
+    say,
+    write_options,
+    writer,
+)
 from kvorum.errors import ClientError
 
 _UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
@@ -72,11 +81,11 @@ def acl() -> None:
     help="What happens with requests without a matching rule.",
 )
 @output_option
-@node_options
+@write_options
 def enable(*, policy: str, address: str | None, token: str | None, output: str) -> None:
     """Turn access control on for all nodes. Requests that no rule permits are then refused."""
     fields = {"enabled": True, "default_policy": policy}
-    with Client(address, token) as client:
+    with writer(address, token) as client:
         client.call("POST", "/v1/cluster/acl", fields)
     print_result(output, fields)
     say(f"access control is on, with the default policy {policy}")
@@ -86,10 +95,10 @@ def enable(*, policy: str, address: str | None, token: str | None, output: str) 
 
 @acl.command(examples=["", "--token-file management.token"])
 @output_option
-@node_options
+@write_options
 def disable(*, address: str | None, token: str | None, output: str) -> None:
     """Turn access control off for all nodes. Every client can then read and change everything."""
-    with Client(address, token) as client:
+    with writer(address, token) as client:
         client.call("POST", "/v1/cluster/acl", {"enabled": False})
     print_result(output, {"enabled": False})
     say("access control is off; every client can read, change and delete all keys")
@@ -97,10 +106,10 @@ def disable(*, address: str | None, token: str | None, output: str) -> None:
 
 @acl.command(examples=["", "-o json"])
 @output_option
-@node_options
+@write_options
 def bootstrap(*, output: str, address: str | None, token: str | None) -> None:
     """Create the first management token. This works only once."""
-    with Client(address, token) as client:
+    with writer(address, token) as client:
         try:
             _show("token", client.call("PUT", "/v1/acl/bootstrap"), output)
         except ClientError as error:
@@ -136,7 +145,7 @@ def token() -> None:
 @_rules
 @_description
 @output_option
-@node_options
+@write_options
 def create_policy(
     name: str, *, output: str, address: str | None, token: str | None, **given: Any
 ) -> None:
@@ -151,7 +160,7 @@ def create_policy(
 @_policies
 @_description
 @output_option
-@node_options
+@write_options
 def create_role(
     name: str, *, output: str, address: str | None, token: str | None, **given: Any
 ) -> None:
@@ -167,14 +176,14 @@ def create_role(
 )
 @_description
 @output_option
-@node_options
+@write_options
 def create_token(*, output: str, address: str | None, token: str | None, **given: Any) -> None:
     """Create a token. The output contains its secret."""
     _put("token", "", _fields(given), output=output, address=address, token=token)
 
 
 def _update(kind: str, *options: Callable[[Any], Any]) -> click.Command:
-    @node_options
+    @write_options
     def update(
         name: str, *, output: str, address: str | None, token: str | None, **given: Any
     ) -> None:
@@ -235,9 +244,9 @@ def _common(kind: str) -> list[click.Command]:
     @click.command("delete", help=f"Delete the {kind} NAME.", cls=Command, examples=examples)
     @_name
     @output_option
-    @node_options
+    @write_options
     def delete(name: str, *, address: str | None, token: str | None, output: str) -> None:
-        with Client(address, token) as client:
+        with writer(address, token) as client:
             identifier = client.call("GET", _path(kind, name))[_KINDS[kind][1]]
             client.call("DELETE", f"/v1/acl/{kind}/{identifier}")
         print_result(output, {"deleted": identifier})
@@ -270,7 +279,7 @@ def _put(
     token: str | None,
 ) -> None:
     path = f"/v1/acl/{kind}/{identifier}" if identifier else f"/v1/acl/{kind}"
-    with Client(address, token) as client:
+    with writer(address, token) as client:
         _show(kind, client.call("PUT", path, fields), output)
         if client.skipped:
             say(f"warning: the policy has {client.skipped}; these rules have no effect")

@@ -21,6 +21,8 @@ from kvorum.cli.console import (
     output_option,
     printable,
     say,
+    write_options,
+    writer,
     yes_option,
 )
 from kvorum.cli.plugins import MEMBER_GROUP, Extensible
@@ -73,7 +75,7 @@ def list_members(*, stale: bool, output: str, address: str | None, token: str | 
     help="Add the server without a vote. Otherwise it gets one when it is up to date.",
 )
 @output_option
-@node_options
+@write_options
 def add(
     *,
     name: str,
@@ -86,7 +88,7 @@ def add(
     """Add the server NAME to the cluster. The server must be running and waiting to join at the
     peer address ADDRESS (host:port). The server first becomes a learner, which has no vote.
     """
-    with Client(address, token) as client:
+    with writer(address, token) as client:
         done = client.add_member(name, peer_address, voter=not learner)
     _tell(
         done,
@@ -102,7 +104,7 @@ def add(
 @click.argument("peer_address", metavar="ADDRESS")
 @yes_option
 @output_option
-@node_options
+@write_options
 def replace(
     *,
     old: str,
@@ -117,7 +119,7 @@ def replace(
     learner, which has no vote. When the server is up to date, a single configuration change removes
     MEMBER and gives the server a vote. The command first shows the effect, and asks.
     """
-    with Client(address, token) as client:
+    with writer(address, token) as client:
         if not yes:
             _ask(client, "replace", old)
         done = client.add_member(name, peer_address, replaces=old)
@@ -127,10 +129,10 @@ def replace(
 @member.command(examples=["n4", "n4 -o json"])
 @click.argument("name", metavar="MEMBER")
 @output_option
-@node_options
+@write_options
 def promote(*, name: str, output: str, address: str | None, token: str | None) -> None:
     """Give the learner MEMBER a vote."""
-    with Client(address, token) as client:
+    with writer(address, token) as client:
         done = client.promote_member(name)
     _tell(done, f"promoted: {name}", output)
 
@@ -138,10 +140,10 @@ def promote(*, name: str, output: str, address: str | None, token: str | None) -
 @member.command(examples=["n3", "n3 -o json"])
 @click.argument("name", metavar="MEMBER")
 @output_option
-@node_options
+@write_options
 def demote(*, name: str, output: str, address: str | None, token: str | None) -> None:
     """Make the voter MEMBER a learner."""
-    with Client(address, token) as client:
+    with writer(address, token) as client:
         done = client.demote_member(name)
     _tell(done, f"demoted: {name}", output)
 
@@ -150,12 +152,12 @@ def demote(*, name: str, output: str, address: str | None, token: str | None) ->
 @click.argument("name", metavar="MEMBER")
 @yes_option
 @output_option
-@node_options
+@write_options
 def remove(*, name: str, yes: bool, output: str, address: str | None, token: str | None) -> None:
     """Remove MEMBER from the cluster. The removed server can join again only with an empty data
     directory, and only if you add or invite it. The command first shows the effect, and asks.
     """
-    with Client(address, token) as client:
+    with writer(address, token) as client:
         if not yes:
             _ask(client, "remove", name)
         done = client.remove_member(name)

@@ -30,6 +30,8 @@ from kvorum.cli.console import (
     output_option,
     print_result,
     say,
+    write_options,
+    writer,
     yes_option,
 )
 from kvorum.cli.progress import progress
@@ -136,7 +138,7 @@ def _show(found: "Contents", output: str) -> None:
 @_archive_argument
 @yes_option
 @output_option
-@node_options
+@write_options
 def restore(*, file: Path, yes: bool, address: str | None, token: str | None, output: str) -> None:
     """Replace the whole state of the cluster with the content of FILE: all keys, locks and
     sessions. If FILE contains ACL tokens, policies or roles, these replace the current tokens,
@@ -144,7 +146,7 @@ def restore(*, file: Path, yes: bool, address: str | None, token: str | None, ou
     """
     with (
         _rewindable(file) as stream,
-        Client(address, token, answer_seconds=ANSWER_SECONDS) as client,
+        writer(address, token, answer_seconds=ANSWER_SECONDS) as client,
     ):
         found = read_archive(stream.read)
         keys = found.counts[state_bin.KEY]

@@ -19,6 +19,10 @@ from kvorum.cli.console import (
 )
 
 _STATES_WITHOUT_WRITES = ("starting", "no-quorum", "electing")
+_NO_VALUES = """
+The history keeps no old values by default, so changes can't be undone. To keep them, run:
+  kvorum retention --keep-values ''
+Add --no-values PREFIX for each prefix with secrets."""
 _NODE_LINES = (
     ("node", "name"),
     ("id", "id"),
@@ -61,9 +65,11 @@ def status(address: str | None, token: str | None, output: str) -> None:
     The exit code is 10 if the cluster has a problem, and 11 if the node has no leader or no quorum,
     or is not ready.
     """
-    with Client(address, token) as client:
+    # A command that diagnoses an outage must not wait for its end.
+    with Client(address, token, retry_seconds=0) as client:
         content = client.status()
         verdict, found = _verdict(client)
+        lacks_values = output != "json" and _keeps_no_values(client)
     node, warnings = content.get("node") or {}, content.get("warnings") or []
     own = content.get("problems") or []
     problems = list({(one["title"], one["detail"]): one for one in (*found, *own)}.values())
@@ -76,6 +82,8 @@ def status(address: str | None, token: str | None, output: str) -> None:
             click.echo("This node is not ready, because it can't connect to its leader.")
         _show_problems(problems, warnings)
         _show_details(node, content.get("peers") or [])
+        if lacks_values:
+            click.echo(_NO_VALUES)
     can_write = node.get("leader") and verdict["state"] not in _STATES_WITHOUT_WRITES
     if not can_write or node.get("waits_for") or is_cut_off:
         leave(UNAVAILABLE)
@@ -93,6 +101,14 @@ def _verdict(client: Client) -> tuple[dict[str, str], list[Mapping[str, Any]]]:
         summary = "The state of the cluster is unknown:"
         return {"state": "unknown", "summary": summary, "detail": str(error)}, []
     return {name: overview[name] for name in ("state", "summary", "detail")}, overview["problems"]
+
+
+def _keeps_no_values(client: Client) -> bool:
+    """Whether old values are off, as in a cluster that had keys before it had a history."""
+    try:
+        return client.retention("stale").values.get("") is False
+    except ClientError:
+        return False
 
 
 def _show_problems(problems: list[Mapping[str, Any]], warnings: list[str]) -> None:

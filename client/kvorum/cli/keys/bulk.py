@@ -15,7 +15,6 @@ from dataclasses import dataclass, field
 from hashlib import sha256
 from itertools import chain
 from types import FrameType
-from uuid import uuid4
 
 from kvorum import Client, ClientError, Once
 from kvorum.cli.console import printable
@@ -82,7 +81,7 @@ def digest(value: bytes, flags: int) -> Digest:
 class BulkWriter:
     """Writes records, in no particular order.
 
-    :param connect: creates a client. Each thread uses its own client.
+    :param client: all threads share it.
     :param parallel: the number of simultaneous writes.
     :param patience_seconds: how long to repeat a write after temporary failures, such as a missing
         leader or a failed connection.
@@ -95,21 +94,18 @@ class BulkWriter:
 
     def __init__(
         self,
-        connect: Callable[[], Client],
+        client: Client,
         parallel: int,
         patience_seconds: float,
         *,
         since: int = 0,
         known: Mapping[str, Digest] | None = None,
     ) -> None:
-        self._connect = connect
+        self._client = client
         self._parallel = parallel
         self._patience_seconds = patience_seconds
         self._since = since
-        self._run = uuid4().hex
         self._known = known or {}
-        self._mine = threading.local()
-        self._clients: list[Client] = []
         self._stopping = threading.Event()
         self.stopped_by: signal.Signals | None = None
 
@@ -127,11 +123,7 @@ class BulkWriter:
         length = TOGETHER_MAX if len(records) >= MANY else 1
         waiting = (records[start : start + length] for start in range(0, len(records), length))
         under_way: set[Future[list[_Outcome]]] = set()
-        with (
-            self._signals_noted(),
-            self._closing_clients(),
-            ThreadPoolExecutor(self._parallel) as pool,
-        ):
+        with self._signals_noted(), ThreadPoolExecutor(self._parallel) as pool:
             while True:
                 while (
                     len(under_way) < self._parallel * _UNDER_WAY_PER_THREAD
@@ -202,14 +194,14 @@ class BulkWriter:
         if len(pairs) < 2:
             return [self._put(record, value) for record, value in pairs]
         entries = [(record.key, value, record.flags) for record, value in pairs]
-        once = self._once([key for key, _, _ in entries])
+        once = self._once()
         counter, error = self._attempt(lambda client: client.put_all(entries, once=once), once)
         if error is not None and counter != UNKNOWN and not error.retryable:
             return [self._put(record, value) for record, value in pairs]
         return [_outcome(record, value, counter, error) for record, value in pairs]
 
     def _put(self, record: Record, value: bytes) -> _Outcome:
-        once = self._once([record.key])
+        once = self._once()
         return _outcome(
             record,
             value,
@@ -229,7 +221,7 @@ class BulkWriter:
         pause, worst = _PAUSE_SECONDS_MIN, "rejected"
         while True:
             try:
-                write(self._client())
+                write(self._client)
             except ClientError as error:
                 worst = UNKNOWN if UNKNOWN in {worst, error.outcome} else worst
                 if (
@@ -246,30 +238,11 @@ class BulkWriter:
             else:
                 return "written", None
 
-    def _once(self, keys: list[str]) -> Once | None:
-        """Return the idempotency key for a write; None if the server does not support such keys.
-        Each run of the command uses different idempotency keys.
+    def _once(self) -> Once | None:
+        """Return the idempotency key for all attempts of a write; None if the server does not
+        support such keys.
         """
-        if not self._since:
-            return None
-        return Once(
-            f"{self._run}-{sha256(ascii(keys).encode()).hexdigest()}",
-            max(self._since, self._client().index),
-        )
-
-    def _client(self) -> Client:
-        if not hasattr(self._mine, "client"):
-            self._mine.client = self._connect()
-            self._clients.append(self._mine.client)
-        return self._mine.client  # type: ignore[no-any-return]  # attributes of threading.local have no type
-
-    @contextmanager
-    def _closing_clients(self) -> Iterator[None]:
-        try:
-            yield
-        finally:
-            for client in self._clients:
-                client.close()
+        return Once.new(max(self._since, self._client.index)) if self._since else None
 
 
 def _outcome(record: Record, value: bytes, counter: str, error: ClientError | None) -> _Outcome:

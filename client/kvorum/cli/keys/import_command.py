@@ -4,7 +4,6 @@ import json
 import signal
 import sys
 import time
-from collections.abc import Callable
 from contextlib import nullcontext
 from dataclasses import asdict
 from pathlib import Path
@@ -19,10 +18,11 @@ from kvorum.cli.console import (
     Terminated,
     complain,
     leave,
-    node_options,
     output_option,
     printable,
     say,
+    write_options,
+    writer,
 )
 from kvorum.cli.formats.errors import ImportInvalid
 from kvorum.cli.formats.sources import FORMATS, Source, open_source
@@ -70,7 +70,7 @@ from kvorum.cli.progress import progress
     help="How long to repeat failed writes, in seconds.",
 )
 @output_option
-@node_options
+@write_options
 def import_command(
     *,
     path: Path,
@@ -106,22 +106,21 @@ def import_command(
     if not (source.records or source.may_be_empty):
         raise ImportInvalid(f"{path}: nothing to import")
 
-    def connect() -> Client:
-        return Client(address, token)
-
     started = time.monotonic()
-    known = _stored(connect, prefix) if skip_unchanged else None
-    with progress("importing", len(source.records)) as advance:
-        writer = BulkWriter(connect, parallel, patience_seconds, since=_index(connect), known=known)
-        tally = writer.write(source.records, advance)
+    # The bulk writer has its own pauses, which a signal can end.
+    with writer(address, token, retry_seconds=0) as client:
+        known = _stored(client, prefix) if skip_unchanged else None
+        with progress("importing", len(source.records)) as advance:
+            bulk = BulkWriter(client, parallel, patience_seconds, since=_index(client), known=known)
+            tally = bulk.write(source.records, advance)
     _report(source, tally, time.monotonic() - started, output)
-    if writer.stopped_by is not None:
-        raise Terminated if writer.stopped_by == signal.SIGTERM else KeyboardInterrupt
+    if bulk.stopped_by is not None:
+        raise Terminated if bulk.stopped_by == signal.SIGTERM else KeyboardInterrupt
     leave(_exit_code(tally))
 
 
-def _stored(connect: Callable[[], Client], prefix: str) -> dict[str, Digest]:
-    with connect() as client, progress("reading the stored keys") as advance:
+def _stored(client: Client, prefix: str) -> dict[str, Digest]:
+    with progress("reading the stored keys") as advance:
         known = {}
         for entry in client.entries(prefix, "consistent"):
             known[entry.key] = digest(entry.value, entry.flags)
@@ -129,15 +128,14 @@ def _stored(connect: Callable[[], Client], prefix: str) -> dict[str, Digest]:
         return known
 
 
-def _index(connect: Callable[[], Client]) -> int:
+def _index(client: Client) -> int:
     """The current data index of the node; 0 if the server is not kvorum."""
-    with connect() as client:
-        try:
-            node = client.status()["node"]
-            # Earlier versions have no data index, and use the log index instead.
-            return int(node["data_index" if "data_index" in node else "applied_index"])
-        except (ClientError, KeyError, TypeError, ValueError):
-            return 0
+    try:
+        node = client.status()["node"]
+        # Earlier versions have no data index, and use the log index instead.
+        return int(node["data_index" if "data_index" in node else "applied_index"])
+    except (ClientError, KeyError, TypeError, ValueError):
+        return 0
 
 
 def _report(source: Source, tally: Tally, seconds: float, output: str) -> None:

@@ -28,9 +28,12 @@ from kvorum.cli.console import (
     printable,
     say,
     write_data,
+    write_options,
+    writer,
     yes_option,
 )
 from kvorum.cli.formats.sources import as_folder
+from kvorum.cli.history.common import MOMENT, MOMENTS, explained
 from kvorum.cli.keys.export_command import export_command
 from kvorum.cli.keys.import_command import import_command
 from kvorum.cli.keys.scan_command import scan_command
@@ -38,6 +41,7 @@ from kvorum.cli.keys.scan_command import scan_command
 FLAGS_MAX = 2**64 - 1
 INDEX_MAX = 2**64 - 1
 _STRAYS_SHOWN = 3
+_at_option = click.option("--at", type=MOMENT, help="Read the past, as it was at this moment.")
 _once_option = click.option(
     "--idempotency-key",
     "once",
@@ -93,9 +97,13 @@ kv.add_command(export_command)
 kv.add_command(scan_command)
 
 
-@kv.command(examples=["app/db/host", "app/db/host --stale -o json"])
+@kv.command(
+    epilog=MOMENTS,
+    examples=["app/db/host", "app/db/host --at '1h ago'", "app/db/host --stale -o json"],
+)
 @click.argument("key")
 @click.option("--detailed", is_flag=True, help="Also print the flags, indexes and deadline.")
+@_at_option
 @consistency_options
 @output_option
 @node_options
@@ -103,6 +111,7 @@ def get(
     *,
     key: str,
     detailed: bool,
+    at: str | None,
     consistency: str,
     address: str | None,
     token: str | None,
@@ -111,10 +120,10 @@ def get(
     """Write the value of KEY to standard output, byte for byte. The exit code is 1 if the key does
     not exist.
     """
-    with Client(address, token) as client:
-        entry = client.get(_key(key), consistency)
+    with Client(address, token) as client, explained():
+        entry = client.get(_key(key), consistency, at=at)
     if entry is None:
-        say(f"no such key: {printable(key)}")
+        say(f"no such key{'' if at is None else ' at that moment'}: {printable(key)}")
         print_result(output, None)
         leave(FAILED)
         return
@@ -152,7 +161,7 @@ def get(
 )
 @_once_option
 @output_option
-@node_options
+@write_options
 def put(
     *,
     key: str,
@@ -173,7 +182,7 @@ def put(
     after VALUE. If KEY begins with a dash, write "--" before KEY.
     """
     data = os.fsencode(value) if literal else _value(value)
-    with Client(address, token) as client:
+    with writer(address, token) as client:
         done = client.put(_key(key), data, flags=flags, cas=cas, ttl=ttl, once=once)
         expires = client.expires
     print_result(output, {"key": key, "written": done, "bytes": len(data)} | _deadline(expires))
@@ -198,7 +207,7 @@ def put(
 @yes_option
 @_once_option
 @output_option
-@node_options
+@write_options
 def delete(
     *,
     key: str,
@@ -217,18 +226,19 @@ def delete(
     """
     if recurse and cas is not None:
         raise click.UsageError("--cas can't be used with --recurse")
-    with Client(address, token) as client:
+    with writer(address, token) as client:
         if recurse:
             _delete_tree(client, _key(key), yes, once, output)
         else:
             _delete_key(client, _key(key), cas, once, output)
 
 
-@kv.command("list", examples=["app/", "--keys -o json"])
+@kv.command("list", epilog=MOMENTS, examples=["app/", "--keys -o json"])
 @click.argument("prefix", default="")
 @click.option(
     "--keys", "only_keys", is_flag=True, help="Print only the names, each on its own line."
 )
+@_at_option
 @output_option
 @consistency_options
 @node_options
@@ -236,15 +246,16 @@ def list_keys(
     *,
     prefix: str,
     only_keys: bool,
+    at: str | None,
     output: str,
     consistency: str,
     address: str | None,
     token: str | None,
 ) -> None:
     """List the keys that begin with PREFIX. Without PREFIX, list all keys."""
-    with Client(address, token) as client:
+    with Client(address, token) as client, explained():
         if only_keys:
-            names = client.keys(prefix, consistency)
+            names = client.keys(prefix, consistency, at=at)
             click.echo(
                 (
                     json.dumps(names, indent=2)
@@ -256,11 +267,12 @@ def list_keys(
         elif output == "json":
             click.echo(
                 json.dumps(
-                    [_as_json(entry) for entry in client.entries(prefix, consistency)], indent=2
+                    [_as_json(entry) for entry in client.entries(prefix, consistency, at=at)],
+                    indent=2,
                 )
             )
         else:
-            _print_table(client.entries(prefix, consistency))
+            _print_table(client.entries(prefix, consistency, at=at))
         if client.filtered:
             say(f"warning: {FILTERED}")
 

@@ -17,7 +17,7 @@ from kvorum.cli.console import (
     printable,
     say,
 )
-from kvorum.client import SCAN_PAGE
+from kvorum.operations.keys import SCAN_PAGE
 
 PAGE_MAX = 10_000
 

@@ -16,8 +16,8 @@ import requests
 
 from kvorum import answers
 from kvorum.answers import Entry
-from kvorum.connection import NOTHING, Connection, Headers, Parameters
-from kvorum.errors import REJECTED, ClientError
+from kvorum.connection import NOTHING, Connection, Headers, Parameters, Request
+from kvorum.errors import ClientError
 from kvorum.text import is_utf8
 
 PATH_CHARACTERS_MAX = 8_000
@@ -31,13 +31,18 @@ _DENIED = "Permission denied"
 Operation = dict[str, str | int]
 
 
-def key_path(key: str) -> str | None:
-    """Return the URL path of a key or a prefix; None if the key needs a transaction."""
+def key_bytes(key: str) -> bytes:
+    """Return the bytes of a key or a prefix."""
     try:
-        raw = key.encode("utf-8", "surrogateescape")
+        return key.encode("utf-8", "surrogateescape")
     except UnicodeEncodeError as error:
         raise ClientError(f"the key {key!r} is not valid Unicode") from error
-    path = "/v1/kv/" + quote(raw, safe="/")
+
+
+def key_path(key: str, route: str = "/v1/kv/") -> str | None:
+    """Return the URL path of a key or a prefix; None if a path can't carry the key."""
+    raw = key_bytes(key)
+    path = route + quote(raw, safe="/")
     if _REDIRECTED.search(path) or not raw.decode("utf-8", "replace").isprintable():
         return None
     return None if len(path) > PATH_CHARACTERS_MAX and is_utf8(key) else path
@@ -95,11 +100,7 @@ def get_tree(node: Connection, prefix: str, consistency: Parameters) -> list[Ent
 
 
 def _read(node: Connection, wanted: Operation, consistency: Parameters) -> list[Entry] | None:
-    try:
-        response = _send(node, [wanted], _NO_SUCH_KEY, consistency, NOTHING)
-    except ClientError as error:
-        error.outcome = REJECTED  # the request is a PUT, but it changes nothing
-        raise
+    response = _send(node, [wanted], _NO_SUCH_KEY, consistency, None)
     if response is None:
         return None
     return [answers.entry(one.get("KV")) for one in node.json(response, dict).get("Results") or []]
@@ -110,11 +111,15 @@ def _send(
     operations: Sequence[Operation],
     expected_error: str,
     parameters: Parameters,
-    headers: Headers,
+    headers: Headers | None,
 ) -> requests.Response | None:
-    """Send a transaction. Return None if its error text ends with ``expected_error``."""
+    """Send a transaction. Return None if its error text ends with ``expected_error``.
+
+    :param headers: the headers of a write; None for a transaction that only reads.
+    """
     body = json.dumps([{"KV": one} for one in operations], ensure_ascii=False).encode()
-    response = node.send("PUT", "/v1/txn", parameters, body, headers=headers)
+    request = Request("PUT", "/v1/txn", parameters, body, headers or NOTHING, headers is None)
+    response = node.send(request)
     if response.status_code == 200:
         return response
     position, error = _first_error(response)
@@ -122,7 +127,7 @@ def _send(
         return None
     if error == _DENIED and position < len(operations):
         error = _denied(operations[position])
-    raise node.refused("PUT", response, error)
+    raise node.refused(request, response, error)
 
 
 def _denied(wanted: Operation) -> str:

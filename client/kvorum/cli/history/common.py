@@ -1,0 +1,79 @@
+"""What the commands of the history share: moments as options, JSON, and advice after errors."""
+
+import json
+import shlex
+from base64 import b64encode
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from dataclasses import fields, is_dataclass
+from datetime import datetime
+
+import click
+
+from kvorum.cli.console import printable
+from kvorum.errors import HistoryGone
+from kvorum.history.moments import moment_text
+
+MOMENTS = (
+    "A MOMENT is an index (812, or 812^ for just before it), a time (14:30, '2026-01-31 14:30',"
+    " RFC 3339), or an age ('10m ago')."
+)
+
+
+class _Moment(click.ParamType):  # type: ignore[type-arg,unused-ignore]  # generic only in newer versions of click
+    """Resolves a moment once, so that "10m ago" is the same for a preview and for the change."""
+
+    name = "moment"
+
+    def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        """Return an index or an RFC 3339 time."""
+        try:
+            return moment_text(value)
+        except ValueError as error:
+            self.fail(str(error), param, ctx)
+
+
+MOMENT = _Moment()
+INDEX = click.IntRange(1, 2**63 - 1)
+
+
+def word(text: str) -> str:
+    """Format a key as an argument of a suggested command."""
+    return printable(shlex.quote(text))
+
+
+@contextmanager
+def explained() -> Iterator[None]:
+    """Add the next step to the error that the history no longer has an answer."""
+    try:
+        yield
+    except HistoryGone as error:
+        advice = "'kvorum log' lists the changes that are kept; 'kvorum retention' shows the limits"
+        error.args = (f"{printable(str(error))}\n{advice}",)
+        raise
+
+
+def as_json(record: object) -> str:
+    """Encode a result of the client in one line. Values are in Base64."""
+    return json.dumps(record, default=_plain)
+
+
+def print_array(records: Iterable[object]) -> None:
+    """Print a JSON array as its items arrive. After an error, the array is not closed, so that no
+    program takes a part of an audit for the whole.
+    """
+    before = "["
+    for record in records:
+        click.echo(f"{before}\n{as_json(record)}", nl=False)
+        before = ","
+    click.echo("[]" if before == "[" else "\n]")
+
+
+def _plain(value: object) -> object:
+    if isinstance(value, bytes):
+        return b64encode(value).decode("ascii")
+    if isinstance(value, datetime):
+        return value.isoformat(timespec="milliseconds")
+    if is_dataclass(value):
+        return {field.name: getattr(value, field.name) for field in fields(value)}
+    raise TypeError(f"a {type(value).__name__} has no JSON")

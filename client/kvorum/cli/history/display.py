@@ -1,0 +1,177 @@
+"""Formats changes for people. Other clients have written the keys, values, authors and reasons, so
+each of them is escaped: none can control the terminal, or forge a line. Colors are removed if the
+output is not a terminal.
+"""
+
+import os
+import time
+from collections.abc import Iterator, Sequence
+from datetime import datetime
+from difflib import unified_diff
+from itertools import islice
+
+import click
+
+from kvorum.cli.console import printable
+from kvorum.history.records import Attribution, Change, Content, Difference
+
+NAMES, BRIEF, FULL = "names", "brief", "full"
+"""How much of a difference is shown."""
+KEYS_BRIEF_MAX = 10
+LINES_BRIEF_MAX = 12
+_INLINE_CHARACTERS_MAX = 60
+_LINE_CHARACTERS_MAX = 120
+_CONTEXT_CHARACTERS = 30
+_COMPARED_LINES_MAX = 2_000
+"""The time to compare lines can grow with the square of their number."""
+_AGES = (("day", 86_400), ("hour", 3_600), ("minute", 60), ("second", 1))
+_COLORS = {"+": "green", "-": "red", "@": "cyan"}
+
+
+def counted(count: int, noun: str) -> str:
+    """A number with its noun, such as "1 key" or "1,200 keys"."""
+    return f"{count:,} {noun}{'' if count == 1 else 's'}"
+
+
+def when(moment: datetime | None) -> str:
+    """The local time, and how long ago it was."""
+    if moment is None:
+        return "before the history began"
+    seconds = time.time() - moment.timestamp()
+    # Up to two of a unit, the next smaller unit says more: "75 minutes" instead of "1 hour".
+    ages = (counted(int(seconds // size), unit) for unit, size in _AGES if seconds >= 2 * size)
+    age = next((f"{age} ago" for age in ages), "just now")
+    return f"{moment.astimezone():%Y-%m-%d %H:%M:%S %z} ({age})"
+
+
+def who(made: Attribution) -> str:
+    """The author, the token and the address of a change; empty if none of them is known."""
+    parts = [made.author]
+    if made.actor is not None:
+        name = f'"{made.actor.description}" ' if made.actor.description else ""
+        parts.append(f"token {name}({made.actor.accessor[:8]})")
+    if made.address:
+        parts.append(f"from {made.address}")
+    return printable(", ".join(filter(None, parts)))
+
+
+def change_text(change: Change, detail: str, more: str = "-p shows all") -> str:
+    """A change with its differences, and an empty line after it."""
+    kind = "" if change.kind == "keys" else f"  [{printable(change.kind)}]"
+    lines = [*heading(change, kind), *differences(change.keys, len(change.keys), detail, more)]
+    if change.trimmed:
+        lines.append("    … and keys that the history no longer has")
+    return "\n".join(lines) + "\n"
+
+
+def heading(made: Attribution, suffix: str = "") -> Iterator[str]:
+    """The lines that say when a change was made, by whom and why."""
+    yield f"{_styled(f'change {made.index}', 'yellow')}  {when(made.time)}{suffix}"
+    for title, text in (("By:", who(made)), ("Reason:", made.reason), ("Action:", made.summary)):
+        if text:
+            yield f"{title:<8}{printable(text)}"
+
+
+def differences(keys: Sequence[Difference], count: int, detail: str, more: str) -> Iterator[str]:
+    """The indented lines for some of ``count`` keys.
+
+    :param more: says how to see what was left out.
+    """
+    shown = keys[:KEYS_BRIEF_MAX] if detail == BRIEF else keys
+    for one in shown:
+        yield from (f"    {line}" for line in difference(one, detail, more))
+    if count > len(shown):
+        yield f"    … and {counted(count - len(shown), 'more key')}" + (
+            f"; {more}" if detail == BRIEF else ""
+        )
+
+
+def difference(one: Difference, detail: str, more: str = "") -> Iterator[str]:
+    """The lines for one key. Short values fit into the first line."""
+    verb = "created" if one.old is None else "deleted" if one.new is None else "changed"
+    first = f"{verb}  {printable(one.key)}"
+    if detail == NAMES:
+        yield first
+        return
+    sides = [(side, color) for side, color in ((one.old, "red"), (one.new, "green")) if side]
+    values = " -> ".join(_styled(value_text(side), color) for side, color in sides)
+    old, new = one.old or Content(b""), one.new or Content(b"")
+    flags = f" (flags {old.flags} -> {new.flags})" if one.new and old.flags != new.flags else ""
+    yield f"{first}: {values}{flags}"
+    texts = _text(old), _text(new)
+    if texts[0] is not None and texts[1] is not None and not all(map(_is_short, texts)):
+        yield from (f"    {line}" for line in _compared(texts[0], texts[1], detail, more))
+
+
+def value_text(content: Content) -> str:
+    """A short value in quotes, or else a description of the value."""
+    if content.value is None:
+        return "(value not kept)"
+    text = _text(content)
+    if text is not None and _is_short(text):
+        return f'"{_line(text)}"'
+    return f"({'binary, ' if text is None else ''}{counted(len(content.value), 'byte')})"
+
+
+def _text(content: Content) -> str | None:
+    """The value as text; None if it is binary or not kept."""
+    if content.value is None or b"\0" in content.value:
+        return None
+    try:
+        return content.value.decode()
+    except UnicodeDecodeError:
+        return None
+
+
+def _is_short(text: str | None) -> bool:
+    return text is not None and len(text) <= _INLINE_CHARACTERS_MAX and "\n" not in text[:-1]
+
+
+def _compared(old: str, new: str, detail: str, more: str) -> Iterator[str]:
+    sides = [text.split("\n") if text else [] for text in (old, new)]
+    if all(side[-1] == "" for side in sides if side):
+        sides = [side[:-1] for side in sides]  # only a difference in the last line end is shown
+    if detail == FULL:
+        lines = _unified(sides[0], sides[1], 3)
+    else:
+        if len(sides[0]) == len(sides[1]) == 1:
+            # In one long line, such as compact JSON, the difference can be far to the right.
+            skipped = len(os.path.commonprefix([old, new])) - _CONTEXT_CHARACTERS  # noqa: RUF071 - these are not paths
+            sides = [["…" + side[0][skipped:]] for side in sides] if skipped > 0 else sides
+        lines = (
+            line if len(line) <= _LINE_CHARACTERS_MAX else line[:_LINE_CHARACTERS_MAX] + "…"
+            for line in _unified(sides[0], sides[1], 1)
+        )
+    for line in islice(lines, None if detail == FULL else LINES_BRIEF_MAX):
+        yield _styled(_line(line), _COLORS.get(line[0]))
+    if rest := sum(1 for _ in lines):
+        yield f"… and {counted(rest, 'more line')}; {more}"
+
+
+def _unified(old: list[str], new: list[str], context: int) -> Iterator[str]:
+    """The lines of a unified difference. Of long texts, everything from the first to the last
+    difference counts as replaced.
+    """
+    if old and new and 1 < max(len(old), len(new)) <= _COMPARED_LINES_MAX:
+        return islice(unified_diff(old, new, n=context, lineterm=""), 2, None)
+    start = _equal_lines(old, new)
+    end = _equal_lines(old[start:][::-1], new[start:][::-1])
+    return iter(
+        [f"@@ line {start + 1} @@"] * (start > 0 and old != new)
+        + [f"-{line}" for line in old[start : len(old) - end]]
+        + [f"+{line}" for line in new[start : len(new) - end]]
+    )
+
+
+def _equal_lines(old: list[str], new: list[str]) -> int:
+    unequal = (at for at, pair in enumerate(zip(old, new, strict=False)) if pair[0] != pair[1])
+    return next(unequal, min(len(old), len(new)))
+
+
+def _line(text: str) -> str:
+    """Escape a part of a value. Its backslashes are doubled, so that escapes are unambiguous."""
+    return printable(text.replace("\\", "\\\\"))
+
+
+def _styled(text: str, color: str | None) -> str:
+    return text if color is None or os.environ.get("NO_COLOR") else click.style(text, fg=color)

@@ -1,0 +1,172 @@
+"""``kvorum retention`` and ``kvorum purge``: what the history keeps, and what it must forget."""
+
+import re
+
+import click
+
+from kvorum import Client, ClientError, Retention
+from kvorum.cli.commands import Command
+from kvorum.cli.console import (
+    confirm,
+    output_option,
+    print_result,
+    printable,
+    say,
+    write_options,
+    writer,
+    yes_option,
+)
+from kvorum.cli.history.common import INDEX, as_json, word
+from kvorum.cli.history.display import counted
+
+_UNITS = {"": 1, "k": 2**10, "m": 2**20, "g": 2**30, "t": 2**40}
+_SIZE = re.compile(r"([0-9]{1,15}) ?([kmgt]?)(?:i?b)?")
+
+
+def _size(_context: click.Context, _option: click.Parameter, text: str | None) -> int | None:
+    if text is None:
+        return None
+    if (found := _SIZE.fullmatch(text.lower())) is None:
+        raise click.BadParameter(f"{text!r} is not a size; expected bytes, or for example 512MiB")
+    return int(found[1]) * _UNITS[found[2]]
+
+
+@click.command(
+    cls=Command,
+    examples=["", "--days 365 --size 1GiB", "--keep-values '' --no-values vault/"],
+)
+@click.option("--days", type=int, help="How long to keep a revision after it was replaced.")
+@click.option("--size", callback=_size, metavar="SIZE", help="The largest size, such as 512MiB.")
+@click.option(
+    "--keep-values",
+    "on",
+    multiple=True,
+    metavar="PREFIX",
+    help="Keep the old values of the keys that begin with PREFIX; '' means all keys.",
+)
+@click.option(
+    "--no-values",
+    "off",
+    multiple=True,
+    metavar="PREFIX",
+    help="Keep only who changed these keys and when. Their changes can't be undone.",
+)
+@click.option(
+    "--remove-rule", "removed", multiple=True, metavar="PREFIX", help="Remove the rule of PREFIX."
+)
+@yes_option
+@output_option
+@write_options
+def retention(
+    *,
+    days: int | None,
+    size: int | None,
+    on: tuple[str, ...],
+    off: tuple[str, ...],
+    removed: tuple[str, ...],
+    yes: bool,
+    output: str,
+    address: str | None,
+    token: str | None,
+) -> None:
+    """Show or change what the history keeps. Of the rules for old values, the one with the longest
+    matching prefix counts. Changes need a management token. Before it lowers a limit, the command
+    asks.
+    """
+    rules = dict.fromkeys(on, True) | dict.fromkeys(off, False) | dict.fromkeys(removed)
+    if len(rules) < len({*on}) + len({*off}) + len({*removed}):
+        raise click.UsageError("a prefix can have only one rule")
+    with writer(address, token) as client:
+        found = client.retention()
+        if days is not None or size is not None or rules:
+            if not yes and (0 < (days or 0) < found.days or 0 < (size or 0) < found.bytes_max):
+                confirm("lower the limit, and delete the history beyond it for good")
+            client.set_retention(days=days, bytes_max=size, values=rules)
+            found = client.retention()
+    click.echo(as_json(found) if output == "json" else _retention_text(found))
+    for prefix in off:
+        say(f"values that are already kept stay; see: kvorum purge {word(prefix)} --recurse")
+
+
+def _retention_text(found: Retention) -> str:
+    used, limit = _size_text(found.bytes_used), _size_text(found.bytes_max)
+    lines = [f"days        {found.days}", f"size        {used} of {limit}"]
+    for number, (prefix, keep) in enumerate(sorted(({"": True} | found.values).items())):
+        keys = f"below {word(prefix)}" if prefix else "by default"
+        lines.append(f"{'' if number else 'old values':<12}{'' if keep else 'not '}kept {keys}")
+    return "\n".join(lines)
+
+
+def _size_text(size: int) -> str:
+    unit = next((unit for unit in "tgm" if size >= _UNITS[unit]), "k")
+    return f"{round(size / _UNITS[unit], 1):g} {unit.upper()}iB"
+
+
+@click.command(
+    cls=Command,
+    examples=["shop/password", "shop/password --revision 812", "shop/secrets/ --recurse --yes"],
+)
+@click.argument("key")
+@click.option(
+    "--revision",
+    type=INDEX,
+    metavar="INDEX",
+    help='Purge only the value that was written at INDEX; see "kvorum history".',
+)
+@click.option("--recurse", is_flag=True, help="Purge all keys that begin with KEY.")
+@yes_option
+@output_option
+@write_options
+def purge(
+    *,
+    key: str,
+    revision: int | None,
+    recurse: bool,
+    yes: bool,
+    output: str,
+    address: str | None,
+    token: str | None,
+) -> None:
+    """Remove the old values of KEY for good, for example a leaked password. Within a minute, they
+    are gone from the files of each running node. This needs a management token.
+
+    The current value stays, so replace or delete it first. The record of who changed the key stays,
+    too. The command asks, and names the copies that it can't reach.
+    """
+    if recurse and revision is not None:
+        raise click.UsageError("--revision can't be used with --recurse")
+    if not (key or recurse):
+        raise click.UsageError("KEY must not be empty; to purge all keys, add --recurse")
+    if revision is not None:
+        what = f"revision {revision} of {word(key)}"
+    else:
+        what = f"the old values of {'all keys that begin with ' if recurse else ''}{word(key)}"
+    with writer(address, token) as client:
+        if not yes:
+            confirm(f"purge {what} for good")
+        count = client.purge(key, revision=revision, recurse=recurse)
+        beyond = _out_of_reach(client)
+    print_result(output, {"purged": count, "not_reached": beyond})
+    say(f"purged: {counted(count, 'old value')}; current values stay")
+    if not (count or recurse):
+        say("to purge the keys below a prefix, add --recurse")
+    say("\n  ".join(["a purge does not reach:", *map(printable, beyond)]))
+
+
+def _out_of_reach(client: Client) -> list[str]:
+    """The places that may still have the values."""
+    try:
+        members = [
+            f"the member {node['name']}, which "
+            + ("does not answer" if node["health"] == "down" else "is behind")
+            + ", until it has caught up"
+            for node in client.call("GET", "/v1/cluster/overview")["nodes"]
+            if node["health"] != "healthy"
+        ]
+    except ClientError as error:
+        members = [f"members that are down; their names are unknown: {error}"]
+    return [
+        *members,
+        "quarantined directories (damaged-…), data that was set aside, and removed members",
+        "archives of 'kvorum snapshot save', exports, and backups of the disks",
+    ]

@@ -1,0 +1,259 @@
+"""``kvorum log``, ``history``, ``diff`` and ``watch``: who has changed what, and why."""
+
+from collections.abc import Callable, Iterable, Iterator
+from itertools import chain, islice, tee, zip_longest
+from typing import Any
+
+import click
+
+from kvorum import Change, Client, Content, Difference, Disconnected, Revision
+from kvorum.cli.commands import Command
+from kvorum.cli.console import (
+    FAILED,
+    FILTERED,
+    consistency_options,
+    leave,
+    node_options,
+    output_option,
+    printable,
+    say,
+)
+from kvorum.cli.history import display
+from kvorum.cli.history.common import MOMENT, MOMENTS, as_json, explained, print_array, word
+from kvorum.cli.history.display import BRIEF, FULL, NAMES
+
+SHOWN_BY_DEFAULT = 20
+_COUNT = click.IntRange(0, 10**9)
+
+
+def _detail_options(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Add ``-p`` and ``--name-only``. The command's function receives the parameter ``detail``."""
+    full = click.option(
+        "-p", "--patch", "detail", flag_value=FULL, help="Show all keys and whole differences."
+    )
+    names = click.option("--name-only", "detail", flag_value=NAMES, help="Show no values.")
+    brief = click.option("--brief", "detail", flag_value=BRIEF, default=BRIEF, hidden=True)
+    return full(names(brief(command)))
+
+
+@click.command(
+    cls=Command,
+    epilog=MOMENTS,
+    examples=["shop/", "shop/ --since '2h ago' --author bob -p", "--since 2026-01-01 -o json"],
+)
+@click.argument("prefix", default="")
+@click.option("--since", type=MOMENT, help="Show only the changes after this moment.")
+@click.option(
+    "--author", metavar="TEXT", help="Show only changes whose author or token contains TEXT."
+)
+@click.option(
+    "-n",
+    "--max-count",
+    "count",
+    type=_COUNT,
+    metavar="NUMBER",
+    help=f"How many changes to show; 0 for all. Default: {SHOWN_BY_DEFAULT}, but all with --since"
+    " or -o json.",
+)
+@_detail_options
+@consistency_options
+@output_option
+@node_options
+def log(
+    *,
+    prefix: str,
+    since: str | None,
+    author: str | None,
+    count: int | None,
+    detail: str,
+    consistency: str,
+    output: str,
+    address: str | None,
+    token: str | None,
+) -> None:
+    """Show who has changed the keys that begin with PREFIX, when and why, newest first. To undo one
+    of these changes, give its number to "kvorum revert".
+
+    Without PREFIX, a management token also sees the changes of access control and of the members,
+    restores and purges. With -o json, the output is an audit with all fields and values.
+    """
+    is_limited = count is None and since is None and output != "json"
+    with Client(address, token) as client, explained():
+        changes = client.changes(prefix, since=since, consistency=consistency)
+        if author:
+            changes = (one for one in changes if _is_by(one, author))
+        shown = islice(changes, SHOWN_BY_DEFAULT if is_limited else count or None)
+        if output == "json":
+            print_array(shown)
+        elif not _print_all(display.change_text(one, detail) for one in shown):
+            say("no changes")
+        else:
+            if is_limited and next(changes, None):
+                say(f"these are the newest {SHOWN_BY_DEFAULT} changes; --since or -n shows more")
+            say("to undo one change and keep the later ones, run: kvorum revert INDEX")
+        _warn_if_filtered(client)
+
+
+@click.command(cls=Command, examples=["shop/pool_size", "shop/config.json -n 3 -p"])
+@click.argument("key")
+@click.option(
+    "-n",
+    "--max-count",
+    "count",
+    type=_COUNT,
+    default=0,
+    metavar="NUMBER",
+    help="How many revisions to show. Default: all.",
+)
+@_detail_options
+@consistency_options
+@output_option
+@node_options
+def history(
+    *,
+    key: str,
+    count: int,
+    detail: str,
+    consistency: str,
+    output: str,
+    address: str | None,
+    token: str | None,
+) -> None:
+    """Show the revisions of KEY, newest first, also if KEY was deleted. The exit code is 1 if there
+    are none.
+    """
+    with Client(address, token) as client:
+        revisions = client.history(key, consistency)
+        newest = list(islice(revisions, 1))
+        if output == "json":
+            print_array(islice(chain(newest, revisions), count or None))
+        else:
+            texts = _revision_texts(key, chain(newest, revisions), detail)
+            _print_all(islice(texts, count or None))
+    if not newest:
+        say(f"no history of the key {printable(key)}; for a prefix, run: kvorum log {word(key)}")
+        leave(FAILED)
+    elif output != "json":
+        say(f"to bring a revision back, run: kvorum rollback {word(key)} --to INDEX")
+
+
+@click.command(
+    cls=Command,
+    epilog=MOMENTS,
+    examples=["shop/ --from '1h ago'", "--from 812^ --to 812", "shop/staging/ shop/prod/"],
+)
+@click.argument("prefix", default="")
+@click.argument("other", required=False)
+@click.option("--from", "--since", "since", type=MOMENT, help="The moment of the old values.")
+@click.option("--to", "until", type=MOMENT, help="The moment of the new values. Default: now.")
+@click.option("--name-only", is_flag=True, help="Show no values.")
+@consistency_options
+@output_option
+@node_options
+def diff(
+    *,
+    prefix: str,
+    other: str | None,
+    since: str | None,
+    until: str | None,
+    name_only: bool,
+    consistency: str,
+    output: str,
+    address: str | None,
+    token: str | None,
+) -> None:
+    """Show how the keys that begin with PREFIX differ between two moments. With the prefix OTHER,
+    show what would turn the keys of PREFIX into those of OTHER.
+    """
+    if since is None and other is None:
+        raise click.UsageError("name a moment, such as --from '1h ago', or a second prefix")
+    with Client(address, token) as client, explained():
+        keys = client.diff(prefix, since=since, until=until, other=other, consistency=consistency)
+        detail = NAMES if name_only else FULL
+        if output == "json":
+            print_array(keys)
+        elif not _print_all("\n".join(display.difference(one, detail)) for one in keys):
+            say("no differences")
+        _warn_if_filtered(client)
+
+
+@click.command(cls=Command, epilog=MOMENTS, examples=["shop/", "shop/ --since 812 -o json"])
+@click.argument("prefix", default="")
+@click.option("--since", type=MOMENT, help="Begin with the changes after this moment.")
+@click.option(
+    "-n",
+    "--max-count",
+    "count",
+    type=_COUNT,
+    default=0,
+    metavar="NUMBER",
+    help="End after this many changes.",
+)
+@_detail_options
+@output_option
+@node_options
+def watch(
+    *,
+    prefix: str,
+    since: str | None,
+    count: int,
+    detail: str,
+    output: str,
+    address: str | None,
+    token: str | None,
+) -> None:
+    """Show each change of the keys that begin with PREFIX as it happens, until Ctrl-C. After an
+    outage, the command goes on without a gap. With -o json, each change is one line.
+    """
+    with Client(address, token) as client, explained():
+        events = client.watch(prefix, since=since).events()
+        for change in islice(_reported(events), count or None):
+            click.echo(as_json(change) if output == "json" else display.change_text(change, detail))
+
+
+def _reported(events: Iterable[Any]) -> Iterator[Change]:
+    """Pick the changes of a watch, and say when it loses or finds its node."""
+    is_connected = None
+    for event in events:
+        if isinstance(event, Disconnected):
+            if is_connected is not False:
+                say(f"trying again: {printable(str(event.error))}")
+        elif not is_connected:
+            say(f"watching from index {event.index - isinstance(event, Change)}")
+        is_connected = not isinstance(event, Disconnected)
+        if isinstance(event, Change):
+            yield event
+
+
+def _is_by(change: Change, text: str) -> bool:
+    token = (change.actor.description, change.actor.accessor) if change.actor else ()
+    return any(text.casefold() in name.casefold() for name in (change.author, *token))
+
+
+def _revision_texts(key: str, revisions: Iterable[Revision], detail: str) -> Iterator[str]:
+    """Show each revision as its difference to the revision before it."""
+    own, older = tee(revisions)
+    for revision, before in zip_longest(own, islice(older, 1, None)):
+        # Nothing says whether the oldest revision has created the key, or followed a trimmed one.
+        old = before.content if before else None if revision.content else Content(None)
+        first, *rest = display.difference(
+            Difference(key, old, revision.content), detail, "-p shows all"
+        )
+        if before is None and old is None:
+            first = first.replace("created", "written", 1)
+        lines = [*display.heading(revision), *(f"    {line}" for line in (first, *rest))]
+        yield "\n".join(lines) + "\n"
+
+
+def _print_all(texts: Iterable[str]) -> bool:
+    """Print each text. Return whether there was one."""
+    is_any = False
+    for text in texts:
+        click.echo(text)
+        is_any = True
+    return is_any
+
+
+def _warn_if_filtered(client: Client) -> None:
+    if client.filtered:
+        say(f"warning: {FILTERED}")

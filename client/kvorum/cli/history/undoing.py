@@ -1,0 +1,189 @@
+"""``kvorum revert`` and ``kvorum rollback``: show what would change, ask, and put it back."""
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from datetime import datetime
+from functools import partial
+from itertools import islice
+
+import click
+
+from kvorum import Change, Client, ClientError, Conflict, Undone
+from kvorum.cli.commands import Command
+from kvorum.cli.console import (
+    confirm,
+    output_option,
+    printable,
+    say,
+    write_options,
+    writer,
+    yes_option,
+)
+from kvorum.cli.history import display
+from kvorum.cli.history.common import INDEX, MOMENT, MOMENTS, as_json, explained, word
+from kvorum.cli.history.display import BRIEF, FULL, counted
+
+_CHANGED_SINCE = "changed-since"
+_KEYS_EXPLAINED_MAX = 5
+_dry_run_option = click.option(
+    "--dry-run", is_flag=True, help="Show the whole difference, and change nothing."
+)
+
+
+@click.command(cls=Command, examples=["812", "812 --reason 'The pool was too small' --yes"])
+@click.argument("index", type=INDEX, metavar="INDEX")
+@click.option("--force", is_flag=True, help="Also overwrite keys that have changed again since.")
+@_dry_run_option
+@yes_option
+@output_option
+@write_options
+def revert(
+    *,
+    index: int,
+    force: bool,
+    dry_run: bool,
+    yes: bool,
+    output: str,
+    address: str | None,
+    token: str | None,
+) -> None:
+    """Undo the change INDEX, and keep all later changes. "kvorum log" shows the index of each
+    change.
+
+    The command first shows the difference, and asks. All keys are put back in one new change, which
+    can itself be reverted.
+    """
+    with writer(address, token) as client, explained():
+        change = next(
+            (one for one in islice(client.changes(until=index), 1) if one.index == index), None
+        )
+        with _advised(partial(_revert_advice, client, index, change)):
+            plan = client.revert(index, dry_run=True, force=force)
+            if change is not None:
+                say("\n".join(display.heading(change)) + "\n")
+            if _agreed(plan, f"revert change {index}", dry_run=dry_run, yes=yes, output=output):
+                _report(client.revert(index, force=force), f"reverted change {index}", output)
+
+
+@click.command(
+    cls=Command,
+    epilog=MOMENTS,
+    examples=["shop/ --to '10m ago'", "shop/pool_size --to 812 --reason 'As on Monday' --yes"],
+)
+@click.argument("name", metavar="PREFIX/|KEY")
+@click.option("--to", type=MOMENT, required=True, help="The moment to return to.")
+@click.option("--force", is_flag=True, help="Write even if keys change while the command asks.")
+@_dry_run_option
+@yes_option
+@output_option
+@write_options
+def rollback(
+    *,
+    name: str,
+    to: str,
+    force: bool,
+    dry_run: bool,
+    yes: bool,
+    output: str,
+    address: str | None,
+    token: str | None,
+) -> None:
+    """Return a key, or all keys below a prefix that ends in "/", to an earlier moment. This undoes
+    all later changes of these keys, and deletes keys that were created since. To undo only one
+    change, use "kvorum revert".
+
+    The command first shows the difference, and asks. All keys are put back in one new change, which
+    can be reverted.
+    """
+    moment = f"index {to}" if to.isdecimal() else display.when(datetime.fromisoformat(to))
+    what = f"{printable(name)} to {moment}"
+    with writer(address, token) as client, explained(), _advised(_rollback_advice):
+        plan = client.rollback(name, to, dry_run=True)
+        if _agreed(plan, f"roll back {what}", dry_run=dry_run, yes=yes, output=output):
+            done = client.rollback(name, to, seen=plan.index, force=force)
+            _report(done, f"rolled back {what}", output)
+        elif not (plan.count or name.endswith("/")):
+            say(f"this concerns only one key; for the keys below it, name {word(name + '/')}")
+
+
+def _agreed(plan: Undone, action: str, *, dry_run: bool, yes: bool, output: str) -> bool:
+    """Show the result of a dry run, and ask. Return whether to make the change."""
+    lines = display.differences(
+        plan.keys, plan.count, FULL if dry_run else BRIEF, "--dry-run shows more"
+    )
+    if not plan.count:
+        say("nothing to do: the keys already have these values")
+    elif output != "json" or not (yes or dry_run):
+        effect = f"To {action}, {_effect(plan)}:"
+        click.echo("\n".join([effect, *lines]), err=output == "json")
+    if dry_run or not plan.count:
+        if output == "json":
+            click.echo(as_json(plan))
+        return False
+    if not yes:
+        confirm(action)
+    return True
+
+
+def _effect(plan: Undone) -> str:
+    """Count the keys. Deletions must not hide among the keys that the preview leaves out."""
+    deleted = sum(one.new is None for one in plan.keys)
+    bound = "" if len(plan.keys) == plan.count else "at least "
+    return f"{counted(plan.count, 'key')} will change" + (
+        f" ({bound}{deleted:,} deleted)" if deleted else ""
+    )
+
+
+def _report(done: Undone, text: str, output: str) -> None:
+    if output == "json":
+        click.echo(as_json(done))
+    say(f"{text}: {counted(done.count, 'key')} changed")
+    if done.count:
+        say(f"to undo this, run: kvorum revert {done.index}")
+
+
+@contextmanager
+def _advised(advice: Callable[[ClientError], Iterator[str]]) -> Iterator[None]:
+    """Add the next steps to a refusal."""
+    try:
+        yield
+    except ClientError as error:
+        lines = [printable(str(error))]
+        if error.kind == "locked":
+            lines.append("wait until the holder releases the lock, or end its session")
+        with suppress(ClientError):  # the advice must not hide the refusal
+            lines.extend(advice(error))
+        error.args = ("\n".join(lines),)
+        raise
+
+
+def _rollback_advice(error: ClientError) -> Iterator[str]:
+    if error.kind == _CHANGED_SINCE:
+        yield "run the command again to see the new difference, or add --force"
+
+
+def _revert_advice(
+    client: Client, index: int, change: Change | None, error: ClientError
+) -> Iterator[str]:
+    if error.kind == "no-such-change":
+        yield "only changes of keys can be reverted; 'kvorum log' lists them"
+    if not isinstance(error, Conflict) or error.kind != _CHANGED_SINCE:
+        return
+    for key in error.keys[:_KEYS_EXPLAINED_MAX]:
+        for last in islice(client.history(key), 1):
+            why = "".join(f": {printable(text)}" for text in (last.summary, last.reason) if text)
+            by = display.who(last) or "the cluster"
+            yield f"{printable(key)} was last changed in change {last.index} by {by}{why}"
+    yield "to undo the whole change and overwrite the later values, run:"
+    yield f"  kvorum revert {index} --force"
+    others = [
+        one.key
+        for one in (change.keys if change else ())
+        if one.key not in error.keys and not one.key.endswith("/")  # a slash would mean a prefix
+    ]
+    if others:
+        yield "to keep the later values, put back only its other keys:"
+        for key in others[:_KEYS_EXPLAINED_MAX]:
+            yield f"  kvorum rollback {word(key)} --to {index - 1}"
+        if len(others) > _KEYS_EXPLAINED_MAX:
+            yield f"  … see all keys with: kvorum diff --from {index - 1} --to {index}"

@@ -1,0 +1,1 @@
+"""The types with which the client reads and follows the history of a cluster."""

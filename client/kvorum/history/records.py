@@ -1,0 +1,186 @@
+"""The results of the history's methods, and how they are decoded from a node's JSON."""
+
+from base64 import b64decode
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, fields
+from datetime import datetime
+from typing import Any
+
+from kvorum.errors import REJECTED, ClientError
+
+
+@dataclass(frozen=True, slots=True)
+class Actor:
+    """The token that made a change: its accessor id, and its description at that time."""
+
+    accessor: str
+    description: str
+
+
+@dataclass(frozen=True, slots=True)
+class Content:
+    """What a key holds.
+
+    :ivar value: None if the history does not keep this value, for example after a purge.
+    """
+
+    value: bytes | None
+    flags: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class Difference:
+    """A key before and after. ``old`` is None if the key was created, and ``new`` is None if the
+    key was deleted.
+    """
+
+    key: str
+    old: Content | None
+    new: Content | None
+
+
+@dataclass(frozen=True, slots=True)
+class Attribution:
+    """When a change was made, by whom and why.
+
+    :ivar index: identifies the change, and orders all changes.
+    :ivar time: from the leader's clock; None for a value that is older than the history.
+    :ivar actor: None if access control was off, or the cluster itself made the change.
+    :ivar author: the name that the client has sent. The cluster does not verify it.
+    :ivar address: the network address of the client.
+    :ivar summary: what was done, if the keys don't tell, such as ``reverted change 812``.
+    """
+
+    index: int
+    time: datetime | None
+    actor: Actor | None
+    author: str
+    address: str
+    reason: str
+    summary: str
+
+
+@dataclass(frozen=True, slots=True)
+class Revision(Attribution):
+    """What a change has made of one key.
+
+    :ivar content: None if the change deleted the key.
+    """
+
+    content: Content | None
+
+
+@dataclass(frozen=True, slots=True)
+class Change(Attribution):
+    """One atomic change.
+
+    :ivar kind: ``keys``, ``acl``, ``members``, ``restore`` or ``purge``.
+    :ivar keys: the changed keys that begin with the requested prefix, and that the token may read.
+    :ivar trimmed: True if the history no longer has all keys of this change.
+    """
+
+    kind: str
+    keys: list[Difference]
+    trimmed: bool
+
+    def revision(self, of: Difference) -> Revision:
+        """What this change has made of one of its keys."""
+        shared = {field.name: getattr(self, field.name) for field in fields(Attribution)}
+        return Revision(**shared, content=of.new)
+
+
+@dataclass(frozen=True, slots=True)
+class Undone:
+    """The result of a revert or a rollback.
+
+    :ivar index: the index of the new change. After a dry run, the moment that the dry run has seen.
+    :ivar count: the number of keys that were changed, or would be changed.
+    :ivar keys: the first 1,000 of these keys; fewer if their values are large.
+    """
+
+    index: int
+    count: int
+    keys: list[Difference]
+
+
+@dataclass(frozen=True, slots=True)
+class Retention:
+    """What the history keeps.
+
+    :ivar days: how long a revision is kept after it was replaced.
+    :ivar values: for each prefix with a rule, whether its old values are kept. The longest matching
+        prefix counts. Without a rule, old values are kept.
+    """
+
+    days: int
+    bytes_max: int
+    bytes_used: int
+    values: dict[str, bool]
+
+
+@contextmanager
+def decoding(outcome: str = REJECTED) -> Iterator[None]:
+    """Raise a :class:`ClientError` with this outcome if a document has an unexpected form."""
+    try:
+        yield
+    except (LookupError, TypeError, ValueError, AttributeError) as error:
+        raise ClientError("the node sent a history that can't be read", outcome) from error
+
+
+def difference(row: Any) -> Difference:
+    """Decode an entry of ``Keys``."""
+    return Difference(
+        row["Key"], _content(row, "Old", "OldFlags"), _content(row, "New", "NewFlags")
+    )
+
+
+def revision(row: Any) -> Revision:
+    """Decode a revision."""
+    return Revision(**_attribution(row), content=_content(row, "Value", "Flags"))
+
+
+def undone(row: Any) -> Undone:
+    """Decode the response to a revert or a rollback."""
+    return Undone(row["Index"], row["Count"], [difference(one) for one in row["Keys"]])
+
+
+def retention(row: Any) -> Retention:
+    """Decode the limits and rules of the history."""
+    rules = {rule["Prefix"]: rule["Keep"] for rule in row["Values"]}
+    return Retention(row["Days"], row["Bytes"], row["UsedBytes"], rules)
+
+
+class Parts:
+    """Joins the parts in which a node sends a large change."""
+
+    def __init__(self) -> None:
+        self._index = 0
+        self._keys: list[Difference] = []
+
+    def add(self, row: Any) -> Change | None:
+        """Decode a part. Return the whole change if this part is its last one."""
+        if row["Index"] != self._index:
+            if self._keys:  # trimmed between two pages, or hidden by a change of the ACL
+                raise ClientError(f"the rest of the change {self._index} is missing; try again")
+            self._index = row["Index"]
+        self._keys += map(difference, row["Keys"])
+        if row.get("More"):
+            return None
+        keys, self._keys = self._keys, []
+        return Change(**_attribution(row), kind=row["Kind"], keys=keys, trimmed="Trimmed" in row)
+
+
+def _attribution(row: Any) -> dict[str, Any]:
+    return {
+        "index": int(row["Index"]),
+        "time": row["Time"] and datetime.fromisoformat(row["Time"]),
+        "actor": row["Actor"] and Actor(row["Actor"]["Accessor"], row["Actor"]["Description"]),
+        **{name.lower(): row.get(name, "") for name in ("Author", "Address", "Reason", "Summary")},
+    }
+
+
+def _content(row: Any, value: str, flags: str) -> Content | None:
+    if value not in row:
+        return Content(None, row[flags])
+    return None if row[value] is None else Content(b64decode(row[value], validate=True), row[flags])

@@ -1,0 +1,198 @@
+"""Follows the changes of a prefix, across broken connections and failing nodes."""
+
+import json
+import os
+import random
+import socket
+import threading
+from collections.abc import Generator, Iterable, Iterator
+from contextlib import closing, contextmanager, suppress
+from dataclasses import dataclass
+from typing import Self
+
+import requests
+from urllib3.exceptions import HTTPError as TransportError
+
+from kvorum.answers import CHUNK_BYTES, FILTERED_HEADER
+from kvorum.connection import Connection, Parameters, Request
+from kvorum.errors import ClientError
+from kvorum.history.records import Change, Parts, decoding
+
+SILENCE_SECONDS = 15.0
+"""Three heartbeats. After this time without a byte, the connection counts as dead."""
+PAUSE_SECONDS_MIN, PAUSE_SECONDS_MAX = 0.5, 5.0
+_HEADERS = {"Accept": "text/event-stream", "Accept-Encoding": "identity"}
+
+
+@dataclass(frozen=True, slots=True)
+class Heartbeat:
+    """The watch is connected, and has delivered all changes up to ``index``."""
+
+    index: int
+
+
+@dataclass(frozen=True, slots=True)
+class Disconnected:
+    """The watch has lost its node, or has found none. It tries again after a random delay."""
+
+    error: ClientError
+
+
+class Watch:
+    """The changes of a prefix, in order, each of them whole and exactly once. Create it with
+    :meth:`Client.watch`.
+
+    Iterating waits for the next change, through outages of any length. It ends when the watch or
+    its client is closed. Only one thread at a time may iterate. After a fork, the child creates its
+    own watch with ``since=watch.position``.
+
+    Iterating raises :class:`HistoryGone` if changes would be missing, for example after a restore.
+    Then read the keys again, and begin a new watch. It raises :class:`PermissionDenied` if the
+    token has lost its rights.
+
+    :ivar position: all changes up to this index were delivered. None until the first event if the
+        watch begins at a time.
+    :ivar filtered: whether the token may read only a part of the prefix. Each new connection
+        updates this before its first event.
+    """
+
+    def __init__(self, node: Connection, parameters: Parameters, since: str | None) -> None:
+        self._node, self._parameters, self._since = node, parameters, since
+        self.position = int(since) if since is not None and since.isdecimal() else None
+        self.filtered = False
+        self._closed = threading.Event()
+        self._socket: tuple[int, socket.socket] | None = None
+        node.close_with(self)
+        if since is None:
+            # "Now" must be the time of this call, however much later the iteration begins.
+            with closing(self._read()) as events:
+                next(events, None)
+
+    def __iter__(self) -> Iterator[Change]:
+        return (event for event in self.events() if isinstance(event, Change))
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_exception: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """End the iteration. Any thread may call this. A thread that is just connecting notices it
+        when this attempt ends.
+        """
+        self._closed.set()
+        if (held := self._socket) is not None and held[0] == os.getpid():
+            with suppress(OSError):
+                held[1].shutdown(socket.SHUT_RDWR)
+
+    def events(self) -> Iterator[Change | Heartbeat | Disconnected]:
+        """Iterate over the changes, and also over the news about the connection. A heartbeat
+        arrives after each new connection, and then every five seconds.
+        """
+        pause = PAUSE_SECONDS_MIN
+        while not self._closed.is_set():
+            try:
+                with closing(self._read()) as events:
+                    for number, event in enumerate(events):
+                        if number:  # a node that only greets and hangs up is not back yet
+                            pause = PAUSE_SECONDS_MIN
+                        yield event
+            except ClientError as error:
+                if self._closed.is_set():
+                    return
+                if not error.retryable:
+                    raise
+                yield Disconnected(error)
+            # The delay is random, so that the clients of a failed node don't all return at once.
+            self._closed.wait(random.uniform(0, pause))  # noqa: S311 - no secret
+            pause = min(2 * pause, PAUSE_SECONDS_MAX)
+
+    def _read(self) -> Generator[Change | Heartbeat]:
+        """The events of one connection. This ends without an error only if the watch is closed."""
+        since = self._since if self.position is None else self.position
+        parameters = {**self._parameters, **({} if since is None else {"since": since})}
+        request = Request(
+            "GET",
+            "/v1/watch",
+            parameters,
+            headers=_HEADERS,
+            stream=True,
+            answer_seconds=SILENCE_SECONDS,
+        )
+        # Once there is a start, the pauses are those of :meth:`events`, which a close can end.
+        with self._node.send(request, patient=since is None) as response:
+            if self._node.found(response).status_code != 200:
+                raise self._node.refused(request, response)
+            url, self.filtered = self._node.url, FILTERED_HEADER in response.headers
+            try:
+                with self._interruptible(response):
+                    yield from self._decode(url, _pieces(response))
+            except (requests.RequestException, TransportError, OSError) as error:
+                self._node.avoid(url)
+                raise self._node.unanswered(error, request, url) from error
+            except ClientError:
+                if not self._closed.is_set():
+                    self._node.avoid(url)
+                raise
+
+    @contextmanager
+    def _interruptible(self, response: requests.Response) -> Iterator[None]:
+        """Let :meth:`close` wake the reading thread. The HTTP library can close its descriptor at
+        any time, and the number may then belong to another file. So this uses a copy.
+        """
+        with socket.socket(fileno=socket.dup(response.raw.fileno())) as copy:
+            self._socket = os.getpid(), copy
+            try:
+                yield
+            finally:
+                self._socket = None
+
+    def _decode(self, url: str, pieces: Iterable[bytes]) -> Iterator[Change | Heartbeat]:
+        if self._closed.is_set():
+            return
+        parts, ended = Parts(), f"{url} has ended the stream of changes"
+        for fields in _messages(pieces):
+            if self._closed.is_set():
+                return
+            event: Change | Heartbeat | None = None
+            with decoding():
+                if fields.get("event") == "end":
+                    # If the reason lasts, the next node refuses the watch with the proper status.
+                    raise ClientError(f"{ended}: {json.loads(fields['data'])['Detail']}")
+                if fields.get("event") == "change":
+                    event = parts.add(json.loads(fields["data"]))
+                elif fields.get("event") == "heartbeat":
+                    event = Heartbeat(max(int(fields["id"]), self.position or 0))
+            if event is None or (isinstance(event, Change) and event.index <= (self.position or 0)):
+                continue
+            self.position = event.index
+            yield event
+        raise ClientError(ended)
+
+
+def _pieces(response: requests.Response) -> Iterator[bytes]:
+    """The body as it arrives. Without chunks, ``iter_content`` would wait for a full buffer."""
+    if response.raw.chunked:
+        return response.iter_content(CHUNK_BYTES)
+    if hasattr(response.raw, "read1"):  # since urllib3 2.2
+        return iter(lambda: response.raw.read1(CHUNK_BYTES), b"")
+    return response.iter_content(1)
+
+
+def _messages(pieces: Iterable[bytes]) -> Iterator[dict[str, str]]:
+    """The fields of each complete server-sent event. A node sends each field in one line."""
+    fields: dict[str, str] = {}
+    begun = bytearray()
+    for piece in pieces:
+        begun += piece
+        if b"\n" not in piece:
+            continue
+        *lines, begun = begun.split(b"\n")
+        for line in lines:
+            name, _, value = line.decode("utf-8", "replace").removesuffix("\r").partition(":")
+            if name:
+                fields[name] = value.removeprefix(" ")
+            elif not line.strip():
+                yield fields
+                fields = {}

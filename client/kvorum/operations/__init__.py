@@ -1,0 +1,1 @@
+"""The methods of :class:`kvorum.Client`, with one module for each subject."""

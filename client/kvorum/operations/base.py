@@ -1,0 +1,89 @@
+"""What the methods of all subjects share: the connection, and the facts of the latest response."""
+
+from collections.abc import Mapping, Sequence
+from datetime import datetime
+from typing import Self
+
+from kvorum import answers
+from kvorum.connection import Connection
+
+ANSWER_SECONDS = 30.0
+RETRY_SECONDS = 15.0
+CONSISTENCIES = ("default", "consistent", "stale", "available")
+EXACT = {"exact-keys": ""}
+
+
+class Base:
+    """Holds the connection; see :class:`kvorum.Client` for the parameters."""
+
+    def __init__(
+        self,
+        address: str | Sequence[str] | None = None,
+        token: str | None = None,
+        *,
+        answer_seconds: float = ANSWER_SECONDS,
+        retry_seconds: float = RETRY_SECONDS,
+        author: str = "",
+        reason: str = "",
+        environ: Mapping[str, str] | None = None,
+    ) -> None:
+        self._node = Connection(
+            address,
+            token,
+            answer_seconds=answer_seconds,
+            retry_seconds=retry_seconds,
+            author=author,
+            reason=reason,
+            environ=environ,
+        )
+
+    @property
+    def url(self) -> str:
+        """The URL of the node that got this thread's latest request, or else the first URL."""
+        return self._node.url
+
+    @property
+    def index(self) -> int:
+        """The highest index in the responses to this client's writes; 0 before the first write.
+        With Consul, the index is always 0, because Consul's responses do not contain it.
+        """
+        return self._node.index
+
+    @property
+    def filtered(self) -> bool:
+        """Whether the latest response may lack keys, because the token may not read the whole
+        prefix. Servers before kvorum 1.1 and Consul 1.11 do not report this.
+        """
+        return self._node.headers.get(answers.FILTERED_HEADER) == "true"
+
+    @property
+    def skipped(self) -> str:
+        """The parts of the latest archive or policy that the node ignored; empty for none."""
+        return self._node.headers.get(answers.SKIPPED_HEADER, "")
+
+    @property
+    def expires(self) -> datetime | None:
+        """The deadline of the key in the latest :meth:`put` or :meth:`get`; None if it has none."""
+        return answers.expires(self._node.headers)
+
+    def close(self) -> None:
+        """Close all connections, and end all watches."""
+        self._node.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_exception: object) -> None:
+        self.close()
+
+
+def read_mode(consistency: str) -> dict[str, str | int | bytes]:
+    """The parameters of a read with this consistency.
+
+    :raises ValueError: for an unknown consistency.
+    """
+    if consistency not in CONSISTENCIES:
+        raise ValueError(f"consistency is {consistency!r}; allowed: {', '.join(CONSISTENCIES)}")
+    if consistency == "available":
+        return {"consistency": consistency}
+    return {} if consistency == "default" else {consistency: ""}

@@ -1,0 +1,256 @@
+"""Reads and follows the history, undoes changes, and decides what the history keeps."""
+
+import json
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any, TypeVar
+from urllib.parse import unquote_to_bytes
+
+from kvorum import answers
+from kvorum.connection import NOTHING, Headers, Parameters, Request, attribution
+from kvorum.errors import REJECTED, UNKNOWN, ClientError
+from kvorum.history import records
+from kvorum.history.moments import Moment, moment_text
+from kvorum.history.records import Change, Difference, Retention, Revision, Undone
+from kvorum.history.watch import Watch
+from kvorum.once import Once
+from kvorum.operations.base import EXACT, Base, read_mode
+from kvorum.operations.transactions import key_bytes, key_path
+
+_Result = TypeVar("_Result")
+_REVISIONS = "/v1/history/"
+
+
+class History(Base):
+    """The methods of :class:`kvorum.Client` for the history. Iterators request page after page."""
+
+    def history(self, key: str, consistency: str = "default") -> Iterator[Revision]:
+        """The revisions of a key, newest first, also if the key was deleted.
+
+        :param consistency: see :meth:`get`.
+        """
+        if (path := key_path(key, _REVISIONS)) is not None:
+            yield from self._pages(path, read_mode(consistency), "revisions", records.revision)
+            return
+        for change in self.changes(key, consistency=consistency):
+            yield from (change.revision(one) for one in change.keys if one.key == key)
+
+    def changes(
+        self,
+        prefix: str = "",
+        *,
+        since: Moment | None = None,
+        until: int | None = None,
+        author: str = "",
+        consistency: str = "default",
+    ) -> Iterator[Change]:
+        """The changes of the keys that begin with a prefix, newest first. Without a prefix, a
+        management token also sees the changes of the ACL and the members, restores and purges.
+
+        :param since: only changes after this :data:`Moment`. None: all changes that are kept.
+        :param until: only changes up to and including this index.
+        :param author: only changes with exactly this author.
+        :param consistency: see :meth:`get`.
+        :raises HistoryGone: when some changes after ``since`` are no longer kept.
+        """
+        parameters = _keys_with(prefix) | read_mode(consistency) | _moments(since=since)
+        if author:
+            parameters["author"] = key_bytes(author)
+        if until is not None:
+            parameters["start"] = until
+        found = self._pages("/v1/changes", parameters, "changes", records.Parts().add)
+        return (change for change in found if change is not None)
+
+    def diff(
+        self,
+        prefix: str = "",
+        *,
+        since: Moment | None = None,
+        until: Moment | None = None,
+        other: str | None = None,
+        consistency: str = "default",
+    ) -> Iterator[Difference]:
+        """The keys that differ between two moments or two prefixes, in order.
+
+        :param since: the :data:`Moment` of ``old``. With ``other``, the default is now.
+        :param until: the moment of ``new``; now by default.
+        :param other: the prefix of ``new``. The keys are then relative to the two prefixes.
+        :param consistency: see :meth:`get`.
+        :raises HistoryGone: when the history no longer has the values at one of the moments.
+        """
+        parameters = _keys_with(prefix) | read_mode(consistency)
+        parameters |= _moments(**{"from": since, "to": until})
+        if other is not None:
+            parameters["other"] = key_bytes(other)
+        return self._pages("/v1/diff", parameters, "Keys", records.difference, ("from", "to"))
+
+    def watch(self, prefix: str = "", *, since: Moment | None = None) -> Watch:
+        """Follow the changes of the keys that begin with a prefix::
+
+            for change in client.watch("shop/"):
+                print(change.index, [one.key for one in change.keys])
+
+        :param since: begin with the first change after this :data:`Moment`. With None, begin now.
+            Only then does this call itself send a request, which can fail.
+        """
+        return Watch(self._node, _keys_with(prefix), None if since is None else moment_text(since))
+
+    def revert(
+        self,
+        index: int,
+        *,
+        dry_run: bool = False,
+        force: bool = False,
+        once: Once | None = None,
+        author: str = "",
+        reason: str = "",
+    ) -> Undone:
+        """Undo the change with this index, and keep later changes. The result is one new change.
+
+        :param dry_run: change nothing, and return what would change.
+        :param force: also overwrite keys that have changed again since.
+        :raises Conflict: when one of the keys has changed since, or is locked.
+        :raises HistoryGone: when the old values are no longer kept.
+        """
+        fields = {"Index": index, "DryRun": dry_run, "Force": force}
+        return self._undo("/v1/revert", fields, self._node.write_headers(once, author, reason))
+
+    def rollback(
+        self,
+        name: str,
+        to: Moment,
+        *,
+        dry_run: bool = False,
+        seen: int | None = None,
+        force: bool = False,
+        once: Once | None = None,
+        author: str = "",
+        reason: str = "",
+    ) -> Undone:
+        """Return a key or a prefix to a :data:`Moment`, in one new change. Keys that were created
+        since are deleted. The call needs one of ``dry_run``, ``seen`` and ``force``::
+
+            plan = client.rollback("shop/", 812, dry_run=True)
+            client.rollback("shop/", 812, seen=plan.index)
+
+        :param name: a prefix if it ends in ``/``, and otherwise a key.
+        :param dry_run: change nothing, and return what would change.
+        :param seen: the index of a dry run. Nothing is written if a key has changed after it.
+        :param force: write without this condition.
+        :raises ValueError: when none of the three is given, or the moment is invalid.
+        :raises Conflict: when a key has changed after ``seen``, or is locked.
+        :raises HistoryGone: when the old values are no longer kept.
+        """
+        if not (dry_run or force or seen is not None):
+            raise ValueError(
+                "a rollback needs dry_run=True, seen=INDEX of a dry run, or force=True"
+            )
+        fields = {"To": moment_text(to), "DryRun": dry_run, "Seen": seen, "Force": force}
+        fields["Prefix" if name.endswith("/") else "Key"] = name
+        return self._undo("/v1/rollback", fields, self._node.write_headers(once, author, reason))
+
+    def purge(
+        self,
+        key: str,
+        *,
+        revision: int | None = None,
+        recurse: bool = False,
+        author: str = "",
+        reason: str = "",
+    ) -> int:
+        """Remove the old values of a key for good. The current value stays, and so does the record
+        of who changed the key. This needs a management token.
+
+        :param revision: remove only the value that was written at this index.
+        :param recurse: remove the old values of all keys that begin with ``key``.
+        :returns: the number of removed values.
+        :raises Conflict: when ``revision`` is the current value.
+        """
+        if (path := key_path(key, _REVISIONS)) is None:
+            raise ClientError(f"the key {key!r} does not fit into a URL; purge a prefix of it")
+        parameters: dict[str, str | int] = {"recurse": ""} if recurse else {}
+        if revision is not None:
+            parameters["revision"] = revision
+        request = Request("DELETE", path, parameters, headers=attribution(author, reason))
+        return self._ask(request, lambda found: int(found["Count"]))
+
+    def retention(self, consistency: str = "default") -> Retention:
+        """The limits of the history, and the rules for old values.
+
+        :param consistency: see :meth:`get`.
+        """
+        return self._ask(Request("GET", "/v1/retention", read_mode(consistency)), records.retention)
+
+    def set_retention(
+        self,
+        *,
+        days: int | None = None,
+        bytes_max: int | None = None,
+        values: Mapping[str, bool | None] | None = None,
+        author: str = "",
+        reason: str = "",
+    ) -> None:
+        """Change what the history keeps. What is not given stays. This needs a management token.
+
+        :param days: how long to keep a revision after it was replaced.
+        :param bytes_max: the largest size of the history.
+        :param values: for each prefix, whether to keep the values that are replaced from now on.
+            None removes the rule of the prefix.
+        """
+        rules = [{"Prefix": prefix, "Keep": keep} for prefix, keep in (values or {}).items()]
+        fields = {"Days": days, "Bytes": bytes_max, "Values": rules}
+        self._ask(_with_json("PUT", "/v1/retention", fields, attribution(author, reason)), dict)
+
+    def _undo(self, path: str, fields: Mapping[str, Any], headers: Headers) -> Undone:
+        request = _with_json("POST", path, fields, NOTHING if fields["DryRun"] else headers)
+        done = self._ask(request._replace(parameters=EXACT, reads=fields["DryRun"]), records.undone)
+        if not fields["DryRun"]:
+            self._node.note_write(done.index)
+        return done
+
+    def _ask(self, request: Request, decode: Callable[[Any], _Result]) -> _Result:
+        response = self._node.send(request)
+        if response.status_code in {404, 405} and not answers.problem(response):
+            problem = f"{self.url} has no history; that needs kvorum 1.1 or newer"
+            raise ClientError(problem, status=404)
+        if response.status_code != 200:
+            raise self._node.refused(request, response)
+        with records.decoding(UNKNOWN if request.writes else REJECTED):
+            return decode(response.json())
+
+    def _pages(
+        self,
+        path: str,
+        parameters: Parameters,
+        field: str,
+        decode: Callable[[Any], _Result],
+        now_by_default: tuple[str, ...] = (),
+    ) -> Iterator[_Result]:
+        """Iterate over the items of all pages.
+
+        :param now_by_default: the parameters that must mean the moment of the first page.
+        """
+
+        def page(found: Any) -> tuple[list[_Result], bytes | None]:
+            following = None if found["next"] is None else unquote_to_bytes(found["next"])
+            return [decode(row) for row in found[field]], following
+
+        while True:
+            items, following = self._ask(Request("GET", path, parameters), page)
+            now = self._node.headers.get(answers.READ_INDEX_HEADER, "")
+            yield from items
+            if following is None:
+                return
+            parameters = {**dict.fromkeys(now_by_default, now), **parameters, "start": following}
+
+
+def _keys_with(prefix: str) -> dict[str, str | int | bytes]:
+    return {"prefix": key_bytes(prefix), **EXACT}
+
+
+def _moments(**given: Moment | None) -> dict[str, str | int | bytes]:
+    return {name: moment_text(one) for name, one in given.items() if one is not None}
+
+
+def _with_json(method: str, path: str, fields: Mapping[str, Any], headers: Headers) -> Request:
+    body = json.dumps(fields).encode()
+    return Request(method, path, body=body, headers={**headers, "Content-Type": "application/json"})

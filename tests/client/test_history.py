@@ -1,0 +1,185 @@
+"""The watch under faults, older servers, moments, and safe output."""
+
+import json
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime, timedelta
+from itertools import islice
+from typing import Any
+
+import click
+import pytest
+
+from kvorum import (
+    Actor,
+    Change,
+    Client,
+    ClientError,
+    Content,
+    Difference,
+    Disconnected,
+    Heartbeat,
+    HistoryGone,
+    PermissionDenied,
+)
+from kvorum.cli.history import display
+from kvorum.history import watch
+from kvorum.history.moments import moment_text
+
+
+@pytest.fixture(autouse=True)
+def _no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(watch, "PAUSE_SECONDS_MIN", 0)
+
+
+def beat(index: int) -> bytes:
+    """A heartbeat."""
+    return b"event: heartbeat\nid: %d\ndata: {}\n\n" % index
+
+
+def part(index: int, key: str, **more: bool) -> bytes:
+    """A part of a change that creates one key."""
+    keys = [{"Key": key, "Old": None, "New": "", "OldFlags": 0, "NewFlags": 0}]
+    row = {"Index": index, "Time": None, "Actor": None, "Kind": "keys", "Keys": keys, **more}
+    return b"event: change\ndata: %b\n\n" % json.dumps(row).encode()
+
+
+def test_a_watch_resumes_within_a_change(node: Any, other: Any) -> None:
+    """The next node sends the broken change again, and the caller sees it once and whole."""
+    broken = part(6, "a") + beat(8) + part(9, "b", More=True) + part(9, "c")[:-1]
+    node.streams = [(beat(5) + broken, False)]
+    other.streams = [(part(6, "a") + part(9, "b", More=True) + beat(8) + part(9, "c"), True)]
+    with Client([node.address, other.address]) as client, client.watch(since=5) as changes:
+        seen = [(one.index, [key.key for key in one.keys]) for one in islice(changes, 2)]
+    assert (seen, changes.position) == ([(6, ["a"]), (9, ["b", "c"])], 9)
+    assert other.requests == [("GET", "/v1/watch?prefix=&exact-keys&since=8")]
+
+
+def test_silence_is_a_dead_connection(node: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The watch reports the loss, and connects again."""
+    monkeypatch.setattr(watch, "SILENCE_SECONDS", 0.2)
+    node.streams = [(b"", True), *[(beat(7), False)] * 100]
+    with Client() as client:
+        events = client.watch(since=5).events()
+        lost = next(events)
+        assert isinstance(lost, Disconnected)
+        assert "did not answer within 0.2 s" in str(lost.error)
+        assert Heartbeat(7) in events
+        events.close()
+
+
+@pytest.mark.parametrize(("status", "kind"), [(403, PermissionDenied), (410, HistoryGone)])
+def test_a_watch_that_can_not_go_on(node: Any, status: int, kind: type[ClientError]) -> None:
+    """After the end of a stream, the refusal of the next request is raised."""
+    node.streams = [(b'event: end\ndata: {"Detail": "a restore"}\n\n', False)]
+    with Client() as client:
+        events = client.watch(since=5).events()
+        assert "a restore" in str(next(events).error)
+        node.fail(status)
+        with pytest.raises(kind):
+            next(events)
+
+
+def test_close_wakes_the_reader(node: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Another thread ends a watch that would otherwise wait for ever."""
+    monkeypatch.setattr(watch, "SILENCE_SECONDS", 1e6)
+    node.streams = [(beat(5), True)]
+    with Client() as client, ThreadPoolExecutor(1) as pool:
+        changes = client.watch(since=5)
+        events = changes.events()
+        assert next(events) == Heartbeat(5)
+        rest = pool.submit(list, events)
+        changes.close()
+        assert rest.result() == []
+
+
+@pytest.mark.parametrize(
+    "line", ["kv get k --at 5", "kv get none --at 5", "kv list --at 5", "log", "watch", "revert 5"]
+)
+def test_a_server_without_history(node: Any, kvorum: Any, line: str) -> None:
+    """The current value never passes for an old one."""
+    node.store("k", b"now")
+    ran = kvorum(*line.split())
+    assert (ran.code, ran.out) == (1, b"")
+    assert "kvorum 1.1" in ran.err or "does not support" in ran.err
+
+
+def test_purge_names_the_members_that_are_down(node: Any, kvorum: Any) -> None:
+    """These members still have the values."""
+    node.documents["/v1/history/k"] = {"Index": 5, "Count": 2}
+    nodes = [{"name": "n1", "health": "healthy"}, {"name": "n2", "health": "down"}]
+    node.documents["/v1/cluster/overview"] = {"nodes": nodes}
+    told = kvorum("purge", "k", "--yes").err
+    assert ("n1" in told, "n2, which does not answer" in told) == (False, True)
+
+
+@pytest.fixture
+def _noon() -> Iterator[None]:
+    """It is 12:00 on 2026-01-31, two hours east of Greenwich."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("TZ", "EET-2")
+        patch.setattr(time, "time", datetime(2026, 1, 31, 10, tzinfo=UTC).timestamp)
+        time.tzset()
+        yield
+    time.tzset()
+
+
+@pytest.mark.parametrize(
+    ("moment", "utc"),
+    [
+        ("10m ago", "01-31T09:50"),
+        ("1h30m", "01-31T08:30"),
+        ("an hour ago", "01-31T09:00"),
+        ("2 Days ago", "01-29T10:00"),
+        (timedelta(minutes=1), "01-31T09:59"),
+        ("11:30", "01-31T09:30"),
+        ("14:30", "01-30T12:30"),
+        ("yesterday 9:00", "01-30T07:00"),
+        ("2026-01-20", "01-19T22:00"),
+        ("2026-01-20 14:30", "01-20T12:30"),
+        ("2026-01-20 14:30:00 +0100", "01-20T13:30"),
+        ("2026-01-20T14:30:00Z", "01-20T14:30"),
+    ],
+)
+@pytest.mark.usefixtures("_noon")
+def test_times(moment: Any, utc: str) -> None:
+    """A time without a zone is local."""
+    assert moment_text(moment) == f"2026-{utc}:00.000Z"
+
+
+@pytest.mark.parametrize("moment", ["", "ago", "0^", -1, "5 years ago", "25:00", "9" * 30 + "d"])
+def test_invalid_moments(moment: Any) -> None:
+    """The error shows examples."""
+    with pytest.raises(ValueError, match=r"is not a moment.*10m ago"):
+        moment_text(moment)
+
+
+@pytest.mark.parametrize("detail", [display.NAMES, display.BRIEF, display.FULL])
+def test_no_text_controls_the_terminal(detail: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """No field can send an escape sequence, or begin a line."""
+    monkeypatch.setenv("NO_COLOR", "1")
+    evil = "\x1b[2J\r\x9b\u202e\nforged"
+    contents = [Content(value.encode()) for value in (evil, evil.replace("\n", ""), evil * 50)]
+    keys = [Difference(evil + "\udcff", old, new) for old in contents for new in (*contents, None)]
+    change = Change(1, None, Actor(evil, evil), evil, evil, evil, evil, evil, keys, False)
+    lines = display.change_text(change, detail).split("\n")
+    assert all(line.isprintable() and not line.startswith("forged") for line in lines)
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "shown"),
+    [
+        (b"a\nb\nc\n", b"a\nB\nc\n", " a|-b|+B| c"),
+        (b"a\nb\n", b"a\nb", " b|-"),
+        (b"x" * 500 + b"1", b"x" * 500 + b"2", f"-…{'x' * 30}1|+…{'x' * 30}2"),
+        (b"a\n" * 5_000 + b"b\n", b"a\n" * 5_000 + b"c\n", "@@ line 5001 @@|-b|+c"),
+        (b"", b"a\n" * 20, "+a|… and 8 more lines; "),
+        (b"\xff", b"\0\0", "(binary, 1 byte) -> (binary, 2 bytes)"),
+    ],
+    ids=["lines", "line end", "long line", "long text", "cut", "binary"],
+)
+def test_brief_differences(old: bytes, new: bytes, shown: str) -> None:
+    """The short form shows the place that differs."""
+    lines = display.difference(Difference("k", Content(old), Content(new)), display.BRIEF)
+    assert "|".join(click.unstyle(line).removeprefix("    ") for line in lines).endswith(shown)

@@ -1,0 +1,220 @@
+"""The history through the client and the command line, against a real node."""
+
+import json
+import signal
+import sys
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any, NamedTuple
+
+import click
+import pytest
+import requests
+
+from kvorum import Client, Conflict, Content, Difference, Heartbeat, HistoryGone
+from kvorum.cli.main import run
+from tests.support.cluster import Cluster, free_ports
+
+pytestmark = pytest.mark.processes
+
+
+class Ran(NamedTuple):
+    """What a command did."""
+
+    code: int
+    out: str
+    err: str
+
+
+Run = Callable[..., Ran]
+
+
+@pytest.fixture(scope="module")
+def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    """The address of a cluster with one node. Each test has its own prefix."""
+    cluster = Cluster(tmp_path_factory.mktemp("history"), 1)
+    try:
+        cluster.start_all()
+        yield cluster.nodes[0].url
+    finally:
+        cluster.kill_all()
+
+
+@pytest.fixture
+def client(url: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[Client]:
+    """A client whose first address is dead. The command line has the same addresses."""
+    monkeypatch.setenv("KVORUM_HTTP_ADDR", f"127.0.0.1:{free_ports(1)[0]},{url}")
+    with Client(author="ann") as made:
+        yield made
+
+
+@pytest.fixture
+def kvorum(capsys: pytest.CaptureFixture[str], client: Client) -> Iterator[Run]:
+    """Run the command line in this process, as the user ``eve``."""
+    del client
+    previous = signal.getsignal(signal.SIGTERM)
+
+    def call(*arguments: object) -> Ran:
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setenv("LOGNAME", "eve")
+            return Ran(run(list(map(str, arguments))), *capsys.readouterr())
+
+    yield call
+    signal.signal(signal.SIGTERM, previous)
+
+
+def values(client: Client, prefix: str, **at: Any) -> dict[str, bytes]:
+    """The values below a prefix, by their relative keys."""
+    return {one.key.removeprefix(prefix): one.value for one in client.entries(prefix, **at)}
+
+
+def test_find_and_undo_one_change(client: Client, kvorum: Run) -> None:
+    """The log names the author and the reason, and a revert keeps later changes."""
+    client.put_all([("shop/pool", "10", 0), ("shop/title", "Shop", 0)])
+    assert kvorum("kv", "put", "shop/pool", "500", "--reason", "plus de débit,\nvoilà").code == 0
+    client.put("shop/title", "The shop", reason="Nicer")
+    (bad,) = json.loads(kvorum("log", "shop/", "--author", "EVE", "-o", "json").out)
+    assert bad["reason"] == "plus de débit, voilà"
+    assert bad["keys"][0]["old"] == {"value": "MTA=", "flags": 0}
+    log = kvorum("log", "shop/", "--since", "1h ago").out
+    assert log.index("Nicer") < log.index("By:     eve@") < log.index('shop/pool: "10" -> "500"')
+
+    refused = kvorum("revert", bad["index"])
+    assert (refused.code, '"500" -> "10"' in refused.out) == (2, True)
+    assert kvorum("revert", bad["index"], "--dry-run", "--yes").code == 0
+    assert values(client, "shop/")["pool"] == b"500"
+    assert kvorum("revert", bad["index"], "--yes", "-m", "Too many").code == 0
+    assert values(client, "shop/") == {"pool": b"10", "title": b"The shop"}
+    assert next(client.history("shop/pool")).reason == "Too many"
+    assert kvorum("kv", "get", "shop/pool", "--at", bad["index"]).out == "500"
+    assert kvorum("kv", "get", "shop/pool", "--at", f"{bad['index']}^").out == "10"
+    assert kvorum("history", "shop/pool").out.count("shop/pool: ") == 3
+    assert kvorum("history", "shop").code == 1
+
+
+def test_a_conflict_says_what_to_do(client: Client, kvorum: Run) -> None:
+    """The refusal names the later change, and its suggested command works."""
+    client.put_all([("c/a", "1", 0), ("c/b", "1", 0)])
+    client.put_all([("c/a", "2", 0), ("c/b", "2", 0)])
+    bad = client.index
+    client.put("c/a", "3", author="bob", reason="Good")
+    with pytest.raises(Conflict) as caught:
+        client.revert(bad)
+    assert caught.value.keys == ["c/a"]
+    ran = kvorum("revert", bad, "--yes")
+    assert (ran.code, "by bob" in ran.err, f"revert {bad} --force" in ran.err) == (1, True, True)
+    assert kvorum(*ran.err.splitlines()[-1].split()[1:], "--yes").code == 0
+    assert values(client, "c/") == {"a": b"3", "b": b"1"}
+
+
+def test_a_rollback_writes_only_what_was_shown(
+    client: Client, kvorum: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A write while the command asks makes it fail. The second try deletes the newer keys."""
+    client.put("r/a", b"\0\1", flags=3)
+    good = client.index
+    client.put("r/a", "2")
+    monkeypatch.setattr(sys.stdin, "isatty", lambda: True)
+    monkeypatch.setattr(click, "confirm", lambda *_given, **_named: client.put("r/b", "new"))
+    ran = kvorum("rollback", "r/", "--to", good)
+    assert (ran.code, "run the command again" in ran.err) == (1, True)
+    assert "name r/" in kvorum("rollback", "r", "--to", good).err
+    assert "created  r/b" in kvorum("diff", "r/", "--from", good).out
+    done = json.loads(kvorum("rollback", "r/", "--to", good, "--yes", "-o", "json").out)
+    assert (done["count"], values(client, "r/")) == (2, {"a": b"\0\1"})
+    assert list(client.diff("r/", since=good)) == []
+    assert list(client.diff("r/", other="none/")) == [Difference("a", Content(b"\0\1", 3), None)]
+
+
+def test_a_large_change_is_whole(client: Client) -> None:
+    """The log and the watch join its parts. All pages of a difference show one moment."""
+    names = [f"big/{number:04}\udcff" for number in range(14)]
+    for name in names:
+        client.put(name, bytes(400_000))
+    full = client.index
+    with client.watch("big/") as watch:
+        client.delete_tree("big/")
+        seen = next(iter(watch))
+    assert [one.key for one in seen.keys] == names
+    assert list(client.changes("big/", since=full)) == [seen]
+    assert len(list(client.changes("big/"))) == len(names) + 1
+    differences = client.diff("big/", since=full)
+    first = next(differences)
+    client.put(names[-1], "later")
+    assert [first, *differences] == seen.keys
+
+
+def test_watch(client: Client, kvorum: Run) -> None:
+    """The command begins after an index. Closing the client ends a waiting watch."""
+    client.put("w/a", "1")
+    start = client.index
+    client.put("w//odd", "2")
+    client.delete("w/a")
+    lines = kvorum("watch", "w/", "--since", start, "-n", 2, "-o", "json").out.splitlines()
+    assert [json.loads(line)["keys"][0]["key"] for line in lines] == ["w//odd", "w/a"]
+    assert [one.content for one in client.history("w//odd")] == [Content(b"2")]
+    events = client.watch("w/").events()
+    assert isinstance(next(events), Heartbeat)
+    with ThreadPoolExecutor(1) as pool:
+        rest = pool.submit(list, events)
+        client.close()
+        assert all(isinstance(one, Heartbeat) for one in rest.result(60))
+
+
+def test_a_lost_response_does_not_write_twice(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each write is carried out, but its first response is lost. The caller gets its result."""
+    send, sent = requests.Session.send, set()
+
+    def losing(session: requests.Session, request: Any, **options: Any) -> requests.Response:
+        response = send(session, request, **options)
+        if (key := request.headers.get("Idempotency-Key")) and key not in sent:
+            sent.add(key)
+            raise requests.ConnectionError
+        return response
+
+    monkeypatch.setattr(requests.Session, "send", losing)
+    assert client.put("l/a", "1", cas=0)
+    assert client.put("l//b", "1", cas=0)
+    assert not client.put("l//b", "1", cas=0)
+    first, second = (one.index for one in client.changes("l/"))
+    assert client.revert(first).count == 1
+    assert client.rollback("l/", second - 1, seen=client.index).count == 1
+    assert (len(sent), len(list(client.changes("l/")))) == (5, 4)
+
+
+def test_purge_and_retention(client: Client, kvorum: Run) -> None:
+    """A purged value is not a deleted key. The status says how to turn old values on."""
+    client.put("p/key", "leaked")
+    leaked = client.index
+    client.put("p/key", "new")
+    assert kvorum("purge", "p/key").code == 2
+    assert values(client, "p/", at=leaked) == {"key": b"leaked"}
+    ran = kvorum("purge", "p/key", "--revision", leaked, "--yes")
+    assert (ran.code, "1 old value;" in ran.err, "archives" in ran.err) == (0, True, True)
+    assert [one.content for one in client.history("p/key")] == [Content(b"new"), Content(None)]
+    assert '(value not kept) -> "new"' in kvorum("log", "p/").out
+    with pytest.raises(HistoryGone) as caught:
+        client.get("p/key", at=leaked)
+    assert caught.value.oldest > leaked
+
+    assert kvorum("retention", "--days", 1).code == 2
+    assert "of 1 GiB" in kvorum("retention", "--size", "1GiB", "--no-values", "").out
+    assert "--keep-values ''" in kvorum("status").out
+    assert kvorum("retention", "--keep-values", "").code == 0
+    assert "--keep-values" not in kvorum("status").out
+    assert (client.retention().days, client.retention().values) == (90, {"": True})
+
+
+def test_other_writes_have_a_reason(client: Client, kvorum: Run, tmp_path: Any) -> None:
+    """An import, a deletion and a change of the ACL name their author and their reason."""
+    (tmp_path / "a.env").write_text("A=1\n")
+    assert kvorum("acl", "enable", "--default-policy", "allow").code == 0
+    secret = client.call("PUT", "/v1/acl/bootstrap")["SecretID"]
+    lines = (f"kv import {tmp_path}/a.env", "kv delete A", "acl token create", "acl disable")
+    with Client(token=secret) as manager:
+        for line in lines:
+            assert kvorum(*line.split(), "--reason", line, "--token", secret).code == 0
+            change = next(manager.changes())
+            assert (change.reason, change.author.partition("@")[0]) == (line, "eve")
