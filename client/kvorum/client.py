@@ -62,31 +62,34 @@ class Client(Keys, History):
     :raises AddressInvalid: when the address, the token or a variable can't be used.
     """
 
-    def save_snapshot(self, consistency: str = "default") -> Iterator[bytes]:
-        """Request an archive of the whole state as it is at one moment. The archive has the format
-        of Consul's snapshots.
+    def save_snapshot(
+        self, consistency: str = "default", format: str = "kvorum"
+    ) -> Iterator[bytes]:
+        """Request an archive of the whole state as it is at one moment.
 
         :param consistency: see :meth:`get`.
+        :param format: ``consul`` leaves out history and deadlines, so that Consul can read the
+            archive. Servers without a history always use this format.
         :returns: the archive, in pieces as it arrives.
         """
-        with self._node.found(
-            self._node.request("GET", _SNAPSHOT, read_mode(consistency), stream=True)
-        ) as response:
+        query = {**read_mode(consistency), "format": format}
+        with self._node.found(self._node.request("GET", _SNAPSHOT, query, stream=True)) as response:
             try:
                 yield from response.iter_content(CHUNK_BYTES)
             except (requests.RequestException, TransportError, OSError) as error:
                 raise self._node.unanswered(error) from error
 
-    def restore_snapshot(self, archive: BinaryIO) -> str:
+    def restore_snapshot(self, archive: BinaryIO, format: str = "kvorum") -> str:
         """Replace the whole state of the cluster with the state in an archive. The node verifies
         the whole archive before anything changes.
 
         :param archive: a file that is open for reading in binary mode.
+        :param format: ``consul`` ignores the history and the deadlines in the archive.
         :returns: a description of the parts of the archive that the node ignored; empty if it
             ignored nothing.
         """
         pieces = iter(lambda: archive.read(CHUNK_BYTES), b"")
-        self._node.request("PUT", _SNAPSHOT, body=pieces)
+        self._node.request("PUT", _SNAPSHOT, {"format": format}, body=pieces)
         return self.skipped
 
     def status(self) -> dict[str, Any]:

@@ -328,6 +328,8 @@ class RestoreCommit(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=
     :param sessions_index: the highest index at which any session was created or destroyed.
     :param last_index: the highest index in the archive. This entry gets a higher data index.
     :param members: the names of the members. If there are any, sessions of other nodes end.
+    :param tables: the names of the archived tables that the archive contains, even without rows.
+    :param saved_ms: when an archive with tables was saved, in milliseconds since 1970.
     """
 
     id: str
@@ -337,6 +339,8 @@ class RestoreCommit(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=
     origin: Origin = NOBODY
     last_index: int = 0
     members: list[str] = []
+    tables: list[str] = []
+    saved_ms: int = 0
 
 
 class RestoreAbandon(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=63):

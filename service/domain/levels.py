@@ -34,7 +34,12 @@ COMMANDS = {
 level that added the class.
 """
 
-FIELDS = {"RestoreCommit.last_index": 2, "RestoreCommit.members": 2}
+FIELDS = {
+    "RestoreCommit.last_index": 2,
+    "RestoreCommit.members": 2,
+    "RestoreCommit.tables": 4,
+    "RestoreCommit.saved_ms": 4,
+}
 """Maps a field that was added to an existing class, as ``Class.field``, to the level that added it.
 
 A command in which the field has its default value does not need this level, because a node without

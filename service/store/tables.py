@@ -36,6 +36,7 @@ SQLite does not store checksums of its pages. kvorum stores them in a separate f
 
 import enum
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from sqlite3 import Connection
 from typing import Any, NamedTuple
@@ -53,9 +54,14 @@ FORMAT_VERSION = 2
 number by one. So a version of kvorum that does not support the level refuses the file.
 """
 
+TIME_MS_MAX = 253_402_300_799_999
+"""The end of the year 9999 in milliseconds since 1970. A later time can't be shown."""
+
 
 class OnRestore(enum.Enum):
-    """What the restore of an archive does to the rows of a table, before it adds the archive's."""
+    """What the restore of an archive does to the rows of a table, before it adds the archive's. If
+    the archive contains the table itself (:class:`Archived`), all rows are replaced.
+    """
 
     KEEP = enum.auto()
     EMPTY = enum.auto()
@@ -89,6 +95,41 @@ class RecordKind(NamedTuple):
 
 
 @dataclass(frozen=True)
+class Archived:
+    """Says that archives in kvorum's format contain a table, and which rows a restore refuses.
+
+    An archive can be crafted. Types and constraints are always checked. In addition, refuse each
+    row that could make a command fail or a task repeat itself for ever.
+
+    :param indexes: the columns with data indexes. These must not be above the archive's index.
+    :param refused: maps a description, which continues "has a row", to an SQL condition for invalid
+        rows. The condition can read the feature's other archived tables, and the column ``kv.key``.
+    :param has_rows: whether an empty table is refused.
+    """
+
+    indexes: Sequence[str] = ()
+    refused: Mapping[str, str] = field(default_factory=dict)
+    has_rows: bool = False
+
+
+class Restore(NamedTuple):
+    """A restore that is about to replace the state. For the first two fields, see :class:`Now`.
+
+    :param keys: the name of a table like ``kv`` with the keys of the archive.
+    :param tables: the names of the archived tables that the archive contains.
+    :param last_index: the highest index in the archive.
+    :param saved_ms: when an archive with tables was saved, in milliseconds since 1970.
+    """
+
+    index: int  # type: ignore[assignment]  # hides tuple.index, which is not needed
+    stamp_ms: int
+    keys: str
+    tables: Sequence[str]
+    last_index: int
+    saved_ms: int
+
+
+@dataclass(frozen=True)
 class StateTable:
     """Declares a replicated table. The declaration can't change once its level is released.
 
@@ -100,7 +141,11 @@ class StateTable:
     :param triggers: maps the name of each SQL trigger to the text that follows the name in ``CREATE
         TRIGGER``. The triggers are created with the table. ``BEFORE INSERT ON kv`` runs for every
         successful put, lock and unlock of a key, even if the key stays unchanged. If such a trigger
-        changes a row, the key is reported as changed. No trigger runs during a restore.
+        changes a row, the key is reported as changed. No trigger runs while a restore replaces
+        the rows.
+    :param archived: set this if archives in kvorum's format contain the table. The declaration must
+        then be a constant of the feature's ``rows.py``, or in a list there.
+    :param around_restore: surrounds a restore, for a table that must know what the restore changes.
     :param position: only for the tables of level 1. The digest reads the tables in the order of
         level, position and name, and this order must be the same in all versions.
     """
@@ -110,6 +155,8 @@ class StateTable:
     on_restore: OnRestore
     records: Sequence[RecordKind] = ()
     triggers: Mapping[str, str] = field(default_factory=dict)
+    archived: Archived | None = None
+    around_restore: Callable[[Connection, Restore], AbstractContextManager[None]] | None = None
     position: int = 0
 
     @property

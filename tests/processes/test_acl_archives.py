@@ -199,6 +199,13 @@ def test_there_and_back(consul: ConsulServer, kvorum: Api, tmp_path: Path) -> No
         check(real, source, some, since)
         source = real.everything()
 
+    # Consul refuses kvorum's own format before it changes anything.
+    url, headers = "/v1/snapshot?format=kvorum", {"X-Consul-Token": real.token}
+    own = requests.get(kvorum.url + url, headers=headers, timeout=60).content
+    refused = requests.put(consul.url + url, own, headers=headers, timeout=60)
+    assert (refused.status_code, "unsupported snapshot version" in refused.text) == (500, True)
+    assert real.everything() == source
+
     # One that was saved where secrets are not kept tells so in a field that a Consul passes over.
     without = tmp_path / "without.tgz"
     writer = Writer(io.BytesIO())

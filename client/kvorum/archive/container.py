@@ -25,7 +25,10 @@ SURPLUS_BYTES_MAX = 1024 * 1024
 """If there are surplus bytes after the end of the tar, the reader counts them for the error
 message, but only up to this number.
 """
-VERSION = 1
+VERSION, KVORUM_VERSION = 1, 101
+"""The version in ``meta.json`` for Consul's format, and for kvorum's. Consul refuses an unknown
+version before it changes anything, but it would notice an unknown record only during the restore.
+"""
 PIECE_BYTES = 64 * 1024
 _BLOCK = tarfile.BLOCKSIZE
 _GZIP = zlib.MAX_WBITS | 16
@@ -73,7 +76,7 @@ class Writer:
         self._size += len(data)
         self._spool.write(self._compressor.compress(data))
 
-    def finish(self, index: int, term: int, now_ms: int) -> Iterator[bytes]:
+    def finish(self, index: int, term: int, now_ms: int, version: int = VERSION) -> Iterator[bytes]:
         """Complete ``state.bin``, and return the archive.
 
         :param index: the index of the last log entry in the state.
@@ -84,7 +87,7 @@ class Writer:
         self._spool.write(self._compressor.flush())
         self._spool.seek(0)
         meta = msgspec.json.encode(
-            Meta(VERSION, f"{term}-{index}-{now_ms}", index, term, size=self._size)
+            Meta(version, f"{term}-{index}-{now_ms}", index, term, size=self._size)
         )
         digests = {STATE: self._sha.hexdigest(), META: hashlib.sha256(meta).hexdigest()}
         sums = "".join(f"{digest}  {name}\n" for name, digest in digests.items()).encode()
@@ -321,8 +324,9 @@ class Reader:
             meta = msgspec.json.decode(self._small[META], type=Meta)
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
             raise unreadable(f'failed decoding "{META}": {error}') from error
-        if meta.version != VERSION:
+        if meta.version not in (VERSION, KVORUM_VERSION):
             raise unreadable(
                 f'"{META}" has version {meta.version}; this program can only read version {VERSION}'
+                f" and version {KVORUM_VERSION}"
             )
         return meta

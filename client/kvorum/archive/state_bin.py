@@ -2,11 +2,11 @@
 records. Each record consists of one byte for the record type, and a map of the record's fields. The
 format is that of Consul 1.8. Later versions add fields and record types, which a restore skips.
 
-kvorum stores additional data in new fields of the header, because Consul ignores unknown fields
-there. kvorum does not add new record types, because Consul rejects an archive with an unknown
-record type.
+An archive in Consul's format has additional data only in the header, where Consul ignores unknown
+fields. kvorum's format has one more record type, for the rows of any table (:class:`Piece`).
 """
 
+import re
 from collections.abc import Iterator
 from typing import NamedTuple
 
@@ -15,6 +15,7 @@ from kvorum.archive.msgpack import Unpacker, Value, told
 
 REGISTRATION, KEY, SESSION, TOMBSTONE, AUTOPILOT, INDEX = 0, 2, 3, 5, 9, 16
 ACL_TOKEN, ACL_POLICY, ACL_ROLE = 17, 19, 23
+TABLE = 200
 UNKNOWN = 255
 """Stands for every record type that has no name here."""
 NAMES = {
@@ -46,16 +47,21 @@ NAMES = {
     38: "trust bundles of peerings",
     40: "secrets of peerings",
     42: "resources",
+    TABLE: "pieces of tables",
     UNKNOWN: "records of unknown types",
 }
-"""Consul's record types by their numbers."""
+"""The record types by their numbers."""
 
 RESTORED_ACL = frozenset((ACL_TOKEN, ACL_POLICY, ACL_ROLE))
-RESTORED = RESTORED_ACL | {KEY, SESSION, TOMBSTONE, AUTOPILOT, INDEX}
+RESTORED = RESTORED_ACL | {KEY, SESSION, TOMBSTONE, AUTOPILOT, INDEX, TABLE}
 """The record types that a restore uses. A restore ignores all other types."""
 
 LEFT_OUT = b"KvorumLeftOut"
 """The field of the header that describes what the archive does not contain."""
+LEVEL, SAVED_AT = b"KvorumLevel", b"KvorumSavedAt"
+FORMATS = ("kvorum", "consul")
+HISTORY = "history"
+"""A table that each archive with a history contains."""
 UNSIGNED_MAX = (1 << 64) - 1
 INDEX_MAX = (1 << 63) - 1
 NO_PLACE = "ACL tokens of a login or of the ACL before Consul 1.4"
@@ -86,10 +92,42 @@ class Header(NamedTuple):
     :param last_index: the index of the last log entry in the state.
     :param left_out: a description of the parts of the state that were not saved in the archive.
         Consul ignores this field.
+    :param level: in kvorum's format, the feature level of the state; otherwise 0.
+    :param saved_ms: in kvorum's format, when the state was read, in milliseconds since 1970.
     """
 
     last_index: int
     left_out: str = ""
+    level: int = 0
+    saved_ms: int = 0
+
+
+class Piece(NamedTuple):
+    """Some rows of a table. Each table of an archive has at least one piece.
+
+    :param level: the feature level that creates the table.
+    :param count: the number of rows.
+    :param rows: a list of rows in current MessagePack, which tells text from bytes.
+    """
+
+    table: str
+    level: int
+    count: int  # type: ignore[assignment]  # hides tuple.count, which is not needed
+    rows: bytes
+
+    def __repr__(self) -> str:
+        return f"Piece(table={self.table!r}, count={self.count})"
+
+
+def piece_of(record: Record) -> Piece:
+    """Decode a record of the type ``TABLE``, but not its rows.
+
+    :raises ArchiveInvalid: when the record is invalid.
+    """
+    given = Given(record)
+    if not re.fullmatch("[a-z][a-z0-9_]{0,63}", name := given.text(b"Table")):
+        raise unreadable(f'the table at byte {record.position} of "state.bin" has an invalid name')
+    return Piece(name, given.number(b"Level"), given.number(b"Count"), given.data(b"Rows"))
 
 
 def read(unpacker: Unpacker) -> tuple[Header, Iterator[Record]]:
@@ -103,7 +141,13 @@ def read(unpacker: Unpacker) -> tuple[Header, Iterator[Record]]:
     if not isinstance(header, dict) or b"LastIndex" not in header:
         raise unreadable('"state.bin" does not begin with the header of a Consul snapshot')
     given = Given(Record(-1, header, 0))
-    return Header(given.number(b"LastIndex", INDEX_MAX), given.text(LEFT_OUT)), _records(unpacker)
+    found = Header(
+        given.number(b"LastIndex"),
+        given.text(LEFT_OUT),
+        given.number(LEVEL),
+        given.number(SAVED_AT),
+    )
+    return found, _records(unpacker)
 
 
 def _records(unpacker: Unpacker) -> Iterator[Record]:

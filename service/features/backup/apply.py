@@ -6,6 +6,8 @@ A part that belongs to another restore is refused. If the response to a command 
 sends the same command again. This is harmless, because a repeated command has no effect.
 """
 
+from contextlib import ExitStack
+
 from service.domain.commands import (
     RestoreAbandon,
     RestoreBegin,
@@ -22,7 +24,7 @@ from service.store.disk import engine
 from service.store.index_offset import JUMP_INDEX_MAX
 from service.store.registry import StatePart
 from service.store.rows import sessions as session_rows
-from service.store.tables import Now
+from service.store.tables import Restore
 from service.store.transaction import Transaction
 
 ABANDONED_AFTER_MS = 60 * 60 * 1000
@@ -69,9 +71,15 @@ def commit(
         index += skipped
     ended = [Timer(timer.kind, timer.name, index, 0) for timer in session_rows.timers(connection)]
     tables = transaction.existing_tables()
-    with engine.without_triggers(connection, tables):
-        now = Now(index, stamp_ms)
-        rows.swap_in(connection, tables, now, command.kv_index, command.sessions_index)
+    restore = Restore(
+        index, stamp_ms, rows.STAGED_KEYS.name, command.tables, command.last_index, command.saved_ms
+    )
+    with ExitStack() as surrounded:
+        for table in tables:
+            if table.around_restore:
+                surrounded.enter_context(table.around_restore(connection, restore))
+        with engine.without_triggers(connection, tables):
+            rows.swap_in(connection, tables, restore, command.kv_index, command.sessions_index)
         rows.clear(connection)
         rows.store_position(connection, Position("", 0, stamp_ms, command.id))
         transaction.replace_all(ended + session_rows.timers(connection))
@@ -80,7 +88,8 @@ def commit(
             for session in session_rows.find_all(connection, None):
                 if session.node.lower() not in members:
                     sessions.destroy(transaction, index, stamp_ms, SessionDestroy(session.id))
-    transaction.notices.append(Notice(index, "restore", "restored an archive"))
+    saved = f" that was saved at index {command.last_index}" if command.last_index else ""
+    transaction.notices.append(Notice(index, "restore", f"restored an archive{saved}"))
     return WriteResult(ok=True, index=index)
 
 

@@ -11,10 +11,14 @@ from kvorum.archive.state_bin import (
     INDEX_MAX,
     KEY,
     LEFT_OUT,
+    LEVEL,
+    SAVED_AT,
     SESSION,
+    TABLE,
     TOMBSTONE,
     UNSIGNED_MAX,
     Given,
+    Piece,
     Record,
 )
 from service.domain.autopilot import AutopilotConfiguration
@@ -23,10 +27,22 @@ from service.domain.entries import Row, ServiceCheck, Session
 KVS_INDEX, SESSIONS_INDEX, TOMBSTONES_INDEX = b"kvs", b"sessions", b"tombstones"
 
 
-def pack_header(last_index: int, left_out: str = "") -> bytes:
+def pack_header(last_index: int, left_out: str = "", level: int = 0, saved_ms: int = 0) -> bytes:
     """Encode a :class:`~kvorum.archive.state_bin.Header`."""
     told = [(LEFT_OUT, text(left_out.encode()))] if left_out else []
+    told += [(LEVEL, integer(level)), (SAVED_AT, integer(saved_ms))] if level else []
     return mapping([*told, (b"LastIndex", integer(last_index))])
+
+
+def pack_piece(piece: Piece) -> bytes:
+    """Encode some rows of a table. Only kvorum's format has this record."""
+    fields = [
+        (b"Count", integer(piece.count)),
+        (b"Level", integer(piece.level)),
+        (b"Rows", text(piece.rows)),
+        (b"Table", text(piece.table.encode())),
+    ]
+    return bytes((TABLE,)) + mapping(fields)
 
 
 _CREATE, _FLAGS, _KEY = text(b"CreateIndex"), text(b"Flags"), text(b"Key")

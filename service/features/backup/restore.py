@@ -12,31 +12,24 @@ import os
 import re
 import time
 import uuid
-from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import IO
 
 import gevent
 from msgspec import structs
 
-from kvorum.archive import state_bin
 from kvorum.archive.container import Reader
-from kvorum.archive.errors import ArchiveInvalid, unreadable
-from kvorum.archive.msgpack import Unpacker
-from kvorum.archive.state_bin import Record
+from kvorum.archive.errors import ArchiveInvalid
+from kvorum.errors import KvorumError
 from service.api.acl.recheck import check_again
-from service.api.go.numbers import parse_duration
 from service.api.http.errors import SKIPPED, RequestRefused, no_room
 from service.api.http.types import Answer, Environ
 from service.domain.codec import encode
-from service.domain.commands import RestoreAbandon, RestoreBegin, RestoreCommit, RestorePart
-from service.domain.entries import Row
+from service.domain.commands import RestoreAbandon, RestoreBegin, RestoreCommit
 from service.domain.levels import needed
 from service.domain.origin import Origin
 from service.domain.results import decode
-from service.domain.sessions import SessionIdRefused, canonical_id
 from service.errors import (
     BackendError,
     LevelTooLow,
@@ -45,8 +38,7 @@ from service.errors import (
     RequestRejected,
     SettingsInvalid,
 )
-from service.features.backup import consul_records, record_kinds
-from service.features.backup.acl import AclOfArchive
+from service.features.backup.parts import Parts
 from service.features.backup.save import open_spool
 from service.ipc import report
 from service.ipc.client import AgentClient
@@ -56,13 +48,6 @@ from service.worker.body import NoRoom
 
 log = logging.getLogger(__name__)
 
-PART_BYTES = 256 * 1024
-PART_ROWS = 1_024
-ROW_OVERHEAD_BYTES = 64
-RECORD_OVERHEAD_BYTES_MAX = 8 * 1024 * 1024
-"""The maximum size of a record, in addition to the maximum size of a value. Policies, and records
-that kvorum ignores, can be longer than a value.
-"""
 COPIES = 2
 """The free disk space that a restore needs, as a multiple of the size of ``state.bin``: one copy
 for the commands, and one copy for the rows that the commands store.
@@ -81,15 +66,15 @@ LEVEL_SECONDS_MAX = 10.0
 shortly after the first election.
 """
 _FAILED = 500
-_LENGTH_BYTES = 4
-_BEHAVIORS = ("release", "delete")
 
 
 def restore_archive(
-    backend: AgentClient, settings: Settings, environ: Environ, origin: Origin
+    backend: AgentClient, settings: Settings, environ: Environ, origin: Origin, *, tables: bool
 ) -> Answer:
     """Restore the archive in the body of a request. The response has no body. A header contains the
     number of records that were skipped because kvorum can't store them.
+
+    :param tables: whether to restore the tables of an archive in kvorum's format.
     """
     with open_spool(settings.data_dir) as spool:
         parts = Parts(
@@ -97,6 +82,9 @@ def restore_archive(
             str(uuid.uuid4()),
             settings.kv_value_bytes_max,
             keep_secrets=settings.acl_secrets == "shown",
+            tables=tables,
+            directory=settings.data_dir,
+            run=gevent.get_hub().threadpool.apply,
         )
         try:
             pause = partial(gevent.sleep, TURN_SECONDS)
@@ -104,7 +92,6 @@ def restore_archive(
                 parts.take
             )
             parts.last_index = max(parts.last_index, meta.index)
-            parts.flush()
         except ArchiveInvalid as error:
             raise RequestRefused(_FAILED, str(error)) from error
         except NoRoom:
@@ -127,13 +114,17 @@ def rehearse(read: Callable[[int], bytes]) -> None:
     :raises ArchiveInvalid: when a node would refuse the archive. The limit for values comes from
         ``KVORUM_KV_VALUE_BYTES_MAX``, or is the default.
     :raises SettingsInvalid: when this variable is invalid.
+    :raises KvorumError: when the directory for temporary files has no room for the tables.
     """
     limit = os.environ.get("KVORUM_KV_VALUE_BYTES_MAX") or str(Settings().kv_value_bytes_max)
     if not re.fullmatch("[0-9]{1,10}", limit):
         raise SettingsInvalid((f"KVORUM_KV_VALUE_BYTES_MAX: {limit!r} is not a number of bytes",))
     with Path(os.devnull).open("wb") as nowhere:
         parts = Parts(nowhere, "", int(limit), keep_secrets=False)
-        index = max(Reader(read).read_all(parts.take).index, parts.last_index)
+        try:
+            index = max(Reader(read).read_all(parts.take).index, parts.last_index)
+        except OSError as error:
+            raise KvorumError(f"the archive can't be checked: {error.strerror}") from error
     if index > JUMP_INDEX_MAX:
         raise ArchiveInvalid(_too_high(index))
 
@@ -170,163 +161,6 @@ def body_reader(environ: Environ) -> Callable[[int], bytes]:
         return piece
 
     return read
-
-
-class Parts:
-    """Converts the records of an archive into commands, and writes the commands into a file.
-
-    :param spool: an empty file.
-    :param id: the id of the restore.
-    :param value_bytes_max: the maximum size of a value.
-    :param keep_secrets: keep the secrets of tokens in addition to their hashes.
-    :ivar skipped: how many records of each type were skipped because kvorum can't store them.
-    :ivar last_index: the highest index in the archive.
-    """
-
-    def __init__(
-        self, spool: IO[bytes], id: str, value_bytes_max: int, *, keep_secrets: bool
-    ) -> None:
-        self.id = id
-        self.skipped: Counter[tuple[int, str]] = Counter()
-        self.count = 0
-        self.last_index = 0
-        self.kv_index = 0
-        self.sessions_index = 1
-        self._spool = spool
-        self._value_bytes_max = value_bytes_max
-        self._keys = 0
-        self._rows: list[Row] = []
-        self._records: list[tuple[str, bytes]] = []
-        self._tombstones: record_kinds.Tombstones = []
-        self._bytes = 0
-        self._acl = AclOfArchive(keep_secrets=keep_secrets)
-        self._takers: dict[int, Callable[[Record], None]] = {
-            state_bin.KEY: self._take_key,
-            state_bin.SESSION: self._take_session,
-            state_bin.TOMBSTONE: self._take_tombstone,
-            state_bin.AUTOPILOT: self._take_autopilot,
-            state_bin.INDEX: self._take_index,
-            state_bin.ACL_TOKEN: self._take_token,
-            state_bin.ACL_POLICY: lambda record: self._add(
-                record_kinds.ACL, record_kinds.encode(self._acl.policy(record))
-            ),
-            state_bin.ACL_ROLE: lambda record: self._add(
-                record_kinds.ACL, record_kinds.encode(self._acl.role(record))
-            ),
-        }
-
-    @property
-    def summary(self) -> str:
-        """Describe the content of the archive for the log."""
-        return f"{self._keys} keys and {self._acl.count} records of the ACL in {self.count} parts"
-
-    def take(self, read: Callable[[int], bytes]) -> None:
-        """Decode ``state.bin``.
-
-        :param read: returns the next bytes of ``state.bin``. Its argument is the maximum number of
-            bytes.
-        :raises ArchiveInvalid: when ``state.bin`` contains something that can't be restored.
-        """
-        header, found = state_bin.read(
-            Unpacker(read, self._value_bytes_max + RECORD_OVERHEAD_BYTES_MAX)
-        )
-        self.last_index = header.last_index
-        for record in found:
-            if taker := self._takers.get(record.number):
-                taker(record)
-                if state_bin.has_templates(record):
-                    self.skipped[state_bin.ACL_TOKEN, state_bin.TEMPLATES] += 1
-                self.last_index = max(self.last_index, consul_records.highest_index(record))
-            else:
-                self.skipped[record.number, state_bin.NAMES[record.number]] += 1
-        if self._acl.count:
-            self._add(record_kinds.ACL_INDEXES, record_kinds.encode(self._acl.indexes))
-
-    def flush(self) -> None:
-        """Write the collected records as a command."""
-        if self._tombstones:
-            self._records.append((record_kinds.TOMBSTONES, record_kinds.encode(self._tombstones)))
-        if not self._rows and not self._records:
-            return
-        data = encode(RestorePart(self.id, self.count, self._rows, self._records))
-        self._spool.write(len(data).to_bytes(_LENGTH_BYTES, "big") + data)
-        self.count += 1
-        self._rows, self._records, self._tombstones, self._bytes = [], [], [], 0
-
-    def written(self) -> Iterator[bytes]:
-        """The commands, in order."""
-        self._spool.seek(0)
-        while length := self._spool.read(_LENGTH_BYTES):
-            yield self._spool.read(int.from_bytes(length, "big"))
-
-    def _grow(self, size: int) -> None:
-        """Begin a new part if the current part has no space for ``size`` more bytes."""
-        if self._bytes and (
-            self._bytes + size > PART_BYTES or len(self._rows) + len(self._tombstones) >= PART_ROWS
-        ):
-            self.flush()
-        self._bytes += size
-
-    def _take_key(self, record: Record) -> None:
-        row = consul_records.key_of(record)
-        if not row.key:
-            raise unreadable(f'the key at byte {record.position} of "state.bin" has no name')
-        if len(row.value) > self._value_bytes_max:
-            raise unreadable(
-                f"the value of {row.key!r} is {len(row.value)} bytes long; kv_value_bytes_max is"
-                f" {self._value_bytes_max}"
-            )
-        self._grow(len(row.key) + len(row.value) + ROW_OVERHEAD_BYTES)
-        self._rows.append(row)
-        self._keys += 1
-        self.kv_index = max(self.kv_index, row.modify_index)
-
-    def _take_tombstone(self, record: Record) -> None:
-        row = consul_records.key_of(record)
-        self._grow(len(row.key) + ROW_OVERHEAD_BYTES)
-        self._tombstones.append((row.key, row.modify_index))
-        self.kv_index = max(self.kv_index, row.modify_index)
-
-    def _take_session(self, record: Record) -> None:
-        session = consul_records.session_of(record)
-        try:
-            session = session._replace(
-                id=canonical_id(session.id),
-                ttl_ns=parse_duration(session.ttl) if session.ttl else 0,
-            )
-        except (SessionIdRefused, ValueError) as error:
-            raise unreadable(
-                f'the session {session.id!r} at byte {record.position} of "state.bin" can\'t be'
-                f" used: {error}"
-            ) from error
-        if session.behavior not in _BEHAVIORS:
-            raise unreadable(
-                f"the session {session.id!r} has the behavior {session.behavior!r}; allowed:"
-                f" {', '.join(_BEHAVIORS)}"
-            )
-        self._add(record_kinds.SESSION, record_kinds.encode(session))
-        self.sessions_index = max(self.sessions_index, session.create_index)
-
-    def _take_autopilot(self, record: Record) -> None:
-        self._add(record_kinds.AUTOPILOT, record_kinds.encode(consul_records.autopilot_of(record)))
-
-    def _take_token(self, record: Record) -> None:
-        if state_bin.has_no_place(record):
-            self.skipped[record.number, state_bin.NO_PLACE] += 1
-        else:
-            self._add(record_kinds.ACL, record_kinds.encode(self._acl.token(record)))
-
-    def _take_index(self, record: Record) -> None:
-        name, index = consul_records.index_of(record)
-        self._acl.note_index(name, index)
-        if name in (consul_records.KVS_INDEX, consul_records.TOMBSTONES_INDEX):
-            self.kv_index = max(self.kv_index, index)
-        elif name == consul_records.SESSIONS_INDEX:
-            self.sessions_index = max(self.sessions_index, index)
-
-    def _add(self, name: str, body: bytes) -> None:
-        self._grow(len(body) + ROW_OVERHEAD_BYTES)
-        self._records.append((name, body))
 
 
 class _Restore:
@@ -380,7 +214,8 @@ class _Restore:
         """Create the last command, or refuse the restore before any part is sent.
 
         :raises RequestRefused: when the archive would leave too few indexes for later writes.
-        :raises LevelTooLow: when the indexes must jump, but not all members support this.
+        :raises LevelTooLow: when the indexes must jump or the archive has tables, but not all
+            members support this.
         """
         parts = self._parts
         self._backend.barrier()  # the node's index and its list of members must be up to date
@@ -390,14 +225,19 @@ class _Restore:
             raise RequestRefused(_FAILED, _too_high(parts.last_index))
         plain = RestoreCommit(parts.id, parts.count, parts.kv_index, parts.sessions_index, origin)
         commit = structs.replace(
-            plain, last_index=parts.last_index, members=[one.name for one in node.members]
+            plain,
+            last_index=parts.last_index,
+            members=[one.name for one in node.members],
+            tables=list(parts.tables),
+            saved_ms=parts.saved_ms,
         )
+        needs = max([needed(commit), *parts.tables.values()])
         deadline = time.monotonic() + LEVEL_SECONDS_MAX
-        while (level := self._backend.node_state.level) < needed(commit):
-            if not jumps:
+        while (level := self._backend.node_state.level) < needs:
+            if not jumps and not parts.tables:
                 return plain  # a cluster must be able to restore its own backup during an upgrade
             if time.monotonic() > deadline:
-                raise LevelTooLow(needed(commit), level)
+                raise LevelTooLow(needs, level)
             gevent.sleep(RETRY_SECONDS)
         return commit
 

@@ -2,8 +2,10 @@
 
 from flask import Blueprint, request
 
+from kvorum.archive.state_bin import FORMATS
 from service.api.acl.guard import MANAGEMENT, permission
-from service.api.http.params import parse_for_write
+from service.api.http.errors import RequestRefused
+from service.api.http.params import Params, parse_for_write
 from service.api.http.types import Answer, Stream
 from service.api.services import local_params, request_origin, services
 from service.features.backup.restore import restore_archive
@@ -16,13 +18,23 @@ blueprint = Blueprint("backup", __name__)
 @permission(MANAGEMENT)
 def save() -> Stream:
     """Send the state as an archive."""
-    return save_archive(services(), local_params(), request.environ)
+    params = local_params()
+    return save_archive(services(), params, request.environ, tables=_has_tables(params, "consul"))
 
 
 @blueprint.put("/v1/snapshot")
 @permission(MANAGEMENT)
 def restore() -> Answer:
     """Replace the state with an archive."""
-    local_params(parse_for_write)
+    tables = _has_tables(local_params(parse_for_write), "kvorum")
     origin = request_origin(services().permissions.local(request.environ).accessor)
-    return restore_archive(services().backend, services().settings, request.environ, origin)
+    shared = services()
+    return restore_archive(shared.backend, shared.settings, request.environ, origin, tables=tables)
+
+
+def _has_tables(params: Params, default: str) -> bool:
+    """Whether a request asks for kvorum's format."""
+    name = params.query.get("format", [default])[0]
+    if name not in FORMATS:
+        raise RequestRefused(400, f"format is {name[:40]!r}; allowed: {', '.join(FORMATS)}")
+    return name == "kvorum"

@@ -14,10 +14,10 @@ from sqlalchemy import CheckConstraint, Column, Integer, LargeBinary, MetaData, 
 
 from service.domain.entries import Row
 from service.errors import CommandInvalid
-from service.features.backup import record_kinds
+from service.features.backup import record_kinds, table_rows
 from service.store import statements
 from service.store.rows import sessions as session_rows
-from service.store.tables import Now, OnRestore, StateTable, kv, to_signed
+from service.store.tables import Now, OnRestore, Restore, StateTable, kv, to_signed
 
 PROGRESS = StateTable(
     Table(
@@ -146,7 +146,7 @@ def stage(
 def swap_in(
     connection: Connection,
     tables: Sequence[StateTable],
-    now: Now,
+    restore: Restore,
     kv_index: int,
     sessions_index: int,
 ) -> None:
@@ -157,8 +157,14 @@ def swap_in(
     :raises CommandInvalid: when a stored record is invalid.
     """
     kinds = {kind.name: kind for table in tables for kind in table.records}
+    archived = {
+        table_rows.RECORD + table.name: table
+        for table in tables
+        if table.archived and table.name in restore.tables
+    }
+    now = Now(restore.index, restore.stamp_ms)
     for table in tables:
-        if table.on_restore is OnRestore.EMPTY:
+        if table.on_restore is OnRestore.EMPTY or table_rows.RECORD + table.name in archived:
             connection.execute(f"DELETE FROM {table.name}")  # noqa: S608  # no user input
     for (name,) in connection.execute("SELECT DISTINCT name FROM restoring_records").fetchall():
         if name in kinds and kinds[name].clear:
@@ -169,6 +175,8 @@ def swap_in(
     ):
         if name in kinds:
             kinds[name].put(connection, now, record_kinds.decode(kinds[name], body))
+        elif name in archived:
+            table_rows.insert(connection, archived[name], body)
         elif name not in record_kinds.NAMES:  # otherwise this build lacks the record's feature
             raise CommandInvalid(f"an archive can't have a record with the name {name!r}")
     connection.execute(_RELEASE_LOST)

@@ -14,7 +14,8 @@ from sqlite3 import Connection
 from tempfile import TemporaryFile
 from typing import IO, NamedTuple
 
-from kvorum.archive.container import CONTENT_TYPE, Writer
+from kvorum.archive.container import CONTENT_TYPE, KVORUM_VERSION, VERSION, Writer
+from kvorum.archive.state_bin import Piece
 from service.api.acl.recheck import check_again
 from service.api.http.params import Params
 from service.api.http.types import Environ, Stream
@@ -22,8 +23,9 @@ from service.api.reads.consistency import evaluate
 from service.api.services import Services
 from service.errors import RequestRejected
 from service.features.backup import acl as archived_acl
-from service.features.backup import consul_records, export_rows
+from service.features.backup import archived_tables, consul_records, export_rows, table_rows
 from service.features.backup.export_rows import Heads
+from service.store.disk import engine
 from service.store.rows import acl as acl_rows
 from service.store.rows import sessions as session_rows
 from service.worker.buffers import hold_file
@@ -42,15 +44,20 @@ class _Written(NamedTuple):
     heads: Heads
     writer: Writer
     left_out: str
+    version: int
 
 
-def save_archive(shared: Services, params: Params, environ: Environ) -> Stream:
-    """Create the response that contains the state as an archive."""
+def save_archive(shared: Services, params: Params, environ: Environ, *, tables: bool) -> Stream:
+    """Create the response that contains the state as an archive.
+
+    :param tables: use kvorum's format, if the cluster's feature level has it.
+    """
     may_tell_secrets = shared.settings.acl_secrets == "shown"
     spool = open_spool(shared.settings.data_dir)
     try:
-        read = partial(shared.access.reads.in_transaction, partial(_write, spool, may_tell_secrets))
-        (heads, writer, left_out), local = evaluate(shared.backend, params, read)
+        write = partial(_write, spool, may_tell_secrets, tables)
+        read = partial(shared.access.reads.in_transaction, write)
+        (heads, writer, left_out, version), local = evaluate(shared.backend, params, read)
         check_again(environ)  # here, so that a refusal closes the file
     except BaseException:
         spool.close()
@@ -59,7 +66,7 @@ def save_archive(shared: Services, params: Params, environ: Environ) -> Stream:
     headers = [("Content-Type", CONTENT_TYPE), *shared.access.index_headers(heads.index, local)]
     headers += [(LEFT_OUT, left_out)] if left_out else []
     return (
-        _pieces(spool, writer.finish(heads.index, heads.term, int(time.time() * 1000))),
+        _pieces(spool, writer.finish(heads.index, heads.term, _now_ms(), version)),
         _OK,
         headers,
     )
@@ -79,12 +86,18 @@ def open_spool(directory: Path) -> IO[bytes]:
         ) from error
 
 
+def _now_ms() -> int:
+    return time.time_ns() // 1_000_000
+
+
 def _pieces(spool: IO[bytes], archive: Iterator[bytes]) -> Iterator[bytes]:
     with spool:
         yield from archive
 
 
-def _write(spool: IO[bytes], may_tell_secrets: bool, connection: Connection) -> _Written:
+def _write(
+    spool: IO[bytes], may_tell_secrets: bool, with_tables: bool, connection: Connection
+) -> _Written:
     """Write ``state.bin`` into the file, after removing the data of an earlier attempt."""
     try:
         spool.seek(0)
@@ -92,17 +105,22 @@ def _write(spool: IO[bytes], may_tell_secrets: bool, connection: Connection) -> 
         writer = Writer(spool)
         heads, acl = export_rows.heads(connection), acl_rows.everything(connection)
         left_out = archived_acl.left_out(acl, may_tell_secrets=may_tell_secrets)
-        writer.write(consul_records.pack_header(heads.index, left_out))
+        tables = archived_tables.at_level(engine.level(connection)) if with_tables else []
+        level = engine.level(connection) if tables else 0
+        writer.write(consul_records.pack_header(heads.index, left_out, level, _now_ms()))
         for session in session_rows.find_all(connection, None):
             writer.write(consul_records.pack_session(session))
         if not left_out:
             writer.write(b"".join(archived_acl.pack(acl)))
         _write_records(connection, heads, writer)
+        for table in tables:
+            for piece in table_rows.pieces(connection, table):
+                writer.write(consul_records.pack_piece(Piece(table.name, table.level, *piece)))
     except OSError as error:
         raise RequestRejected(
             f"the archive can't be written to the disk: {error.strerror}"
         ) from error
-    return _Written(heads, writer, left_out)
+    return _Written(heads, writer, left_out, KVORUM_VERSION if tables else VERSION)
 
 
 def _write_records(connection: Connection, heads: Heads, writer: Writer) -> None:

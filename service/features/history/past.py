@@ -111,24 +111,47 @@ def index_at(connection: Connection, time_ms: int) -> int:
     found = connection.execute(
         "SELECT at FROM changes WHERE stamp_ms <= ? ORDER BY at DESC LIMIT 1", (time_ms,)
     ).fetchone()
-    return max(found[0] if found else 0, ledger.floor if ledger.floor_ms <= time_ms else 0)
+    index: int = max(found[0] if found else 0, ledger.floor if ledger.floor_ms <= time_ms else 0)
+    query = "SELECT min(at) FROM restores WHERE at > ? AND saved_ms < ?"
+    if restored := connection.execute(query, (index, time_ms)).fetchone()[0]:
+        raise Refused(TRIMMED, oldest=max(restored, ledger.floor))
+    return index
+
+
+def last_restore(connection: Connection) -> int:
+    """The index of the last restore; 0 if there was none since the floor. A client that has seen
+    the keys at an earlier index may have seen another history.
+    """
+    index: int = connection.execute("SELECT coalesce(max(at), 0) FROM restores").fetchone()[0]
+    return index
+
+
+def replaced_by(connection: Connection, index: int) -> int:
+    """The restore that has replaced the part of the history with an index; 0 if there is none."""
+    query = "SELECT coalesce(min(at), 0) FROM restores WHERE at > ?1 AND saved < ?1"
+    restored: int = connection.execute(query, (index,)).fetchone()[0]
+    return restored
 
 
 def check_complete(connection: Connection, ranges: Sequence[Range], index: int) -> None:
-    """Refuse an index unless all later changes of some keys are known, with or without values."""
-    ledger = rows.read_ledger(connection)
-    if index < max(ledger.floor, ledger.trimmed):
-        oldest = _oldest_complete(connection, ranges)
+    """Refuse an index unless all later changes of some keys are known, with or without values. The
+    changes do not say what a restore has replaced, so each index before a restore is refused.
+    """
+    ledger, restored = rows.read_ledger(connection), last_restore(connection)
+    if index < max(ledger.floor, ledger.trimmed, restored):
+        oldest = max(_oldest_complete(connection, ranges), restored)
         if index < oldest:
             raise Refused(TRIMMED, oldest=oldest)
 
 
 def check_readable(connection: Connection, ranges: Sequence[Range], index: int) -> None:
-    """Like :func:`check_complete`, but the error names an index that also has all values."""
-    try:
-        check_complete(connection, ranges, index)
-    except Refused as refused:
-        raise Refused(TRIMMED, oldest=oldest_readable(connection, ranges)) from refused
+    """Refuse an index unless it is known what some keys were like at this index, with or without
+    values. The error names a later index that also has all values.
+    """
+    ledger, restored = rows.read_ledger(connection), replaced_by(connection, index)
+    may_be_trimmed = index < max(ledger.floor, ledger.trimmed)
+    if restored or (may_be_trimmed and index < _oldest_complete(connection, ranges)):
+        raise Refused(TRIMMED, oldest=max(oldest_readable(connection, ranges), restored))
 
 
 def _oldest_complete(connection: Connection, ranges: Sequence[Range]) -> int:

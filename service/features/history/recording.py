@@ -64,6 +64,9 @@ def observe(transaction: Transaction, entries: Entries) -> Iterator[None]:
         transaction.changed(rows.OTHER_KINDS)  # wakes the streams that show all kinds
     else:
         _add_changes(connection, found)
+    if notices and notices[0].kind == "restore":
+        _distrust_archive(connection)
+        first = 0
     for actor in actors.values():
         connection.execute(_ADD_ACTOR, actor)
     connection.execute(_COUNT_BYTES, (first,))
@@ -81,9 +84,28 @@ def _begin(connection: Connection, index: int, stamp_ms: int) -> None:
 
 def _actor(connection: Connection, accessor: str) -> Actor:
     token = acl_rows.find(connection, row_id(TOKENS, accessor))
-    description = token.description if isinstance(token, Token) else ""
+    return _named(accessor, token.description if isinstance(token, Token) else "")
+
+
+def _named(accessor: str, description: str) -> Actor:
     digest = sha256(f"{accessor}/{description}".encode()).digest()
     return int.from_bytes(digest[:8], "big", signed=True), accessor, description
+
+
+def _distrust_archive(connection: Connection) -> None:
+    """After a restore, reset or correct the columns that follow from other ones."""
+    connection.execute(
+        "UPDATE history SET bytes = 0, swept = max(0, min(swept, last)),"
+        " aged = max(0, min(aged, last)), trimmed = max(trimmed, newest)"
+        " FROM (SELECT coalesce(max(id), 0) AS last FROM revisions),"
+        " (SELECT coalesce(max(trimmed), 0) AS newest FROM heads)"
+    )
+    # An actor with the id of another one would be named for the other's future changes.
+    for *actor, is_used in connection.execute(
+        "SELECT *, EXISTS (SELECT 1 FROM changes WHERE actor = id) FROM actors"
+    ):
+        if not is_used or _named(*actor[1:])[0] != actor[0]:
+            connection.execute("DELETE FROM actors WHERE id = ?", actor[:1])
 
 
 def _keys_written_twice(command: Command) -> list[bytes]:
@@ -130,8 +152,6 @@ def _add_notice(
         " (SELECT count(*) FROM revisions WHERE at = ?1))",
         (index, *origin, kind, summary),
     )
-    if kind == "restore":
-        connection.execute("UPDATE history SET floor = ?, floor_ms = ?", (index, origin[0]))
 
 
 def _add_changes(connection: Connection, found: Sequence[Sequence[object]]) -> None:

@@ -10,6 +10,7 @@ more pages. Instead, each revision names the index of the key's previous revisio
 so a search follows fewer links than that.
 """
 
+from functools import partial
 from sqlite3 import Connection
 from typing import NamedTuple
 
@@ -25,7 +26,8 @@ from sqlalchemy import (
     text,
 )
 
-from service.store.tables import OnRestore, StateTable
+from service.features.history import restoring
+from service.store.tables import Archived, OnRestore, StateTable
 
 LEVEL = 4
 STRIDE = 8
@@ -104,13 +106,23 @@ value_rules = Table(
     sqlite_with_rowid=False,
     sqlite_strict=True,
 )
+restores = Table(
+    # The indexes between `saved` and `at`, and the times after `saved_ms` up to the restore, belong
+    # to a history that the restore has replaced.
+    "restores",
+    _tables,
+    Column("at", Integer, primary_key=True),
+    Column("saved", Integer, nullable=False),
+    Column("saved_ms", Integer, nullable=False),
+    sqlite_strict=True,
+)
 
 
 class Ledger(NamedTuple):
     """The limits of the history, and how far it is complete. The table has only one row.
 
     :param floor: before this index, it is unknown which keys existed. It rises when the history
-        begins, with a restore, and when a deleted key is forgotten.
+        begins, with the restore of an archive without history, and when a deleted key is forgotten.
     :param floor_ms: the time of the entry ``floor``.
     :param trimmed: no revision after this index was trimmed.
     :param bytes: the size of all changes and revisions.
@@ -175,11 +187,16 @@ _WRITTEN = {
     "revision_on_delete_again": f"AFTER UPDATE ON tombstones {_recording(deleted=True, old='kv')}",
 }
 
-LEDGER = StateTable(ledger, LEVEL, OnRestore.KEEP)
+_table = partial(StateTable, level=LEVEL, on_restore=OnRestore.KEEP)
+LEDGER = _table(ledger, archived=restoring.LEDGER, around_restore=restoring.around)
 TABLES = [
     LEDGER,
-    StateTable(revisions, LEVEL, OnRestore.KEEP, triggers=_WRITTEN),
-    *(StateTable(table, LEVEL, OnRestore.KEEP) for table in (changes, actors, heads, value_rules)),
+    _table(heads, archived=restoring.HEADS),
+    _table(revisions, archived=restoring.REVISIONS, triggers=_WRITTEN),
+    _table(changes, archived=restoring.CHANGES),
+    _table(actors, archived=Archived()),
+    _table(value_rules, archived=restoring.VALUE_RULES),
+    _table(restores, archived=restoring.RESTORES),
 ]
 
 _COLUMNS = ", ".join(Ledger._fields)

@@ -43,6 +43,8 @@ def plan(connection: Connection, command: Revert | Rollback) -> list[Step]:
     past.check_readable(connection, ranges, command.to)
     condition, parameters = past.within(ranges)
     if command.seen is not None:
+        if command.seen < past.last_restore(connection):
+            raise Refused(errors.CHANGED_SINCE, [command.name])
         _refuse_later_changes(connection, ranges, command.seen)
     found = connection.execute(_ROLLED_BACK.format(condition), parameters | {"at": command.to})
     return _steps(connection, found, None, ranges)
@@ -67,6 +69,8 @@ def unknown_change(connection: Connection, index: int) -> Refused:
     ledger = rows.read_ledger(connection)
     if 0 < index <= (complete := max(ledger.floor, ledger.trimmed)):
         return Refused(errors.TRIMMED, oldest=complete + 1)
+    if restored := past.replaced_by(connection, index):
+        return Refused(errors.TRIMMED, oldest=restored + 1)
     return Refused(errors.NO_SUCH_CHANGE)
 
 

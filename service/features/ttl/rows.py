@@ -5,7 +5,7 @@ from sqlite3 import Connection
 from sqlalchemy import Column, Integer, LargeBinary, MetaData, Table, bindparam, func, select
 
 from service.store.statements import sql
-from service.store.tables import OnRestore, StateTable
+from service.store.tables import TIME_MS_MAX, Archived, OnRestore, StateTable
 
 deadlines = Table(
     "deadlines",
@@ -19,6 +19,12 @@ DEADLINES = StateTable(
     deadlines,
     level=3,
     on_restore=OnRestore.EMPTY,
+    archived=Archived(
+        refused={
+            "for a key that does not exist": "key NOT IN (SELECT key FROM kv)",
+            "with an invalid time": f"at_ms NOT BETWEEN 0 AND {TIME_MS_MAX}",
+        }
+    ),
     # Triggers remove a deadline, so that no other command has to know about deadlines.
     triggers={
         "deadline_ends_on_write": (

@@ -6,10 +6,12 @@ old. In SQLite versions before 3.51.3, a checkpoint could corrupt the file if an
 committed at the same time.
 """
 
+import errno
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 from pathlib import Path
 from sqlite3 import Connection
+from tempfile import NamedTemporaryFile
 from typing import Any, cast
 from urllib.parse import quote
 
@@ -99,6 +101,34 @@ def open_still(path: Path) -> Connection:
     :raises StateUnreadable: as :func:`open_writer`.
     """
     return _open(path, "ro", _READER, immutable=True)
+
+
+def open_scratch(directory: Path | None, tables: Sequence[StateTable]) -> Connection:
+    """Create a database without a name, which disappears when it is closed. It has some tables with
+    their unique indexes, and no triggers. Any thread may use it, but only one at a time.
+
+    :param directory: None for the system's directory of temporary files.
+    """
+    with NamedTemporaryFile(prefix="archive-", suffix=".tmp", dir=directory) as file:
+        connection = cast("Connection", dbapi2.connect(file.name, check_same_thread=False))
+        connection.executescript(
+            "PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF; PRAGMA locking_mode = EXCLUSIVE;"
+            " PRAGMA cache_size = -8192; PRAGMA temp_store = MEMORY; BEGIN"
+        )
+        for table in (one.table for one in tables):
+            connection.execute(str(CreateTable(table).compile(dialect=sqlite.dialect())))
+            for index in (one for one in table.indexes if one.unique):
+                connection.execute(str(CreateIndex(index).compile(dialect=sqlite.dialect())))
+    return connection
+
+
+@contextmanager
+def as_os_error() -> Iterator[None]:
+    """Raise OSError instead of SQLite's error for a full or failing disk."""
+    try:
+        yield
+    except dbapi2.OperationalError as error:
+        raise OSError(errno.EIO, str(error)) from error
 
 
 def create(path: Path, tables: Sequence[StateTable]) -> None:

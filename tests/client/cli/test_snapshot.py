@@ -9,13 +9,16 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO
 
+import msgspec
 import pytest
 
 from kvorum import Client, ClientError
-from kvorum.archive.container import Writer
+from kvorum.archive.container import KVORUM_VERSION, Writer
+from kvorum.archive.state_bin import Piece
 from kvorum.cli.main import run
 from service.domain.entries import Row
-from service.features.backup import consul_records
+from service.features.backup import archived_tables, consul_records
+from service.features.history.rows import Ledger
 
 REAL = Path(__file__).parents[2] / "service/features/backup" / "consul-1.8.7.tgz"
 REAL_ACL = REAL.with_name("consul-1.8.7-acl.tgz")
@@ -37,10 +40,10 @@ def sent(monkeypatch: pytest.MonkeyPatch) -> list[bytes]:
     """What the node sends, and what it is sent."""
     pieces: list[bytes] = []
 
-    def save(_self: Client, _consistency: str) -> Iterator[bytes]:
+    def save(_self: Client, _consistency: str, _format: str) -> Iterator[bytes]:
         yield from pieces
 
-    def restore(_self: Client, stream: BinaryIO) -> str:
+    def restore(_self: Client, stream: BinaryIO, _format: str) -> str:
         pieces.append(stream.read())
         return "3 registrations"
 
@@ -64,6 +67,43 @@ def test_save(sent: list[bytes], tmp_path: Path, capsys: pytest.CaptureFixture[s
     assert path.read_bytes() == archive()
     assert path.stat().st_mode & 0o777 == 0o600
     assert "saved: 1 keys at index 9" in capsys.readouterr().err
+
+
+def test_a_server_that_ignores_the_format(
+    sent: list[bytes], tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """The file is saved, with a warning unless Consul's format was asked for."""
+    sent += [archive()]
+    for options, warns in (([], True), (["--format", "consul"], False)):
+        assert run(["snapshot", "save", str(tmp_path / "state.tgz"), *options]) == 0
+        assert ("without history and deadlines" in capsys.readouterr().err) == warns
+
+
+def test_an_archive_with_a_history(
+    sent: list[bytes], tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """Its tables are shown, and a restore warns that purged values come back."""
+    history: dict[str, list[object]] = {"history": [(1, *Ledger(0, 0))], "value_rules": [(b"a", 0)]}
+    writer = Writer(io.BytesIO())
+    writer.write(consul_records.pack_header(9, "", 4, 1))
+    for table in archived_tables.at_level(4):
+        rows = history.get(table.name, [])
+        piece = Piece(table.name, table.level, len(rows), msgspec.msgpack.encode(rows))
+        writer.write(consul_records.pack_piece(piece))
+    sent += writer.finish(9, 2, 0, KVORUM_VERSION)
+    path = str(tmp_path / "state.tgz")
+    assert run(["snapshot", "save", path]) == 0
+    assert "warning" not in capsys.readouterr().err
+    assert run(["snapshot", "inspect", path, "-o", "json"]) == 0
+    found = json.loads(capsys.readouterr().out)
+    assert (found["format"], found["not_restored"]) == ("kvorum", [])
+    assert (found["records"]["rows of value_rules"], found["records"]["rows of deadlines"]) == (
+        1,
+        0,
+    )
+    for options, warns in (([], True), (["--format", "consul"], False)):
+        assert run(["snapshot", "restore", path, "--yes", *options]) == 0
+        assert ("values that were purged" in capsys.readouterr().err) == warns
 
 
 @pytest.mark.parametrize("cut", [0, 10, 200])
@@ -163,7 +203,7 @@ def test_a_node_that_refuses(
 ) -> None:
     """The node's words, and an exit code of its own when nobody knows what happened."""
 
-    def restore(_self: Client, _stream: BinaryIO) -> str:
+    def restore(_self: Client, _stream: BinaryIO, _format: str) -> str:
         raise ClientError("the outcome is unknown", "unknown", 500)
 
     monkeypatch.setattr(Client, "restore_snapshot", restore)

@@ -1,6 +1,4 @@
-"""``kvorum snapshot``: saves, inspects and restores archives of the whole state, in the format of
-Consul's snapshots.
-"""
+"""``kvorum snapshot``: saves, inspects and restores archives of the whole state."""
 
 import json
 import shutil
@@ -13,6 +11,7 @@ from tempfile import TemporaryFile
 from typing import IO, BinaryIO, NamedTuple, cast
 
 import click
+from click.decorators import FC
 
 from kvorum import Client, ClientError
 from kvorum.archive import state_bin
@@ -47,18 +46,30 @@ _archive_argument = click.argument(
 
 @click.group(cls=Group, examples=["save backup.snap", "restore backup.snap"])
 def snapshot() -> None:
-    """Save, inspect and restore the whole state. The files have the format of `consul snapshot`:
-    kvorum can restore Consul's files, and Consul can restore kvorum's files.
+    """Save, inspect and restore the whole state. kvorum can restore the files of `consul snapshot`,
+    and Consul can restore the files of `save --format consul`.
     """
 
 
-@snapshot.command(examples=["backup.snap", "backup.snap --stale"])
+def _format_option(text: str) -> Callable[[FC], FC]:
+    return click.option(
+        "--format",
+        "form",
+        type=click.Choice(state_bin.FORMATS),
+        default="kvorum",
+        show_default=True,
+        help=text,
+    )
+
+
+@snapshot.command(examples=["backup.snap", "backup.snap --stale", "move.snap --format consul"])
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False))
+@_format_option("Consul can read only the format consul, which has no history and no deadlines.")
 @consistency_options
 @output_option
 @node_options
 def save(
-    *, file: Path, consistency: str, address: str | None, token: str | None, output: str
+    *, file: Path, form: str, consistency: str, address: str | None, token: str | None, output: str
 ) -> None:
     """Save the whole state to FILE. All data are read at the same moment. FILE is created only
     after all data have been received and verified. Other users can't read FILE.
@@ -74,13 +85,25 @@ def save(
         Client(address, token, answer_seconds=ANSWER_SECONDS) as client,
         output_file(file) as stream,
     ):
-        found = _copy_verified(client.save_snapshot(consistency), stream)
+        found = _copy_verified(client.save_snapshot(consistency, form), stream)
     keys, index = found.counts[state_bin.KEY], found.meta.index
     print_result(
-        output, {"file": str(file), "keys": keys, "index": index, "left_out": found.left_out}
+        output,
+        {
+            "file": str(file),
+            "keys": keys,
+            "index": index,
+            "format": found.form,
+            "left_out": found.left_out,
+        },
     )
     place = "standard output" if is_standard_output(file) else file
     say(f"saved: {keys} keys at index {index} to {place}" + _without(found))
+    if found.form != form:
+        say(
+            "warning: the snapshot has the format consul, without history and deadlines, because"
+            " not all nodes of this cluster know the format kvorum"
+        )
 
 
 @snapshot.command(examples=["backup.snap", "backup.snap -o json"])
@@ -110,9 +133,11 @@ def _show(found: "Contents", output: str) -> None:
         "index": meta.index,
         "term": meta.term,
         "version": meta.version,
+        "format": found.form,
         "bytes": meta.size,
     }
     held = {state_bin.NAMES[number]: count for number, count in sorted(found.counts.items())}
+    held |= {f"rows of {name}": count for name, count in sorted(found.tables.items())}
     passed_over = [
         state_bin.NAMES[number]
         for number in sorted(found.counts)
@@ -136,13 +161,17 @@ def _show(found: "Contents", output: str) -> None:
 
 @snapshot.command(examples=["backup.snap", "backup.snap --yes"])
 @_archive_argument
+@_format_option("With consul, the history and the deadlines in FILE are ignored.")
 @yes_option
 @output_option
 @write_options
-def restore(*, file: Path, yes: bool, address: str | None, token: str | None, output: str) -> None:
+def restore(
+    *, file: Path, form: str, yes: bool, address: str | None, token: str | None, output: str
+) -> None:
     """Replace the whole state of the cluster with the content of FILE: all keys, locks and
     sessions. If FILE contains ACL tokens, policies or roles, these replace the current tokens,
-    policies and roles, too. Access control stays on or off. "-" is standard input.
+    policies and roles, too. Access control stays on or off. If FILE contains a history, it replaces
+    the cluster's history. "-" is standard input.
     """
     with (
         _rewindable(file) as stream,
@@ -155,6 +184,12 @@ def restore(*, file: Path, yes: bool, address: str | None, token: str | None, ou
             _warn_if_open(address, token)
         if found.left_out:
             say(f"warning: left out when the snapshot was saved: {found.left_out}")
+        if form == "kvorum" and state_bin.HISTORY in found.tables:
+            say(
+                "warning: the snapshot's history replaces the cluster's history. Later changes"
+                " disappear from it, and values that were purged since come back. To keep the"
+                " cluster's history, add --format consul"
+            )
         if not yes:
             acl = ", and also replace all ACL tokens, policies and roles" if has_acl else ""
             confirm(
@@ -162,7 +197,7 @@ def restore(*, file: Path, yes: bool, address: str | None, token: str | None, ou
             )
         stream.seek(0)
         with progress("restoring"):
-            skipped = client.restore_snapshot(stream)
+            skipped = client.restore_snapshot(stream, form)
     print_result(output, {"file": str(file), "keys": keys, "ignored": skipped})
     say(f"restored: {keys} keys from {file}" + (f"; ignored: {skipped}" if skipped else ""))
 
@@ -171,14 +206,21 @@ class Contents(NamedTuple):
     """The content of an archive.
 
     :ivar counts: the number of records of each type.
+    :ivar tables: the number of rows of each table.
     :ivar dropped: descriptions of the parts of the ACL that kvorum can't restore.
     :ivar left_out: a description of the parts of the state that were not saved in the archive.
     """
 
     meta: Meta
     counts: Counter[int]
+    tables: Counter[str]
     dropped: set[str]
     left_out: str
+
+    @property
+    def form(self) -> str:
+        """The name of the archive's format."""
+        return "kvorum" if self.tables else "consul"
 
 
 def read_archive(read: Callable[[int], bytes], activity: str = "verifying") -> Contents:
@@ -188,6 +230,7 @@ def read_archive(read: Callable[[int], bytes], activity: str = "verifying") -> C
     :raises ArchiveInvalid: when the archive is damaged, incomplete or invalid.
     """
     counts: Counter[int] = Counter()
+    tables: Counter[str] = Counter()
     dropped: set[str] = set()
     left_out = ""
 
@@ -196,6 +239,10 @@ def read_archive(read: Callable[[int], bytes], activity: str = "verifying") -> C
         header, found = state_bin.read(Unpacker(read_state))
         left_out = header.left_out
         for record in found:
+            if record.number == state_bin.TABLE:
+                piece = state_bin.piece_of(record)
+                tables[piece.table] += piece.count
+                continue
             counts[record.number] += 1
             if record.number == state_bin.ACL_TOKEN and state_bin.has_no_place(record):
                 dropped.add(state_bin.NO_PLACE)
@@ -204,7 +251,7 @@ def read_archive(read: Callable[[int], bytes], activity: str = "verifying") -> C
 
     with progress(activity):
         meta = Reader(read).read_all(take)
-    return Contents(meta, counts, dropped, left_out)
+    return Contents(meta, counts, tables, dropped, left_out)
 
 
 def _without(found: Contents) -> str:

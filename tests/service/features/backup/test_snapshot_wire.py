@@ -18,6 +18,7 @@ from kvorum.archive.container import META, SUMS, Writer
 from service.domain.commands import Command, RestoreCommit, RestorePart
 from service.domain.entries import Row, Session
 from service.features.backup import consul_records, restore
+from service.features.backup.parts import PART_BYTES, PART_ROWS
 
 REAL = Path(__file__).with_name("consul-1.8.7.tgz")
 SNAPSHOT = "/v1/snapshot"
@@ -140,9 +141,9 @@ def test_large(worker: Any) -> None:
     assert len(parts) > 10
     assert (
         max(sum(len(row.key) + len(row.value) for row in part.rows) for part in parts)
-        <= 500_000 + restore.PART_BYTES
+        <= 500_000 + PART_BYTES
     )
-    assert max(len(part.rows) for part in parts) <= restore.PART_ROWS
+    assert max(len(part.rows) for part in parts) <= PART_ROWS
 
 
 SESSION = Session(

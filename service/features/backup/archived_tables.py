@@ -1,0 +1,139 @@
+"""Finds the tables that archives in kvorum's format contain, and checks them before a restore.
+
+Rows depend on each other, and the last command of a restore must not fail (decision 32). So the
+worker first loads the tables into a temporary database, and runs their checks there.
+"""
+
+import importlib
+import pkgutil
+from collections.abc import Iterable
+from contextlib import ExitStack, closing
+from functools import cache
+from importlib.util import find_spec
+from pathlib import Path
+from sqlite3 import Connection
+
+from pysqlite3 import dbapi2
+
+from kvorum.archive.errors import ArchiveInvalid, unreadable
+from kvorum.archive.state_bin import Header, Piece
+from service import features
+from service.domain.levels import FEATURE_LEVEL
+from service.features.backup import table_rows
+from service.store.disk import engine
+from service.store.tables import StateTable
+
+LEVEL = 4
+"""The feature level from which on archives contain tables."""
+_WAY_OUT = "to restore the archive without its tables, use the format consul"
+
+
+@cache
+def by_feature() -> list[list[StateTable]]:
+    """For each feature, the archived tables that its module ``rows`` declares. A worker can't ask
+    the registry, because the registry belongs to the write side.
+    """
+    found = []
+    for feature in pkgutil.iter_modules(features.__path__, f"{features.__name__}."):
+        if feature.ispkg and find_spec(f"{feature.name}.rows"):
+            values = vars(importlib.import_module(f"{feature.name}.rows")).values()
+            items = [one for some in values for one in (some if type(some) is list else [some])]
+            tables = {one.name: one for one in items if type(one) is StateTable and one.archived}
+            found.append(list(tables.values()))
+    return found
+
+
+def at_level(level: int) -> list[StateTable]:
+    """The tables that a state with a feature level writes into an archive."""
+    tables = [table for some in by_feature() for table in some]
+    return engine.at_level(tables, level) if level >= LEVEL else []
+
+
+class TablesOfArchive:
+    """The tables in an archive. All methods raise OSError when the disk fails.
+
+    :param directory: the place of the temporary database; None for the system's default.
+    :ivar found: the tables that the archive has had so far.
+    """
+
+    def __init__(self, header: Header, directory: Path | None) -> None:
+        self.found: dict[str, StateTable] = {}
+        self._header = header
+        self._known = {table.name: table for table in at_level(header.level)}
+        self._directory = directory
+        self._stack = ExitStack()
+        self._connection: Connection | None = None
+
+    def close(self) -> None:
+        """Remove the temporary database."""
+        self._stack.close()
+
+    def add_keys(self, keys: Iterable[bytes]) -> None:
+        """Add the names of keys, so that checks can refer to them."""
+        if self._known:
+            with engine.as_os_error():
+                self._open().executemany("INSERT OR IGNORE INTO kv VALUES (?)", zip(keys))
+
+    def add(self, piece: Piece) -> bool:
+        """Add rows. Return False if this build lacks the feature of their table.
+
+        :raises ArchiveInvalid: when a row is invalid, or the table is of a later version.
+        """
+        if piece.level > FEATURE_LEVEL:
+            raise ArchiveInvalid(
+                f"the archive's table {piece.table} needs feature level {piece.level}, but this"
+                f" version knows only levels up to {FEATURE_LEVEL}; upgrade kvorum, or, {_WAY_OUT}"
+            )
+        if (table := self._known.get(piece.table)) is None:
+            return False
+        self.found[table.name] = table
+        with engine.as_os_error():
+            try:
+                count = table_rows.insert(self._open(), table, piece.rows)
+            except (ValueError, dbapi2.IntegrityError) as error:
+                raise _invalid(table, f"has an invalid row: {error}") from error
+        if count != piece.count:
+            raise _invalid(table, f"has a record with {count} rows instead of {piece.count}")
+        return True
+
+    def check(self) -> Exception | None:
+        """Check all rows. Return the error instead of raising it, because this runs in a thread."""
+        for tables in by_feature():
+            wanted = [table for table in tables if table.name in self._known]
+            missing = [table for table in wanted if table.name not in self.found]
+            if 0 < len(missing) < len(wanted):
+                return _invalid(missing[0], "is missing")
+        try:
+            with engine.as_os_error():
+                return self._first_problem()
+        except OSError as error:
+            return error
+
+    def _first_problem(self) -> ArchiveInvalid | None:
+        last = self._header.last_index
+        for table in self._known.values():
+            if table.archived is None or table.name not in self.found:
+                continue
+            if table.archived.has_rows and not self._has(table, "1"):
+                return _invalid(table, "is empty")
+            outside = (f"{column} NOT BETWEEN 0 AND {last:d}" for column in table.archived.indexes)
+            checks = {f"with an index that is not from 0 to {last}": " OR ".join(outside) or "0"}
+            for problem, condition in (checks | dict(table.archived.refused)).items():
+                if self._has(table, condition):
+                    return _invalid(table, f"has a row {problem}")
+        return None
+
+    def _has(self, table: StateTable, condition: str) -> bool:
+        query = f"SELECT 1 FROM {table.name} WHERE {condition} LIMIT 1"  # noqa: S608  # no user input
+        return bool(self._open().execute(query).fetchall())
+
+    def _open(self) -> Connection:
+        if self._connection is None:
+            opened = engine.open_scratch(self._directory, list(self._known.values()))
+            self._connection = self._stack.enter_context(closing(opened))
+            opened.execute("CREATE TABLE kv (key BLOB PRIMARY KEY) WITHOUT ROWID")
+        return self._connection
+
+
+def _invalid(table: StateTable, problem: str) -> ArchiveInvalid:
+    return unreadable(f"the table {table.name} {problem}; {_WAY_OUT}")

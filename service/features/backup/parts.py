@@ -1,0 +1,226 @@
+"""Checks the records of an archive, and converts them into the commands of a restore."""
+
+import operator
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from pathlib import Path
+from typing import IO
+
+from kvorum.archive import state_bin
+from kvorum.archive.errors import unreadable
+from kvorum.archive.msgpack import Unpacker
+from kvorum.archive.state_bin import Header, Record
+from service.api.go.numbers import parse_duration
+from service.domain.codec import encode
+from service.domain.commands import RestorePart
+from service.domain.entries import Row
+from service.domain.sessions import SessionIdRefused, canonical_id
+from service.features.backup import consul_records, record_kinds, table_rows
+from service.features.backup.acl import AclOfArchive
+from service.features.backup.archived_tables import TablesOfArchive
+
+PART_BYTES = 256 * 1024
+PART_ROWS = 1_024
+ROW_OVERHEAD_BYTES = 64
+RECORD_OVERHEAD_BYTES_MAX = 8 * 1024 * 1024
+"""The maximum size of a record, in addition to the maximum size of a value. Policies, and records
+that kvorum ignores, can be longer than a value.
+"""
+SKIPPED_TABLES = "rows of tables"
+_LENGTH_BYTES = 4
+_BEHAVIORS = ("release", "delete")
+
+
+class Parts:
+    """Converts the records of an archive into commands, and writes the commands into a file.
+
+    :param spool: an empty file.
+    :param id: the id of the restore.
+    :param value_bytes_max: the maximum size of a value.
+    :param keep_secrets: keep the secrets of tokens in addition to their hashes.
+    :param tables: whether to restore the tables of an archive in kvorum's format.
+    :param directory: the place for temporary files; None for the system's default.
+    :param run: calls a function that needs seconds, and returns its result.
+    :ivar tables: maps the name of each table that is restored to its feature level.
+    :ivar skipped: how many records of each type were skipped because kvorum can't store them.
+    :ivar last_index: the highest index in the archive.
+    """
+
+    def __init__(
+        self,
+        spool: IO[bytes],
+        id: str,
+        value_bytes_max: int,
+        *,
+        keep_secrets: bool,
+        tables: bool = True,
+        directory: Path | None = None,
+        run: Callable[[Callable[[], Exception | None]], Exception | None] = operator.call,
+    ) -> None:
+        self.id = id
+        self.skipped: Counter[tuple[int, str]] = Counter()
+        self.count = 0
+        self.last_index = 0
+        self.kv_index = 0
+        self.sessions_index = 1
+        self.tables: dict[str, int] = {}
+        self.saved_ms = 0
+        self._with_tables = tables
+        self._directory = directory
+        self._run = run
+        self._checked = TablesOfArchive(Header(0), directory)
+        self._spool = spool
+        self._value_bytes_max = value_bytes_max
+        self._keys = 0
+        self._rows: list[Row] = []
+        self._records: list[tuple[str, bytes]] = []
+        self._tombstones: record_kinds.Tombstones = []
+        self._bytes = 0
+        self._acl = AclOfArchive(keep_secrets=keep_secrets)
+        self._takers: dict[int, Callable[[Record], None]] = {
+            state_bin.KEY: self._take_key,
+            state_bin.SESSION: self._take_session,
+            state_bin.TOMBSTONE: self._take_tombstone,
+            state_bin.AUTOPILOT: self._take_autopilot,
+            state_bin.INDEX: self._take_index,
+            state_bin.TABLE: self._take_piece,
+            state_bin.ACL_TOKEN: self._take_token,
+            state_bin.ACL_POLICY: lambda record: self._add(
+                record_kinds.ACL, record_kinds.encode(self._acl.policy(record))
+            ),
+            state_bin.ACL_ROLE: lambda record: self._add(
+                record_kinds.ACL, record_kinds.encode(self._acl.role(record))
+            ),
+        }
+
+    @property
+    def summary(self) -> str:
+        """Describe the content of the archive for the log."""
+        return f"{self._keys} keys and {self._acl.count} records of the ACL in {self.count} parts"
+
+    def take(self, read: Callable[[int], bytes]) -> None:
+        """Decode ``state.bin``.
+
+        :param read: returns the next bytes of ``state.bin``. Its argument is the maximum number of
+            bytes.
+        :raises ArchiveInvalid: when ``state.bin`` contains something that can't be restored.
+        """
+        header, found = state_bin.read(
+            Unpacker(read, self._value_bytes_max + RECORD_OVERHEAD_BYTES_MAX)
+        )
+        self.last_index = header.last_index
+        self._checked = TablesOfArchive(header if self._with_tables else Header(0), self._directory)
+        with closing(self._checked):
+            self._take_all(found)
+            self.flush()
+            if self._checked.found and (error := self._run(self._checked.check)):
+                raise error
+        self.tables = {name: table.level for name, table in self._checked.found.items()}
+        self.saved_ms = header.saved_ms if self.tables else 0
+
+    def _take_all(self, found: Iterator[Record]) -> None:
+        for record in found:
+            if taker := self._takers.get(record.number):
+                taker(record)
+                if state_bin.has_templates(record):
+                    self.skipped[state_bin.ACL_TOKEN, state_bin.TEMPLATES] += 1
+                self.last_index = max(self.last_index, consul_records.highest_index(record))
+            else:
+                self.skipped[record.number, state_bin.NAMES[record.number]] += 1
+        if self._acl.count:
+            self._add(record_kinds.ACL_INDEXES, record_kinds.encode(self._acl.indexes))
+
+    def flush(self) -> None:
+        """Write the collected records as a command."""
+        if self._tombstones:
+            self._records.append((record_kinds.TOMBSTONES, record_kinds.encode(self._tombstones)))
+        if not self._rows and not self._records:
+            return
+        self._checked.add_keys(row.key for row in self._rows)
+        data = encode(RestorePart(self.id, self.count, self._rows, self._records))
+        self._spool.write(len(data).to_bytes(_LENGTH_BYTES, "big") + data)
+        self.count += 1
+        self._rows, self._records, self._tombstones, self._bytes = [], [], [], 0
+
+    def written(self) -> Iterator[bytes]:
+        """The commands, in order."""
+        self._spool.seek(0)
+        while length := self._spool.read(_LENGTH_BYTES):
+            yield self._spool.read(int.from_bytes(length, "big"))
+
+    def _grow(self, size: int) -> None:
+        """Begin a new part if the current part has no space for ``size`` more bytes."""
+        if self._bytes and (
+            self._bytes + size > PART_BYTES or len(self._rows) + len(self._tombstones) >= PART_ROWS
+        ):
+            self.flush()
+        self._bytes += size
+
+    def _take_key(self, record: Record) -> None:
+        row = consul_records.key_of(record)
+        if not row.key:
+            raise unreadable(f'the key at byte {record.position} of "state.bin" has no name')
+        if len(row.value) > self._value_bytes_max:
+            raise unreadable(
+                f"the value of {row.key!r} is {len(row.value)} bytes long; kv_value_bytes_max is"
+                f" {self._value_bytes_max}"
+            )
+        self._grow(len(row.key) + len(row.value) + ROW_OVERHEAD_BYTES)
+        self._rows.append(row)
+        self._keys += 1
+        self.kv_index = max(self.kv_index, row.modify_index)
+
+    def _take_tombstone(self, record: Record) -> None:
+        row = consul_records.key_of(record)
+        self._grow(len(row.key) + ROW_OVERHEAD_BYTES)
+        self._tombstones.append((row.key, row.modify_index))
+        self.kv_index = max(self.kv_index, row.modify_index)
+
+    def _take_session(self, record: Record) -> None:
+        session = consul_records.session_of(record)
+        try:
+            session = session._replace(
+                id=canonical_id(session.id),
+                ttl_ns=parse_duration(session.ttl) if session.ttl else 0,
+            )
+        except (SessionIdRefused, ValueError) as error:
+            raise unreadable(
+                f'the session {session.id!r} at byte {record.position} of "state.bin" can\'t be'
+                f" used: {error}"
+            ) from error
+        if session.behavior not in _BEHAVIORS:
+            raise unreadable(
+                f"the session {session.id!r} has the behavior {session.behavior!r}; allowed:"
+                f" {', '.join(_BEHAVIORS)}"
+            )
+        self._add(record_kinds.SESSION, record_kinds.encode(session))
+        self.sessions_index = max(self.sessions_index, session.create_index)
+
+    def _take_autopilot(self, record: Record) -> None:
+        self._add(record_kinds.AUTOPILOT, record_kinds.encode(consul_records.autopilot_of(record)))
+
+    def _take_token(self, record: Record) -> None:
+        if state_bin.has_no_place(record):
+            self.skipped[record.number, state_bin.NO_PLACE] += 1
+        else:
+            self._add(record_kinds.ACL, record_kinds.encode(self._acl.token(record)))
+
+    def _take_piece(self, record: Record) -> None:
+        piece = state_bin.piece_of(record)
+        if self._with_tables and self._checked.add(piece):
+            self._add(table_rows.RECORD + piece.table, piece.rows)
+        elif piece.count:
+            self.skipped[record.number, SKIPPED_TABLES] += piece.count
+
+    def _take_index(self, record: Record) -> None:
+        name, index = consul_records.index_of(record)
+        self._acl.note_index(name, index)
+        if name in (consul_records.KVS_INDEX, consul_records.TOMBSTONES_INDEX):
+            self.kv_index = max(self.kv_index, index)
+        elif name == consul_records.SESSIONS_INDEX:
+            self.sessions_index = max(self.sessions_index, index)
+
+    def _add(self, name: str, body: bytes) -> None:
+        self._grow(len(body) + ROW_OVERHEAD_BYTES)
+        self._records.append((name, body))

@@ -1,0 +1,59 @@
+"""Encodes the rows of tables for archives in kvorum's format, and writes such rows into a table.
+
+A *piece* is a list of rows in MessagePack. It has the same bytes in the archive and in the log.
+"""
+
+from collections.abc import Iterator
+from functools import cache
+from sqlite3 import Connection
+from typing import Annotated, Any
+
+import msgspec
+
+from service.store.tables import INTEGER_SIGNED_MAX, StateTable
+
+ROWS_MAX = 8_192
+PIECE_BYTES = 128 * 1024
+"""A piece ends with the row that reaches this size."""
+RECORD = "table:"
+"""A piece goes through the log as a record whose name is this text and the name of the table."""
+
+_Integer = Annotated[int, msgspec.Meta(ge=-INTEGER_SIGNED_MAX - 1, le=INTEGER_SIGNED_MAX)]
+
+
+def pieces(connection: Connection, table: StateTable) -> Iterator[tuple[int, bytes]]:
+    """Encode a table. Return each piece with its number of rows. The last piece can be empty."""
+    order = ", ".join(column.name for column in table.table.primary_key)
+    rows: list[msgspec.Raw] = []
+    size = 0
+    for row in connection.execute(f"SELECT * FROM {table.name} ORDER BY {order}"):  # noqa: S608  # no user input
+        rows.append(msgspec.Raw(data := msgspec.msgpack.encode(row)))
+        size += len(data)
+        if size >= PIECE_BYTES or len(rows) == ROWS_MAX:
+            yield len(rows), msgspec.msgpack.encode(rows)
+            rows, size = [], 0
+    yield len(rows), msgspec.msgpack.encode(rows)
+
+
+def insert(connection: Connection, table: StateTable, piece: bytes) -> int:
+    """Add the rows of a piece to a table, and return their number.
+
+    :raises ValueError: when a row does not have the columns of the table.
+    :raises IntegrityError: when a row violates a constraint of the table.
+    """
+    columns = table.table.columns
+    rows = _decoder(tuple((one.type.python_type, one.nullable) for one in columns)).decode(piece)
+    marks = ", ".join("?" * len(columns))
+    connection.executemany(f"INSERT INTO {table.name} VALUES ({marks})", rows)  # noqa: S608  # no user input
+    return len(rows)
+
+
+@cache
+def _decoder(columns: tuple[tuple[type, bool], ...]) -> msgspec.msgpack.Decoder[Any]:
+    """:param columns: the type of each column, and whether it can be NULL."""
+    types: list[Any] = []
+    for kind, nullable in columns:
+        value: Any = _Integer if kind is int else kind
+        types.append(value | None if nullable else value)
+    rows: Any = list[tuple[*types]]  # type: ignore[valid-type]  # known only at run time
+    return msgspec.msgpack.Decoder(Annotated[rows, msgspec.Meta(max_length=ROWS_MAX)])

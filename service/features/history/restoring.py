@@ -1,0 +1,147 @@
+"""What the restore of an archive does to the history, and what an archived history must be like.
+
+The tables are described in :mod:`service.features.history.rows`, which imports this module.
+"""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from sqlite3 import Connection
+from typing import Any
+
+from service.domain.acl.authorizer import Range
+from service.features.history.errors import RULES_MAX
+from service.store import statements
+from service.store.tables import TIME_MS_MAX, Archived, Restore
+
+PAGE_ROWS = 1_024
+"""SQLite keeps in memory what one statement changes, so each key gets statements of its own."""
+
+_EXISTS = "EXISTS (SELECT 1 FROM kv WHERE kv.key = {}.key)"
+_LINKED = """(
+    WITH RECURSIVE walk (key, at, number, trimmed) AS (
+        SELECT key, at, number, trimmed FROM heads
+        UNION ALL
+        SELECT key, previous, number - 1, trimmed
+        FROM walk CROSS JOIN revisions USING (key, at, number) WHERE at > trimmed
+    ) SELECT count(*) - (SELECT count(*) FROM heads) FROM walk
+)"""
+"""The number of revisions that can be reached from the heads."""
+_COUNTED = "(SELECT count(*) FROM revisions WHERE revisions.at = changes.at)"
+
+LEDGER = Archived(
+    indexes=("floor", "trimmed"),
+    refused={"with invalid limits": "days NOT BETWEEN 0 AND 1e9 OR bytes_max < 0"},
+    has_rows=True,
+)
+REVISIONS = Archived(
+    indexes=("at", "previous", "old_create_index"),
+    refused={
+        # After the highest possible id, SQLite chooses ids at random.
+        "with an invalid id or number": "id NOT BETWEEN 1 AND 1 << 62 OR number < 1",
+        "that does not follow its previous revision": "previous >= at",
+        "with contradictory columns": (
+            "deleted NOT IN (0, 1) OR (old_flags IS NULL) != (old_create_index IS NULL)"
+            " OR (old_flags IS NULL AND old IS NOT NULL)"
+        ),
+        "that is not in the order of the indexes": (
+            "at < (SELECT at FROM revisions AS older WHERE older.id < revisions.id"
+            " ORDER BY id DESC LIMIT 1)"
+        ),
+        "without a change": "NOT EXISTS (SELECT 1 FROM changes WHERE changes.at = revisions.at)",
+        "that is not in the chain of its key": (
+            f"id = (SELECT min(id) FROM revisions)"
+            f" AND {_LINKED} != (SELECT count(*) FROM revisions)"
+        ),
+    },
+)
+CHANGES = Archived(
+    indexes=("at",),
+    refused={
+        "with an invalid time": f"stamp_ms NOT BETWEEN 0 AND {TIME_MS_MAX}",
+        "that does not match its revisions": f"{_COUNTED} NOT BETWEEN (kind = 'keys') AND keys",
+    },
+)
+HEADS = Archived(
+    indexes=("at", "trimmed"),
+    refused={
+        "with an invalid number": "number NOT BETWEEN 1 AND at",
+        "that does not match its key": (
+            f"{_EXISTS.format('heads')} IS NOT coalesce((SELECT NOT deleted FROM revisions"
+            " WHERE revisions.at = heads.at AND revisions.key = heads.key),"
+            " nullif(trimmed = at, 0))"
+        ),
+    },
+)
+VALUE_RULES = Archived(
+    refused={
+        "that is neither on nor off": "keep NOT IN (0, 1)",
+        f"beyond the limit of {RULES_MAX}": f"(SELECT count(*) FROM value_rules) > {RULES_MAX}",
+    }
+)
+RESTORES = Archived(indexes=("at", "saved"), refused={"that ends before it begins": "saved >= at"})
+
+
+@contextmanager
+def around(connection: Connection, restore: Restore) -> Iterator[None]:
+    """Keep the history right during a restore; see :class:`service.store.tables.StateTable`."""
+    if "history" in restore.tables:
+        yield  # the triggers record the keys that are deleted with their sessions
+        saved = (min(restore.last_index, restore.index - 1), restore.saved_ms)
+    else:
+        _add_boundary(connection, restore)
+        yield
+        _correct_boundary(connection, restore.index)
+        saved = (restore.index - 1, restore.stamp_ms)
+        connection.execute(
+            "UPDATE history SET floor = ?, floor_ms = ?", (restore.index, restore.stamp_ms)
+        )
+    connection.execute("DELETE FROM restores WHERE at < (SELECT floor FROM history)")
+    connection.execute("INSERT INTO restores VALUES (?, ?, ?)", (restore.index, *saved))
+
+
+def _add_boundary(connection: Connection, restore: Restore) -> None:
+    """Add a revision for each key that has a head and is about to change. Otherwise, the key's
+    newest revision would seem to have written the archive's value.
+
+    The triggers add the revisions. The restore then replaces the rows that have caused this.
+    """
+    changing = f"""
+        SELECT heads.key, kv.key IS NOT NULL FROM heads LEFT JOIN kv ON kv.key = heads.key
+        LEFT JOIN {restore.keys} AS new ON new.key = heads.key
+        WHERE (kv.flags IS NOT new.flags OR kv.value IS NOT new.value) AND heads.key >= :start
+        ORDER BY heads.key
+    """
+    for key, exists in _paged(connection, changing, restore.index):
+        if exists:
+            deletion = (restore.index, restore.stamp_ms, *Range.only(key).bounds)
+            connection.execute(statements.tombstone_range(bounded=True), deletion)
+        else:
+            connection.execute(statements.upsert(1), (key, 0, restore.index, restore.index, b""))
+
+
+def _correct_boundary(connection: Connection, index: int) -> None:
+    """Give the revisions of a restore their net effect, which includes the end of sessions."""
+    added = f"""
+        SELECT key, id, number, previous, old_flags IS NOT NULL, {_EXISTS.format("revisions")}
+        FROM revisions WHERE at = :at AND key >= :start ORDER BY key
+    """
+    for key, id_, number, previous, existed, exists in _paged(connection, added, index):
+        # A first revision comes from the end of a session. Its old content is from the archive.
+        if number > 1 and (existed or exists):
+            connection.execute("UPDATE revisions SET deleted = ? WHERE id = ?", (not exists, id_))
+            continue
+        connection.execute("DELETE FROM revisions WHERE id = ?", (id_,))
+        connection.execute(
+            "UPDATE heads SET at = ?, number = number - 1 WHERE key = ?", (previous, key)
+        )
+        connection.execute("DELETE FROM heads WHERE key = ? AND number = 0", (key,))
+
+
+def _paged(connection: Connection, query: str, index: int) -> Iterator[Any]:
+    """The rows of a query whose first column is a key. The caller may change the tables."""
+    start = b""
+    while found := connection.execute(
+        f"{query} LIMIT {PAGE_ROWS}", {"start": start, "at": index}
+    ).fetchall():
+        yield from found
+        start = found[-1][0] + b"\0"

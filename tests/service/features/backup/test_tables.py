@@ -1,0 +1,419 @@
+"""Archives in kvorum's format, and what both kinds of restore do to the history."""
+
+import io
+import json
+import time
+from collections.abc import Callable
+from contextlib import closing
+from datetime import UTC, datetime
+from random import Random
+from typing import Any
+
+import msgspec
+import pytest
+
+from kvorum.archive import state_bin
+from kvorum.archive.container import KVORUM_VERSION, Reader, Writer
+from kvorum.archive.errors import ArchiveInvalid
+from kvorum.archive.msgpack import Unpacker
+from kvorum.archive.state_bin import Piece
+from service.domain import codec, commands
+from service.domain.entries import Row, Session
+from service.domain.history import Purge, Revert, SetRetention, TrimHistory
+from service.domain.levels import FEATURE_LEVEL
+from service.features.backup import archived_tables, consul_records, restore, table_rows
+from service.features.history import restoring, rows
+from service.features.state import REGISTRY
+from service.store.disk import engine, files
+
+KVORUM, CONSUL = "/v1/snapshot?format=kvorum", "/v1/snapshot"
+FOREIGN = "11111111-aaaa-4aaa-8aaa-111111111111"
+Tables = dict[str, list[dict[str, Any]]]
+
+
+class Cluster:
+    """A worker at the highest level, and its log."""
+
+    def __init__(self, worker: Any) -> None:
+        self.worker, self.call, self.machine = worker, worker.call, worker.agent.machine
+        self.log: list[Any] = []
+        self.failed: list[Any] = []
+        apply = self.machine.apply
+
+        def logged(entries: Any) -> Any:
+            self.log += entries
+            return apply(entries)
+
+        self.machine.apply, self.machine.on_failed = logged, self.failed.append
+        worker.raise_level()
+
+    def apply(self, command: Any, stamp_ms: int = 0) -> int:
+        """Apply a command, and return its data index."""
+        stamp_ms = stamp_ms or time.time_ns() // 1_000_000
+        self.worker.agent.apply(codec.stamp(codec.encode(command), stamp_ms))
+        return int(self.machine.data_index)
+
+    def put(self, key: str, value: str) -> int:
+        """Write a key, and return the index."""
+        return self.apply(commands.KvPut(key.encode(), value.encode()))
+
+    def lock_elsewhere(self, key: str, value: str) -> None:
+        """Lock a key with a session that a restore ends, and that then deletes the key."""
+        session = Session(FOREIGN, "", "elsewhere", 0, "delete", "", 0, None, None, 0, 0)
+        self.apply(commands.SessionCreate(session))
+        self.call("PUT", f"/v1/kv/{key}?acquire={FOREIGN}", value.encode())
+
+    def save(self, uri: str = KVORUM) -> bytes:
+        """Save an archive."""
+        reply = self.call("GET", uri)
+        assert reply.status == 200
+        return bytes(reply.body)
+
+    def restore(self, archive: bytes, uri: str = CONSUL) -> int:
+        """Restore an archive, check the history, and return the index of the restore."""
+        assert self.call("PUT", uri, archive)[::2] == (200, b"")
+        self.check()
+        return int(self.machine.data_index)
+
+    def check(self) -> None:
+        """Check the invariants of the tables, also with the checks for archives."""
+        assert not self.failed
+        restore.rehearse(io.BytesIO(self.save()).read)
+        assert self.sql(
+            f"SELECT bytes - (SELECT total({rows.REVISION_BYTES}) FROM revisions)"  # no input
+            f" - (SELECT total({rows.CHANGE_BYTES}) FROM changes),"
+            " max(swept, aged) <= (SELECT coalesce(max(id), 0) FROM revisions) FROM history"
+        ) == [(0, 1)]
+
+    def sql(self, query: str) -> list[Any]:
+        """Read the state."""
+        path = files.state_path(self.worker.settings.data_dir, self.machine.generation)
+        with closing(engine.open_reader(path)) as connection:
+            return connection.execute(query).fetchall()
+
+    def at(self, key: str, moment: object) -> bytes | int:
+        """The value of a key in the past, or the status of the refusal."""
+        reply = self.call("GET", f"/v1/kv/{key}?raw&at={moment}")
+        return reply.body if reply.status == 200 else reply.status  # type: ignore[no-any-return]  # the worker has no type
+
+    def changes(self) -> dict[int, dict[str, tuple[Any, Any]]]:
+        """The old and the new value of each key of each change."""
+        found = json.loads(self.call("GET", "/v1/changes?limit=1000").body)["changes"]
+        return {
+            one["Index"]: {
+                key["Key"]: (_text(key, "Old"), _text(key, "New")) for key in one["Keys"]
+            }
+            for one in found
+        }
+
+    def post(self, uri: str, **body: object) -> int:
+        """Return the status of a request."""
+        return int(self.call("POST", uri, json.dumps(body).encode()).status)
+
+
+def _text(key: dict[str, Any], name: str) -> str | None:
+    if name not in key:
+        return "purged"
+    return key[name] and msgspec.convert(key[name], bytes).decode()
+
+
+@pytest.fixture
+def cluster(make_worker: Callable[..., Any]) -> Cluster:
+    """A cluster with a history."""
+    return Cluster(make_worker())
+
+
+@pytest.fixture
+def other(make_worker: Callable[..., Any]) -> Cluster:
+    """Another one."""
+    return Cluster(make_worker())
+
+
+def test_the_worker_finds_the_tables_of_the_registry() -> None:
+    """Otherwise, archives would lack a table whose declaration is not in a ``rows.py``."""
+    found = {table.name for table in archived_tables.at_level(FEATURE_LEVEL)}
+    assert found == {table.name for table in REGISTRY.tables if table.archived}
+    assert {"deadlines", state_bin.HISTORY} <= found
+
+
+def test_formats(worker: Any) -> None:
+    """Only a request for kvorum's format gets tables, and only when all nodes know them."""
+
+    def saved(uri: str) -> tuple[int, bool]:
+        archive = worker.call("GET", uri).body
+        return Reader(io.BytesIO(archive).read).read_all(lambda _: None).version, bool(
+            unpacked(archive)[1]
+        )
+
+    worker.raise_level(3)
+    assert saved(KVORUM) == (1, False)
+    worker.raise_level()
+    assert saved(KVORUM) == (KVORUM_VERSION, True)
+    assert saved(CONSUL) == saved(CONSUL + "?format=consul") == (1, False)
+    for method in ("GET", "PUT"):
+        reply = worker.call(method, CONSUL + "?format=zip")
+        assert reply[::2] == (400, b"format is 'zip'; allowed: kvorum, consul")
+
+
+def test_the_history_is_replaced(cluster: Cluster) -> None:
+    """Purged values, rules and limits return. No index of the replaced history gets an answer."""
+    first, second = cluster.put("a", "1"), cluster.put("a", "2")
+    saved_at = cluster.apply(SetRetention(days=7, rules={b"secret/": False}))
+    before, archive = cluster.changes(), cluster.save()
+    lost = cluster.put("a", "3")
+    cluster.apply(Purge(b"a"))
+    cluster.apply(SetRetention(days=1, rules={b"secret/": None}))
+    restored = cluster.restore(archive)
+    assert cluster.changes() == before | {restored: {}}
+    assert cluster.sql("SELECT days, prefix FROM history, value_rules") == [(7, b"secret/")]
+    moments = (first - 1, first, second, saved_at, lost, restored - 1, restored)
+    assert [cluster.at("a", one) for one in moments] == [404, b"1", b"2", b"2", 410, 410, b"2"]
+    since = [cluster.call("GET", f"/v1/changes?since={one}").status for one in moments]
+    assert since == [410] * 6 + [200]
+    assert cluster.post("/v1/revert", Index=lost) == 410
+    assert cluster.post("/v1/rollback", Key="a", To=lost, Force=True) == 410
+    assert cluster.post("/v1/rollback", Key="a", To=first, Seen=lost) == 409
+    assert cluster.post("/v1/rollback", Key="a", To=first, Seen=restored) == 200
+    assert cluster.post("/v1/revert", Index=first, Force=True) == 200
+    cluster.restore(cluster.save())
+    assert [cluster.at("a", one) for one in (first, lost, restored)] == [b"1", 410, b"2"]
+
+
+def test_times_between_saving_and_restoring(cluster: Cluster) -> None:
+    """The keys at such a time were not those of the archive."""
+    cluster.apply(commands.KvPut(b"a", b"1"), 1_000)
+    cluster.restore(repacked(cluster.save(), lambda _: None, saved_ms=5_000))
+    times = (datetime.fromtimestamp(one, UTC) for one in (1, 5, 6, time.time() + 60))
+    assert [cluster.at("a", f"{one:%FT%TZ}") for one in times] == [b"1", b"1", 410, b"1"]
+
+
+def test_into_a_fresh_cluster(cluster: Cluster, other: Cluster) -> None:
+    """The indexes jump, deadlines work, and keys that end with their sessions stay in the past."""
+    indexes = [cluster.put("a", str(number)) for number in range(20)]
+    for key, stamp_ms in ((b"due", 1_000), (b"later", 0), (b"lock", 0)):
+        cluster.apply(commands.KvExpiring(commands.KvPut(key, b"v"), 3_600_000), stamp_ms)
+    cluster.lock_elsewhere("lock", "held")
+    last = cluster.machine.data_index
+    own = other.put("own", "1")
+    restored = other.restore(cluster.save())
+    assert restored == last + 1
+    assert other.changes() == cluster.changes() | {restored: {"lock": ("held", None)}}
+    assert [other.at("a", one) for one in indexes] == [b"%d" % number for number in range(20)]
+    assert (other.at("lock", last), other.at("lock", restored)) == (b"held", 404)
+    assert other.call("GET", f"/v1/changes?since={own}").status == 410
+    assert other.sql("SELECT * FROM deadlines") == cluster.sql("SELECT * FROM deadlines")
+    other.apply(commands.ExpireKeys(time.time_ns() // 1_000_000))
+    assert other.sql("SELECT key FROM kv ORDER BY key") == [(b"a",), (b"later",)]
+
+
+@pytest.mark.parametrize("ignored", [False, True])
+def test_without_history(cluster: Cluster, other: Cluster, ignored: bool) -> None:
+    """Earlier changes keep their values, because the restore is a revision of each changed key."""
+    for key in ("same", "changed", "created", "secret/changed", "new"):
+        other.put(key, "archived")
+    for key in ("lost-same", "lost-changed", "lost-deleted", "lost-new"):
+        other.lock_elsewhere(key, "archived")
+    cluster.apply(SetRetention(rules={b"secret/": False}))
+    for key in ("same", "lost-same"):
+        cluster.put(key, "archived")
+    for key in ("changed", "created", "deleted", "secret/changed", "lost-changed", "lost-deleted"):
+        secret = cluster.put(key, "own") - 2
+    for key in ("created", "lost-deleted"):
+        cluster.apply(commands.KvDelete(key.encode()))
+    before = cluster.changes()
+    archive = other.save(KVORUM if ignored else CONSUL)
+    restored = cluster.restore(archive, CONSUL + "?format=consul" * ignored)
+    assert cluster.changes() == before | {
+        secret: {"secret/changed": (None, "purged")},
+        restored: {
+            "changed": ("own", "archived"),
+            "created": (None, "archived"),
+            "deleted": ("own", None),
+            "lost-changed": ("own", None),
+            "lost-same": ("archived", None),
+            "secret/changed": ("purged", "archived"),
+        },
+    }
+    assert [cluster.at("same", one) for one in (restored - 1, restored)] == [410, b"archived"]
+    revisions = json.loads(cluster.call("GET", "/v1/history/changed").body)["revisions"]
+    assert [_text(one, "Value") for one in revisions] == ["archived", "own"]
+    assert revisions[0]["Index"] == restored
+
+
+def _random_command(dice: Random, index: int) -> Any:
+    key, value = b"k%d" % dice.randrange(8), b"%d" % dice.randrange(3)
+    operations = [
+        commands.TxnOperation(dice.choice(["set", "delete"]), b"k%d" % dice.randrange(3), value)
+        for _ in range(3)
+    ]
+    usual = [commands.KvPut(key, value), commands.KvPut(b"busy", b"%d" % index)] * 6
+    return dice.choice(
+        [
+            *usual,
+            commands.KvDelete(key),
+            commands.Txn(operations),
+            commands.KvExpiring(commands.KvPut(key, value), 60_000),
+            commands.KvDeleteTree(b"k"),
+            Revert(index - dice.randrange(min(index, 9)), force=True),
+            Purge(key),
+            SetRetention(dice.choice([0, 9, 9]), dice.choice([1_500, 4_000, 99_000]), {key: False}),
+            TrimHistory(dice.choice([0, 1 << 50])),
+        ]
+    )
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_random_histories(
+    cluster: Cluster, make_node: Callable[[str], Any], monkeypatch: pytest.MonkeyPatch, seed: int
+) -> None:
+    """Each history that the cluster makes can be restored. A past read is right or refused, and a
+    node with other batches reaches the same state.
+    """
+    monkeypatch.setattr(table_rows, "PIECE_BYTES", 200)
+    monkeypatch.setattr(restoring, "PAGE_ROWS", 2)
+    dice, archives = Random(seed), []
+    past: dict[int, bytes | int] = {}
+    answers = []
+    for _ in range(12):
+        for _ in range(dice.randrange(40)):
+            index = cluster.apply(_random_command(dice, cluster.machine.data_index))
+            past[index] = (cluster.sql("SELECT value FROM kv WHERE key = x'6b30'") or [[404]])[0][0]
+        if dice.random() < 0.4:
+            cluster.lock_elsewhere(f"k{dice.randrange(3)}", "0")
+        archives.append(cluster.save(dice.choice([KVORUM, KVORUM, CONSUL])))
+        cluster.check()
+        cluster.restore(dice.choice(archives[-3:]))
+        for index in dice.sample(sorted(past), min(len(past), 25)):
+            answers.append(cluster.at("k0", index))
+            assert answers[-1] in (past[index], 410)
+    assert {404, 410} < set(answers)
+    node, start = make_node("follower"), 0
+    node.apply(*[None] * (cluster.log[0][0] - 1))
+    while start < len(cluster.log):
+        size = dice.randrange(1, 200)
+        node.machine.apply(cluster.log[start : start + size], awaited=False)
+        start += size
+    assert node.machine.digest() == cluster.machine.digest()
+
+
+def unpacked(archive: bytes) -> tuple[list[Row], Tables, int]:
+    """The keys, the tables and the index of an archive."""
+    keys: list[Row] = []
+    tables: Tables = {}
+    columns = {table.name: table.table.columns.keys() for table in REGISTRY.tables}
+
+    def take(read: Callable[[int], bytes]) -> None:
+        for record in state_bin.read(Unpacker(read))[1]:
+            if record.number == state_bin.KEY:
+                keys.append(consul_records.key_of(record))
+            elif record.number == state_bin.TABLE:
+                piece = state_bin.piece_of(record)
+                tables.setdefault(piece.table, []).extend(
+                    dict(zip(columns[piece.table], row, strict=True))
+                    for row in msgspec.msgpack.decode(piece.rows)
+                )
+
+    return keys, tables, Reader(io.BytesIO(archive).read).read_all(take).index
+
+
+def repacked(
+    archive: bytes, edit: Callable[[Tables], object], level: int = 4, saved_ms: int = 1
+) -> bytes:
+    """An archive with edited tables."""
+    keys, tables, index = unpacked(archive)
+    edit(tables)
+    writer = Writer(io.BytesIO())
+    writer.write(consul_records.pack_header(index, "", level, saved_ms))
+    writer.write(b"".join(map(consul_records.pack_key, keys)))
+    for name, found in tables.items():
+        data = msgspec.msgpack.encode([list(row.values()) for row in found])
+        writer.write(consul_records.pack_piece(Piece(name, level, len(found), data)))
+    return b"".join(writer.finish(index, 1, 0, KVORUM_VERSION))
+
+
+@pytest.fixture
+def archive(other: Cluster) -> bytes:
+    """An archive with rows in each table except that of the actors."""
+    other.restore(other.save())
+    for value in "123":
+        other.put("a", value)
+    other.apply(commands.KvExpiring(commands.KvPut(b"b", b"v"), 60_000))
+    other.apply(SetRetention(rules={b"x": False}))
+    return other.save()
+
+
+def _set(table: str, row: int, **columns: object) -> Callable[[Tables], object]:
+    return lambda tables: tables[table][row].update(columns)
+
+
+CRAFTED: list[tuple[Callable[[Tables], object], str]] = [
+    (_set("revisions", 1, previous=9), "does not follow its previous"),
+    (_set("revisions", 2, previous=8), "not in the chain"),
+    (_set("revisions", 1, number=7), "not in the chain"),
+    (_set("revisions", 3, id=(1 << 63) - 1), "invalid id"),
+    (_set("revisions", 0, id=9), "not in the order"),
+    (_set("revisions", 0, old=b"x"), "contradictory"),
+    (_set("revisions", 1, old_create_index=99), "index that is not from 0 to 12"),
+    (_set("revisions", 1, at=8), "UNIQUE"),
+    (_set("revisions", 1, key="a"), "Expected `bytes`"),
+    (_set("revisions", 1, old_flags=1 << 63), "invalid row"),
+    (_set("revisions", 1, more=1), "invalid row"),
+    (_set("revisions", 2, deleted=1), "does not match its key"),
+    (_set("heads", 0, number=(1 << 63) - 1), "invalid number"),
+    (_set("heads", 0, at=99), "index that is not"),
+    (_set("changes", -1, at=99), "index that is not"),
+    (_set("changes", -1, kind="keys"), "does not match its revisions"),
+    (_set("changes", -1, stamp_ms=1 << 62), "invalid time"),
+    (_set("history", 0, floor=99), "index that is not"),
+    (_set("history", 0, days=1 << 62), "invalid limits"),
+    (_set("history", 0, id=2), "CHECK"),
+    (_set("restores", 0, at=99), "index that is not"),
+    (_set("value_rules", 0, keep=2), "neither on nor off"),
+    (_set("deadlines", 0, key=b"none"), "key that does not exist"),
+    (_set("deadlines", 0, at_ms=1 << 62), "invalid time"),
+    (lambda tables: tables["changes"].pop(1), "without a change"),
+    (lambda tables: tables["heads"].pop(), "not in the chain"),
+    (lambda tables: tables["history"].clear(), "history is empty"),
+    (lambda tables: tables.pop("history"), "history is missing"),
+    (lambda tables: tables.update({"a;b": []}), "invalid name"),
+]
+
+
+def test_crafted_tables_are_refused(cluster: Cluster, archive: bytes) -> None:
+    """The error names the problem, no command is sent, and ``inspect`` finds the same problem."""
+    cases = [(repacked(archive, edit), problem) for edit, problem in CRAFTED]
+    cases.append((repacked(archive, lambda _: None, level=99), "needs feature level 99"))
+    for crafted, problem in cases:
+        reply = cluster.call("PUT", CONSUL, crafted)
+        assert (reply.status, problem in reply.body.decode()) == (500, True), (problem, reply.body)
+        with pytest.raises(ArchiveInvalid, match=problem):
+            restore.rehearse(io.BytesIO(crafted).read)
+    assert len(cluster.log) == 1
+    assert not list(cluster.worker.settings.data_dir.glob("archive-*"))
+    reply = cluster.call("PUT", CONSUL + "?format=consul", crafted)
+    assert reply.status == 200
+    assert reply.headers["X-Kvorum-Skipped"].endswith(" rows of tables")
+
+
+def test_derived_columns_are_computed_again(cluster: Cluster, archive: bytes) -> None:
+    """Sizes, cursors and actors are corrected. The table of a missing feature is skipped."""
+
+    def edit(tables: Tables) -> None:
+        tables["history"][0].update(bytes=(1 << 63) - 1, swept=99, aged=99)
+        tables["actors"].append({"id": 7, "accessor": "a", "description": "forged"})
+        tables["changes"][0]["actor"] = 7
+        tables["unknown"] = [{"id": 1}]
+
+    cluster.restore(repacked(archive, edit))
+    assert cluster.sql("SELECT * FROM actors") == []
+
+
+def test_tables_need_their_level(
+    worker: Any, archive: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A cluster in the middle of an upgrade does not drop the history without notice."""
+    monkeypatch.setattr(restore, "LEVEL_SECONDS_MAX", 0)
+    worker.raise_level(3)
+    index = max(worker.put("a", b"%d" % number) for number in range(12))
+    assert worker.call("PUT", CONSUL, archive).status == 501
+    assert worker.agent.machine.applied_index == index
