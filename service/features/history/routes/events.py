@@ -5,7 +5,7 @@ from sqlite3 import Connection
 from typing import NamedTuple
 
 from service.api.http.responses import json
-from service.features.history import changes, errors, past, rows
+from service.features.history import changes, errors, past
 from service.features.history.changes import Selection
 from service.features.history.errors import Refused
 from service.features.history.routes import documents
@@ -42,12 +42,9 @@ class Restored(Refused):
 
 def check_resumable(connection: Connection, selection: Selection, after: int) -> None:
     """Refuse an index unless the later events tell everything that has happened to some keys."""
-    (restored,) = connection.execute(
-        f"SELECT max(at) FROM changes WHERE kind != '{rows.KEYS}' AND kind = 'restore' AND at > ?",
-        (after,),
-    ).fetchone()
-    past.check_complete(connection, selection.ranges, restored or after)
-    if restored:
+    restored = past.last_restore(connection)
+    past.check_complete(connection, selection.ranges, max(restored, after))
+    if after < restored:
         raise Restored(errors.TRIMMED, oldest=restored)
 
 

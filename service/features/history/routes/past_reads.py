@@ -144,7 +144,8 @@ def diff() -> Answer:
 def _between_moments(
     connection: Connection, ranges: Sequence[Range], indexes: Sequence[int], start: bytes
 ) -> Iterator[Difference]:
-    past.check_readable(connection, ranges, min(indexes))
+    for index in sorted(indexes):
+        past.check_readable(connection, ranges, index)
     rest = past.starting_at(ranges, start)
     old, new = (
         past.with_values(connection, ranges, past.keys_at(connection, rest, index, min(indexes)))

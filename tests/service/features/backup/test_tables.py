@@ -170,6 +170,9 @@ def test_the_history_is_replaced(cluster: Cluster) -> None:
     assert [cluster.at("a", one) for one in moments] == [404, b"1", b"2", b"2", 410, 410, b"2"]
     since = [cluster.call("GET", f"/v1/changes?since={one}").status for one in moments]
     assert since == [410] * 6 + [200]
+    assert cluster.call("GET", f"/v1/watch?since={saved_at}").status == 410
+    diffs = (cluster.call("GET", f"/v1/diff?from={first}&to={one}") for one in (lost, restored))
+    assert [one.status for one in diffs] == [410, 200]
     assert cluster.post("/v1/revert", Index=lost) == 410
     assert cluster.post("/v1/rollback", Key="a", To=lost, Force=True) == 410
     assert cluster.post("/v1/rollback", Key="a", To=first, Seen=lost) == 409
