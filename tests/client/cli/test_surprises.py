@@ -93,7 +93,9 @@ def test_a_dash_is_a_standard_stream(kvorum: Run, monkeypatch: pytest.MonkeyPatc
     pipe = io.BytesIO(whole)
     monkeypatch.setattr(pipe, "seekable", lambda: False)
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(pipe))
-    monkeypatch.setattr(Client, "restore_snapshot", lambda _, file: pieces.append(file.read()))
+    monkeypatch.setattr(
+        Client, "restore_snapshot", lambda _, file, _format: pieces.append(file.read())
+    )
     assert (kvorum("snapshot", "restore", "-", "--yes").code, pieces[-1]) == (0, whole)
 
 
