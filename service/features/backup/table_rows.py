@@ -14,7 +14,7 @@ from service.store.tables import INTEGER_SIGNED_MAX, StateTable
 
 ROWS_MAX = 8_192
 PIECE_BYTES = 128 * 1024
-"""A piece ends with the row that reaches this size."""
+"""A larger row is alone in its piece, so that each piece fits into a log entry."""
 RECORD = "table:"
 """A piece goes through the log as a record whose name is this text and the name of the table."""
 
@@ -22,16 +22,17 @@ _Integer = Annotated[int, msgspec.Meta(ge=-INTEGER_SIGNED_MAX - 1, le=INTEGER_SI
 
 
 def pieces(connection: Connection, table: StateTable) -> Iterator[tuple[int, bytes]]:
-    """Encode a table. Return each piece with its number of rows. The last piece can be empty."""
+    """Encode a table. Return each piece with its number of rows. An empty table has one piece."""
     order = ", ".join(column.name for column in table.table.primary_key)
     rows: list[msgspec.Raw] = []
     size = 0
     for row in connection.execute(f"SELECT * FROM {table.name} ORDER BY {order}"):  # noqa: S608  # no user input
-        rows.append(msgspec.Raw(data := msgspec.msgpack.encode(row)))
-        size += len(data)
-        if size >= PIECE_BYTES or len(rows) == ROWS_MAX:
+        data = msgspec.msgpack.encode(row)
+        if rows and (size + len(data) > PIECE_BYTES or len(rows) == ROWS_MAX):
             yield len(rows), msgspec.msgpack.encode(rows)
             rows, size = [], 0
+        rows.append(msgspec.Raw(data))
+        size += len(data)
     yield len(rows), msgspec.msgpack.encode(rows)
 
 

@@ -182,6 +182,14 @@ def test_the_history_is_replaced(cluster: Cluster) -> None:
     assert [cluster.at("a", one) for one in (first, lost, restored)] == [b"1", 410, b"2"]
 
 
+def test_a_large_value_is_alone_in_its_command(cluster: Cluster) -> None:
+    """With other rows beside it, the command could be too large for a log entry."""
+    for size in (100_000, 500_000, 1):
+        cluster.put("a", "x" * size)
+    cluster.restore(cluster.save())
+    assert max(len(entry) for _, _, entry in cluster.log) < 501_000
+
+
 def test_times_between_saving_and_restoring(cluster: Cluster) -> None:
     """The keys at such a time were not those of the archive."""
     cluster.apply(commands.KvPut(b"a", b"1"), 1_000)
