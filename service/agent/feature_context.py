@@ -174,6 +174,15 @@ class FeatureContext:
         """
         return await self.server.propose([encode(command) for command in commands])
 
+    async def ask(self, request: msgspec.Struct) -> Any:
+        """Send a request to another feature, as a worker would; see :meth:`answer_workers`.
+
+        :raises LookupError: when no feature handles the request.
+        """
+        if (handler := self._registrations.handlers.find(type(request))) is None:
+            raise LookupError(f"no feature handles {type(request).__name__}")
+        return await handler(request)
+
     def clock_agrees(self) -> bool:
         """Whether this node's clock is known to agree with a majority of the voters (decision 40).
         A task that compares stored times with the clock must do nothing while this is False.

@@ -1,12 +1,17 @@
 """What the parts of the agent know about their node."""
 
 import time
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from importlib.metadata import version
 
+from raft.core.model import Member
 from raft.core.ready import LeaderChanged, Observation
 from raft.errors import NodeStopped
 from raft.runtime.measures import Measured
 from raft.runtime.server import RaftServer
+from raft.transport.dialer import Dialer
+from raft.transport.http_client import Caller
 from service.agent.certificates import Certificates
 from service.agent.machine import ObservedMachine
 from service.agent.membership.bootstrap import Bootstrap
@@ -80,6 +85,21 @@ class NodeContext:
     def uptime_seconds(self) -> float:
         """The time since the agent started."""
         return time.monotonic() - self._started
+
+    def others(self) -> list[Member]:
+        """The other members, each with the address at which it has responded last."""
+        return self.discovery.located() if self.discovery and self.running else []
+
+    @asynccontextmanager
+    async def calling(self, member: Member, connect_seconds: float) -> AsyncIterator[Caller]:
+        """Send requests to another member, outside of Raft and over one connection."""
+        dialer, own = Dialer(self.certificates.security), self.identity.incarnation
+        caller = Caller(member.address, connect_seconds, dialer, own, member.id)
+        try:
+            yield caller
+        finally:
+            await caller.close()
+            await dialer.stop()
 
     def warnings(self) -> list[str]:
         """One sentence for each problem of this node or of another member."""

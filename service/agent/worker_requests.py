@@ -403,6 +403,7 @@ class WorkerRequests:
             self._node.warnings(),
             self._log_stream.debugging,
             self._node.has_diverged,
+            self._node.cluster_id,
         )
 
 

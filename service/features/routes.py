@@ -6,6 +6,7 @@ list handles it (:meth:`service.api.keys.endpoints.KeyValue.add_handler`).
 
 from service.features.backup import routes as backup
 from service.features.catalog import routes as catalog
+from service.features.clients import routes as clients
 from service.features.events import routes as events
 from service.features.history import routes as history
 from service.features.redis_cache import routes as redis_cache
@@ -15,6 +16,7 @@ from service.features.ui import routes as ui
 BLUEPRINTS = (
     backup.blueprint,
     catalog.blueprint,
+    clients.blueprint,
     events.blueprint,
     history.blueprint,
     ttl.blueprint,

@@ -2,6 +2,7 @@
 
 from service.agent.feature_context import Register
 from service.features.catalog import tasks as catalog
+from service.features.clients import tasks as clients
 from service.features.history import tasks as history
 from service.features.redis_cache import tasks as redis_cache
 from service.features.ttl import tasks as ttl
@@ -9,6 +10,7 @@ from service.features.ui import tasks as ui
 
 FEATURES: tuple[Register, ...] = (
     catalog.register,
+    clients.register,
     history.register,
     redis_cache.register,
     ttl.register,

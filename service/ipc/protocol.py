@@ -226,6 +226,7 @@ class NodeState(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=15):
     :param log_requests: whether workers must send a :class:`Logged` for each request.
     :param has_diverged: whether the state contains writes that the cluster has lost. Workers then
         serve no ``?stale`` reads either.
+    :param cluster_id: empty before the cluster has formed.
     """
 
     leader_known: bool
@@ -239,6 +240,7 @@ class NodeState(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=15):
     warnings: list[str] = []
     log_requests: bool = False
     has_diverged: bool = False
+    cluster_id: str = ""
 
 
 class Members(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=16):

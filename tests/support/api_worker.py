@@ -76,6 +76,7 @@ class FakeAgent:
             generation=1,
             quitting=False,
             reason="",
+            cluster_id="c1",
         )
     )
     on_command: Callable[[commands.Command], None] = lambda _: None

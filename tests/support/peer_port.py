@@ -26,6 +26,7 @@ ROUTES = (
     "/kvorum/v1/digest",
     "/kvorum/v1/address",
     "/kvorum/v1/survey",
+    "/kvorum/v1/clients",
 )
 CLOSED, FORBIDDEN, CONTINUE = "closed", "403", "100"
 PATIENCE_SECONDS = 60

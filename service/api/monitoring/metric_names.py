@@ -128,6 +128,14 @@ METRICS = {
         COUNTER,
         "Log lines that one web worker has dropped for the same reason.",
     ),
+    "client_processes_current": (
+        GAUGE,
+        "Processes that report to this node, and use the last revision of their settings.",
+    ),
+    "client_processes_behind": (GAUGE, "Such processes that use another revision."),
+    "client_processes_rejected": (GAUGE, "Such processes that have rejected the last revision."),
+    "client_processes_lost": (GAUGE, "Such processes that fell silent without a goodbye."),
+    "client_reports_refused_total": (COUNTER, "Reports for which this node had no room."),
     "ui_watched": (GAUGE, "1 while this node collects live data for the web UI of any node."),
     "blocking_queries": (GAUGE, "The blocking queries and watch streams of one web worker."),
 }

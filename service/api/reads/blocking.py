@@ -140,6 +140,14 @@ class Blocking:
         """The number of waiting requests."""
         return len(self._waiters)
 
+    def queries(self) -> dict[tuple[Query, str], int]:
+        """Map each waiting query and the address of its client to the index in the request."""
+        return {
+            (query, waiter.client): waiter.index
+            for query, group in self._groups.items()
+            for waiter in group.waiters
+        }
+
     def wait(
         self,
         query: Query,

@@ -41,6 +41,17 @@ class Range(NamedTuple):
         """Return the range that contains a single name."""
         return cls(name, name + b"\0")
 
+    @classmethod
+    def below(cls, prefix: bytes) -> "Range":
+        """Return the range of all names that begin with a prefix."""
+        return cls(prefix, upper_bound(prefix))
+
+    def shared_with(self, other: "Range") -> "Range | None":
+        """Return the names that are in both ranges; None if there are none."""
+        first = max(self.first, other.first)
+        end = min((one for one in (self.end, other.end) if one is not None), default=None)
+        return Range(first, end) if end is None or first < end else None
+
     def includes(self, name: bytes) -> bool:
         """Whether a name is in the range."""
         return self.first <= name and (self.end is None or name < self.end)

@@ -133,6 +133,35 @@ def replaced_by(connection: Connection, index: int) -> int:
     return restored
 
 
+def last_change(connection: Connection, keys: Range, index: int) -> int:
+    """The index of the last change of some keys up to an index; 0 if there is none. A restore
+    changes all keys. Without a change, the result never rises, but the retention can lower it.
+    """
+    condition, parameters = within([keys])
+    parameters |= {"at": index}
+    (found,) = connection.execute(_LAST_CHANGE.format(condition), parameters).fetchone()
+    if not found:
+        (found,) = connection.execute(_LAST_UNRECORDED.format(condition), parameters).fetchone()
+    return int(found or 0)
+
+
+_LAST_CHANGE = f"""
+    SELECT max(found) FROM (
+        SELECT iif(at <= :at, at, (
+            SELECT previous FROM revisions
+            WHERE revisions.key = heads.key AND revisions.at = {first_after(":at")}
+        )) AS found FROM heads WHERE {{}}
+        UNION ALL
+        SELECT at FROM changes WHERE kind != '{rows.KEYS}' AND kind = 'restore' AND at <= :at
+    )
+"""
+# For keys that are older than the history. A lock raises modify_index without a change.
+_LAST_UNRECORDED = """
+    SELECT max(min(iif(lock_index, create_index, modify_index), floor)) FROM kv, history
+    WHERE {} AND create_index <= :at
+"""
+
+
 def check_complete(connection: Connection, ranges: Sequence[Range], index: int) -> None:
     """Refuse an index unless all later changes of some keys are known, with or without values. The
     changes do not say what a restore has replaced, so each index before a restore is refused.

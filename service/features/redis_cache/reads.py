@@ -17,7 +17,7 @@ from service.api.http.types import Answer, Environ, Headers
 from service.api.services import Services
 from service.domain.acl.rules import READ
 from service.domain.entries import Row
-from service.errors import BackendError, StateUnreadable
+from service.errors import StateUnreadable
 from service.features.redis_cache.entries import (
     MILLISECONDS,
     CacheUnavailable,
@@ -53,7 +53,6 @@ class Cache:
         self._live = live
         self._shared = shared
         self._state = shared.state
-        self._cluster_id = ""
         self._space: Space | None = None
         self._floor = 0
 
@@ -121,7 +120,7 @@ class Cache:
 
     def _known_space(self) -> Space:
         if self._space is None:
-            cluster_id = self._find_cluster_id()
+            cluster_id = self._shared.backend.node_state.cluster_id
             try:
                 secret, _ = self._state.tables(internal_values.find_cache_secret)
             except StateUnreadable as error:
@@ -130,15 +129,6 @@ class Cache:
                 raise CacheUnavailable("the cluster's id or its secret is not known yet")
             self._space = space_of(cluster_id, secret)
         return self._space
-
-    def _find_cluster_id(self) -> str:
-        """Ask the agent until it knows the cluster's id. Return an empty text until then."""
-        if not self._cluster_id:
-            try:
-                self._cluster_id = self._shared.report().cluster_id
-            except BackendError as error:
-                log.debug("the id of the cluster is not known yet: %s", error)
-        return self._cluster_id
 
     def _fill(self, space: Space, key: bytes, entry: Entry, ttl_ms: int) -> None:
         """Store a result in Redis.

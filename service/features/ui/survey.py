@@ -15,7 +15,6 @@ import msgspec
 
 from kvorum.addresses import Address, parse_address
 from raft.core.model import Member, NodeId
-from raft.transport.dialer import Dialer
 from raft.transport.http_answer import PLAIN, Origin
 from raft.transport.http_client import Caller
 from service.agent.node_context import NodeContext
@@ -146,7 +145,7 @@ class Surveyor:
         self._polling.extend()
         survey = None
         if asked.steps:
-            self._poll_only(self._others())
+            self._poll_only(self._node.others())
             if self._first_responses:
                 await asyncio.wait(self._first_responses, timeout=FIRST_RESPONSE_SECONDS)
             survey = self._survey(asked.steps)
@@ -197,10 +196,6 @@ class Surveyor:
             self._recorder.stop()
             self._recorder = None
 
-    def _others(self) -> list[Member]:
-        discovery = self._node.discovery
-        return discovery.located() if discovery and self._node.running else []
-
     def _survey(self, steps: int) -> Survey:
         node = self._node
         own, server = vitals_of(node, self._url), node.running
@@ -240,9 +235,7 @@ class Surveyor:
         """
         peer = self._peers.setdefault(member.id, _Peer())
         peer.responds, peer.cursor = False, 0
-        dialer, own = Dialer(self._node.certificates.security), self._node.identity.incarnation
-        caller = Caller(member.address, RESPONSE_SECONDS, dialer, own, member.id)
-        try:
+        async with self._node.calling(member, RESPONSE_SECONDS) as caller:
             while True:
                 try:
                     await self._ask(caller, member, peer)
@@ -253,9 +246,6 @@ class Surveyor:
                 if not first.done():
                     first.set_result(None)
                 await asyncio.sleep(PAUSE_SECONDS)
-        finally:
-            await caller.close()
-            await dialer.stop()
 
     async def _ask(self, caller: Caller, member: Member, peer: _Peer) -> None:
         node, sent_at_ms = self._node, now_ms()

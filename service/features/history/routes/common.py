@@ -36,6 +36,8 @@ BODY_BYTES_MAX = 256 * 1024
 INDEX_MAX = 2**63 - 1
 MOMENT = "An index, or an RFC 3339 time for the last change at or before it."
 PREFIX = Parameter("prefix", "Only keys that begin with this prefix.")
+PREFIXES_MAX = 16
+PREFIXES = Parameter("prefix", f"{PREFIX.text} A request may name up to {PREFIXES_MAX} prefixes.")
 
 _EPOCH = datetime.fromtimestamp(0, UTC)
 _INDEX = re.compile(r"[0-9]{1,19}")
@@ -91,6 +93,22 @@ class Moment(NamedTuple):
 def moment_of(params: Params, name: str) -> Moment | None:
     """Parse a parameter that is an index or a time; None if it is missing."""
     return Moment.parse(name, params.query[name][0]) if name in params.query else None
+
+
+def prefixes_of(params: Params) -> tuple[bytes, ...]:
+    """Parse the repeated parameter ``prefix``. The result is sorted, and leaves out each prefix
+    that another one includes.
+
+    :raises RequestRefused: when there are too many prefixes.
+    """
+    given = params.query.get("prefix", ("",))
+    if len(given) > PREFIXES_MAX:
+        raise RequestRefused(400, f"there are {len(given)} prefixes; the limit is {PREFIXES_MAX}")
+    found: list[bytes] = []
+    for prefix in sorted(one.encode("utf-8", "surrogateescape") for one in given):
+        if not (found and prefix.startswith(found[-1])):
+            found.append(prefix)
+    return tuple(found)
 
 
 def page(

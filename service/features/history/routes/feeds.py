@@ -50,15 +50,16 @@ class Topic(NamedTuple):
     :param exact: see :func:`service.api.http.responses.text`.
     """
 
-    prefix: bytes
+    prefixes: tuple[bytes, ...]
     selection: Selection
     exact: bool
 
     @classmethod
-    def of(cls, who: Authorizer, prefix: bytes, *, exact: bool) -> "Topic":
-        """The topic of a client that asks for a prefix."""
-        selection = select(who, prefix)
-        return cls(prefix, selection._replace(ranges=tuple(selection.ranges)), exact)
+    def of(cls, who: Authorizer, prefixes: tuple[bytes, ...], *, exact: bool) -> "Topic":
+        """The topic of a client that asks for some prefixes, which are sorted and don't overlap."""
+        parts = [select(who, prefix) for prefix in prefixes]
+        ranges = tuple(one for part in parts for one in part.ranges)
+        return cls(prefixes, parts[0]._replace(ranges=ranges), exact)
 
 
 @dataclass(slots=True, eq=False, repr=False)
@@ -70,6 +71,7 @@ class Stream:
     :param may: the permissions at the last check. They contain the token's accessor.
     :param cursor: the position after the last event. Its index is the last delivered one.
     :param outlet: None if the web server has none. Then all events go through WSGI.
+    :param reports: whether the client says that it reports its state itself.
     :param ended: ends the stream when it is set, or when it fails.
     :param unsent: not None while the stream's own greenlet must send. It is empty if the outlet
         has the data.
@@ -81,6 +83,7 @@ class Stream:
     may: Authorizer
     cursor: Cursor
     outlet: Outlet | None
+    reports: bool
     ended: Latch[Any]
     unsent: bytes | Spool | None = None
 
@@ -317,8 +320,8 @@ class _Feed:
             may = known[0] if known else resolver.resolve(token)
         except RequestRefused:
             return False
-        prefix, _, exact = self._topic
-        if may is not stream.may and Topic.of(may, prefix, exact=exact) != self._topic:
+        prefixes, _, exact = self._topic
+        if may is not stream.may and Topic.of(may, prefixes, exact=exact) != self._topic:
             return False
         stream.may = may
         return True

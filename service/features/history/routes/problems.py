@@ -2,10 +2,13 @@
 
 from http import HTTPStatus
 
+from flask import Blueprint, request
+
 from kvorum.errors import REJECTED
 from service.api.http.errors import READ_METHODS, RequestRefused
 from service.api.http.problem_json import failed, problem_answer
 from service.api.http.types import Answer, Environ
+from service.api.monitoring.security_log import AS_PROBLEM
 from service.domain.quoting import quote_start
 from service.errors import BackendError
 from service.features.history import errors, undo
@@ -46,6 +49,13 @@ _KINDS = {
         f"at most {errors.RULES_MAX} prefixes can have a rule for their old values",
     ),
 }
+
+
+def use_in(blueprint: Blueprint) -> None:
+    """Let all routes of a blueprint report their errors as problem+json."""
+    blueprint.before_request(lambda: request.environ.update({AS_PROBLEM: True}))
+    for kind in (Refused, RequestRefused, BackendError):
+        blueprint.register_error_handler(kind, lambda error: answer(request.environ, error))
 
 
 def answer(environ: Environ, error: Refused | RequestRefused | BackendError) -> Answer:

@@ -14,7 +14,6 @@ from service.api.acl.resolver import denied
 from service.api.http import types
 from service.api.http.errors import RequestRefused
 from service.api.http.params import NO_PARAMS
-from service.api.http.problem_json import bytes_of
 from service.api.http.responses import FILTERED
 from service.api.openapi.annotations import Parameter, documented
 from service.api.reads.blocking import Blocking
@@ -26,7 +25,7 @@ from service.errors import BackendError, NoLeader
 from service.features.history import errors, past
 from service.features.history.errors import Refused
 from service.features.history.routes import common, documents, events
-from service.features.history.routes.common import MOMENT, PREFIX, Moment
+from service.features.history.routes.common import MOMENT, PREFIXES, Moment
 from service.features.history.routes.events import Cursor, Restored
 from service.features.history.routes.feeds import Feeds, Stream, Topic
 from service.worker.response import OUTLET
@@ -50,7 +49,7 @@ def _add_feeds(state: BlueprintSetupState) -> None:
 @documented(
     documents.ChangePart,
     query=[
-        PREFIX,
+        PREFIXES,
         Parameter("since", f"Only later changes; Last-Event-ID overrides it. {MOMENT}"),
     ],
     media=MEDIA,
@@ -58,16 +57,16 @@ def _add_feeds(state: BlueprintSetupState) -> None:
 def watch() -> types.Stream:
     """Stream changes as server-sent events."""
     shared, environ, params = services(), request.environ, local_params()
-    prefix, token = bytes_of(params, "prefix"), shared.permissions.token(environ)
+    prefixes, token = common.prefixes_of(params), shared.permissions.token(environ)
     if params.index:
         raise RequestRefused(400, "this request has no parameter index; use since")
     last = environ.get("HTTP_LAST_EVENT_ID")
     since = Moment.parse("Last-Event-ID", last) if last else common.moment_of(params, "since")
 
     def start(who: Authorizer, connection: Connection) -> tuple[Authorizer, Topic, int]:
-        topic = Topic.of(who, prefix, exact=params.exact_keys)
+        topic = Topic.of(who, prefixes, exact=params.exact_keys)
         if not (topic.selection.ranges or topic.selection.other_kinds):
-            raise denied(READ, "key_prefix", prefix)
+            raise denied(READ, "key_prefix", prefixes[0])
         after = past.now(connection) if since is None else since.resolve(connection)
         events.check_resumable(connection, topic.selection, after)
         return who, topic, after
@@ -76,9 +75,12 @@ def watch() -> types.Stream:
     (who, topic, after), _ = common.read(shared, environ, NO_PARAMS, start)
     shared.access.blocking.make_room()
     address = client_of(gevent.getcurrent())
-    create = partial(Stream, topic, address, token, who, Cursor(after), environ.get(OUTLET))
+    outlet, reports = environ.get(OUTLET), "HTTP_X_KVORUM_PROCESS" in environ
+    create = partial(Stream, topic, address, token, who, Cursor(after), outlet, reports)
     pieces = _pieces(shared.access.blocking, current_app.extensions[EXTENSION], create)
-    return pieces, 200, _HEADERS if who.may_on_all(READ, prefix) else [*_HEADERS, FILTERED]
+    headers = [*_HEADERS, ("X-Kvorum-Cluster", shared.backend.node_state.cluster_id)]
+    is_whole = all(who.may_on_all(READ, prefix) for prefix in prefixes)
+    return pieces, 200, headers if is_whole else [*headers, FILTERED]
 
 
 def _pieces(

@@ -201,7 +201,9 @@ def test_streams_share_one_read(guarded: Server, acl: Keeper, reads: list[Any]) 
         index = guarded.put("app/a", value)
         assert {watcher.next().id for watcher in watchers} == {index}
     assert len(reads) == 1
-    facts = {(one.topic.prefix, one.address, one.cursor.after) for one in guarded.feeds.streams()}
+    facts = {
+        (*one.topic.prefixes, one.address, one.cursor.after) for one in guarded.feeds.streams()
+    }
     assert facts == {(b"app/", "a", index)}
     assert len({one.may.accessor for one in guarded.feeds.streams()}) == 3
 

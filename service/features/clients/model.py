@@ -1,0 +1,133 @@
+"""What a node knows about its clients, and the messages that carry this knowledge."""
+
+from typing import Annotated, NamedTuple
+
+import msgspec
+
+from service.domain.acl.authorizer import Range
+
+LOST_SECONDS = 30.0
+"""A process is lost after this time without a report."""
+BATCH_MAX = 500
+"""The most entries in a message to the agent, which handles them without a pause."""
+
+Number = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
+
+
+class Rejection(msgspec.Struct, rename="pascal", frozen=True, gc=False):
+    """Why a process does not use a revision.
+
+    :param index: the rejected revision.
+    :param key: the key with the invalid value; empty if no single key is the cause.
+    :param rule: what the key must be. It must not contain the value.
+    """
+
+    index: Number = 0
+    key: str = ""
+    rule: str = ""
+
+
+class Report(msgspec.Struct, rename="pascal", omit_defaults=True, gc=False):
+    """What a process says about itself.
+
+    :param name: all processes with one name are one instance.
+    :param sequence: rises with each report of the process.
+    :param index: the revision in use; 0 if there is none.
+    :param cluster: the id of the cluster from which this revision comes.
+    :param source: cluster, history or copy.
+    :param unknown: the keys that the process has no use for.
+    :param goodbye: whether the process ends normally.
+    """
+
+    name: str
+    prefixes: tuple[str, ...]
+    sequence: Number
+    index: Number = 0
+    cluster: str = ""
+    source: str = ""
+    rejected: Rejection | None = None
+    unknown: tuple[str, ...] = ()
+    goodbye: bool = False
+
+
+class Mark(NamedTuple):
+    """Names one report of a process."""
+
+    accessor: str
+    id: str
+    sequence: int
+
+
+class _Entry(msgspec.Struct, array_like=True, gc=False):
+    """A client. Its accessor and its id together identify it, so no token can affect the entries
+    of another token. The agent sets both times.
+
+    :param accessor: of the client's token; empty if access control is off.
+    :param received_at: on the monotonic clock of the node, in seconds.
+    :param heard_at: on the node's :class:`service.features.clients.table.ListeningClock`.
+    """
+
+    accessor: str
+    id: str
+    address: str
+    received_at: float
+    heard_at: float
+
+
+class Process(_Entry, tag=0):
+    """A process with its newest report."""
+
+    report: Report
+
+    @property
+    def mark(self) -> Mark:
+        """The name of the report."""
+        return Mark(self.accessor, self.id, self.report.sequence)
+
+
+class Fetcher(_Entry, tag=1):
+    """A client that waits for changes with a blocking query or a stream, but does not report.
+
+    :param ranges: the keys that it waits for and may read.
+    :param index: it has received the changes up to this index.
+    """
+
+    ranges: tuple[Range, ...]
+    index: int
+
+
+Entry = Process | Fetcher
+
+
+class Store(msgspec.Struct):
+    """Worker to agent: keep these entries. The response says for each whether there was room."""
+
+    entries: list[Entry]
+
+
+class Page(msgspec.Struct):
+    """A part of the entries of one node. They stay encoded, so an agent can pass them on cheaply.
+
+    :param node: the name of the node.
+    :param now: the time on the clock of ``received_at``.
+    :param heard: the time on the clock of ``heard_at``.
+    :param chunks: each is a list of entries.
+    :param next: the start of the next page; None for the last page.
+    """
+
+    node: str
+    now: float
+    heard: float
+    chunks: list[bytes]
+    next: int | None
+
+
+class AskSurvey(msgspec.Struct):
+    """Worker to agent: collect the entries of all members. The response is a :class:`Survey`."""
+
+
+class Survey(msgspec.Struct):
+    """The entries of all members that have responded, and the names of the other members."""
+
+    pages: list[Page]
+    unreachable: list[str]

@@ -1,0 +1,135 @@
+"""What the agents tell each other about their clients, outside of Raft.
+
+A process can move to another node, and leaves an outdated entry behind. This entry would look like
+a lost process as soon as the other node has restarted. So each node sends its goodbyes to all
+members, and asks them whether they know more about the processes that have fallen silent.
+"""
+
+import asyncio
+import logging
+from collections.abc import Sequence
+
+import msgspec
+
+from raft.core.model import Member, NodeId
+from raft.transport.http_answer import PLAIN, Origin
+from raft.transport.http_client import Caller
+from service.agent.node_context import NodeContext
+from service.features.clients.model import BATCH_MAX, Mark, Number, Page, Survey
+from service.features.clients.table import Table
+
+log = logging.getLogger(__name__)
+
+PATH = "/kvorum/v1/clients"
+BODY_BYTES_MAX = 128 * 1024
+RESPONSE_SECONDS = 1.5
+SURVEY_BYTES_MAX = 48 * 1024 * 1024
+"""A survey must fit into one frame for a worker."""
+_FAILURES = (OSError, ValueError, RecursionError)
+
+
+class Request(msgspec.Struct):
+    """A node's request to another member.
+
+    :param recipient: the id of this member.
+    :param start: the start of the page that the sender asks for; None for no page.
+    :param goodbyes: the goodbyes that the sender has received.
+    :param silent: the last reports of processes that have fallen silent at the sender.
+    """
+
+    cluster_id: str
+    recipient: NodeId
+    start: Number | None = None
+    goodbyes: Sequence[Mark] = ()
+    silent: Sequence[Mark] = ()
+
+
+class Response(msgspec.Struct):
+    """The response to a :class:`Request`.
+
+    :param outdated: those of the silent reports that are not the last ones.
+    """
+
+    page: Page | None = None
+    outdated: Sequence[Mark] = ()
+
+
+class Peers:
+    """See the module's docstring. All methods run on the event loop's thread."""
+
+    def __init__(self, node: NodeContext, table: Table) -> None:
+        self._node = node
+        self._table = table
+
+    def answer(self, body: bytes, _origin: Origin = PLAIN) -> tuple[int, bytes]:
+        """Respond to another member."""
+        if len(body) > BODY_BYTES_MAX:
+            return 400, f"the request has {len(body)} bytes; the limit is {BODY_BYTES_MAX}".encode()
+        try:
+            request = msgspec.json.decode(body, type=Request)
+        except (ValueError, RecursionError) as error:
+            return 400, f"the request is invalid: {error}".encode()
+        own, table = self._node.identity, self._table
+        if (request.cluster_id, request.recipient) != (self._node.cluster_id, own.incarnation):
+            return 409, b"the request is for another node"
+        for goodbye in request.goodbyes:
+            table.end(goodbye)
+        page = None if request.start is None else table.page(own.name, request.start)
+        outdated = [mark for mark in request.silent if table.is_outdated(mark)]
+        return 200, msgspec.msgpack.encode(Response(page, outdated))
+
+    async def survey(self) -> Survey:
+        """Collect the entries of all members. This needs neither a leader nor a quorum."""
+        survey, others = Survey([], []), self._node.others()
+        start: int | None = 0
+        while start is not None:
+            survey.pages.append(self._table.page(self._node.identity.name, start))
+            start = survey.pages[-1].next
+            await asyncio.sleep(0)
+        await asyncio.gather(*(self._collect(member, survey) for member in others))
+        survey.unreachable.sort()
+        return survey
+
+    async def compare(self, *, goodbyes: Sequence[Mark] = (), silent: Sequence[Mark] = ()) -> None:
+        """Send reports to the members that respond, and forget those that turn out outdated."""
+        others = self._node.others()
+        await asyncio.gather(*(self._compare(member, goodbyes, silent) for member in others))
+
+    async def _collect(self, member: Member, survey: Survey) -> None:
+        request = Request(self._node.cluster_id, member.id, start=0)
+        try:
+            async with self._node.calling(member, RESPONSE_SECONDS) as caller:
+                while request.start is not None and (page := (await _ask(caller, request)).page):
+                    _add(survey, page)
+                    request.start = page.next
+        except _FAILURES as error:
+            log.debug("the node %s did not list its clients: %s", member.name, error)
+            survey.unreachable.append(member.name)
+
+    async def _compare(
+        self, member: Member, goodbyes: Sequence[Mark], silent: Sequence[Mark]
+    ) -> None:
+        try:
+            async with self._node.calling(member, RESPONSE_SECONDS) as caller:
+                for at in range(0, max(len(goodbyes), len(silent)), BATCH_MAX):
+                    some = goodbyes[at : at + BATCH_MAX], silent[at : at + BATCH_MAX]
+                    request = Request(self._node.cluster_id, member.id, None, *some)
+                    for mark in (await _ask(caller, request)).outdated:
+                        self._table.forget(mark)
+        except _FAILURES as error:
+            log.debug("the node %s did not compare its clients: %s", member.name, error)
+
+
+async def _ask(caller: Caller, request: Request) -> Response:
+    status, body = await caller.call(PATH, msgspec.json.encode(request), RESPONSE_SECONDS)
+    if status == 404:  # an earlier version, which takes no reports
+        return Response()
+    if status != 200:
+        raise ValueError(f"the response has status {status}")
+    return msgspec.msgpack.decode(body, type=Response)
+
+
+def _add(survey: Survey, page: Page) -> None:
+    if sum(sum(map(len, one.chunks)) for one in survey.pages) > SURVEY_BYTES_MAX:
+        raise ValueError(f"the entries of all nodes have more than {SURVEY_BYTES_MAX} bytes")
+    survey.pages.append(page)

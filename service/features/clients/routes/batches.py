@@ -1,0 +1,53 @@
+"""Lets the requests of a worker share their questions to the agent."""
+
+from collections.abc import Callable, Sequence
+from typing import Any, Generic, TypeVar
+
+import gevent
+
+from service.api.reads.latch import Latch
+from service.features.clients.model import BATCH_MAX
+
+Item = TypeVar("Item")
+Result = TypeVar("Result")
+
+
+class Batches(Generic[Item, Result]):
+    """Asks one question at a time. The items that arrive in the meantime form the next question.
+
+    :param ask: returns one result for each item.
+    :param pause_seconds: the pause after each question.
+    """
+
+    def __init__(self, ask: Callable[[list[Item]], Sequence[Result]], pause_seconds: float) -> None:
+        self._ask = ask
+        self._pause_seconds = pause_seconds
+        self._waiting: list[tuple[Item, Latch[Result]]] = []
+        self._running: Any = None
+
+    def submit(self, item: Item) -> Result:
+        """Wait for the result of an item. Its question begins after this call.
+
+        :raises Exception: the error of ``ask``.
+        """
+        done: Latch[Result] = Latch()
+        self._waiting.append((item, done))
+        self._running = self._running or gevent.spawn(self._run)
+        while not done.ready:
+            done.wait(60)
+        done.wait(0)  # raises the error
+        return done.value  # type: ignore[return-value]  # it was set
+
+    def _run(self) -> None:
+        while self._waiting:
+            batch, self._waiting = self._waiting[:BATCH_MAX], self._waiting[BATCH_MAX:]
+            try:
+                results = self._ask([item for item, _ in batch])
+                for (_, done), result in zip(batch, results, strict=True):
+                    done.set(result)
+            except Exception as error:  # noqa: BLE001 - each request reports the error
+                for _, done in batch:
+                    done.fail(error)
+            if self._pause_seconds:
+                gevent.sleep(self._pause_seconds)
+        self._running = None

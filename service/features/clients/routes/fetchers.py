@@ -1,0 +1,87 @@
+"""Tells the agent which clients wait for changes without reporting.
+
+The worker looks at its waiting requests once a second, so the requests themselves do no extra
+work. The agent remembers a client for 30 seconds, which covers the gaps between its queries.
+"""
+
+from collections.abc import Iterator
+from functools import cache
+from hashlib import blake2s
+
+import gevent
+from flask import Blueprint
+from flask.blueprints import BlueprintSetupState
+from flask.sansio.app import App
+
+from service.api.reads.queries import KEY, KEYS_TABLE
+from service.api.services import services
+from service.domain.acl.authorizer import Range
+from service.domain.acl.rules import READ
+from service.features.clients.model import BATCH_MAX, Entry, Fetcher, Store
+from service.features.clients.routes.reports import PREFIX_BYTES_MAX
+from service.features.history.routes import watch
+from service.features.history.routes.common import PREFIXES_MAX
+
+PAUSE_SECONDS = 1.0
+REPEAT_AFTER = 10
+"""After this number of looks, the worker also sends the entries that have not changed."""
+
+blueprint = Blueprint("fetchers", __name__)
+
+_Waiting = tuple[str, str | None, bytes, bool]
+"""An address, a token's secret, a key or a prefix, and whether it is a single key."""
+
+
+@blueprint.record
+def _set_up(setup: BlueprintSetupState) -> None:
+    services(setup.app).loops.append(Fetchers(setup.app).run)
+
+
+class Fetchers:
+    """See the module's docstring."""
+
+    def __init__(self, app: App) -> None:
+        self._app = app
+        self._shared = services(app)
+        self._sent: dict[_Waiting, int] = {}
+
+    def run(self) -> None:
+        """Call :meth:`look` regularly. Never returns."""
+        while True:
+            for _ in range(REPEAT_AFTER):
+                gevent.sleep(PAUSE_SECONDS)
+                self.look()
+            self._sent.clear()
+
+    def look(self) -> None:
+        """Send the waiting clients that are new, or that have received a change."""
+        news = [one for one in dict(self._waiting()).items() if self._sent.get(one[0]) != one[1]]
+        self._sent.update(news)
+        for start in range(0, len(news), BATCH_MAX):
+            if entries := list(self._entries(news[start : start + BATCH_MAX])):
+                self._shared.backend.notify_feature(Store(entries))
+            gevent.sleep(0.005)
+
+    def _waiting(self) -> Iterator[tuple[_Waiting, int]]:
+        for (query, address), index in self._shared.access.blocking.queries().items():
+            if query.source.table == KEYS_TABLE:
+                yield (address, query.token, query.key, query.source is KEY), index
+        for stream in self._app.extensions[watch.EXTENSION].streams():
+            if not stream.reports:
+                for prefix in stream.topic.prefixes:
+                    yield (stream.address, stream.token, prefix, False), stream.cursor.after
+
+    def _entries(self, news: list[tuple[_Waiting, int]]) -> Iterator[Entry]:
+        permissions = cache(self._shared.access.reads.current_permissions)
+        for (address, token, key, is_single), index in news:
+            if len(key) > PREFIX_BYTES_MAX or (who := permissions(token)) is None:
+                continue
+            if is_single:
+                ranges = [Range.only(key)] if who.may(READ, "key", key) else []
+            else:
+                ranges = who.ranges(key)[:PREFIXES_MAX]
+            if ranges:
+                # No process can have an id with a space.
+                id_ = f"{address} {is_single:d}{blake2s(key, digest_size=8).hexdigest()}"
+                shown = address.removeprefix("::ffff:")
+                yield Fetcher(who.accessor, id_, shown, 0.0, 0.0, tuple(ranges), min(index, 2**63))

@@ -1,0 +1,208 @@
+"""``GET /v1/clients``: who runs what."""
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from dataclasses import replace
+from functools import cache, partial
+from sqlite3 import Connection
+from typing import Annotated, NamedTuple, TypedDict
+
+import gevent
+import msgspec
+from flask import Blueprint, current_app, request
+from flask.blueprints import BlueprintSetupState
+
+from service.api.acl.guard import permission, view_checks
+from service.api.acl.resolver import denied
+from service.api.http.errors import RequestRefused
+from service.api.http.problem_json import bytes_of
+from service.api.http.responses import FILTERED, JSON, OK, json, pretty
+from service.api.http.types import Answer, Headers
+from service.api.openapi.annotations import Parameter, documented, note, one_of
+from service.api.services import local_params, services
+from service.domain.acl.authorizer import Authorizer, Range
+from service.domain.acl.rules import READ
+from service.features.clients.model import AskSurvey, Fetcher, Survey
+from service.features.clients.routes.batches import Batches
+from service.features.clients.routes.reports import UNKNOWN_MAX
+from service.features.clients.states import (
+    BEHIND,
+    CURRENT,
+    FETCHED,
+    STATES,
+    Revisions,
+    Seen,
+    View,
+    ranges_of,
+)
+from service.features.history.routes import common
+from service.ipc.client import AgentClient
+
+PAUSE_SECONDS = 0.1
+"""The pause between two surveys. It limits the work that requests can cause in the agents."""
+
+blueprint = Blueprint("listing", __name__)
+
+
+class Instance(msgspec.Struct, rename="pascal"):
+    """All processes with one name, or a client that only waits for changes.
+
+    :param name: text from the client. For the state fetched: the address and the token's accessor.
+    :param state: the worst state among the processes.
+    :param index: the revision that the worst process uses; 0 if it has none, or if it is hidden.
+    :param reason: the key and the rule of a rejection; text from the client.
+    :param source: from where the worst process has its settings.
+    :param unknown: keys that a process has no use for.
+    """
+
+    name: str
+    state: Annotated[str, one_of(*STATES, FETCHED)]
+    index: int
+    reason: str = ""
+    processes: int = 1
+    source: str = ""
+    unknown: tuple[str, ...] = ()
+
+
+class Instances(TypedDict):
+    """The clients that use some keys, the worst state first."""
+
+    Index: Annotated[int, note("The last change of the keys.")]
+    Unreachable: Annotated[list[str], note("The nodes whose clients are missing.")]
+    Clients: list[Instance]
+
+
+@blueprint.record
+def _set_up(setup: BlueprintSetupState) -> None:
+    survey = partial(_survey, services(setup.app).backend)
+    setup.app.extensions[__name__] = Batches(survey, PAUSE_SECONDS)
+
+
+def _survey(backend: AgentClient, requests: list[None]) -> list[View]:
+    survey = backend.ask_feature(AskSurvey(), Survey)
+    view = View(survey.unreachable)
+    for page in survey.pages:
+        view.add(page)
+        gevent.sleep(0)
+    return [view] * len(requests)
+
+
+@blueprint.get("/v1/clients")
+@permission(view_checks("Needs the right to read the key, or every key below the prefix."))
+@documented(
+    Instances,
+    query=[
+        Parameter("prefix", "The clients that use any key with this prefix."),
+        Parameter("key", "Instead of prefix: the clients that use this key."),
+    ],
+)
+def list_clients() -> Answer:
+    """List the instances that use some keys, with the revision that each one runs."""
+    shared, environ, params = services(), request.environ, local_params()
+    is_single = "key" in params.query
+    if is_single and "prefix" in params.query:
+        raise RequestRefused(400, "the request has both key and prefix; name only one of them")
+    name = bytes_of(params, "key" if is_single else "prefix")
+
+    def check(who: Authorizer) -> None:
+        if not (who.may(READ, "key", name) if is_single else who.may_on_all(READ, name)):
+            raise denied(READ, "key" if is_single else "key_prefix", name)
+
+    def query(who: Authorizer, connection: Connection) -> tuple[bytes, Headers]:
+        check(who)
+        revisions = Revisions(connection, shared.backend.node_state.cluster_id)
+        listing = _Listing(who, Range.only(name) if is_single else Range.below(name), revisions)
+        return json(listing.document(view)), [FILTERED] if listing.is_filtered else []
+
+    check(shared.permissions.local(environ))  # a refused client must not cause a survey
+    view: View = current_app.extensions[__name__].submit(None)
+    # The keys are read after the reports, so they are at least as new.
+    mode = replace(params, available=not (params.consistent or params.stale))
+    (body, filtered), headers = common.read(shared, environ, mode, query)
+    return pretty(body) if params.pretty else body, OK, [JSON, *headers, *filtered]
+
+
+class _Scope(NamedTuple):
+    """What a process is compared with.
+
+    :param is_whole: False if the token may not read all prefixes of the process.
+    """
+
+    revision: int
+    is_whole: bool
+
+
+class _Listing:
+    """Selects what a token may learn about the clients that use some keys.
+
+    If the token may not read all prefixes of a process, the process is compared only with the keys
+    of the request. Its own index and its texts could tell of other keys, so they are left out.
+    """
+
+    def __init__(self, who: Authorizer, keys: Range, revisions: Revisions) -> None:
+        self.is_filtered = False
+        self._who = who
+        self._keys = keys
+        self._revisions = revisions
+
+    def document(self, view: View) -> Instances:
+        scope_of = cache(self._scope)
+        by_name: dict[str, list[Instance]] = defaultdict(list)
+        for seen in view.processes.values():
+            report = seen.process.report
+            if not report.goodbye and (scope := scope_of(report.prefixes)):
+                by_name[report.name].append(self._process(seen, scope))
+        instances = sorted(map(_joined, by_name.values()), key=_worst_first)
+        return {
+            "Index": self._revisions.of([self._keys]),
+            "Unreachable": view.unreachable,
+            "Clients": [*instances, *self._fetchers(view.fetchers)],
+        }
+
+    def _shared(self, ranges: Iterable[Range]) -> list[Range]:
+        return [part for one in ranges if (part := one.shared_with(self._keys))]
+
+    def _scope(self, prefixes: tuple[str, ...]) -> _Scope | None:
+        ranges = ranges_of(prefixes)
+        if not (shared := self._shared(ranges)):
+            return None
+        is_whole = all(self._who.may_on_all(READ, one.first) for one in ranges)
+        self.is_filtered |= not is_whole
+        return _Scope(self._revisions.of(ranges if is_whole else shared), is_whole)
+
+    def _process(self, seen: Seen, scope: _Scope) -> Instance:
+        report = seen.process.report
+        state = self._revisions.state(report, seen.silent_seconds, scope.revision)
+        if not scope.is_whole:
+            has_it = state != BEHIND and report.index >= scope.revision
+            return Instance(report.name, state, scope.revision if has_it else 0)
+        rejected = None if state in (CURRENT, BEHIND) else report.rejected
+        reason = f"{rejected.key} {rejected.rule}".strip() if rejected else ""
+        return Instance(report.name, state, report.index, reason, 1, report.source, report.unknown)
+
+    def _fetchers(self, fetchers: list[Fetcher]) -> Iterator[Instance]:
+        indexes: dict[str, int] = {}
+        for one in fetchers:
+            if shared := self._shared(one.ranges):
+                name = f"{one.address} {one.accessor}".strip()
+                revision = self._revisions.of(shared)
+                # Any other index could be that of a hidden change.
+                index = revision if one.index >= revision else 0
+                indexes[name] = max(index, indexes.get(name, 0))
+        return (Instance(name, FETCHED, index) for name, index in sorted(indexes.items()))
+
+
+def _worst_first(instance: Instance) -> tuple[int, str, int]:
+    return STATES.index(instance.state), instance.name, instance.index
+
+
+def _joined(processes: list[Instance]) -> Instance:
+    if len(processes) == 1:
+        return processes[0]
+    processes.sort(key=_worst_first)
+    return msgspec.structs.replace(
+        processes[0],
+        reason=next((one.reason for one in processes if one.reason), ""),
+        processes=len(processes),
+        unknown=tuple(sorted({key for one in processes for key in one.unknown})[:UNKNOWN_MAX]),
+    )

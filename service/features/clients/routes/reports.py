@@ -1,0 +1,126 @@
+"""``PUT /v1/clients/ID``: a process reports the revision that it uses."""
+
+import re
+from typing import TypedDict
+
+import msgspec
+from flask import Blueprint, current_app, request
+from flask.blueprints import BlueprintSetupState
+
+from service.api.access import read_body
+from service.api.acl.guard import permission, view_checks
+from service.api.acl.resolver import denied
+from service.api.http.errors import RequestRefused
+from service.api.http.responses import JSON, OK
+from service.api.http.types import Answer, Environ
+from service.api.openapi.annotations import documented
+from service.api.services import Services, local_params, services
+from service.domain.acl.authorizer import EVERYTHING, Authorizer
+from service.domain.acl.rules import READ
+from service.domain.quoting import quote_start
+from service.errors import NoLeader
+from service.features.clients.model import Entry, Process, Rejection, Report, Store
+from service.features.clients.routes.batches import Batches
+from service.features.history.routes.common import PREFIXES_MAX
+
+BODY_BYTES_MAX = 64 * 1024
+NAME_CHARACTERS_MAX = 256
+PREFIX_BYTES_MAX = 1024
+TEXT_CHARACTERS_MAX = 256
+UNKNOWN_MAX = 20
+PAUSE_SECONDS = 0.0
+
+_ID = re.compile(r"[A-Za-z0-9_-]{8,64}")
+_REPORT = msgspec.json.Decoder(Report)
+
+blueprint = Blueprint("reports", __name__)
+
+
+class Receipt(TypedDict):
+    """The response to a report. It has no fields yet."""
+
+
+@blueprint.record
+def _set_up(setup: BlueprintSetupState) -> None:
+    setup.app.extensions[__name__] = _Reports(services(setup.app))
+
+
+@blueprint.put("/v1/clients/<text:process>")
+@permission(view_checks("Needs the right to read every key below the prefixes of the report."))
+@documented(Receipt, body=Report)
+def put_report(process: str) -> Answer:
+    """Report which revision of its settings a process uses.
+
+    :param process: a random id, which is new for each start of a process.
+    """
+    local_params()
+    reports: _Reports = current_app.extensions[__name__]
+    return reports.put(process, request.environ)
+
+
+class _Reports:
+    """Passes the reports that a worker receives to the agent."""
+
+    def __init__(self, shared: Services) -> None:
+        self._shared = shared
+        self._batches: Batches[Entry, bool] = Batches(
+            lambda entries: shared.backend.ask_feature(Store(entries), list[bool]), PAUSE_SECONDS
+        )
+
+    def put(self, id_: str, environ: Environ) -> Answer:
+        shared = self._shared
+        if not _ID.fullmatch(id_):
+            expected = "expected 8 to 64 letters, digits, hyphens or underscores"
+            raise RequestRefused(400, f"the id is {quote_start(id_)}; {expected}")
+        report = _parse(read_body(environ, BODY_BYTES_MAX))
+        if not shared.backend.node_state.leader_known:
+            raise NoLeader(shared.backend.node_state.reason)
+        who = shared.permissions.local(environ)
+        if _hidden(who, report) is not None:
+            who = shared.permissions.fresh(environ)  # this node may not know a new permission yet
+            if (prefix := _hidden(who, report)) is not None:
+                raise denied(READ, "key_prefix", prefix)
+        address = shared.access.writes.origin(environ, who.accessor).address
+        if not self._batches.submit(Process(who.accessor, id_, address, 0.0, 0.0, report)):
+            text = "this node has no room for more reports from this token and this address"
+            raise RequestRefused(429, text, (("Retry-After", "10"),))
+        return b"{}", OK, [JSON]
+
+
+def _hidden(who: Authorizer, report: Report) -> str | None:
+    """The first prefix of a report that a client may not read completely."""
+    if who is EVERYTHING:
+        return None
+    return next((one for one in report.prefixes if not who.may_on_all(READ, one.encode())), None)
+
+
+def _parse(body: bytes) -> Report:
+    """Decode a report. Long explanations are cut, because a refused process would look lost."""
+    try:
+        report = _REPORT.decode(body)
+    except (ValueError, RecursionError) as error:
+        raise RequestRefused(400, f"the body can't be used: {str(error)[:200]}") from None
+    _check_size("Name", len(report.name), "characters", 1, NAME_CHARACTERS_MAX)
+    _check_size("Prefixes", len(report.prefixes), "entries", 1, PREFIXES_MAX)
+    for prefix in report.prefixes:
+        _check_size("a prefix", len(prefix.encode()), "bytes", 0, PREFIX_BYTES_MAX)
+    report.name, report.source = _plain(report.name), _plain(report.source)
+    report.cluster = _plain(report.cluster)
+    report.unknown = tuple(map(_plain, report.unknown[:UNKNOWN_MAX]))
+    if rejected := report.rejected:
+        report.rejected = Rejection(rejected.index, _plain(rejected.key), _plain(rejected.rule))
+    return report
+
+
+def _check_size(what: str, size: int, unit: str, minimum: int, maximum: int) -> None:
+    if not minimum <= size <= maximum:
+        raise RequestRefused(400, f"{what} has {size} {unit}; expected {minimum} to {maximum}")
+
+
+def _plain(text: str) -> str:
+    """Shorten a text, and replace the characters that could control a terminal."""
+    if len(text) > TEXT_CHARACTERS_MAX:
+        text = text[: TEXT_CHARACTERS_MAX - 3] + "..."
+    if text.isprintable():
+        return text
+    return "".join(one if one.isprintable() else " " if one.isspace() else "\ufffd" for one in text)

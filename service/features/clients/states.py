@@ -1,0 +1,104 @@
+"""Merges the entries of all nodes, and finds the state of a process."""
+
+from collections.abc import Iterable
+from sqlite3 import Connection
+from typing import NamedTuple
+
+import msgspec
+
+from service.domain.acl.authorizer import Range
+from service.features.clients.model import LOST_SECONDS, Entry, Fetcher, Page, Process, Report
+from service.features.history import past
+
+STATES = LOST, REJECTED, BEHIND, CURRENT = "lost", "rejected", "behind", "current"
+"""The states of a process, the worst one first."""
+FETCHED = "fetched"
+
+_ENTRIES = msgspec.msgpack.Decoder(list[Entry])
+
+
+class Seen(NamedTuple):
+    """The newest report of a process in the whole cluster. It may be a goodbye.
+
+    :param node: the name of the node that has received it.
+    :param age_seconds: the time since then.
+    :param silent_seconds: the part of this time in which the node could receive reports.
+    """
+
+    process: Process
+    node: str
+    age_seconds: float
+    silent_seconds: float
+
+
+class View:
+    """The clients of the whole cluster.
+
+    :ivar processes: by their accessor and their id.
+    :ivar unreachable: the names of the nodes whose clients are missing.
+    """
+
+    def __init__(self, unreachable: list[str]) -> None:
+        self.processes: dict[tuple[str, str], Seen] = {}
+        self.fetchers: list[Fetcher] = []
+        self.unreachable = unreachable
+
+    def add(self, page: Page) -> None:
+        """Add the entries of a page. This takes a few milliseconds."""
+        for chunk in page.chunks:
+            for entry in _ENTRIES.decode(chunk):
+                age = page.now - entry.received_at
+                if isinstance(entry, Process):
+                    seen = Seen(entry, page.node, age, page.heard - entry.heard_at)
+                    known = self.processes.setdefault((entry.accessor, entry.id), seen)
+                    if known is not seen and _recency(seen) > _recency(known):
+                        self.processes[entry.accessor, entry.id] = seen
+                elif age < LOST_SECONDS:
+                    self.fetchers.append(entry)
+
+
+def _recency(seen: Seen) -> tuple[int, bool, float]:
+    return seen.process.report.sequence, seen.process.report.goodbye, -seen.silent_seconds
+
+
+def ranges_of(prefixes: Iterable[str]) -> list[Range]:
+    """The keys below the prefixes of a report."""
+    return [Range.below(prefix.encode()) for prefix in prefixes]
+
+
+class Revisions:
+    """Compares reports with the keys, during one transaction.
+
+    :param cluster: the id of this cluster.
+    """
+
+    def __init__(self, connection: Connection, cluster: str) -> None:
+        self._connection = connection
+        self._cluster = cluster
+        self._now = past.now(connection)
+        self._known: dict[Range, int] = {}
+
+    def of(self, ranges: Iterable[Range]) -> int:
+        """The index of the last change of some keys."""
+        found = 0
+        for one in ranges:
+            if one not in self._known:
+                self._known[one] = past.last_change(self._connection, one, self._now)
+            found = max(found, self._known[one])
+        return found
+
+    def state(self, report: Report, silent_seconds: float, revision: int) -> str:
+        """The state of a process.
+
+        :param revision: the last change of the keys that it is compared with.
+        """
+        if silent_seconds >= LOST_SECONDS:
+            return LOST
+        # This node may lag, so an index from the future counts only if the cluster is unknown.
+        is_ours = report.cluster == self._cluster if report.cluster else report.index <= self._now
+        if is_ours and report.index >= revision and (report.index or not report.rejected):
+            return CURRENT
+        # An older rejection says nothing about this revision.
+        if report.rejected and not 0 < report.rejected.index < revision:
+            return REJECTED
+        return BEHIND

@@ -1,0 +1,173 @@
+"""The entries that one node has received. They exist only in the memory of its agent."""
+
+from collections import Counter, OrderedDict
+from collections.abc import Callable, Hashable
+
+import msgspec
+
+from service.features.clients.model import LOST_SECONDS, Entry, Fetcher, Mark, Page, Process
+
+KEPT_SECONDS = 3600.0
+"""How long a node keeps a lost process, and a goodbye."""
+BYTES_MAX = 32 * 1024 * 1024
+ENTRY_BYTES = 500
+"""The memory that an entry needs in addition to its encoded size."""
+RESERVE_BYTES = 1024 * 1024
+"""Lost processes are forgotten early if their client has less room than this."""
+GOODBYES_MAX = 50_000
+SHARDS = 256
+"""The entries are spread over this number of dictionaries. Long work pauses between two of them."""
+PAGE_BYTES = 256 * 1024
+STEP_SECONDS_MAX = 2.0
+
+Key = tuple[str, str]
+"""An accessor and an id."""
+
+
+class ListeningClock:
+    """Counts the seconds in which this node could receive reports. So the time in which the node
+    was paused or cut off does not count as the silence of a process.
+    """
+
+    def __init__(self, clock: Callable[[], float]) -> None:
+        self._clock = clock
+        self._counted, self._ticked_at, self._listens = 0.0, clock(), True
+
+    def __call__(self) -> float:
+        """The seconds so far."""
+        step = min(self._clock() - self._ticked_at, STEP_SECONDS_MAX)
+        return self._counted + (step if self._listens else 0.0)
+
+    def tick(self, *, listens: bool) -> None:
+        """Call this method more often than every :data:`STEP_SECONDS_MAX`."""
+        self._counted, self._ticked_at, self._listens = self(), self._clock(), listens
+
+
+class Table:
+    """The newest entry of each client, within a limit of memory.
+
+    No entry is removed for the sake of another client. Instead, one token at one address may use
+    only as much memory as is still free, and one token at all addresses three times as much. So a
+    greedy client always leaves room for others.
+
+    :param clock: returns the time in seconds.
+    """
+
+    def __init__(self, clock: Callable[[], float]) -> None:
+        self.heard = ListeningClock(clock)
+        self._clock = clock
+        self._shards: list[dict[Key, Entry]] = [{} for _ in range(SHARDS)]
+        self._goodbyes: OrderedDict[Key, tuple[int, float]] = OrderedDict()
+        self._used: Counter[Hashable] = Counter()
+        self._free = BYTES_MAX
+
+    def store(self, entry: Entry) -> bool:
+        """Keep an entry, unless a newer one is known. Return False if there is no room."""
+        key = entry.accessor, entry.id
+        is_goodbye = isinstance(entry, Process) and entry.report.goodbye
+        if isinstance(entry, Process):
+            if self.is_outdated(entry.mark):
+                return True
+            if is_goodbye:
+                self.end(entry.mark)
+            if entry.accessor:
+                self._remove(("", entry.id))  # from the time before access control was turned on
+        old = self._shard(key).get(key)
+        entry.received_at, entry.heard_at = self._clock(), self.heard()
+        if old is not None:
+            entry.address = old.address  # the first address keeps paying for the entry
+        growth = _size(entry) - (0 if old is None else _size(old))
+        # A number that needs a few more bytes must not make a process look lost.
+        if growth > 8 and not self._has_room(entry, growth):
+            return is_goodbye
+        self._shard(key)[key] = entry
+        self._count(entry, growth)
+        return True
+
+    def is_outdated(self, mark: Mark) -> bool:
+        """Whether this node knows a newer report of a process, or its goodbye."""
+        key = mark[:2]
+        known, goodbye = self._shard(key).get(key), self._goodbyes.get(key)
+        if goodbye is not None and goodbye[0] >= mark.sequence:
+            return True
+        return isinstance(known, Process) and known.report.sequence > mark.sequence
+
+    def end(self, goodbye: Mark) -> None:
+        """Note the goodbye of a process, at whichever node it has arrived."""
+        if self.is_outdated(goodbye):
+            return
+        self.forget(goodbye)
+        self._goodbyes[goodbye[:2]] = goodbye.sequence, self._clock()
+        self._goodbyes.move_to_end(goodbye[:2])
+        if len(self._goodbyes) > GOODBYES_MAX:
+            self._goodbyes.popitem(last=False)
+
+    def forget(self, mark: Mark) -> None:
+        """Remove the entry of a process, unless it is newer than a report."""
+        known = self._shard(mark[:2]).get(mark[:2])
+        if isinstance(known, Process) and known.report.sequence <= mark.sequence:
+            self._remove(mark[:2])
+
+    def sweep(self, shard: int) -> list[Process]:
+        """Remove the old entries of a shard, and return its processes that have not ended."""
+        now, heard, found = self._clock(), self.heard(), []
+        for key, entry in list(self._shards[shard].items()):
+            if isinstance(entry, Fetcher) or entry.report.goodbye:
+                if now - entry.received_at >= LOST_SECONDS:
+                    self._remove(key)
+            elif (silence := heard - entry.heard_at) >= LOST_SECONDS and (
+                silence >= LOST_SECONDS + KEPT_SECONDS or not self._has_room(entry, RESERVE_BYTES)
+            ):
+                self._remove(key)
+            else:
+                found.append(entry)
+        return found
+
+    def sweep_goodbyes(self) -> None:
+        """Remove the goodbyes that are older than every entry that they could refer to."""
+        before = self._clock() - 2 * KEPT_SECONDS
+        while self._goodbyes and next(iter(self._goodbyes.values()))[1] < before:
+            self._goodbyes.popitem(last=False)
+
+    def page(self, node: str, start: int) -> Page:
+        """Encode the shards from ``start`` on, until the page is full."""
+        page, size = Page(node, self._clock(), self.heard(), [], None), 0
+        for number in range(start, SHARDS):
+            if size >= PAGE_BYTES:
+                page.next = number
+                break
+            if shard := self._shards[number]:
+                page.chunks.append(msgspec.msgpack.encode(list(shard.values())))
+                size += len(page.chunks[-1])
+        return page
+
+    def _shard(self, key: Key) -> dict[Key, Entry]:
+        return self._shards[hash(key) % SHARDS]  # clients can't predict the hash of a string
+
+    def _remove(self, key: Key) -> None:
+        if (entry := self._shard(key).pop(key, None)) is not None:
+            self._count(entry, -_size(entry))
+
+    def _has_room(self, entry: Entry, size: int) -> bool:
+        token, client = _owners(entry)
+        free = self._free - size
+        return self._used[client] + size <= free and self._used[token] + size <= 3 * free
+
+    def _count(self, entry: Entry, size: int) -> None:
+        if size:
+            self._free -= size
+            for owner in _owners(entry):
+                self._used[owner] += size
+                if not self._used[owner]:
+                    del self._used[owner]
+
+
+def _owners(entry: Entry) -> tuple[Hashable, Hashable]:
+    """The accounts of the entry's token, and of this token at the entry's address. Blocking queries
+    have accounts of their own, so that they can't use up the room for reports.
+    """
+    return (type(entry), entry.accessor), (type(entry), entry.accessor, entry.address)
+
+
+def _size(entry: Entry) -> int:
+    return ENTRY_BYTES + len(msgspec.msgpack.encode(entry))

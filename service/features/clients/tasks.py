@@ -1,0 +1,156 @@
+"""The agent's side of the clients: it keeps their reports, and collects those of all members."""
+
+import asyncio
+import logging
+import time
+from collections import Counter
+from collections.abc import Callable
+from functools import partial
+from sqlite3 import Connection
+
+from raft.errors import NotLeader
+from service.agent.feature_context import FeatureContext
+from service.errors import StateUnreadable
+from service.features.clients import peers
+from service.features.clients.model import AskSurvey, Mark, Process, Store, Survey
+from service.features.clients.states import STATES, Revisions, View, ranges_of
+from service.features.clients.table import GOODBYES_MAX, SHARDS, Table
+from service.features.history import rows
+from service.store.disk import engine
+
+log = logging.getLogger(__name__)
+
+TICK_SECONDS = 1.0
+SWEEP_SECONDS = 5.0
+SILENT_SECONDS = 15.0
+"""After this time without a report, a node asks the others whether the process has moved."""
+GOODBYE_PAUSE_SECONDS = 0.2
+SWEPT_AT_ONCE = 2_000
+
+
+def register(context: FeatureContext) -> None:
+    """Keep the reports of this node's clients, and answer questions about them."""
+    clients = Clients(context)
+    context.answer_workers(Store, clients.store)
+    context.answer_workers(AskSurvey, lambda _: clients.peers.survey())
+    context.answer_peers(peers.PATH, clients.peers.answer)
+    for task in (clients.keep_time, clients.keep_sweeping, clients.pass_goodbyes_on):
+        context.add_task(task, permanent=True)
+    context.add_metrics(clients.numbers)
+
+
+async def view_of_cluster(context: FeatureContext) -> View:
+    """Ask all members for their clients. This function is for the tasks of other features."""
+    survey: Survey = await context.ask(AskSurvey())
+    view = View(survey.unreachable)
+    for page in survey.pages:
+        view.add(page)
+        await asyncio.sleep(0)
+    return view
+
+
+class Clients:
+    """The clients of this node. All methods run on the event loop's thread.
+
+    :param clock: returns the time in seconds.
+    """
+
+    def __init__(
+        self, context: FeatureContext, clock: Callable[[], float] = time.monotonic
+    ) -> None:
+        self._context = context
+        self._table = Table(clock)
+        self.peers = peers.Peers(context.node, self._table)
+        self._goodbyes: list[Mark] = []
+        self._has_goodbyes = asyncio.Event()
+        self._states: Counter[str] = Counter()
+        self._refused = 0
+
+    def numbers(self) -> dict[str, float]:
+        """Values for ``/metrics``, as of the last sweep."""
+        states = {f"client_processes_{state}": float(self._states[state]) for state in STATES}
+        return states | {"client_reports_refused_total": self._refused}
+
+    async def store(self, request: Store) -> list[bool]:
+        """Keep entries, and return for each whether there was room.
+
+        :raises NotLeader: when this node knows no leader. Its clients must move to another node,
+            because the other nodes may be unable to ask this one.
+        """
+        if not self._listens():
+            raise NotLeader(None)
+        stored = [self._table.store(entry) for entry in request.entries]
+        for entry, is_stored in zip(request.entries, stored, strict=True):
+            if isinstance(entry, Process):
+                self._refused += not is_stored
+                if entry.report.goodbye and len(self._goodbyes) < GOODBYES_MAX:
+                    self._goodbyes.append(entry.mark)
+                    self._has_goodbyes.set()
+        return stored
+
+    async def keep_time(self) -> None:
+        """Call :meth:`tick` regularly."""
+        while True:
+            self.tick()
+            await asyncio.sleep(TICK_SECONDS)
+
+    def tick(self) -> None:
+        """Note that this node runs, and whether it takes reports."""
+        self._table.heard.tick(listens=self._listens())
+
+    async def pass_goodbyes_on(self) -> None:
+        """Send each goodbye to the other members once. A member that misses it asks later."""
+        async with asyncio.TaskGroup() as sending:
+            while await self._has_goodbyes.wait():
+                self._has_goodbyes.clear()
+                goodbyes, self._goodbyes = self._goodbyes, []
+                # A member that does not respond must not delay the next goodbyes.
+                sending.create_task(self.peers.compare(goodbyes=goodbyes))
+                await asyncio.sleep(GOODBYE_PAUSE_SECONDS)
+
+    async def keep_sweeping(self) -> None:
+        """Call :meth:`sweep` regularly."""
+        while True:
+            await asyncio.sleep(SWEEP_SECONDS)
+            await self.sweep()
+
+    async def sweep(self) -> None:
+        """Remove old and outdated entries, and count the processes."""
+        table, silent = self._table, []
+        table.sweep_goodbyes()
+        processes: list[Process] = []
+        heard, paused_at = table.heard(), 0
+        for shard in range(SHARDS):
+            found = table.sweep(shard)
+            processes += found
+            silent += [one.mark for one in found if heard - one.heard_at >= SILENT_SECONDS]
+            if len(processes) >= paused_at + SWEPT_AT_ONCE:
+                paused_at = len(processes)
+                await asyncio.sleep(0)
+        if silent:
+            await self.peers.compare(silent=silent)
+        count = partial(_count, processes, heard, self._context.node.cluster_id)
+        try:
+            # A prefix can have many keys, so the event loop must not search for its last change.
+            read = self._context.read
+            self._states = await asyncio.to_thread(read, count) if processes else Counter()
+        except (StateUnreadable, TimeoutError) as error:
+            log.debug("the processes could not be counted: %s", error)
+
+    def _listens(self) -> bool:
+        server = self._context.node.running
+        return server is not None and server.leader is not None
+
+
+def _count(
+    processes: list[Process], heard: float, cluster: str, connection: Connection
+) -> Counter[str]:
+    if engine.level(connection) < rows.LEVEL:
+        return Counter()
+    revisions = Revisions(connection, cluster)
+    distinct = {one.report.prefixes for one in processes}
+    last = {prefixes: revisions.of(ranges_of(prefixes)) for prefixes in distinct}
+    return Counter(
+        revisions.state(one.report, heard - one.heard_at, last[one.report.prefixes])
+        for one in processes
+    )
