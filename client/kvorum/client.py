@@ -48,8 +48,9 @@ class Client(Keys, History):
         variables, if there is one.
     :param answer_seconds: how many seconds to wait for a node's response, or for its next bytes. An
         attempt to connect ends after 3 seconds.
-    :param retry_seconds: how many seconds to go on trying after a temporary failure. The client
-        always tries each address once. If no node accepts a connection, it gives up at once.
+    :param retry_seconds: for how many seconds the client begins new rounds over all addresses. The
+        time counts from the start of the request, and anew from the first unknown outcome. The
+        first round is always made. If no node accepts a connection, the client gives up at once.
     :param author: who makes the writes of this client, for the history; at most 256 bytes.
     :param reason: why the writes of this client are made, for the history; at most 1,024 bytes.
     :param environ: the environment variables. If this is None, the client uses the variables of

@@ -219,7 +219,8 @@ class Connection:
         :param patient: False to try each address only once.
         :raises ClientError: when no node gives one, or the outcome of a write stays unknown.
         """
-        give_up_at = time.monotonic() + (self._retry_seconds if patient else 0)
+        patience = self._retry_seconds if patient else 0
+        give_up_at = time.monotonic() + patience
         pause, since, is_first = _PAUSE_SECONDS_MIN, self.index, True
         doubt: ClientError | None = None  # the first attempt that may have taken effect
         while True:
@@ -230,7 +231,8 @@ class Connection:
                     return self._conclude(url, request, doubt, since)
                 except ClientError as error:
                     failures.append(error)
-                    doubt = doubt or (error if error.outcome == UNKNOWN else None)
+                    if doubt is None and error.outcome == UNKNOWN:
+                        doubt, give_up_at = error, time.monotonic() + patience
                     if not _may_repeat(request, error):
                         raise _summary([error], doubt) from error.__cause__
                     self.avoid(url)
@@ -412,6 +414,8 @@ def _may_pass(error: ClientError, is_first: bool, in_doubt: bool) -> bool:
         return in_doubt
     if error.status == 500:  # Consul's API also reports invalid input with this status
         return "leader" in str(error)
+    if error.status == 502 and error.problem:  # not from a proxy: a new member does not answer
+        return False
     # An idle connection can break once. If a new one breaks too, the node refuses this client.
     return error.status != 0 or is_first or _is_timeout(error)
 
@@ -461,4 +465,5 @@ def _cause(error: BaseException) -> str:
         for one in causes(error)
         if isinstance(one, OSError) and one.errno is not None and one.strerror
     )
-    return next(told, type(error).__name__)
+    is_cut = isinstance(error, requests.exceptions.ChunkedEncodingError)
+    return next(told, "the response is incomplete" if is_cut else type(error).__name__)

@@ -3,12 +3,13 @@
 import io
 import os
 import socket
+import time
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
 
-from kvorum import AddressInvalid, Client, ClientError, connection
+from kvorum import AddressInvalid, Client, ClientError, Once, connection
 
 
 @pytest.fixture(autouse=True)
@@ -45,6 +46,15 @@ def test_a_write_is_repeated_with_its_key(node: Any, other: Any) -> None:
     assert earlier["Idempotency-Key"] != first["Idempotency-Key"] == second["Idempotency-Key"]
     assert (first.get("X-Kvorum-Since"), second["X-Kvorum-Since"]) == (None, "7")
     assert second["X-Change-Reason"] == "Why"
+
+
+def test_idempotency_keys_rise_with_the_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keys of the same millisecond still differ."""
+    keys = []
+    for milliseconds in (15, 15, *range(16, 40), 2**44):
+        monkeypatch.setattr(time, "time_ns", lambda now=milliseconds: now * 10**6)
+        keys.append(Once.new().key)
+    assert (keys[0] != keys[1], keys[1:]) == (True, sorted(keys[1:]))
 
 
 @pytest.mark.parametrize(("livez", "repeats"), [((200, "ok"), True), ((404, ""), False)])

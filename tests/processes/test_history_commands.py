@@ -200,7 +200,7 @@ def test_purge_and_retention(client: Client, kvorum: Run) -> None:
     assert caught.value.oldest > leaked
 
     assert kvorum("retention", "--days", 1).code == 2
-    assert "of 1 GiB" in kvorum("retention", "--size", "1GiB", "--no-values", "").out
+    assert "of 1 GiB" in kvorum("retention", "--size", "1GiB", "--drop-values", "").out
     assert "--keep-values ''" in kvorum("status").out
     assert kvorum("retention", "--keep-values", "").code == 0
     assert "--keep-values" not in kvorum("status").out

@@ -148,7 +148,8 @@ def test_indexes_continue_above_an_archive(shared: Cluster) -> None:
         read = wait_until(partial(first.get, "a", f"raw&index={high}"), "the key is read")
         assert read.text == node.name
         assert high < int(read.headers["X-Consul-Index"]) <= int(written.headers["X-Kvorum-Index"])
-    assert import_command._index(Client(first.url)) > high
+    with Client(first.url) as client:
+        assert import_command._index(client) > high
     url = f"{first.url}/v1/cluster/check"
     begun = wait_until(partial(requests.post, url, json={}, timeout=30), "a check begins")
     look = partial(requests.get, url, {"at": begun.json()["index"]}, timeout=30)

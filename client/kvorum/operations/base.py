@@ -8,7 +8,8 @@ from kvorum import answers
 from kvorum.connection import Connection
 
 ANSWER_SECONDS = 30.0
-RETRY_SECONDS = 15.0
+RETRY_SECONDS = 5.0
+"""A node itself holds a request for seven seconds while it waits for an election."""
 CONSISTENCIES = ("default", "consistent", "stale", "available")
 EXACT = {"exact-keys": ""}
 

@@ -22,7 +22,7 @@ _STATES_WITHOUT_WRITES = ("starting", "no-quorum", "electing")
 _NO_VALUES = """
 The history keeps no old values by default, so changes can't be undone. To keep them, run:
   kvorum retention --keep-values ''
-Add --no-values PREFIX for each prefix with secrets."""
+Add --drop-values PREFIX for each prefix with secrets."""
 _NODE_LINES = (
     ("node", "name"),
     ("id", "id"),

@@ -33,7 +33,7 @@ def _size(_context: click.Context, _option: click.Parameter, text: str | None) -
 
 @click.command(
     cls=Command,
-    examples=["", "--days 365 --size 1GiB", "--keep-values '' --no-values vault/"],
+    examples=["", "--days 365 --size 1GiB", "--keep-values '' --drop-values vault/"],
 )
 @click.option("--days", type=int, help="How long to keep a revision after it was replaced.")
 @click.option("--size", callback=_size, metavar="SIZE", help="The largest size, such as 512MiB.")
@@ -45,7 +45,7 @@ def _size(_context: click.Context, _option: click.Parameter, text: str | None) -
     help="Keep the old values of the keys that begin with PREFIX; '' means all keys.",
 )
 @click.option(
-    "--no-values",
+    "--drop-values",
     "off",
     multiple=True,
     metavar="PREFIX",
