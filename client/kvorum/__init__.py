@@ -38,6 +38,10 @@ if TYPE_CHECKING:
         Undone,
     )
     from kvorum.history.watch import Disconnected, Heartbeat, Watch
+    from kvorum.live.errors import Invalid
+    from kvorum.live.fixed import fixed_settings
+    from kvorum.live.start import Timings
+    from kvorum.live.typed import Settings, settings
     from kvorum.once import Once
 
 __all__ = [
@@ -53,14 +57,19 @@ __all__ = [
     "Entry",
     "Heartbeat",
     "HistoryGone",
+    "Invalid",
     "Moment",
     "Once",
     "Page",
     "PermissionDenied",
     "Retention",
     "Revision",
+    "Settings",
+    "Timings",
     "Undone",
     "Watch",
+    "fixed_settings",
+    "settings",
 ]
 
 _LOADED_WHEN_USED = {
@@ -72,13 +81,18 @@ _LOADED_WHEN_USED = {
     "Disconnected": "kvorum.history.watch",
     "Entry": "kvorum.answers",
     "Heartbeat": "kvorum.history.watch",
+    "Invalid": "kvorum.live.errors",
     "Moment": "kvorum.history.moments",
     "Once": "kvorum.once",
     "Page": "kvorum.answers",
     "Retention": "kvorum.history.records",
     "Revision": "kvorum.history.records",
+    "Settings": "kvorum.live.typed",
+    "Timings": "kvorum.live.start",
     "Undone": "kvorum.history.records",
     "Watch": "kvorum.history.watch",
+    "fixed_settings": "kvorum.live.fixed",
+    "settings": "kvorum.live.typed",
 }
 
 

@@ -32,7 +32,8 @@ _ERRORS = {403: errors.PermissionDenied, 409: errors.Conflict, 410: errors.Histo
 
 Body = bytes | Iterator[bytes]
 """The body of a request. An iterator is sent in pieces, and only once."""
-Parameters = Mapping[str, str | int | bytes]
+Parameters = Mapping[str, str | int | bytes | list[bytes]]
+"""The parameters of a URL. A list repeats its parameter."""
 Headers = Mapping[str, str]
 NOTHING: Mapping[str, str] = {}
 
@@ -288,12 +289,13 @@ class Connection:
             requests.Request(request.method, url, headers, data=request.body, auth=self._auth)
         )
         query = "&".join(
-            name if value == "" else urlencode({name: value})
+            name if value == "" else urlencode({name: value}, doseq=True)
             for name, value in request.parameters.items()
         )
         # Set the URL here, because the library ``requests`` would otherwise normalize the path.
         prepared.url = url + request.path + ("?" + query if query else "")
-        timeout = CONNECT_SECONDS, request.answer_seconds or self._answer_seconds
+        seconds = request.answer_seconds or self._answer_seconds
+        timeout = min(CONNECT_SECONDS, request.answer_seconds or CONNECT_SECONDS), seconds
         try:
             response = process.session.send(
                 prepared, timeout=timeout, stream=request.stream, allow_redirects=False

@@ -14,7 +14,7 @@ import requests
 from urllib3.exceptions import HTTPError as TransportError
 
 from kvorum.answers import CHUNK_BYTES, FILTERED_HEADER
-from kvorum.connection import Connection, Parameters, Request
+from kvorum.connection import NOTHING, Connection, Headers, Parameters, Request
 from kvorum.errors import ClientError
 from kvorum.history.records import Change, Parts, decoding
 
@@ -56,7 +56,14 @@ class Watch:
         updates this before its first event.
     """
 
-    def __init__(self, node: Connection, parameters: Parameters, since: str | None) -> None:
+    def __init__(
+        self,
+        node: Connection,
+        parameters: Parameters,
+        since: str | None,
+        headers: Headers = NOTHING,
+    ) -> None:
+        self._headers = {**_HEADERS, **headers}
         self._node, self._parameters, self._since = node, parameters, since
         self.position = int(since) if since is not None and since.isdecimal() else None
         self.filtered = False
@@ -65,7 +72,7 @@ class Watch:
         node.close_with(self)
         if since is None:
             # "Now" must be the time of this call, however much later the iteration begins.
-            with closing(self._read()) as events:
+            with closing(self.connect()) as events:
                 next(events, None)
 
     def __iter__(self) -> Iterator[Change]:
@@ -93,7 +100,7 @@ class Watch:
         pause = PAUSE_SECONDS_MIN
         while not self._closed.is_set():
             try:
-                with closing(self._read()) as events:
+                with closing(self.connect()) as events:
                     for number, event in enumerate(events):
                         if number:  # a node that only greets and hangs up is not back yet
                             pause = PAUSE_SECONDS_MIN
@@ -108,15 +115,17 @@ class Watch:
             self._closed.wait(random.uniform(0, pause))  # noqa: S311 - no secret
             pause = min(2 * pause, PAUSE_SECONDS_MAX)
 
-    def _read(self) -> Generator[Change | Heartbeat]:
-        """The events of one connection. This ends without an error only if the watch is closed."""
+    def connect(self) -> Generator[Change | Heartbeat]:
+        """The events of one connection, for a caller that reconnects by itself. This ends without
+        an error only if the watch is closed.
+        """
         since = self._since if self.position is None else self.position
         parameters = {**self._parameters, **({} if since is None else {"since": since})}
         request = Request(
             "GET",
             "/v1/watch",
             parameters,
-            headers=_HEADERS,
+            headers=self._headers,
             stream=True,
             answer_seconds=SILENCE_SECONDS,
         )

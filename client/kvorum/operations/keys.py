@@ -167,7 +167,7 @@ class Keys(Base):
         """
         if (path := _path_to_read(prefix, at)) is None:
             return [entry.key for entry in self.entries(prefix, consistency)]
-        response = self._get(path, {"keys": ""} | EXACT | read_mode(consistency), at)
+        response = self._get(path, {"keys": "", **EXACT, **read_mode(consistency)}, at)
         if response.status_code == 404:
             return []
         return [str(name) for name in self._node.json(response, list)]
@@ -187,7 +187,7 @@ class Keys(Base):
             yield from transactions.get_tree(self._node, prefix, read_mode(consistency))
             return
         response = self._get(
-            path, {"recurse": ""} | EXACT | read_mode(consistency), at, stream=True
+            path, {"recurse": "", **EXACT, **read_mode(consistency)}, at, stream=True
         )
         with response:
             if response.status_code == 404:

@@ -1,0 +1,171 @@
+"""The last good keys on disk, from which a process starts during an outage."""
+
+import hashlib
+import json
+import logging
+import os
+import sys
+import threading
+from base64 import b64decode, b64encode
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from kvorum.live.prefixes import Snapshot
+from kvorum.live.process import in_background
+
+if sys.platform != "win32":
+    import fcntl
+
+_FORMAT = 1
+_LOCK_ATTEMPTS, _LOCK_PAUSE_SECONDS = 50, 0.02
+_NO_LINK = getattr(os, "O_NOFOLLOW", 0)
+
+log = logging.getLogger("kvorum")
+
+
+def _default_directory() -> Path:
+    """``KVORUM_COPY_DIR``, or else a folder in the user's cache directory."""
+    if given := os.environ.get("KVORUM_COPY_DIR"):
+        return Path(given)
+    # Path.expanduser would raise an error for a user without a home, as in some containers.
+    home_cache = os.path.expanduser("~/.cache")  # noqa: PTH111 - see above
+    return Path(os.environ.get("XDG_CACHE_HOME") or home_cache) / "kvorum"
+
+
+class Copy:
+    """One file, which all processes with the same addresses, prefixes and model share. The id of
+    the cluster can't name the file, because a process does not know this id during an outage.
+
+    :param directory: None for the default.
+    :param model: its name and its version. Each version has its own file, because keys that are
+        good for one version may be invalid for another one.
+    """
+
+    def __init__(
+        self,
+        directory: Path | str | None,
+        urls: Sequence[str],
+        prefixes: Sequence[str],
+        model: tuple[str, str],
+    ) -> None:
+        self._family = _digest([sorted(urls), prefixes, model[0]])
+        folder = Path(directory or _default_directory()).absolute()
+        self.path = folder / f"{self._family}-{_digest(model[1])}.json"
+        self._cancelled = threading.Event()
+        self._has_warned = False
+
+    def load(self) -> list[Snapshot]:
+        """The copies of all versions, the last written one first. So a new version of an
+        application can start during an outage, too.
+        """
+        found = []
+        with suppress(OSError):
+            paths = self.path.parent.glob(f"{self._family}-*.json")
+            found = sorted(paths, key=lambda path: -path.stat().st_mtime_ns)
+        return [snapshot for snapshot in map(_read, found) if snapshot is not None]
+
+    def store_after(self, seconds: float, snapshot: Snapshot) -> None:
+        """Store a snapshot later, unless this method or :meth:`cancel` is called before."""
+        self.cancel()
+        cancelled = self._cancelled = threading.Event()
+
+        def wait_and_store() -> None:
+            if not cancelled.wait(seconds):
+                self.store(snapshot)
+
+        in_background("kvorum-copy", wait_and_store)
+
+    def cancel(self) -> None:
+        """Do not store the snapshot that waits."""
+        self._cancelled.set()
+
+    def after_fork(self) -> None:
+        """Forget the parent's event, whose lock may be held for ever."""
+        self._cancelled = threading.Event()
+
+    def store(self, snapshot: Snapshot) -> None:
+        """Replace the file atomically, unless it is at least as new. A failure is only logged."""
+        try:
+            self.path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            with _locked(self.path.with_suffix(".lock")):
+                stored = _read(self.path)
+                if (
+                    stored is None
+                    or stored.cluster != snapshot.cluster
+                    or stored.is_behind(snapshot)
+                ):
+                    _write(self.path, snapshot)
+        except OSError as error:
+            if not self._has_warned:
+                log.warning(
+                    "the copy of the settings can't be written to %s: %s; without it, this program"
+                    " can't start during an outage (set KVORUM_COPY_DIR)",
+                    self.path.parent,
+                    error.strerror,
+                )
+            self._has_warned = True
+
+
+def _digest(content: object) -> str:
+    return hashlib.sha256(json.dumps(content).encode()).hexdigest()[:16]
+
+
+def _read(path: Path) -> Snapshot | None:
+    """Return None for a file that is missing or damaged, or that another user could write."""
+    with suppress(OSError, ValueError, LookupError, TypeError, AttributeError):
+        with path.open("rb") as file:
+            status = os.fstat(file.fileno())
+            if sys.platform != "win32" and (
+                status.st_uid not in {0, os.geteuid()} or status.st_mode & 0o002
+            ):
+                return None
+            found = json.load(file)
+        if found["Format"] == _FORMAT:
+            keys = {key: b64decode(value, validate=True) for key, value in found["Keys"].items()}
+            return Snapshot(found["Cluster"], int(found["Index"]), int(found["Revision"]), keys)
+    return None
+
+
+def _write(path: Path, snapshot: Snapshot) -> None:
+    content = {
+        "Format": _FORMAT,
+        "Cluster": snapshot.cluster,
+        "Index": snapshot.index,
+        "Revision": snapshot.revision,
+        "Keys": {key: b64encode(value).decode() for key, value in snapshot.keys.items()},
+    }
+    draft = path.with_suffix(".new")  # one name, so that killed processes leave at most one file
+    draft.unlink(missing_ok=True)
+    # Without a buffer, which the child of a fork could write again.
+    with open(draft, "xb", buffering=0, opener=_private) as file:
+        rest = json.dumps(content).encode()
+        while rest:
+            rest = rest[file.write(rest) :]
+        os.fsync(file.fileno())
+    draft.replace(path)
+
+
+def _private(path: str, flags: int) -> int:
+    return os.open(path, flags | _NO_LINK, 0o600)
+
+
+@contextmanager
+def _locked(path: Path) -> Iterator[None]:
+    """Exclude other writers. This waits only briefly, because the other process may be stopped."""
+    with open(path, "ab", opener=_private) as file:
+        if sys.platform == "win32":
+            yield
+            return
+        for attempts_left in reversed(range(_LOCK_ATTEMPTS)):
+            try:
+                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                break
+            except BlockingIOError:
+                if not attempts_left:
+                    raise
+                threading.Event().wait(_LOCK_PAUSE_SECONDS)
+        try:
+            yield
+        finally:
+            fcntl.flock(file, fcntl.LOCK_UN)  # the child of a fork may still have the file open

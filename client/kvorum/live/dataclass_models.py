@@ -1,0 +1,224 @@
+"""Describes a dataclass as a JSON Schema, and creates its objects from documents."""
+
+import dataclasses
+import re
+import typing
+from collections import abc
+from collections.abc import Callable
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from enum import Enum
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
+from pathlib import Path, PurePath, PurePosixPath
+from types import NoneType, UnionType
+from typing import Any, Literal, NamedTuple, Union
+from uuid import UUID
+
+from kvorum.live import fields
+from kvorum.live.errors import Invalid, rejection
+from kvorum.live.fields import Keys, Schema, below
+
+_AMOUNT = r"(?:([0-9]+(?:\.[0-9]+)?){})?"
+_DURATION = re.compile(f"P(?=.*[0-9]){_AMOUNT * 2}(?:T{_AMOUNT * 3})?".format(*"WDHMS"))
+
+
+def _duration(text: str) -> timedelta:
+    if (found := _DURATION.fullmatch(text)) is None:
+        raise ValueError("not a duration of ISO 8601")
+    weeks, days, hours, minutes, seconds = (float(one or 0) for one in found.groups())
+    return timedelta(weeks=weeks, days=days, hours=hours, minutes=minutes, seconds=seconds)
+
+
+def _decimal(value: object) -> Decimal:
+    if not (number := Decimal(str(value))).is_finite():
+        raise ValueError("not finite")
+    return number
+
+
+def _text(form: str) -> Schema:
+    return {"type": "string", "format": form}
+
+
+_SCALARS: dict[object, tuple[Schema, Callable[[Any], Any]]] = {
+    Any: ({}, lambda value: value),
+    object: ({}, lambda value: value),
+    NoneType: ({"type": "null"}, lambda _value: None),
+    str: ({"type": "string"}, str),
+    int: ({"type": "integer"}, int),
+    float: ({"type": "number"}, float),
+    bool: ({"type": "boolean"}, bool),
+    bytes: (_text("binary"), lambda value: value.encode() if isinstance(value, str) else value),
+    Decimal: ({"type": ["string", "number"]}, _decimal),
+    date: (_text("date"), date.fromisoformat),
+    datetime: (_text("date-time"), datetime.fromisoformat),
+    time: (_text("time"), time.fromisoformat),
+    timedelta: (_text("duration"), _duration),
+    UUID: (_text("uuid"), UUID),
+    IPv4Address: (_text("ipv4"), IPv4Address),
+    IPv6Address: (_text("ipv6"), IPv6Address),
+    IPv4Network: (_text("ipv4network"), IPv4Network),
+    IPv6Network: (_text("ipv6network"), IPv6Network),
+    **{one: (_text("path"), one) for one in (Path, PurePath, PurePosixPath)},
+}
+_COLLECTIONS: dict[object, type] = {
+    **{one: one for one in (list, tuple, set, frozenset)},
+    abc.Sequence: list,
+    abc.Set: frozenset,
+}
+
+
+class _Shape(NamedTuple):
+    """A type's schema, and the function that makes an object from content, its key and all keys."""
+
+    schema: Schema
+    build: Callable[[Any, str, Keys], Any]
+
+
+class DataclassModel:
+    """A dataclass as a model.
+
+    :raises TypeError: when the type of a field is not supported.
+    """
+
+    def __init__(self, model: type) -> None:
+        self._definitions: dict[str, Schema] = {}
+        self._classes: dict[type, _Shape] = {}
+        root = self._shape(model, model.__name__)
+        self.schema: Schema = {**root.schema, "$defs": self._definitions}
+        self._build = root.build
+
+    def build(self, content: Any, keys: Keys) -> Any:
+        """Create the object from a document that has the types of the schema."""
+        return self._build(content, "", keys)
+
+    def _shape(self, hint: Any, place: str) -> _Shape:
+        origin, arguments = typing.get_origin(hint) or hint, typing.get_args(hint)
+        if inner := getattr(hint, "__supertype__", None) or getattr(hint, "__value__", None):
+            return self._shape(inner, place)  # a NewType, or the statement "type"
+        if origin in {Union, UnionType}:
+            return self._union([self._shape(one, place) for one in arguments])
+        if origin is Literal or (isinstance(hint, type) and issubclass(hint, Enum)):
+            return _choice(arguments or list(hint))
+        if origin in _COLLECTIONS:
+            parts = [self._shape(one, place) for one in arguments or [Any] if one is not ...]
+            is_fixed = origin is tuple and bool(arguments) and ... not in arguments
+            return _fixed(parts) if is_fixed else _collection(_COLLECTIONS[origin], parts[0])
+        if origin in {dict, abc.Mapping}:
+            return self._map(*(self._shape(one, place) for one in arguments or (str, Any)))
+        return self._class(hint, place)
+
+    def _class(self, hint: Any, place: str) -> _Shape:
+        if hint in _SCALARS:
+            return _scalar(*_SCALARS[hint])
+        if not (isinstance(hint, type) and dataclasses.is_dataclass(hint)):
+            raise TypeError(
+                f"{place} has the type {hint}, which live settings can't read into a dataclass;"
+                " use a simpler type, or a model of pydantic"
+            )
+        return self._classes.get(hint) or self._dataclass(hint)
+
+    def _dataclass(self, model: Any) -> _Shape:
+        given = [one for one in dataclasses.fields(model) if one.init]
+        required = [
+            one.name for one in given if one.default is one.default_factory is dataclasses.MISSING
+        ]
+        parts: dict[str, _Shape] = {}
+
+        def build(content: Any, key: str, keys: Keys) -> Any:
+            if missing := [name for name in required if name not in content]:
+                raise Invalid(below(key, missing[0]), fields.MISSING)
+            values = {
+                name: parts[name].build(value, below(key, name), keys)
+                for name, value in content.items()
+                if name in parts
+            }
+            try:
+                return model(**values)
+            except Exception as error:  # noqa: BLE001 - __post_init__ is the application's code
+                raise rejection(error, keys.values(), key) from None
+
+        # The shape is known before its parts, because a dataclass can contain itself.
+        title = f"{model.__name__}{len(self._classes)}"
+        shape = self._classes[model] = _Shape({"$ref": f"#/$defs/{title}"}, build)
+        hints = _hints(model)
+        for one in given:
+            parts[one.name] = self._shape(hints[one.name], f"{model.__name__}.{one.name}")
+        properties = {name: part.schema for name, part in parts.items()}
+        self._definitions[title] = {
+            "type": "object",
+            "properties": properties,
+            "required": required,
+        }
+        return shape
+
+    def _union(self, options: list[_Shape]) -> _Shape:
+        def build(content: Any, key: str, keys: Keys) -> Any:
+            rated = [(fields.misfit(self.schema, one.schema, content), one) for one in options]
+            problems = []
+            for misfit, option in sorted(rated, key=lambda pair: pair[0]):
+                if not misfit[0]:
+                    try:
+                        return option.build(content, key, keys)
+                    except Invalid as problem:
+                        problems.append(problem)
+            raise problems[0]
+
+        return _Shape({"anyOf": [one.schema for one in options]}, build)
+
+    def _map(self, names: _Shape, values: _Shape) -> _Shape:
+        def build(content: Any, key: str, keys: Keys) -> Any:
+            found = {}
+            for name, value in content.items():
+                inner = below(key, name if fields.exists(keys, below(key, name)) else fields.HIDDEN)
+                try:
+                    typed = fields.read({"additionalProperties": names.schema}, {"": name.encode()})
+                    typed_name = names.build(typed.content[""], inner, keys)
+                except Invalid:
+                    raise Invalid(inner, fields.WRONG_NAME) from None
+                found[typed_name] = values.build(value, inner, keys)
+            return found
+
+        return _Shape({"type": "object", "additionalProperties": values.schema}, build)
+
+
+def _hints(model: type) -> dict[str, Any]:
+    try:
+        return typing.get_type_hints(model)
+    except NameError as error:
+        raise TypeError(
+            f"the types of {model.__name__} can't be resolved: {error}; define or import them at"
+            " the top level of the module"
+        ) from None
+
+
+def _scalar(schema: Schema, convert: Callable[[Any], Any]) -> _Shape:
+    def build(content: Any, key: str, _keys: Keys) -> Any:
+        try:
+            return convert(content)
+        except (ValueError, ArithmeticError):
+            expected = fields.FORMATS.get(schema.get("format", ""), "a number")
+            raise Invalid(key, f"must be {expected}") from None
+
+    return _Shape(schema, build)
+
+
+def _choice(members: abc.Sequence[Any]) -> _Shape:
+    values = [one.value if isinstance(one, Enum) else one for one in members]
+    return _scalar({"enum": values}, lambda value: members[values.index(value)])
+
+
+def _collection(kind: type, item: _Shape) -> _Shape:
+    def build(content: Any, key: str, keys: Keys) -> Any:
+        return kind(item.build(one, below(key, place), keys) for place, one in enumerate(content))
+
+    return _Shape({"type": "array", "items": item.schema}, build)
+
+
+def _fixed(items: list[_Shape]) -> _Shape:
+    def build(content: Any, key: str, keys: Keys) -> Any:
+        return tuple(
+            one.build(content[place], below(key, place), keys) for place, one in enumerate(items)
+        )
+
+    size = {"minItems": len(items), "maxItems": len(items)}
+    return _Shape({"type": "array", "prefixItems": [one.schema for one in items], **size}, build)

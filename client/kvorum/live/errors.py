@@ -1,0 +1,57 @@
+"""Describes why settings were rejected, without showing a value."""
+
+import traceback
+from collections.abc import Iterable
+from pathlib import PurePath
+
+from kvorum.errors import KvorumError
+from kvorum.text import escaped
+
+_TELLING_BYTES_MIN = 4
+"""A shorter value, such as ``1`` or ``on``, is a part of many sentences by chance."""
+
+
+class Invalid(KvorumError):
+    """The keys don't make valid settings. Validators and callbacks may raise this error, too.
+
+    :ivar key: relative to the prefix. Empty if the rule concerns the settings as a whole.
+    :ivar rule: continues a sentence that begins with the key, such as ``must be at most 32``. It
+        appears in logs and reports, so it must not contain the value.
+    """
+
+    def __init__(self, key: str, rule: str) -> None:
+        super().__init__(key, rule)
+        self.key, self.rule = key, rule
+
+    def __str__(self) -> str:
+        return escaped(f"{self.key} {self.rule}".strip())
+
+
+def rejection(error: BaseException, values: Iterable[bytes], key: str = "") -> Invalid:
+    """Describe an error of the application's code. The result does not refer to the error.
+
+    A message can contain a value in any form. So the message is shown only if it stands literally
+    in the function that raised the error. Otherwise the result names this function and the line.
+
+    :param values: the values of the keys.
+    :param key: the key that the code has checked; empty if it has checked all settings.
+    """
+    if isinstance(error, Invalid):
+        return Invalid(error.key, error.rule)
+    text = type(error).__name__
+    if frames := list(traceback.walk_tb(error.__traceback__)):
+        code, line = frames[-1][0].f_code, frames[-1][1]
+        text += f" in {code.co_name}, {PurePath(code.co_filename).name} line {line}"
+        message = error.args[0] if len(error.args) == 1 else None
+        if isinstance(message, str) and message and any(message is one for one in code.co_consts):
+            encoded = message.encode(errors="replace")
+            if not any(len(one) >= _TELLING_BYTES_MIN and one in encoded for one in values):
+                text = message
+    if key and text.startswith(("must ", f"{key} ")):
+        return Invalid(key, text.removeprefix(f"{key} "))
+    return Invalid(key, f"was refused: {text}" if key else f"the application refused it: {text}")
+
+
+def trace(error: BaseException) -> str:
+    """The traceback of an error without its message and its causes, which may show a value."""
+    return "".join([*traceback.format_tb(error.__traceback__), type(error).__name__])

@@ -1,0 +1,84 @@
+"""Gives settings fixed values in an application's own tests, without a cluster."""
+
+import dataclasses
+import json
+from collections.abc import Iterator, Mapping
+from datetime import timedelta
+from enum import Enum
+from typing import Any, Self
+
+from kvorum.live import fields
+from kvorum.live.fields import Keys, below
+
+_active: list["FixedSettings"] = []
+
+
+class FixedSettings:
+    """The effect of :func:`fixed_settings`. It ends with :meth:`close` or a ``with`` block."""
+
+    def __init__(self, keys: Keys) -> None:
+        self.keys = keys
+        _active.append(self)
+
+    def close(self) -> None:
+        """Let settings that are created from now on ignore these values."""
+        if self in _active:
+            _active.remove(self)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_exception: object) -> None:
+        self.close()
+
+
+def fixed_settings(values: Mapping[str, object] | None = None, /, **more: object) -> FixedSettings:
+    """Give fixed values to all settings that are created from now on. They use no cluster, no copy
+    and no thread. Call this in ``conftest.py``, before the application is imported::
+
+        kvorum.fixed_settings(pool_size=2, db={"host": "localhost"})
+
+    Other fields have their defaults. A model ignores values for which it has no field.
+    """
+    return FixedSettings(as_keys({**(values or {}), **more}))
+
+
+def fixed_keys() -> Keys | None:
+    """The keys that replace the cluster; None outside of tests."""
+    return fields.merge(one.keys for one in _active) if _active else None
+
+
+def as_keys(values: Mapping[str, object]) -> Keys:
+    """The keys from which these values would be read."""
+    return dict(_flatten("", _plain(values)))
+
+
+def _flatten(key: str, value: Any) -> Iterator[tuple[str, bytes]]:
+    if isinstance(value, dict | list) and (value or not key):
+        for name, part in value.items() if isinstance(value, dict) else enumerate(value):
+            yield from _flatten(below(key, name), part)
+    elif isinstance(value, bytes):
+        yield key, value
+    elif isinstance(value, bool | dict | list):
+        yield key, json.dumps(value).encode()
+    else:
+        yield key, b"" if value is None else str(value).encode()
+
+
+def _plain(value: Any) -> Any:
+    """Replace models, enums, secrets and other objects by the data in them."""
+    if dataclasses.is_dataclass(value):
+        value = {
+            one.name: getattr(value, one.name) for one in dataclasses.fields(value) if one.init
+        }
+    elif hasattr(value, "model_dump"):
+        value = value.model_dump(by_alias=True)
+    elif hasattr(value, "get_secret_value"):
+        value = value.get_secret_value()
+    if isinstance(value, Mapping):
+        return {_plain(name): _plain(part) for name, part in value.items()}
+    if isinstance(value, list | tuple | set | frozenset):
+        return [_plain(one) for one in value]
+    if isinstance(value, timedelta):
+        return f"{value.total_seconds():f}"
+    return value.value if isinstance(value, Enum) else value

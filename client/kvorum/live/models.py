@@ -1,0 +1,77 @@
+"""Makes an object of the application's model from keys."""
+
+import dataclasses
+import json
+from contextvars import ContextVar
+from typing import Any, Generic, Protocol, TypeVar, cast
+
+from kvorum.live import fields
+from kvorum.live.dataclass_models import DataclassModel
+from kvorum.live.errors import rejection
+from kvorum.live.fields import Keys, Schema
+
+T = TypeVar("T")
+
+building: ContextVar[bool] = ContextVar("building", default=False)
+"""Whether an object is being made from keys. The model's own source then reads no other keys."""
+
+
+class _Kind(Protocol):
+    schema: Schema
+
+    def build(self, content: Any, keys: Keys) -> Any: ...
+
+
+class Model(Generic[T]):
+    """A dataclass or a model of pydantic.
+
+    :ivar schema: the JSON Schema by which keys are read.
+    :ivar identity: the name of the model, and a text that changes with its fields.
+    :raises TypeError: when the class is neither, or has a field that can't be read.
+    """
+
+    def __init__(self, model: type[T]) -> None:
+        self._kind: _Kind
+        if isinstance(model, type) and hasattr(model, "__pydantic_validator__"):
+            from kvorum.live.pydantic_models import PydanticModel  # noqa: PLC0415 - an extra
+
+            self._kind = PydanticModel(model)
+        elif isinstance(model, type) and dataclasses.is_dataclass(model):
+            self._kind = DataclassModel(model)
+        else:
+            name = getattr(model, "__name__", f"an object of {type(model).__name__}")
+            raise TypeError(f"the model must be a dataclass or a class of pydantic, not {name}")
+        self.schema = self._kind.schema
+        self.identity = model.__qualname__, json.dumps(_outline(self.schema), default=str)
+
+    def parse(self, keys: Keys) -> T:
+        """Validate keys, and return the object.
+
+        :raises Invalid: when the keys are invalid.
+        """
+        return self.build(fields.read(self.schema, keys).content, keys)
+
+    def build(self, content: Any, keys: Keys) -> T:
+        """Validate the document that was read from some keys, and return the object.
+
+        :raises Invalid: when the document is invalid.
+        """
+        before = building.set(True)
+        try:
+            return cast("T", self._kind.build(content, keys))
+        except Exception as error:  # noqa: BLE001 - validators are the application's code
+            problem = rejection(error, keys.values())
+        finally:
+            building.reset(before)
+        raise problem  # outside the handler, so that it has no context that shows a value
+
+    def unknown(self, keys: Keys) -> list[str]:
+        """Those of some valid keys that no field reads."""
+        return fields.read(self.schema, keys).unknown
+
+
+def _outline(schema: Any) -> Any:
+    """A schema without its defaults, which can differ from start to start."""
+    if isinstance(schema, dict):
+        return {name: _outline(part) for name, part in schema.items() if name != "default"}
+    return schema

@@ -1,0 +1,76 @@
+"""The prefixes from which settings are read, and their keys at one moment."""
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field
+
+from kvorum.live import fields
+from kvorum.live.errors import Invalid
+from kvorum.live.fields import Keys
+
+PREFIXES_MAX = 16
+
+
+@dataclass(frozen=True, slots=True)
+class Snapshot:
+    """All keys below some prefixes at one moment.
+
+    :ivar cluster: the id of the cluster. Only the indexes of one cluster can be compared.
+    :ivar index: the moment.
+    :ivar revision: the index of the last change of these keys.
+    :ivar keys: the values by their whole keys.
+    """
+
+    cluster: str
+    index: int
+    revision: int
+    keys: Mapping[str, bytes] = field(repr=False)
+
+    def is_behind(self, other: "Snapshot | None") -> bool:
+        """Whether another snapshot has a change of the same cluster that this one lacks."""
+        return other is not None and self.cluster == other.cluster and self.index < other.revision
+
+
+class Prefixes:
+    """Some prefixes, of which later ones win. Each is a folder, so ``shop`` means ``shop/``.
+
+    :param allow_empty: True if each prefix may lack keys, or else those prefixes that may.
+    :raises ValueError: when there are too few or too many, or ``allow_empty`` names another one.
+    """
+
+    def __init__(
+        self, given: str | Sequence[str], allow_empty: bool | Collection[str] = False
+    ) -> None:
+        self.names = _folders(given)
+        if not 1 <= len(self.names) <= PREFIXES_MAX:
+            raise ValueError(f"there are {len(self.names)} prefixes; give 1 to {PREFIXES_MAX}")
+        if isinstance(allow_empty, bool):
+            allow_empty = self.names if allow_empty else []
+        self._optional = _folders(allow_empty)
+        if others := [one for one in self._optional if one not in self.names]:
+            raise ValueError(f"allow_empty names {others[0]!r}, which is not one of the prefixes")
+
+    def __str__(self) -> str:
+        return ", ".join(self.names)
+
+    def merge(self, snapshot: Snapshot) -> Keys:
+        """Combine the keys of all prefixes, relative to their prefixes.
+
+        :raises Invalid: when a prefix has no keys, but must have some.
+        """
+        layers: dict[str, dict[str, bytes]] = {name: {} for name in self.names}
+        longest_first = sorted(self.names, key=len, reverse=True)
+        for key, value in snapshot.keys.items():
+            prefix = next(filter(key.startswith, longest_first), None)
+            # Consul's UI creates a key that ends with a slash for each folder.
+            if prefix is not None and key != prefix and (value or not key.endswith("/")):
+                layers[prefix][key.removeprefix(prefix)] = value
+        for name, layer in layers.items():
+            if not layer and name not in self._optional:
+                raise Invalid(name or "the store", "has no keys")
+        return fields.merge(layers.values())
+
+
+def _folders(given: str | Collection[str]) -> list[str]:
+    names = [given] if isinstance(given, str) else given
+    folders = [name and name.removesuffix("/") + "/" for name in names]
+    return list(dict.fromkeys(folders[::-1]))[::-1]

@@ -1,0 +1,79 @@
+"""Lets live settings notice the forks and the end of their process, without a signal handler."""
+
+import atexit
+import os
+import sys
+import threading
+from collections.abc import Callable
+from typing import Any, Protocol
+
+
+class Member(Protocol):
+    """Something that lives as long as the process."""
+
+    def after_fork(self) -> None:
+        """Continue in the child. This must not wait for anything."""
+
+    def close(self, *, goodbye: bool = True) -> None:
+        """End it."""
+
+
+members: set[Member] = set()
+"""All that is open. Its methods are called after each fork, and when the process ends."""
+_greenlets: set[Any] = set()
+"""Our threads, if gevent has made them greenlets. Unlike real threads, these survive a fork."""
+
+
+def in_background(name: str, function: Callable[..., None], *arguments: object) -> threading.Thread:
+    """Start a thread that neither keeps the process alive nor continues in the child of a fork."""
+    pid = os.getpid()
+
+    def run() -> None:
+        if hasattr(greenlet := _current_greenlet(), "kill"):
+            _greenlets.add(greenlet)
+        try:
+            if os.getpid() == pid:
+                function(*arguments)
+        finally:
+            _greenlets.discard(greenlet)
+            if os.getpid() != pid:
+                # Python has forgotten this thread, and would print a traceback at its end.
+                threading.Event().wait()
+
+    thread = threading.Thread(target=run, name=name, daemon=True)
+    thread.start()
+    return thread
+
+
+def _current_greenlet() -> Any:
+    return sys.modules["greenlet"].getcurrent() if "gevent.monkey" in sys.modules else None
+
+
+def _after_fork() -> None:
+    for greenlet in _greenlets - {_current_greenlet()}:
+        greenlet.kill(block=False)  # or else it would read the parent's events from the same socket
+    for member in list(members):
+        member.after_fork()
+    # A child of multiprocessing ends with os._exit, and runs only the finalizers of that package.
+    if members and (util := sys.modules.get("multiprocessing.util")) is not None:
+        util.register_after_fork(
+            _at_exit, lambda function: util.Finalize(None, function, exitpriority=0)
+        )
+
+
+def _at_exit() -> None:
+    # Python stores an uncaught exception in last_value. In a finalizer, it is still under way.
+    is_interactive = hasattr(sys, "ps1")
+    error = sys.exception() or (None if is_interactive else getattr(sys, "last_value", None))
+    for member in list(members):
+        member.close(goodbye=is_normal_end(error))
+
+
+def is_normal_end(error: BaseException | None) -> bool:
+    """Whether a block or a program that ends with this exception has succeeded."""
+    return error is None or (isinstance(error, SystemExit) and not error.code)
+
+
+atexit.register(_at_exit)
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_after_fork)

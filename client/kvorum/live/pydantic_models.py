@@ -1,0 +1,123 @@
+"""Describes a model of pydantic as a JSON Schema, and creates its objects from documents.
+
+The error texts of pydantic can contain the value. So this module words each rule itself.
+"""
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from pydantic import AliasChoices, TypeAdapter, ValidationError
+from pydantic.json_schema import GenerateJsonSchema, JsonSchemaValue
+from pydantic_core import ErrorDetails, core_schema
+
+from kvorum.live import fields
+from kvorum.live.errors import Invalid, rejection
+from kvorum.live.fields import FORMATS, Keys, Schema, below
+
+_RULES = {
+    "missing": fields.MISSING,
+    "less_than_equal": "must be at most {le}",
+    "less_than": "must be less than {lt}",
+    "greater_than_equal": "must be at least {ge}",
+    "greater_than": "must be greater than {gt}",
+    "multiple_of": "must be a multiple of {multiple_of}",
+    "string_too_short": "must have at least {min_length} characters",
+    "string_too_long": "must have at most {max_length} characters",
+    "bytes_too_short": "must have at least {min_length} bytes",
+    "bytes_too_long": "must have at most {max_length} bytes",
+    "too_short": "must have a length of at least {min_length}",
+    "too_long": "must have a length of at most {max_length}",
+    "string_pattern_mismatch": "must match the pattern {pattern}",
+    "union_tag_not_found": "must have the field {discriminator}",
+    "url_scheme": "must be a URL with the scheme {expected_schemes}",
+    "timezone_aware": "must have a time zone",
+    "timezone_naive": "must have no time zone",
+    "path_not_file": "must be the path of a file",
+    "path_not_directory": "must be the path of a directory",
+    **dict.fromkeys(("decimal_parsing", "finite_number"), "must be a number"),
+    **{
+        kind: f"must be {FORMATS[form]}"
+        for form, kinds in {
+            "date": "date_parsing date_from_datetime_parsing date_from_datetime_inexact",
+            "date-time": "datetime_parsing datetime_from_date_parsing",
+            "time": "time_parsing",
+            "duration": "time_delta_parsing",
+            "uuid": "uuid_parsing",
+            "uri": "url_parsing url_syntax_violation",
+            "ipv4": "ip_v4_address",
+            "ipv6": "ip_v6_address",
+            "ipv4network": "ip_v4_network",
+            "ipv6network": "ip_v6_network",
+        }.items()
+        for kind in kinds.split()
+    },
+}
+
+
+class _Generator(GenerateJsonSchema):
+    """Describes every model, and lists each field under all the names that it accepts."""
+
+    ignored_warning_kinds = {"skipped-choice", "non-serializable-default", "skipped-discriminator"}  # noqa: RUF012 - as in the base class
+
+    def handle_invalid_for_json_schema(self, schema: Any, error_info: str) -> JsonSchemaValue:  # noqa: ARG002 - as in the base class
+        return {}
+
+    def model_schema(self, schema: core_schema.ModelSchema) -> JsonSchemaValue:
+        found, config = super().model_schema(schema), schema["cls"].model_config
+        known = found.get("properties", {})
+        for name, field in schema["cls"].model_fields.items():
+            alias = field.validation_alias
+            choices = alias.choices if isinstance(alias, AliasChoices) else [alias]
+            names = [one for one in choices if isinstance(one, str)]
+            if config.get("populate_by_name") or config.get("validate_by_name"):
+                names.append(name)
+            if names and names[0] in known:
+                known.update(dict.fromkeys(names, known[names[0]]))
+        return found
+
+
+class PydanticModel:
+    """A model or a dataclass of pydantic."""
+
+    def __init__(self, model: type) -> None:
+        self._adapter: TypeAdapter[Any] = TypeAdapter(model)
+        self.schema: Schema = self._adapter.json_schema(schema_generator=_Generator)
+        self._declared = set(_field_names(self.schema))
+
+    def build(self, content: Any, keys: Keys) -> Any:
+        """Create the object from a document that has the types of the schema."""
+        try:
+            # The types are already checked. A strict model would refuse text for a path or a date.
+            return self._adapter.validate_python(content, strict=False)
+        except ValidationError as error:
+            raise self._explain(error.errors()[0], content, keys) from None
+
+    def _explain(self, error: ErrorDetails, content: Any, keys: Keys) -> Invalid:
+        key, context = self._key(error, content, keys), error.get("ctx", {})
+        if error["loc"][-1:] == ("[key]",):
+            return Invalid(key, fields.WRONG_NAME)
+        if isinstance(context.get("error"), Exception):
+            return rejection(context["error"], keys.values(), key)
+        try:
+            return Invalid(key, _RULES[error["type"]].format_map(context))
+        except KeyError:
+            return Invalid(key, f"breaks the model's rule {error['type']}")
+
+    def _key(self, error: ErrorDetails, content: Any, keys: Keys) -> str:
+        """The key of an error. Its location also names the members of unions, which are no keys."""
+        key = ""
+        for part in error["loc"]:
+            if isinstance(content, dict) and part in content:
+                is_public = part in self._declared or fields.exists(keys, below(key, part))
+                key, content = below(key, part if is_public else fields.HIDDEN), content[part]
+            elif isinstance(content, list) and isinstance(part, int) and part < len(content):
+                key, content = below(key, part), content[part]
+            elif part in self._declared and part == error["loc"][-1]:
+                key = below(key, part)
+        return key
+
+
+def _field_names(schema: Any) -> Iterator[str]:
+    if isinstance(schema, Mapping):
+        for definition in (schema, *schema.get("$defs", {}).values()):
+            yield from definition.get("properties", ())

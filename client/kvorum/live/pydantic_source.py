@@ -1,0 +1,70 @@
+"""A source for pydantic-settings, which needs the extra ``pydantic``."""
+
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import nullcontext
+from pathlib import Path
+from typing import Any
+
+from pydantic_settings import BaseSettings, PydanticBaseSettingsSource
+
+from kvorum.client import Client
+from kvorum.live import fields
+from kvorum.live.copies import Copy
+from kvorum.live.fields import Keys
+from kvorum.live.fixed import fixed_keys
+from kvorum.live.models import Model, building
+from kvorum.live.prefixes import Prefixes
+from kvorum.live.remote import Remote
+from kvorum.live.start import Start, Timings
+
+
+class KvorumSource(PydanticBaseSettingsSource):
+    """Reads the keys once for each new settings object, as :func:`kvorum.settings` does at its
+    start. It neither follows changes nor reports. The parameters are those of that function.
+    """
+
+    def __init__(
+        self,
+        settings_cls: type[BaseSettings],
+        prefix: str | Sequence[str],
+        *,
+        client: Client | None = None,
+        allow_empty: bool | Collection[str] = False,
+        copy_dir: Path | str | None = None,
+        timings: Timings | None = None,
+    ) -> None:
+        super().__init__(settings_cls)
+        self._prefixes = Prefixes(prefix, allow_empty)
+        self._client, self._copy_dir, self._timings = client, copy_dir, timings or Timings()
+
+    def get_field_value(self, field: object, field_name: str) -> tuple[Any, str, bool]:  # noqa: ARG002 - the base class demands this method
+        """Not used, because all fields are read together."""
+        return None, field_name, False
+
+    def __call__(self) -> dict[str, Any]:
+        """Return the values of the fields that have keys."""
+        if building.get():
+            return {}
+        model = Model(self.settings_cls)
+
+        def parse(keys: Keys) -> dict[str, Any]:
+            content: dict[str, Any] = fields.read(model.schema, keys).content
+            model.build(_overlaid(content, self.current_state), keys)
+            return content
+
+        if (keys := fixed_keys()) is not None:
+            return parse(keys)
+        with nullcontext(self._client) if self._client else Client() as client:
+            remote = Remote(client, self._prefixes)
+            copy = Copy(self._copy_dir, remote.node.urls, self._prefixes.names, model.identity)
+            state, _ = Start(remote, copy, parse, self._timings).run()
+        if state.source != "copy":
+            copy.store_after(self._timings.copy_seconds, state.snapshot)
+        return state.value
+
+
+def _overlaid(lower: Any, higher: Any) -> Any:
+    """Combine the values of two sources, as pydantic-settings does."""
+    if not (isinstance(lower, Mapping) and isinstance(higher, Mapping)):
+        return higher
+    return {**lower, **{name: _overlaid(lower.get(name), one) for name, one in higher.items()}}

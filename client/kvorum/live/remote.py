@@ -1,0 +1,110 @@
+"""The requests with which live settings read and follow their keys."""
+
+from base64 import b64decode
+from collections.abc import Generator, Iterator
+from contextlib import closing
+from typing import Any
+
+import requests
+
+from kvorum.client import Client
+from kvorum.connection import Parameters, Request
+from kvorum.errors import ClientError
+from kvorum.history.records import Change, decoding
+from kvorum.history.watch import Watch
+from kvorum.live.prefixes import Prefixes, Snapshot
+from kvorum.operations.base import EXACT
+from kvorum.operations.transactions import key_bytes
+
+ANSWER_SECONDS = 10.0
+"""Longer than a node waits for a leader, so that the node can say what is wrong."""
+REVISIONS_MAX = 100
+"""How many changes a start looks back for valid settings."""
+_AVAILABLE = {"consistency": "available"}
+
+
+class Remote:
+    """The keys below some prefixes in a cluster. Each request can raise a :class:`ClientError`."""
+
+    def __init__(self, client: Client, prefixes: Prefixes) -> None:
+        self.node, self.prefixes = client._node, prefixes  # noqa: SLF001 - private only for applications
+        self._selection: Parameters = {"prefix": list(map(key_bytes, prefixes.names)), **EXACT}
+
+    def read(self) -> Snapshot:
+        """Read the current keys, from any node that has a leader."""
+        request = Request("GET", "/v1/settings", self._selection, answer_seconds=ANSWER_SECONDS)
+        return _snapshot(self._document(request, self.node.send(request, patient=False)))
+
+    def read_from(self, url: str, at: int | None = None) -> Snapshot:
+        """Read the keys from one node, even if it has no leader.
+
+        :param at: the index of an earlier moment.
+        """
+        parameters = {**self._selection, **({} if at is None else {"at": at})}
+        return _snapshot(self._ask(url, "/v1/settings", parameters))
+
+    def earlier(self, url: str, newest: Snapshot) -> Iterator[Snapshot]:
+        """The keys before each of the last changes, newest first."""
+        indexes = {newest.revision}
+        for prefix in self.prefixes.names:
+            page: dict[str, Any] = {"prefix": key_bytes(prefix), "start": newest.index}
+            found = self._ask(url, "/v1/changes", {**page, "limit": REVISIONS_MAX})
+            with decoding():
+                indexes.update(int(change["Index"]) for change in found["changes"])
+        for index in sorted(indexes, reverse=True)[:REVISIONS_MAX]:
+            if index > 1:
+                yield self.read_from(url, index - 1)
+
+    def watch(self, start: Snapshot, process: str) -> Watch:
+        """Prepare a watch that begins after a snapshot, for a process that reports."""
+        return Watch(self.node, self._selection, str(start.index), {"X-Kvorum-Process": process})
+
+    def follow(self, watch: Watch, start: Snapshot) -> Generator[Snapshot]:
+        """The keys after each event of one connection. If this ends, read the keys again."""
+        snapshot = start
+        with closing(watch.connect()) as events:
+            for number, event in enumerate(events):
+                if number == 0 and (
+                    watch.filtered or self.node.headers.get("X-Kvorum-Cluster") != start.cluster
+                ):
+                    return
+                if isinstance(event, Change):
+                    if (changed := _after(snapshot, event)) is None:
+                        return
+                    snapshot = changed
+                yield snapshot
+
+    def _ask(self, url: str, path: str, parameters: Parameters) -> Any:
+        request = Request("GET", path, {**parameters, **_AVAILABLE}, answer_seconds=ANSWER_SECONDS)
+        return self._document(request, self.node.attempt(url, request))
+
+    def _document(self, request: Request, response: requests.Response) -> Any:
+        if response.status_code == 404:
+            problem = f"{self.node.url} has no live settings; that needs kvorum 1.1 or newer"
+            raise ClientError(problem, status=404)
+        if response.status_code != 200:
+            raise self.node.refused(request, response)
+        return self.node.json(response, dict)
+
+
+def _snapshot(found: Any) -> Snapshot:
+    with decoding():
+        keys = {one["Key"]: b64decode(one["Value"] or "", validate=True) for one in found["Keys"]}
+        return Snapshot(str(found["Cluster"]), int(found["Index"]), int(found["Revision"]), keys)
+
+
+def _after(before: Snapshot, change: Change) -> Snapshot | None:
+    """The keys after a change; None if the event does not tell them."""
+    if change.kind == "restore" or change.trimmed:
+        return None
+    if not change.keys:
+        return before
+    keys = dict(before.keys)
+    for one in change.keys:
+        if one.new is None:
+            keys.pop(one.key, None)
+        elif one.new.value is None:
+            return None
+        else:
+            keys[one.key] = one.new.value
+    return Snapshot(before.cluster, change.index, change.index, keys)

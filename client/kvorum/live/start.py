@@ -1,0 +1,203 @@
+"""Finds the settings with which a process starts: in the cluster, its history or the copy."""
+
+import logging
+import random
+import threading
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from queue import Empty, Queue
+from typing import Generic, Literal, NamedTuple, TypeVar
+
+from kvorum.errors import ClientError, Unreachable
+from kvorum.live.copies import Copy
+from kvorum.live.errors import Invalid, rejection
+from kvorum.live.fields import Keys
+from kvorum.live.prefixes import Prefixes, Snapshot
+from kvorum.live.process import in_background
+from kvorum.live.remote import Remote
+
+T = TypeVar("T")
+Source = Literal["cluster", "history", "copy", "fixed"]
+
+_NEXT_NODE_SECONDS = 0.5
+"""How long a start waits for one node before it also asks the next one."""
+
+log = logging.getLogger("kvorum")
+
+
+@dataclass(frozen=True)
+class Timings:
+    """How long live settings wait, in seconds.
+
+    :ivar start_seconds: for the cluster at the start, if there is a copy.
+    :ivar start_without_copy_seconds: for the cluster at the start, if there is none.
+    :ivar copy_seconds: until new settings replace the copy.
+    :ivar report_seconds: between two reports. After 30 s without one, a process counts as lost.
+    :ivar fork_seconds: until the child of a fork first reports. An earlier end leaves no trace.
+    :ivar goodbye_seconds: for the cluster to take the goodbye.
+    :ivar pause_seconds: at most, before the first attempt to connect again. This limit doubles with
+        each failure, up to five times its value.
+    """
+
+    start_seconds: float = 4.0
+    start_without_copy_seconds: float = 15.0
+    copy_seconds: float = 60.0
+    report_seconds: float = 10.0
+    fork_seconds: float = 3.0
+    goodbye_seconds: float = 2.0
+    pause_seconds: float = 1.0
+
+
+@dataclass(frozen=True, slots=True)
+class State(Generic[T]):
+    """Valid settings, and where they come from.
+
+    :ivar keys: the merged keys from which ``value`` was made.
+    """
+
+    value: T = field(repr=False)
+    keys: Keys = field(repr=False)
+    source: Source
+    snapshot: Snapshot
+
+
+class Rejected(NamedTuple):
+    """The newest keys, if they are not in force, and the reason."""
+
+    snapshot: Snapshot
+    problem: Invalid
+
+
+def judge(
+    prefixes: Prefixes, parse: Callable[[Keys], T], snapshot: Snapshot, source: Source
+) -> State[T] | Rejected:
+    """Validate the keys of a snapshot."""
+    try:
+        keys = prefixes.merge(snapshot)
+        return State(parse(keys), keys, source, snapshot)
+    except Exception as error:  # noqa: BLE001 - the application's code
+        return Rejected(snapshot, rejection(error, snapshot.keys.values()))
+
+
+class Start(Generic[T]):
+    """One start. Its requests run in other threads, so that no node can delay it for long."""
+
+    def __init__(
+        self, remote: Remote, copy: Copy, parse: Callable[[Keys], T], timings: Timings
+    ) -> None:
+        self._remote, self._copy, self._parse = remote, copy, parse
+        copies = (judge(remote.prefixes, parse, one, "copy") for one in copy.load())
+        self._stored = next((one for one in copies if isinstance(one, State)), None)
+        self._floor = self._stored.snapshot if self._stored else None
+        self._seconds = (
+            timings.start_seconds if self._stored else timings.start_without_copy_seconds
+        )
+        self._deadline = time.monotonic() + self._seconds
+
+    def run(self) -> tuple[State[T], Rejected | None]:
+        """Return the settings, and the newer keys that are invalid. Write the first copy.
+
+        :raises Invalid: when the keys are invalid, and no earlier settings are known.
+        :raises ClientError: when no node answers or the token is refused, and there is no copy.
+        """
+        prefixes = self._remote.prefixes
+        try:
+            url, newest = self._ask_nodes()
+        except ClientError as error:
+            if self._stored is None:
+                error.args = (
+                    f"the settings in {prefixes} can't be read, and have no copy: {error}",
+                )
+                raise
+            log.warning(
+                "the settings in %s come from %s: %s", prefixes, self._copy.path.parent, error
+            )
+            return self._stored, None
+        found, rejected = judge(prefixes, self._parse, newest, "cluster"), None
+        if isinstance(found, Rejected):
+            rejected = found
+            if (earlier := self._newest_valid(url, newest) or self._stored) is None:
+                rejected.problem.add_note(
+                    f"The settings in {prefixes} at {url} have no valid earlier revision or copy."
+                )
+                raise rejected.problem
+            found = earlier
+            log.warning(
+                "revision %d of the settings in %s is invalid: %s; using revision %d from the %s",
+                *(newest.revision, prefixes, rejected.problem),
+                *(found.snapshot.revision, found.source),
+            )
+        if self._stored is None:
+            self._copy.store(found.snapshot)
+        return found, rejected
+
+    def _ask_nodes(self) -> tuple[str, Snapshot]:
+        """Return the first answer that is not behind the copy."""
+        while True:
+            answer, failures = self._ask_each_node()
+            if answer is not None:
+                return answer
+            # Nodes that have just started answer 501 until they have agreed on their level.
+            may_pass = any(one.status in {429, 500, 501, 502, 503, 504} for one in failures)
+            if not may_pass or self._seconds_left() < _NEXT_NODE_SECONDS:
+                error = max(failures, key=lambda one: (one.status == 403, one.status))
+                error.args = ("; ".join(map(str, failures)),)
+                raise error from None
+            threading.Event().wait(random.uniform(0.1, _NEXT_NODE_SECONDS))  # noqa: S311 - no secret
+
+    def _ask_each_node(self) -> tuple[tuple[str, Snapshot] | None, list[ClientError]]:
+        urls = self._remote.node.urls
+        waiting, failures = list(urls), dict[str, ClientError]()
+        answers: Queue[tuple[str, Snapshot | ClientError]] = Queue()
+
+        def ask(url: str) -> None:
+            try:
+                answers.put((url, self._remote.read_from(url)))
+            except ClientError as error:
+                answers.put((url, error))
+
+        while len(failures) < len(urls) and (seconds := self._seconds_left()):
+            if waiting:
+                seconds = min(seconds / len(waiting), _NEXT_NODE_SECONDS)
+                in_background("kvorum-start", ask, waiting.pop(0))
+            with suppress(Empty):
+                url, answer = answers.get(timeout=seconds)
+                if isinstance(answer, ClientError):
+                    failures[url] = answer
+                elif answer.is_behind(self._floor):
+                    failures[url] = ClientError(f"{url} is behind the copy")
+                else:
+                    for earlier in urls[: urls.index(url)]:
+                        self._remote.node.avoid(earlier)
+                    return (url, answer), []
+        silence = f"did not answer within {self._seconds:g} s"
+        return None, [failures.get(url) or Unreachable(f"{url} {silence}") for url in urls]
+
+    def _newest_valid(self, url: str, newest: Snapshot) -> State[T] | None:
+        """Search the history. The validation stays in this thread, which may be importing the
+        application's modules: another thread would wait for that import.
+        """
+        earlier = self._remote.earlier(url, newest)
+        answers: Queue[Snapshot | None] = Queue()
+
+        def fetch() -> None:
+            try:
+                answers.put(next(earlier, None))
+            except ClientError:  # for example, the history does not reach further back
+                answers.put(None)
+
+        with suppress(Empty):
+            while seconds := self._seconds_left():
+                in_background("kvorum-start", fetch)
+                snapshot = answers.get(timeout=seconds)
+                if snapshot is None or snapshot.is_behind(self._floor):
+                    break
+                found = judge(self._remote.prefixes, self._parse, snapshot, "history")
+                if isinstance(found, State):
+                    return found
+        return None
+
+    def _seconds_left(self) -> float:
+        return max(0.0, self._deadline - time.monotonic())

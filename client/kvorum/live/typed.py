@@ -1,0 +1,188 @@
+"""Settings as objects of the application's own model: :func:`kvorum.settings`."""
+
+import inspect
+import logging
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any, Generic, Self, TypeVar
+
+from kvorum.client import Client
+from kvorum.live import fields, process
+from kvorum.live.errors import Invalid, trace
+from kvorum.live.fixed import as_keys, fixed_keys
+from kvorum.live.follower import Follower
+from kvorum.live.models import Model
+from kvorum.live.prefixes import Snapshot
+from kvorum.live.start import Source, State, Timings
+
+T = TypeVar("T")
+_NOWHERE = Snapshot("", 0, 0, {})
+
+log = logging.getLogger("kvorum")
+
+
+class Settings(Generic[T]):
+    """Settings that follow the cluster. Create them with :func:`kvorum.settings`.
+
+    Any thread may use them. They keep following in the child of a fork.
+    """
+
+    def __init__(self, model: Model[T], follow: Callable[..., Follower[T]]) -> None:
+        self._model = model
+        self._callbacks: list[Callable[[T, T], object]] = []
+        self._notified: list[Callable[[T, T], object]] = []
+        self._fixed: State[T] | None = None
+        self._follower: Follower[T] | None = None
+        if (keys := fixed_keys()) is not None:
+            self._fixed = State(model.parse(keys), keys, "fixed", _NOWHERE)
+        else:
+            self._follower = follow(apply=self._changed, undo=self._undo)
+            self._follower.start()
+
+    @property
+    def current(self) -> T:
+        """The settings in force. Reading them needs neither I/O nor a lock.
+
+        A change replaces the whole object. To use several fields that belong together, read
+        ``current`` once and keep it in a variable.
+        """
+        return self._state().value
+
+    @property
+    def source(self) -> Source:
+        """Where the settings in force come from: ``cluster``, ``history`` (an earlier revision,
+        because the newest one was invalid at the start), ``copy`` (the disk), or ``fixed``.
+        """
+        return self._state().source
+
+    @property
+    def index(self) -> int:
+        """The revision in force: the index of the last change that the settings include."""
+        return self._state().snapshot.revision
+
+    def on_change(self, callback: Callable[[T, T], object]) -> Callable[[T, T], object]:
+        """Call a function with the old and the new settings after each change. This also works as a
+        decorator.
+
+        Callbacks run one at a time in a background thread, in the order in which they were added.
+        If one raises an exception, the change is rejected and the old settings return. The
+        callbacks before it are then called again, with the rejected settings and the old ones.
+
+        :raises TypeError: for an ``async`` function, which that thread could not run.
+        """
+        if inspect.iscoroutinefunction(callback):
+            raise TypeError(
+                "a callback must be a plain function; call asyncio.run_coroutine_threadsafe from it"
+            )
+        self._callbacks.append(callback)
+        return callback
+
+    @contextmanager
+    def override(
+        self, values: Mapping[str, object] | None = None, /, **more: object
+    ) -> Iterator[T]:
+        """Replace some values within a ``with`` block of a test. The values are validated. The
+        callbacks run in the calling thread, at the beginning and at the end of the block.
+
+        :raises Invalid: when a value is invalid, or belongs to no field.
+        """
+        before, given = self._fixed, as_keys({**(values or {}), **more})
+        keys = fields.merge([self._state().keys, given])
+        state = State(self._model.parse(keys), keys, "fixed", _NOWHERE)
+        if unknown := [key for key in self._model.unknown(keys) if key in given]:
+            raise Invalid(unknown[0], "is not a field")
+        try:
+            self._fix(state)
+            yield state.value
+        finally:
+            self._fix(before)
+
+    def close(self) -> None:
+        """Stop following, and tell the cluster that this process has not crashed. ``current`` keeps
+        its value. A normal exit of the program does the same.
+        """
+        if self._follower is not None:
+            self._follower.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        if self._follower is not None:
+            self._follower.close(goodbye=process.is_normal_end(error))
+
+    def __repr__(self) -> str:
+        return f"<Settings {self._model.identity[0]}: revision {self.index}, source {self.source}>"
+
+    def _state(self) -> State[T]:
+        return self._fixed or self._follower.state  # type: ignore[union-attr]  # one of them exists
+
+    def _fix(self, state: State[T] | None) -> None:
+        old, self._fixed = self.current, state
+        if self.current != old:
+            for callback in list(self._callbacks):
+                callback(old, self.current)
+
+    def _changed(self, old: T, new: T) -> None:
+        self._notified = []
+        for callback in list(self._callbacks) if self._fixed is None else []:
+            callback(old, new)
+            self._notified.append(callback)
+
+    def _undo(self, rejected: T, old: T) -> None:
+        for callback in reversed(self._notified):
+            try:
+                callback(rejected, old)
+            except (Exception, SystemExit) as error:  # noqa: BLE001 - the others must still run
+                log.error("a callback failed to return to the old settings\n%s", trace(error))  # noqa: TRY400 - the text may show a value
+
+
+def settings(
+    model: type[T],
+    prefix: str | Sequence[str],
+    *,
+    name: str | None = None,
+    client: Client | None = None,
+    allow_empty: bool | Collection[str] = False,
+    copy_dir: Path | str | None = None,
+    timings: Timings | None = None,
+) -> Settings[T]:
+    """Read settings from the cluster, and follow their changes::
+
+        settings = kvorum.settings(App, prefix="shop/prod/")
+        settings.current.pool_size
+
+    An invalid change, a lost permission or an outage leaves the old settings in force. In these
+    cases, a start uses the newest valid revision or the last good copy on disk.
+
+    :param model: a dataclass or a model of pydantic. The field ``pool_size`` reads the key
+        ``shop/prod/pool_size``.
+    :param prefix: a folder of keys, or up to 16 folders of which later ones win.
+    :param name: the name under which ``kvorum clients`` lists this process; ``program@host`` by
+        default. Processes with the same name count as one instance.
+    :param client: by default, a new client that reads ``KVORUM_HTTP_ADDR`` and the other variables.
+    :param allow_empty: True if each prefix may lack keys, or else those prefixes that may.
+    :param copy_dir: by default ``KVORUM_COPY_DIR`` or ``~/.cache/kvorum``.
+    :param timings: replaces the time limits.
+    :raises Invalid: when the keys are invalid, and no earlier settings are known.
+    :raises ClientError: when no node answers or the token is refused, and there is no copy.
+    :raises TypeError: when the model can't be used.
+    """
+    described = Model(model)
+
+    def follow(**callbacks: Any) -> Follower[T]:
+        return Follower(
+            client,
+            prefix,
+            name=name,
+            parse=described.parse,
+            unknown=described.unknown,
+            allow_empty=allow_empty,
+            copy_dir=copy_dir,
+            model=described.identity,
+            timings=timings,
+            **callbacks,
+        )
+
+    return Settings(described, follow)
