@@ -28,8 +28,7 @@ from raft.ports.storage import (
     StableStore,
     WriteBatch,
 )
-from raft.runtime.recovery import START_MAX, Recovered, recover, term_at
-from raft.runtime.snapshotter import restore
+from raft.runtime.recovery import START_MAX, Recovered, recover, restore, term_at
 
 TERM_MAX = TERM_JUMP_MAX
 """The highest term that a real cluster can have. With an election every minute, a cluster needs

@@ -66,6 +66,14 @@ class LogStore(Protocol):
         """Remove the entries up to and including ``boundary.index``, and keep the later ones."""
         ...
 
+    def erase(self) -> bool:
+        """Do one short step towards removing the bytes of all compacted and replaced entries from
+        the files. Other calls may come between two steps.
+
+        :returns: True if no file contains these bytes any more.
+        """
+        ...
+
     def reset(self, boundary: Boundary, hard_state: HardState, records: Records = ()) -> None:
         """Remove all entries, and let the log begin after ``boundary``, in one transaction. This is
         needed when an installed snapshot does not match the log.
@@ -177,4 +185,8 @@ class SnapshotStore(Protocol):
         """Open the newest undamaged snapshot, which the caller must close. The result is None if
         there is no undamaged snapshot.
         """
+        ...
+
+    def clear(self) -> None:
+        """Remove all complete snapshots, including damaged ones."""
         ...

@@ -71,6 +71,21 @@ class Arrivals:
         with self._lock:
             self._arrived, self._busy = None, False
 
+    def clear(self) -> bool:
+        """Remove all stored snapshots. This call blocks.
+
+        :returns: False if nothing was removed, because a snapshot is about to be installed.
+        """
+        with self._lock:
+            if self._busy or self._is_fresh():
+                return False
+            self._arrived, self._busy = None, True
+        try:
+            self._store.clear()
+        finally:
+            self.settle()
+        return True
+
     def accept(self, sink: SnapshotSink, boundary: Boundary, checksum: str | None) -> None:
         """Check and store a snapshot after all its bytes have arrived.
 
@@ -78,9 +93,7 @@ class Arrivals:
             if this node has a newer snapshot. The snapshot that has just arrived is then discarded.
         """
         with self._lock:
-            fresh = (
-                self._arrived is not None and self._clock() - self._arrived_at < FORGOTTEN_SECONDS
-            )
+            fresh = self._is_fresh()
             if self._busy or fresh or boundary.index < self._newest:
                 sink.abort()
                 cause = (
@@ -104,6 +117,9 @@ class Arrivals:
                 boundary.index,
                 False,
             )
+
+    def _is_fresh(self) -> bool:
+        return self._arrived is not None and self._clock() - self._arrived_at < FORGOTTEN_SECONDS
 
     def _examine(self, boundary: Boundary, read: Callable[[int], bytes]) -> None:
         """Let the state machine check a snapshot.

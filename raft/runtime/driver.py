@@ -109,9 +109,9 @@ class Driver:
         )
         self.disk = self._persisting.disk
         self._transport = transport
-        self._snapshotter = snapshotter
+        self.snapshotter = snapshotter
         self._forwarded = Forwarded(node, transport, precede)
-        self._observe, self._on_applied, self._fail = observe, on_applied, fail
+        self._observe, self._on_applied, self.fail = observe, on_applied, fail
         self._tick_seconds = config.tick_ms / 1000
         self._turn_scheduled = False
         self.contact = Contact()
@@ -139,7 +139,7 @@ class Driver:
         """Start the threads and the regular ticks."""
         self.disk.start()
         self.applier.start()
-        self._snapshotter.attach(self)
+        self.snapshotter.attach(self)
         self._links.configured()
         self._next_tick = self.loop.time() + self._tick_seconds
         self._tick_handle = self.loop.call_at(self._next_tick, self._tick)
@@ -224,13 +224,13 @@ class Driver:
             except MessageRefused:
                 continue  # a refused message has no effect
             except RaftError as error:
-                self._fail(error)
+                self.fail(error)
                 return
         self.schedule()
 
     def begin_snapshot(self, message: InstallSnapshot) -> SnapshotSink:
         """Create the sink that stores the bytes of an arriving snapshot."""
-        return self._snapshotter.receive(message)
+        return self.snapshotter.receive(message)
 
     def unreachable(self, peer: NodeId) -> None:
         """Record that messages to a peer were lost. Until another message from the peer arrives,
@@ -252,7 +252,7 @@ class Driver:
         elif isinstance(message, ProposeRequest) and self.node.role is Role.LEADER:
             self._forwarded.take(message, None if self._retiring else self.requests.stamp)
         elif isinstance(message, InstallSnapshot):
-            self._snapshotter.take(message)
+            self.snapshotter.take(message)
         elif isinstance(message, TimeoutNow) and self._retiring:
             return  # the leader will choose another node
         elif isinstance(message, AppendRequest) and message.entries and self.applier.is_behind:
@@ -279,7 +279,7 @@ class Driver:
                 self.node.clock_jumped()
             self._stall.tick()
         except RaftError as error:
-            self._fail(error)
+            self.fail(error)
             return
         self.proposals.expire(now, self.node.leader)
         self._notices.tick()
@@ -337,7 +337,7 @@ class Driver:
             messages = self._lease_answers.give()
             ready = self.node.ready()
         except RaftError as error:
-            self._fail(error)
+            self.fail(error)
             return
         leads = self.node.role is Role.LEADER
         if ready is not None and leads:
@@ -401,7 +401,7 @@ class Driver:
             )
             for message in messages:
                 if isinstance(message, InstallSnapshot):
-                    self._snapshotter.send(message)
+                    self.snapshotter.send(message)
         if plain:
             self._transport.send(plain)
 
@@ -418,12 +418,12 @@ class Driver:
             try:
                 self.node.applied_to(index)
             except RaftError as error:
-                self._fail(error)
+                self.fail(error)
                 return
         self._on_applied(index)
         self.proposals.applied(applied)
         self.reads.applied(index)
-        self._snapshotter.consider()
+        self.snapshotter.consider()
 
     def _on_observation(self, observation: Observation) -> None:
         if isinstance(observation, LeaderChanged):

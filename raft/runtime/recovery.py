@@ -9,7 +9,6 @@ from raft.core.positions import decode_positions
 from raft.errors import MalformedMessage, StorageCorrupt
 from raft.ports.machine import StateMachine
 from raft.ports.storage import POSITIONS_RECORD, LoadedLog, LogStore, SnapshotStore, StableStore
-from raft.runtime.snapshotter import restore
 
 _HINT = "move the directory away and start the node with an empty one; its peers have the data"
 
@@ -76,6 +75,34 @@ def check_range(found: Recovered) -> None:
         if number >= START_MAX:
             cause = f"the {name} is {number}; a node starts only if it is below {START_MAX}"
             raise StorageCorrupt("reading the log", cause, _HINT)
+
+
+def restore(machine: StateMachine, store: SnapshotStore, boundary: Boundary) -> None:
+    """Replace the state of the state machine with the state in the stored snapshot.
+
+    :raises StorageCorrupt: when the newest valid snapshot does not have the index and the term of
+        ``boundary``, or when there is no snapshot.
+    """
+    source = store.latest()
+    if source is None or (source.boundary.index, source.boundary.term) != (
+        boundary.index,
+        boundary.term,
+    ):
+        raise StorageCorrupt(
+            "installing a snapshot", f"there is no snapshot at index {boundary.index}"
+        )
+    try:
+        offset = 0
+
+        def read(length: int) -> bytes:
+            nonlocal offset
+            piece = source.read_at(offset, length)
+            offset += len(piece)
+            return piece
+
+        machine.restore(boundary.index, boundary.term, read)
+    finally:
+        source.close()
 
 
 def _positions(stable_store: StableStore) -> tuple[Position, ...]:

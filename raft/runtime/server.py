@@ -51,10 +51,6 @@ class Ports:
     machine: StateMachine
 
 
-def _as_it_is(command: bytes) -> bytes:
-    return command
-
-
 class RaftServer:
     """A member of a cluster. The module's docstring shows how to use this class. All methods must
     be called on the event loop's thread.
@@ -88,7 +84,7 @@ class RaftServer:
         node_id: NodeId,
         config: RaftConfig,
         ports: Ports,
-        stamp: Callable[[bytes], bytes] = _as_it_is,
+        stamp: Callable[[bytes], bytes] = bytes,
         precede: Precede = none_before,
         on_applied: Callable[[int], None] = ignore,
         on_lease: Publish = nobody,
@@ -180,7 +176,7 @@ class RaftServer:
             stamp=self._stamp,
             precede=self._precede,
             observe=self._observers.tell,
-            on_applied=self._tell_applied,
+            on_applied=lambda index: call(self._on_applied, index),
             on_lease=self._on_lease,
             foresee=self._foresee,
             measure=self._measure,
@@ -343,9 +339,15 @@ class RaftServer:
         :raises StorageFull: when the disk has no space for the snapshot.
         :raises NodeStopped: when the node is not running.
         """
-        if self._snapshotter is None or self._ending is not None:
-            raise NodeStopped("the node is not running")
-        return await self._snapshotter.take_now()
+        return await self.driver.snapshotter.take_now()
+
+    async def erase(self, index: int) -> bool:
+        """Compact the log up to the applied entry ``index``, remove all stored snapshots, and erase
+        their bytes from the files. Only for a state machine that keeps its state on disk.
+
+        :returns: False if this is not possible yet; the caller then tries again.
+        """
+        return await self.driver.snapshotter.erase(index)
 
     async def change(
         self, wanted: Change, within: float | None = None, *, seen: int | None = None
@@ -483,9 +485,6 @@ class RaftServer:
                 steps.push_async_callback(self._snapshotter.stop)
             if driver is not None:
                 driver.stop()
-
-    def _tell_applied(self, index: int) -> None:
-        call(self._on_applied, index)
 
     def _fail(self, error: RaftError) -> None:
         if isinstance(error, EntryUnknown) and self._driver is not None:

@@ -12,7 +12,8 @@ the state.
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable, Coroutine
+from contextlib import asynccontextmanager
 from typing import Any, Protocol, TypeVar
 
 from raft.core.messages import InstallSnapshot
@@ -26,6 +27,7 @@ from raft.ports.transport import Transport
 from raft.runtime.applier import Applier
 from raft.runtime.arrivals import Arrivals
 from raft.runtime.disk import Disk
+from raft.runtime.recovery import restore
 
 Result = TypeVar("Result")
 
@@ -92,10 +94,11 @@ class Snapshotter:
         self._fail = fail
         self._host: Host | None = None
         self._sending: set[NodeId] = set()
+        self._transfers: set[asyncio.Task[Any]] = set()
         self._failures: dict[NodeId, int] = {}  # failures in a row, by peer
         self._sent: dict[NodeId, int] = {}  # the index of the snapshot that a peer is receiving
         self._held_back = False  # the last compaction kept entries for a peer
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks: set[asyncio.Task[Any]] = set()
         self._threads: set[asyncio.Task[Any]] = set()  # work in threads can't be cancelled
         self._compacting = False
         self._stopped = False
@@ -103,6 +106,7 @@ class Snapshotter:
         self.put_off = 0
         self._not_before = 0.0
         self._capture_lock = asyncio.Lock()
+        self._compaction_lock = asyncio.Lock()
 
     @property
     def host(self) -> Host:
@@ -195,20 +199,50 @@ class Snapshotter:
 
         self.host.applier.call(lambda: restore(self.machine, self._store, boundary), restored)
 
+    async def erase(self, index: int) -> bool:
+        """See :meth:`raft.runtime.server.RaftServer.erase`."""
+        task = self._spawn(self._erase(index))
+        await asyncio.wait((task,))
+        return not task.cancelled() and task.result()
+
+    async def _erase(self, index: int) -> bool:
+        is_erased = False
+        async with self._compaction(), self._capture_lock:
+            if await self._in_thread(self.machine.checkpoint) < index:
+                return False
+            # The transfers keep their snapshots open. The core begins them again.
+            for transfer in self._transfers:
+                transfer.cancel()
+            await self._cut_at(index)
+            while not await self._on_disk(self._log_store.erase):
+                pass
+            is_erased = await self._in_thread(self._arrivals.clear)
+        return is_erased  # noqa: RET504 - the context manager swallows errors
+
     async def _compact(self) -> None:
         applied = self.host.node.applied_index
         try:
-            durable = await self._in_thread(self.machine.checkpoint)
-            if not self._over_threshold():
-                return
-            if durable == 0:
-                source = await self._take_snapshot()
-                durable = source.boundary.index
-                source.close()
-            await self._cut(durable)
-            if self.host.node.applied_index > applied and self._over_threshold():
-                # Entries were applied meanwhile, and they may be the last ones for a long time.
-                asyncio.get_running_loop().call_soon(self.consider)
+            async with self._compaction():
+                durable = await self._in_thread(self.machine.checkpoint)
+                if not self._over_threshold():
+                    return
+                if durable == 0:
+                    source = await self._take_snapshot()
+                    durable = source.boundary.index
+                    source.close()
+                await self._cut(durable)
+                if self.host.node.applied_index > applied and self._over_threshold():
+                    # Entries were applied meanwhile, and they may be the last ones for a long time.
+                    asyncio.get_running_loop().call_soon(self.consider)
+        finally:
+            self._compacting = False
+
+    @asynccontextmanager
+    async def _compaction(self) -> AsyncIterator[None]:
+        """Run one compaction at a time, and handle its errors."""
+        try:
+            async with self._compaction_lock:
+                yield
         except _OvertakenError:
             return  # an installed snapshot has shortened the log already
         except StorageFull as error:
@@ -219,8 +253,6 @@ class Snapshotter:
             self._fail(error)
         except Exception as error:  # noqa: BLE001 - after any exception, the state can't be made durable
             self._fail(MachineFailed(self.host.node.applied_index, error))
-        finally:
-            self._compacting = False
 
     async def _cut(self, durable: int) -> None:
         node = self.host.node
@@ -228,16 +260,14 @@ class Snapshotter:
         keep_from = node.first_kept(config.trailing_entries, config.snapshot_threshold_bytes // 2)
         wanted_from = self._wanted_from(keep_from)
         self._held_back = wanted_from < keep_from
-        index = min(durable, node.applied_index, wanted_from - 1)
+        await self._cut_at(min(durable, node.applied_index, wanted_from - 1))
+
+    async def _cut_at(self, index: int) -> None:
+        node = self.host.node
         if index <= node.log_boundary.index:
             return
         boundary = node.boundary_at(index)
-        finished: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self.host.disk.call(
-            lambda: self._log_store.compact(boundary),
-            lambda: None if finished.done() else finished.set_result(None),
-        )
-        await finished
+        await self._on_disk(lambda: self._log_store.compact(boundary))
         # A snapshot may have been installed in the meantime.
         if boundary.index > node.log_boundary.index:
             node.compact(boundary)
@@ -277,6 +307,9 @@ class Snapshotter:
         node, index = self.host.node, 0
         try:
             source = await self._source()
+            if transfer := asyncio.current_task():
+                self._transfers.add(transfer)
+                transfer.add_done_callback(self._transfers.discard)
             try:
                 boundary = source.boundary
                 self._sent[message.to] = boundary.index
@@ -386,6 +419,14 @@ class Snapshotter:
             or node.log_bytes > config.snapshot_threshold_bytes
         )
 
+    async def _on_disk(self, work: Callable[[], Result]) -> Result:
+        """Run work on the thread of the log store. After a failure, only :meth:`stop` ends this."""
+        results: list[Result] = []
+        finished = asyncio.Event()
+        self.host.disk.call(lambda: results.append(work()), finished.set)
+        await finished.wait()
+        return results[0]
+
     async def _in_thread(self, work: Callable[[], Result]) -> Result:
         """Run long work in a thread. If the calling task is cancelled, the thread continues, and
         :meth:`stop` waits for the end of this thread.
@@ -403,10 +444,11 @@ class Snapshotter:
             # Mark the exception as seen, because the waiting task may have been cancelled.
             thread.exception()
 
-    def _spawn(self, work: object) -> None:
-        task = asyncio.ensure_future(work)  # type: ignore[call-overload]  # always one of our coroutines
+    def _spawn(self, work: Coroutine[Any, Any, Result]) -> asyncio.Task[Result]:
+        task = asyncio.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
+        return task
 
 
 def pause_seconds(failures: int) -> float:
@@ -415,34 +457,6 @@ def pause_seconds(failures: int) -> float:
     :param failures: the number of failed transfers in a row, at least 2.
     """
     return float(min(RETRY_SECONDS * 2 ** min(failures - 2, 16), RETRY_SECONDS_MAX))
-
-
-def restore(machine: StateMachine, store: SnapshotStore, boundary: Boundary) -> None:
-    """Replace the state of the state machine with the state in the stored snapshot.
-
-    :raises StorageCorrupt: when the newest valid snapshot does not have the index and the term of
-        ``boundary``, or when there is no snapshot.
-    """
-    source = store.latest()
-    if source is None or (source.boundary.index, source.boundary.term) != (
-        boundary.index,
-        boundary.term,
-    ):
-        raise StorageCorrupt(
-            "installing a snapshot", f"there is no snapshot at index {boundary.index}"
-        )
-    try:
-        offset = 0
-
-        def read(length: int) -> bytes:
-            nonlocal offset
-            piece = source.read_at(offset, length)
-            offset += len(piece)
-            return piece
-
-        machine.restore(boundary.index, boundary.term, read)
-    finally:
-        source.close()
 
 
 def _write(store: SnapshotStore, boundary: Boundary, capture: Capture) -> SnapshotSource:

@@ -61,6 +61,10 @@ class MemoryLog:
         del self._entries[:count]
         self._boundary = boundary
 
+    def erase(self) -> bool:
+        """See :meth:`raft.ports.LogStore.erase`."""
+        return True
+
     def reset(self, boundary: Boundary, hard_state: HardState, records: Records = ()) -> None:
         """See :meth:`raft.ports.LogStore.reset`."""
         self._boundary, self._entries, self._hard_state = boundary, [], hard_state
@@ -176,6 +180,11 @@ class MemorySnapshots:
     def latest(self) -> MemorySnapshotSource | None:
         """See :class:`raft.ports.SnapshotStore`."""
         return self._newest
+
+    def clear(self) -> None:
+        """See :class:`raft.ports.SnapshotStore`."""
+        with self._lock:
+            self._newest = None
 
     def accept(self, source: MemorySnapshotSource) -> None:
         """Add a complete snapshot, unless the store has a newer one. Only the sink calls this."""

@@ -221,6 +221,19 @@ class FileSnapshots:
             raise from_os("opening the latest snapshot", error, self.directory) from error
         return None
 
+    def clear(self) -> None:
+        """See :class:`raft.ports.SnapshotStore`.
+
+        :raises StorageFailed: when a file can't be removed.
+        """
+        try:
+            with self._lock:
+                for name in self._names():
+                    self._remove(name)
+                sync_directory(self.directory)
+        except OSError as error:
+            raise from_os("removing the snapshots", error, self.directory) from error
+
     def accept(self, name: str, partial: Path, manifest: _Manifest) -> None:
         """Write the manifest of a snapshot whose state file is already synced, and remove older
         snapshots. Only :class:`FileSnapshotSink` calls this.
@@ -300,12 +313,14 @@ class FileSnapshots:
         )
         for name in names:
             if name < newest:
-                # Remove the manifest first: a state file without a manifest does not count as a
-                # snapshot.
-                for suffix in (_MANIFEST, _STATE):
-                    (self.directory / (name + suffix)).unlink(missing_ok=True)
-                self._verified.discard(name)
-                self.damaged.pop(name, None)
+                self._remove(name)
+
+    def _remove(self, name: str) -> None:
+        # Remove the manifest first: a state file without a manifest does not count as a snapshot.
+        for suffix in (_MANIFEST, _STATE):
+            (self.directory / (name + suffix)).unlink(missing_ok=True)
+        self._verified.discard(name)
+        self.damaged.pop(name, None)
 
     def _is_whole(self, name: str) -> bool:
         source = self._open(name)

@@ -52,6 +52,8 @@ DEAD_ROWS_A_WRITE = 16
 write. So dead rows are deleted faster than new entries arrive.
 """
 
+ERASED_ROWS_A_STEP = 4_096
+
 CHECKPOINT_PAGES = 1_000
 """The store makes a checkpoint when the write-ahead log has this many pages (4 MiB). A checkpoint
 takes 1.5 ms. It happens once in several hundred writes, so it does not affect the 99th percentile
@@ -186,6 +188,21 @@ class SqliteLog:
             self._give_back_pages()
             self._checkpoint_when_due()
         self._boundary = boundary
+
+    def erase(self) -> bool:
+        """See :meth:`raft.ports.LogStore.erase`. The last step copies the remaining entries in
+        memory, so compact the log first.
+        """
+        with self._guarded("erasing the log"):
+            if self._has_dead_rows:
+                self._remove_dead_rows(ERASED_ROWS_A_STEP)
+                self._checkpoint_when_due()
+                return False
+            # Deleted rows stay in free pages and between other rows. VACUUM builds all pages anew.
+            self._execute("VACUUM")
+            self._execute("PRAGMA wal_checkpoint(TRUNCATE)").all()
+            self._pages_written = 0
+            return True
 
     def reset(self, boundary: Boundary, hard_state: HardState, records: Records = ()) -> None:
         """See :meth:`raft.ports.LogStore.reset`."""

@@ -320,6 +320,17 @@ class SnapshotStoreContract:
             source.close()
             source.close()
 
+    def test_a_cleared_store_has_none(self) -> None:
+        """``clear`` removes the snapshots for good, and the store accepts new ones."""
+        store = self.make()
+        store_snapshot(store, Boundary(7, 2), b"old")
+        store.clear()
+        assert store.latest() is None
+        store = self.reopen(store)
+        assert store.latest() is None
+        store_snapshot(store, Boundary(8, 2), b"new")
+        assert _index_of_latest(store) == 8
+
     def test_an_empty_snapshot_is_a_snapshot(self) -> None:
         """A state may have no bytes at all."""
         store = self.make()

@@ -271,3 +271,25 @@ def test_the_last_writes_arrive_during_a_checkpoint(run: Run) -> None:
             await until(lambda: len(servers.logs["a"].load().entries) <= 10, "the log is short")
 
     run(scenario())
+
+
+def test_erasing_does_not_wait_for_a_follower(run: Run) -> None:
+    """The log and the snapshots go although a follower is down, which then gets a new snapshot."""
+
+    async def scenario() -> None:
+        async with Servers("abc", keeps=True) as servers:
+            leader = await servers.led()
+            server, late = servers[leader], others(leader)[0]
+            await servers.stop(late)
+            await server.propose([b"x"])
+            (await server.snapshot()).close()
+            index = await server.barrier()
+            assert not await server.erase(index + 100)
+            assert await server.erase(index)
+            assert server.status().boundary_index == index
+            assert server.driver.snapshotter._store.latest() is None
+            await servers.start(late)
+            await servers.applied([b"x"])
+            assert servers.machines[late].restored
+
+    run(scenario())

@@ -61,7 +61,7 @@ def test_sn_03_a_message_for_a_snapshot_that_was_replaced_is_dropped(run: Run) -
         late, newest = (
             InstallSnapshot("b", "a", 1, Boundary(index, 1, configuration)) for index in (50, 60)
         )
-        arrivals = server.driver._snapshotter._arrivals
+        arrivals = server.driver.snapshotter._arrivals
         for message in (late, newest):
             sink = server.driver.begin_snapshot(message)
             sink.write(b"x\n")

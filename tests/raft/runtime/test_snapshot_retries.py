@@ -97,7 +97,7 @@ def test_it_arrives_in_the_end(run: Run, monkeypatch: pytest.MonkeyPatch) -> Non
             await servers.applied(commands)
             assert waited[:4] == [2, 3, 4, 5]
             await until(
-                lambda: not servers[leader].driver._snapshotter._failures,
+                lambda: not servers[leader].driver.snapshotter._failures,
                 "its failures are forgotten",
             )
 

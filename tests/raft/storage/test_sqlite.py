@@ -5,6 +5,7 @@ final.
 import errno
 import os
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -267,3 +268,34 @@ def test_other_programs_can_read_a_closed_log(tmp_path: Path) -> None:
             == b"RaLg"
         )
     engine.dispose()
+
+
+def test_erasing_leaves_no_byte_of_removed_entries(store: SqliteLog, tmp_path: Path) -> None:
+    """Compacted and replaced entries are in no file afterwards, and all other data stay."""
+
+    def write(first: int, datas: list[bytes]) -> tuple[Entry, ...]:
+        entries = tuple(
+            Entry(index=index, term=1, kind=EntryKind.COMMAND, data=data)
+            for index, data in enumerate(datas, first)
+        )
+        store.write(WriteBatch(HardState(term=1), entries))
+        return entries
+
+    def traces() -> list[str]:
+        return [path.name for path in tmp_path.iterdir() if b"secret" in path.read_bytes()]
+
+    write(1, [b"secret" * (2_000 if number % 500 == 0 else 2) for number in range(5_010)])
+    store.put("name", b"n1")
+    kept = write(5_001, [b"kept"] * 3)
+    store.compact(Boundary(5_000, 1))
+    assert traces()
+    assert not store.erase()
+    kept += write(5_004, [b"between two steps"])
+    while not store.erase():
+        pass
+    assert traces() == []
+    kept += write(5_005, [b"later"])
+    store.close()
+    with closing(SqliteLog(tmp_path)) as reopened:
+        assert reopened.load() == (Boundary(5_000, 1), kept)
+        assert (reopened.hard_state().term, reopened.get("name")) == (1, b"n1")
