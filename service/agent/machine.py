@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-from raft.errors import EntryUnknown, StorageCorrupt, StorageFull
+from raft.errors import EntryUnknown, MachineFailed, StorageCorrupt, StorageFull
 from raft.ports.machine import Capture, StateMachine
 from raft.storage.driver_failures import DRIVER_ERRORS, from_driver
 from raft.storage.failures import RESTORE_HINT
@@ -195,6 +195,18 @@ class ObservedMachine(StateMachine):
         """See the base class."""
         with translate_errors("install a snapshot", self._data_dir, foreign=True):
             self.store.restore(index, term, read)
+        self._notify([])
+
+    def adopt(self) -> None:
+        """See :meth:`service.store.machine.KvMachine.adopt`.
+
+        :raises RaftError: when the files can't be used any more. The Raft server must stop.
+        """
+        try:
+            with translate_errors("use the rewritten state", self._data_dir):
+                self.store.adopt()
+        except _OF_THE_DISK as error:
+            raise MachineFailed(self.store.applied_index, error) from error
         self._notify([])
 
     def _apply(

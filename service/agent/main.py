@@ -225,11 +225,17 @@ class Agent:
             describe=lambda: create_report(node, self._numbers()),
             check=self._comparison.gather,
             reload=self._reloading.reload,
-            acl_may_differ=lambda: self._acl.refresh(),  # noqa: PLW0108 - the switch is created below
+            acl_may_differ=self._follow_state,
         )
+        node.publish_changes = partial(self._workers.publish, 0)
         self._workers.configure(settings)
         self._reloading.listeners.append(self._workers.configure)
         self._acl: AclSwitch = AclSwitch(settings, self._workers.switch_acl)
+
+    def _follow_state(self) -> None:
+        """Handle a change that may include the switch of the ACL, or a new state file."""
+        self._acl.refresh()
+        self._trust.close()  # otherwise a replaced file would stay on the disk until the next read
 
     def _numbers(self) -> dict[str, float]:
         return self._failures.numbers | self._reloading.numbers | self._registrations.numbers()

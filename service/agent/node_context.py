@@ -1,7 +1,7 @@
 """What the parts of the agent know about their node."""
 
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from importlib.metadata import version
 
@@ -35,6 +35,7 @@ class NodeContext:
         version can apply the entry.
     :ivar has_diverged: whether this node has writes that the cluster has lost.
     :ivar leader_since_ms: the time of the last change of the leader, in milliseconds since 1970.
+    :ivar publish_changes: tells the workers of a change of the state that no log entry has caused.
     """
 
     def __init__(
@@ -58,6 +59,7 @@ class NodeContext:
         self.upgrade = ""
         self.has_diverged = False
         self.leader_since_ms: int | None = None
+        self.publish_changes: Callable[[], None] = lambda: None
         self.raft_log = RaftEventLog()
         self.durations = {kind.value: Durations() for kind in Measured}
         self._started = time.monotonic()

@@ -156,6 +156,13 @@ def _check(key: str, result: OnceResult) -> None:
         # The text does not name ``first_index``, because a restore shifts the stored indexes.
         text = f"Idempotency-Key {quote(key)} belongs to another request; nothing has changed"
         raise KeyRefused(HTTPStatus.UNPROCESSABLE_ENTITY, "idempotency-key-reused", text, REJECTED)
+    if result.verdict is Verdict.AGAIN and not result.result:
+        text = (
+            f"the transaction with Idempotency-Key {quote(key)} was carried out earlier, and was"
+            " not repeated; its result is gone, because it contained a value that was purged"
+        )
+        # "Rejected" would let a client believe that the transaction has had no effect.
+        raise KeyRefused(HTTPStatus.GONE, "idempotency-result-purged", text, UNKNOWN)
     if result.verdict is Verdict.FORGOTTEN:
         text = (
             "results of requests this old were deleted, so it is unknown whether the request with"

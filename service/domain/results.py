@@ -108,7 +108,7 @@ class OnceResult(Redacted, msgspec.Struct, array_like=True, frozen=True):
     """The result of a command with an idempotency key.
 
     :param result: the encoded result of the command if it was applied now or earlier; otherwise
-        empty.
+        empty. It is also empty if a purge has removed the stored result.
     :param memo: the memo that is stored with this result.
     :param first_index: the index at which a command with this idempotency key was applied; 0 if
         this is unknown.

@@ -15,6 +15,16 @@ from service.store.registry import Entries, Registry
 from service.store.transaction import Transaction
 
 
+def check_order(entries: Sequence[tuple[int, int, bytes | None]], applied: int) -> None:
+    """Check that the entries follow the applied index without a gap.
+
+    :raises ValueError: when an entry is missing.
+    """
+    for expected, (index, _, _) in enumerate(entries, applied + 1):
+        if index != expected:
+            raise ValueError(f"entry {index} does not follow entry {expected - 1}")
+
+
 def read(
     entries: Sequence[tuple[int, int, bytes | None]],
 ) -> tuple[list[tuple[int, Command | CommandInvalid] | None], CommandUnknown | None]:

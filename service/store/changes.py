@@ -8,6 +8,10 @@ REPLACED = "*"
 """The table name that stands for all tables. It is reported when a restore has replaced the whole
 state. After a restore, indexes can be lower than before.
 """
+REWRITTEN = "*rewritten"
+"""The table name that is reported when the state file was rewritten to erase removed data. A cache
+outside of the node must then remove its outdated entries, too.
+"""
 
 KEYS_MAX = 8_192
 """The maximum number of changed keys to report one by one. If more keys have changed, the batch
@@ -112,18 +116,16 @@ class ChangeLog:
         if not self._everything:
             self._sessions.update(dict.fromkeys(sessions))
 
-    def add_everything(self) -> None:
-        """Record that anything in the state may have changed."""
+    def add_everything(self, *reasons: str) -> None:
+        """Record that anything in the state may have changed.
+
+        :param reasons: :data:`REPLACED` or :data:`REWRITTEN`.
+        """
         self._keys.clear()
         self._prefixes.clear()
-        self._tables.clear()
+        self._tables = dict.fromkeys(reasons)
         self._sessions.clear()
         self._everything = True
-
-    def add_replaced(self) -> None:
-        """Record that the whole state was replaced."""
-        self.add_everything()
-        self._tables[REPLACED] = None
 
     def take(self, index: int) -> Changes:
         """Return all changes since the last call.

@@ -6,6 +6,7 @@ before it creates a :class:`KvMachine`.
 """
 
 import threading
+from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
@@ -22,7 +23,7 @@ from service.errors import (
     UpgradeNeeded,
 )
 from service.store import batches, failures, index_offset, statements
-from service.store.changes import ChangeLog, Changes, Timer
+from service.store.changes import REPLACED, REWRITTEN, ChangeLog, Changes, Timer
 from service.store.disk import engine, files, page_checksums, snapshots
 from service.store.disk.creation import find_or_create
 from service.store.disk.digest import Digest, Held
@@ -63,6 +64,8 @@ class KvMachine(StateMachine):
         to this entry. Both indexes are updated when a command that depends on the ACL is applied.
     :ivar offset_seen: the applied index, and the index offset after this entry
         (:mod:`service.store.index_offset`). Any thread may read this pair.
+    :ivar restores: the number of snapshots that this object has restored.
+    :ivar followed: if this is a queue, each applied entry is added to it.
     :raises StateDamaged: when any page of the state file differs from its checksum. All pages are
         compared before the state is used.
     :raises StateUnreadable: when this version of kvorum can't read the state file, or when the file
@@ -72,7 +75,7 @@ class KvMachine(StateMachine):
     def __init__(
         self, data_dir: Path, registry: Registry, generation: int = FIRST_GENERATION
     ) -> None:
-        self._registry = registry
+        self.registry = registry
         self._data_dir = data_dir
         self._damage: StateDamaged | None
         self._changes = ChangeLog()
@@ -80,6 +83,8 @@ class KvMachine(StateMachine):
         self._apply_lock = threading.Lock()
         self._index, self._term = 0, 0
         self._received: tuple[int, int] | None = None  # index and term of a verified snapshot
+        self.restores = 0
+        self.followed: deque[tuple[int, int, bytes | None]] | None = None
         self.level = FIRST
         self.acl_seen = (0, 0)
         self.offset_seen = (0, 0)
@@ -92,9 +97,7 @@ class KvMachine(StateMachine):
 
     @property
     def generation(self) -> int:
-        """The generation number of the state file in use. Each restore of a snapshot increases this
-        number by one.
-        """
+        """The generation number of the state file in use. Each new file increases it by one."""
         return self._generation
 
     @property
@@ -132,12 +135,14 @@ class KvMachine(StateMachine):
         """
         if not entries:
             return []
-        self._check_order(entries)
+        batches.check_order(entries, self._index)
         commands, unknown = batches.read(entries)
         results: list[bytes] = []
         if commands:
             with self._apply_lock:
                 results = self._apply(entries[: len(commands)], commands, awaited=awaited)
+            if (followed := self.followed) is not None:
+                followed.extend(entries[: len(commands)])
         if unknown is not None:
             raise UpgradeNeeded(entries[len(commands)][0], unknown, results)
         return results
@@ -156,7 +161,7 @@ class KvMachine(StateMachine):
         try:
             results, unmoved = self._write(entries, commands, awaited=awaited)
         except failures.OF_COMMANDS as error:
-            if _position(self._connection)[0] != self._index:
+            if engine.position(self._connection)[0] != self._index:
                 # SQLite has already committed a part of the batch. So no command has failed, but
                 # the results are unknown.
                 raise
@@ -184,7 +189,7 @@ class KvMachine(StateMachine):
         """Apply the commands. Return their results and :attr:`Transaction.unmoved`."""
         transaction = Transaction(
             self._connection,
-            self._registry.tables,
+            self.registry.tables,
             self._term,
             entries[-1][:2],
             self.level,
@@ -193,7 +198,7 @@ class KvMachine(StateMachine):
         )
         try:
             results = batches.execute(
-                self._registry, transaction, entries, commands, awaited=awaited
+                self.registry, transaction, entries, commands, awaited=awaited
             )
             last_index, last_term, _ = entries[-1]
             transaction.commit(last_index, last_term)
@@ -206,7 +211,7 @@ class KvMachine(StateMachine):
             transaction.roll_back()
             raise
         if transaction.replaced:
-            self._changes.add_replaced()
+            self._changes.add_everything(REPLACED)
         self._changes.add(
             transaction.keys + transaction.touched, transaction.prefixes, transaction.tables
         )
@@ -296,7 +301,7 @@ class KvMachine(StateMachine):
         self._received = None
         try:
             snapshots.receive(path, read)
-            snapshots.verify(path, self._registry.tables, index, term)
+            snapshots.verify(path, self.registry.tables, index, term)
         except BaseException:
             files.remove(path)
             raise
@@ -329,7 +334,20 @@ class KvMachine(StateMachine):
         with self._checkpoint_lock:
             self._switch(generation)
             self._durable_index = index
+        self.restores += 1
         self._changes.add_everything()
+
+    def adopt(self) -> None:
+        """Continue with the file of the next generation, which :mod:`service.store.rewrite` has
+        prepared. This method must not run at the same time as :meth:`apply` or :meth:`restore`.
+        """
+        if self._received is not None:  # restore() can create this file again
+            self._received = None
+            files.remove(files.received_path(self._data_dir))
+        with self._checkpoint_lock:
+            self._switch(self._generation + 1, check=False)
+            self._durable_index = self._index
+        self._changes.add_everything(REWRITTEN)
 
     def timers(self) -> list[Timer]:
         """Return all running timers of sessions and lock delays. Call this method after creating
@@ -342,7 +360,7 @@ class KvMachine(StateMachine):
         """Keep the current state readable, so that its digest can be computed while writes
         continue. The state is not copied.
         """
-        return Held(files.state_path(self._data_dir, self._generation), self._registry.tables)
+        return Held(files.state_path(self._data_dir, self._generation), self.registry.tables)
 
     def digest(self) -> Digest:
         """Compute a digest of the whole replicated state. Two nodes with the same applied index
@@ -376,7 +394,7 @@ class KvMachine(StateMachine):
         for _ in range(CHECKPOINT_ATTEMPTS):
             self._pin.execute("BEGIN")
             try:
-                index = _position(self._pin)[0]
+                index = engine.position(self._pin)[0]
                 salts = self._pages.salts()
                 busy, frames, moved = self._checkpointer.execute(
                     "PRAGMA wal_checkpoint(PASSIVE)"
@@ -402,7 +420,7 @@ class KvMachine(StateMachine):
             connection.close()
         self._pages.close()
 
-    def _switch(self, generation: int) -> None:
+    def _switch(self, generation: int, *, check: bool = True) -> None:
         """Use the state file of another generation from now on. If writing the file CURRENT fails,
         it is unknown which generation is in use, so all connections stay closed.
         """
@@ -419,25 +437,26 @@ class KvMachine(StateMachine):
         finally:
             self._release(moved=False)
         self._generation = generation
-        self._open()
+        self._open(check=check)
         with suppress(OSError):  # the next start removes remaining files
             files.remove(old)
 
-    def _open(self) -> None:
+    def _open(self, *, check: bool = True) -> None:
         path = files.state_path(self._data_dir, self._generation)
         with ExitStack() as opened:
             self._pages = opened.enter_context(closing(PageSums(path)))
-            self._pages.check()
+            if check:
+                self._pages.check()
             # This read-only connection is opened first, so that it is closed last if another one
             # can't be opened.
             self._pin: Connection = opened.enter_context(closing(engine.open_reader(path)))
             self._connection: Connection = opened.enter_context(closing(engine.open_writer(path)))
             self._checkpointer: Connection = opened.enter_context(closing(engine.open_writer(path)))
             try:
-                position = _position(self._connection)
+                position = engine.position(self._connection)
                 self._pages.check_index(position[0])
                 self.level = engine.level(self._connection)
-                engine.complete(self._connection, self._registry.tables, self.level)
+                engine.complete(self._connection, self.registry.tables, self.level)
                 self.offset_seen = (position[0], index_offset.read(self._connection))
             except engine.DATABASE_ERRORS as error:
                 raise engine.failure(f"{path} can't be read", error) from error
@@ -467,18 +486,3 @@ class KvMachine(StateMachine):
                 f"{files.state_path(self._data_dir, self._generation)} is damaged: {error}"
             )
             raise self._damage from error
-
-    def _check_order(self, entries: Sequence[tuple[int, int, bytes | None]]) -> None:
-        expected = self._index
-        for index, _, _ in entries:
-            expected += 1
-            if index != expected:
-                raise ValueError(f"entry {index} does not follow entry {expected - 1}")
-
-
-def _position(connection: Connection) -> tuple[int, int]:
-    """Read the index and the term of the last applied entry."""
-    found = connection.execute(statements.META).fetchone()
-    if found is None:
-        raise StateUnreadable("the state is incomplete: it has no applied index")
-    return found[0], found[1]

@@ -148,6 +148,8 @@ class StateTable:
     :param around_restore: surrounds a restore, for a table that must know what the restore changes.
     :param position: only for the tables of level 1. The digest reads the tables in the order of
         level, position and name, and this order must be the same in all versions.
+    :param purge: for a table with copies of values. The function removes the copies of old values.
+        Its arguments are a connection, a key, and whether this key is a prefix.
     """
 
     table: Table
@@ -158,6 +160,7 @@ class StateTable:
     archived: Archived | None = None
     around_restore: Callable[[Connection, Restore], AbstractContextManager[None]] | None = None
     position: int = 0
+    purge: Callable[[Connection, bytes, bool], None] | None = None
 
     @property
     def name(self) -> str:

@@ -45,6 +45,11 @@ def files_of(data_dir: Path) -> list[Path]:
     return sorted(path for path in data_dir.iterdir() if _WHOLE.fullmatch(path.name))
 
 
+def directories(data_dir: Path) -> list[Path]:
+    """The directories with quarantined files."""
+    return sorted(path for path in data_dir.iterdir() if path.name.startswith(tuple(Kind)))
+
+
 def set_aside(data_dir: Path, kind: Kind) -> Path:
     """Move the node's files into a new directory. The caller must hold the lock of the data
     directory, and must have closed all files.

@@ -312,7 +312,7 @@ class Trust(Guard):
             await asyncio.sleep(PASS_SECONDS)
 
     def close(self) -> None:
-        """Close the state file."""
+        """Close the state file. The next read opens it again."""
         self._state.close()
 
     # --- details

@@ -5,6 +5,7 @@ management token whose secret is in the settings. The leader also removes expire
 import time
 import uuid
 from collections.abc import Callable
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 from sqlite3 import Connection
@@ -104,8 +105,10 @@ class AclMaintenance:
         """Read this node's state, and return the next command that is necessary to maintain the
         ACL. Return None if no command is necessary.
         """
-        command, _ = self._state.tables(partial(_due, self._settings, time.time_ns() // 1_000_000))
-        return command
+        now_ms = time.time_ns() // 1_000_000
+        # A follower reads rarely, so an open connection would keep a replaced file on the disk.
+        with closing(self._state):
+            return self._state.tables(partial(_due, self._settings, now_ms))[0]
 
 
 def _due(settings: Settings, now_ms: int, connection: Connection) -> Command | None:

@@ -58,7 +58,7 @@ class LockDelays:
 
     def __init__(self, machine: KvMachine, now_ns: Callable[[], int] = time.monotonic_ns) -> None:
         self._machine = machine
-        self._generation = machine.generation
+        self._restores = machine.restores
         self._now_ns = now_ns
         self._delays: dict[bytes, _Delay] = {}
         self._news: deque[_News] = deque([(now_ns(), True, machine.timers())])
@@ -67,8 +67,8 @@ class LockDelays:
         """Record which lock delays the applied changes have started or removed. The thread that
         applied the changes calls this method before any client receives the result.
         """
-        if self._machine.generation != self._generation:
-            self._generation = self._machine.generation
+        if self._machine.restores != self._restores:
+            self._restores = self._machine.restores
             self._news.append((self._now_ns(), True, self._machine.timers()))
         elif changes.timers:
             self._news.append((self._now_ns(), False, changes.timers))

@@ -113,7 +113,7 @@ class SessionExpiry:
     def __init__(self, machine: KvMachine, now: Callable[[], float] = time.monotonic) -> None:
         self._now = now
         self._machine = machine
-        self._generation = machine.generation
+        self._restores = machine.restores
         self._news: deque[tuple[bool, Iterable[Timer], float]] = deque()
         self._news.append((True, machine.timers(), now()))
         self._deadlines = Deadlines()
@@ -124,8 +124,8 @@ class SessionExpiry:
         """Queue the session timers that applied entries or an installed snapshot have changed. The
         thread that applied the entries calls this method. The method never blocks.
         """
-        if self._machine.generation != self._generation:
-            self._generation = self._machine.generation
+        if self._machine.restores != self._restores:
+            self._restores = self._machine.restores
             self._news.append((True, self._machine.timers(), self._now()))
         elif changes.timers:
             self._news.append((False, changes.timers, self._now()))

@@ -29,7 +29,9 @@ from service.store.transaction import Transaction
 
 ABANDONED_AFTER_MS = 60 * 60 * 1000
 """The stored parts are removed if no further part has arrived for this time."""
-OVERTAKEN = "another restore has replaced this one, or this one took too long; nothing was changed"
+OVERTAKEN = (
+    "another restore or a purge has ended this one, or it took too long; nothing was changed"
+)
 
 
 def begin(transaction: Transaction, _index: int, stamp_ms: int, command: RestoreBegin) -> bool:

@@ -19,6 +19,13 @@ from service.store import statements
 from service.store.rows import sessions as session_rows
 from service.store.tables import Now, OnRestore, Restore, StateTable, kv, to_signed
 
+
+def _purge(connection: Connection, _name: bytes, _tree: bool) -> None:
+    """End an unfinished restore. Its parts may contain the values, and it needs all parts."""
+    clear(connection)
+    connection.execute("UPDATE restoring SET restore = '', parts = 0")
+
+
 PROGRESS = StateTable(
     Table(
         "restoring",
@@ -33,6 +40,7 @@ PROGRESS = StateTable(
     level=1,
     on_restore=OnRestore.KEEP,
     position=9,
+    purge=_purge,
 )
 STAGED_KEYS = StateTable(
     Table(

@@ -53,7 +53,9 @@ def put_back(
 
 @_command
 def purge(transaction: Transaction, index: int, _stamp_ms: int, command: Purge) -> int:
-    """Remove old values from the history. The record of who changed the keys stays."""
+    """Remove old values from the history. The record of who changed the keys stays.
+    Each node then erases the values from its files (:mod:`service.features.history.erasing`).
+    """
     connection = transaction.open()
     condition, parameters = past.within([undo.keys_of(command.name, tree=command.tree)])
     what = f"the old values {'below' if command.tree else 'of'}"
@@ -69,6 +71,10 @@ def purge(transaction: Transaction, index: int, _stamp_ms: int, command: Purge) 
             raise Refused(errors.NO_SUCH_CHANGE)
         what = f"revision {command.revision} of"
     count = retention.drop_values(connection, condition, parameters)
+    for table in transaction.existing_tables():
+        if table.purge is not None:
+            table.purge(connection, command.name, command.tree)
+    rows.store_last_purge(connection, index)
     transaction.notices.append(Notice(index, "purge", f"purged {what} {_shown(command.name)}"))
     return count
 

@@ -217,3 +217,14 @@ def read_rules(connection: Connection) -> dict[bytes, bool]:
     """Map each prefix that has a rule to whether its replaced values are kept."""
     found = connection.execute("SELECT prefix, keep FROM value_rules ORDER BY prefix")
     return {prefix: bool(keep) for prefix, keep in found}
+
+
+def read_last_purge(connection: Connection) -> int:
+    """Return the index of the last purge; 0 if there was none."""
+    query = "SELECT coalesce(max(modify_index), 0) FROM table_indexes WHERE name = 'purges'"
+    return int(connection.execute(query).fetchone()[0])
+
+
+def store_last_purge(connection: Connection, index: int) -> None:
+    """Record the index of a purge."""
+    connection.execute("REPLACE INTO table_indexes VALUES ('purges', ?)", (index,))

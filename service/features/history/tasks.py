@@ -1,4 +1,4 @@
-"""The leader's task that keeps the history within its limits."""
+"""The agent's tasks: the leader keeps the history within its limits, and each node purges."""
 
 import time
 from functools import partial
@@ -6,7 +6,7 @@ from functools import partial
 from service.agent.feature_context import FeatureContext
 from service.domain.history import TrimHistory
 from service.domain.results import failure
-from service.features.history import retention, rows
+from service.features.history import erasing, retention, rows
 
 PAUSE_SECONDS = 0.5
 
@@ -22,7 +22,8 @@ async def trim(context: FeatureContext) -> float | None:
 
 
 def register(context: FeatureContext) -> None:
-    """Add the task."""
+    """Add the tasks."""
+    context.add_task(partial(erasing.run, context))
     context.add_leader_task(
         partial(trim, context),
         purpose="trim the history",

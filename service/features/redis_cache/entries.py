@@ -78,6 +78,17 @@ redis.call('HSET', KEYS[1], 'run', ARGV[1], 'index', ARGV[2])
 return 1
 """
 
+# KEYS: some entries. ARGV: run, index.
+REMOVE_OLDER = """
+for _, key in ipairs(KEYS) do
+  local old = redis.pcall('HMGET', key, 'run', 'as_of')
+  if old[1] ~= ARGV[1] or (tonumber(old[2]) or 0) < tonumber(ARGV[2]) then
+    redis.call('UNLINK', key)
+  end
+end
+"""
+KEYS_A_SCAN = 1_000
+
 FAILURES = (redis.exceptions.RedisError, OSError)
 
 
@@ -246,6 +257,18 @@ class Link:
     def floor_command(self, space: Space, index: int) -> tuple[Any, ...]:
         """The command that invalidates all entries with an ``as_of`` below ``index``."""
         return ("EVALSHA", self._raise_floor, 1, space.floor_key, self.run, index)
+
+    def remove_older(self, space: Space, index: int, cursor: int) -> int:
+        """Remove some of the entries that a floor of ``index`` invalidates.
+
+        :param cursor: 0 at first, and then the result of the previous call.
+        :returns: 0 if all entries were examined.
+        """
+        pattern = space.entry_key(b"*")
+        following, keys = self.ask("SCAN", cursor, "MATCH", pattern, "COUNT", KEYS_A_SCAN)
+        if keys:
+            self.ask("EVAL", REMOVE_OLDER, len(keys), *keys, self.run, index)
+        return int(following)
 
 
 def _run_id(info: bytes) -> bytes:

@@ -17,6 +17,9 @@ state, so it never writes outdated values.
 If Redis fails, changes are dropped. When Redis works again, the cache thread marks all older cache
 entries as invalid. Before that, clients can receive an outdated cache entry, but only until the
 entry's time to live ends.
+
+Invalid entries still contain their values. So after a purge, the cache thread removes them. It also
+does so at its start, because the node may have stopped before it had removed all of them.
 """
 
 import logging
@@ -35,7 +38,7 @@ from service.features.redis_cache.entries import (
     space_of,
 )
 from service.settings import Settings
-from service.store.changes import Changes
+from service.store.changes import REWRITTEN, Changes
 from service.store.reader import Reader
 from service.store.rows import internal_values
 
@@ -80,6 +83,8 @@ class CacheWriter:
         # True while entries in Redis may be outdated: because they were written before this process
         # started, or because a change was dropped.
         self._doubtful = True
+        self._sweep_due = True
+        self._sweep: tuple[int, int] | None = None  # the floor, and the cursor of Redis
         self._failing = False
         self.met = False  # whether Redis has ever answered
         self._thread = threading.Thread(target=self._run, name="cache-writer", daemon=True)
@@ -98,6 +103,8 @@ class CacheWriter:
         """
         if not (changes.keys or changes.prefixes or changes.everything):
             return
+        if REWRITTEN in changes.tables:
+            self._sweep_due = True
         if len(self._batches) < BATCHES_MAX:
             self._batches.append((changes, stamp_ms))
         else:
@@ -130,9 +137,13 @@ class CacheWriter:
     def _exchange(self) -> None:
         """Write the pending changes, or drop them if Redis fails."""
         keys, stamp_ms = self._take()
-        if not keys and not self._doubtful:
+        if self._sweep_due:
+            self._doubtful = True
+        if not keys and not self._doubtful and self._sweep is None:
             return
         try:
+            if self._doubtful:
+                self._reader.reopen()  # releases a replaced file, even while Redis fails
             space = self._space()
             with self._links.borrow() as link:
                 if self._doubtful:
@@ -141,8 +152,11 @@ class CacheWriter:
                     link.ask_all(commands)
                 if self._doubtful:
                     self._raise_floor(link, space)
+                self._continue_sweep(link, space)
         except (CacheUnavailable, StateUnreadable) as reason:
             self._doubtful = True
+            if self._sweep is not None:  # the cursor is useless after a restart of Redis
+                self._sweep_due = True
             self._say(failing=True, reason=reason)
         else:
             self._say(failing=False)
@@ -178,7 +192,20 @@ class CacheWriter:
         # Reset the flag first. If a batch is dropped during the command, the flag is set again, and
         # the next pass invalidates the cache again.
         self._doubtful = False
-        link.ask(*link.floor_command(space, self._reader.applied()))
+        if self._sweep_due:
+            self._sweep_due, self._sweep = False, (0, 0)
+        floor = self._reader.applied()
+        link.ask(*link.floor_command(space, floor))
+        if self._sweep is not None:
+            self._sweep = (floor, self._sweep[1])
+
+    def _continue_sweep(self, link: Link, space: Space) -> None:
+        """Remove some invalid entries. Each step is short, so that updates don't wait long."""
+        if self._sweep is not None:
+            floor, cursor = self._sweep
+            cursor = link.remove_older(space, floor, cursor)
+            self._sweep = (floor, cursor) if cursor else None
+            self._due.set()
 
     def _round_trips(
         self, link: Link, space: Space, keys: Sequence[bytes], stamp_ms: int

@@ -23,7 +23,7 @@ from sqlalchemy.schema import CreateIndex, CreateTable
 
 from service.domain.levels import FIRST
 from service.errors import StateDamaged, StateUnreadable
-from service.store import index_offset
+from service.store import index_offset, statements
 from service.store.disk.wal import PAGE_BYTES
 from service.store.tables import (
     APPLICATION_ID,
@@ -150,6 +150,14 @@ def create(path: Path, tables: Sequence[StateTable]) -> None:
             driver_connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
     except DATABASE_ERRORS as error:
         raise StateUnreadable(f"{path} can't be created: {error}") from error
+
+
+def position(connection: Connection) -> tuple[int, int]:
+    """Read the index and the term of the last applied entry."""
+    found = connection.execute(statements.META).fetchone()
+    if found is None:
+        raise StateUnreadable("the state is incomplete: it has no applied index")
+    return found[0], found[1]
 
 
 def level(connection: Connection) -> int:

@@ -9,6 +9,7 @@ old state file. Otherwise, SQLite could apply the write-ahead log of the old fil
 import errno
 import os
 import re
+import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -46,6 +47,11 @@ def received_path(data_dir: Path) -> Path:
     file becomes the state file of the next generation.
     """
     return data_dir / "state-received.db"
+
+
+def rewrite_path(data_dir: Path) -> Path:
+    """The path of the temporary directory in which the state file is rewritten."""
+    return data_dir / "state-rewrite"
 
 
 def sums_path(state: Path) -> Path:
@@ -122,6 +128,7 @@ def remove_leftovers(data_dir: Path, generation: int) -> None:
     """Remove temporary files, and the state files of all generations except the given one. Such
     files can remain after a crash. Only the agent calls this function, when it starts.
     """
+    shutil.rmtree(rewrite_path(data_dir), ignore_errors=True)
     keep = {state_path(data_dir, generation).name + suffix for suffix in _COMPANIONS}
     for path in sorted(data_dir.iterdir()):
         if _LEFTOVER.fullmatch(path.name) and path.name not in keep:

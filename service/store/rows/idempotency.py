@@ -23,8 +23,36 @@ from sqlalchemy import (
     Text,
 )
 
+from service.domain.entries import Row
 from service.domain.redaction import summary
+from service.domain.results import decode_txn
 from service.store.tables import OnRestore, StateTable
+
+PURGED = b""
+"""Replaces a result that contained a purged value."""
+_OF_TRANSACTIONS = (
+    "SELECT first_index, result FROM requests WHERE substr(result, 1, 1) = x'93'"
+    " AND (?1 = x'' OR instr(result, ?1))"
+)
+"""Finds the results that may name a key. Only the result of a transaction has three fields."""
+
+
+def _purge(connection: Connection, name: bytes, tree: bool) -> None:
+    """Remove the results that contain an old value of some keys. Their requests stay known."""
+
+    def is_old(row: Row) -> bool:
+        if not row.value or not (row.key.startswith(name) if tree else row.key == name):
+            return False
+        query = "SELECT 1 FROM kv WHERE key = ? AND value = ?"
+        return not connection.execute(query, (row.key, row.value)).fetchall()
+
+    found = [
+        (PURGED, index)
+        for index, result in connection.execute(_OF_TRANSACTIONS, (name,))
+        if any(map(is_old, decode_txn(result).rows))
+    ]
+    connection.executemany("UPDATE requests SET result = ? WHERE first_index = ?", found)
+
 
 REQUESTS = StateTable(
     Table(
@@ -41,6 +69,7 @@ REQUESTS = StateTable(
     level=1,
     on_restore=OnRestore.KEEP,
     position=12,
+    purge=_purge,
 )
 TABLE = REQUESTS.name
 ROW_BYTES = 128

@@ -439,6 +439,7 @@ def test_only_keys_that_are_read_are_cached(cached: Any, server: Redis) -> None:
     made = CacheWriter(cached.settings, "c1")
     made.start()
     try:
+        wait_until(lambda: made.met, "the writer has removed the entries from before its start")
         cached.put("a", b"1")
         get(cached)
         for value in (b"2", b"3"):

@@ -1,0 +1,132 @@
+"""Erases purged values from the files of this node (decision 50).
+
+The state contains the index of the last purge. The file ``state-purged`` names the last purge that
+this node has finished, and the state file that was clean then. While the two differ, the node
+rewrites its state, and then erases its log and its snapshots. So the node also finishes a purge
+after a crash, and after it has installed a snapshot from a node that had not finished yet.
+"""
+
+import asyncio
+import logging
+import time
+from contextlib import suppress
+from sqlite3 import Connection
+
+from raft.errors import NodeStopped, RaftError
+from service.agent.feature_context import FeatureContext
+from service.agent.integrity import quarantine
+from service.agent.integrity.full_disk import ROOM_BYTES
+from service.errors import StateUnreadable
+from service.features.history import rows
+from service.store.disk import files
+from service.store.disk.wal import PAGE_BYTES
+from service.store.rewrite import Rewrite
+
+log = logging.getLogger(__name__)
+
+DONE_FILE = "state-purged"
+"""The name begins like those of the state, so that a quarantine moves this file with them."""
+POLL_SECONDS = 1.0
+GRACE_SECONDS = 2.0
+"""The time for followers to get the entries before they are erased. Later they need a snapshot."""
+PAUSE_SECONDS = 5.0
+"""The pause after each attempt. All purges in this time share the next attempt."""
+
+
+async def run(context: FeatureContext) -> None:
+    """Finish each purge on this node, until the task is cancelled."""
+    reported = ""
+    while True:
+        await asyncio.sleep(POLL_SECONDS)
+        try:
+            if not (purge := _unfinished(context)):
+                continue
+            await _erase(context, purge)
+            reported = ""
+        except NodeStopped:
+            return
+        except (StateUnreadable, OSError) as error:
+            if str(error) != reported:
+                reported = str(error)
+                log.warning("purged values are not erased yet; the node tries again: %s", error)
+        await asyncio.sleep(PAUSE_SECONDS)
+
+
+def _unfinished(context: FeatureContext) -> int:
+    """Return the index of the last purge if the files may still contain its values; otherwise 0."""
+    data_dir = context.settings.data_dir
+    try:
+        purge = context.read(rows.read_last_purge)
+    except StateUnreadable:
+        return 0  # other parts of the agent report this
+    if purge and not files.received_path(data_dir).exists():  # a snapshot that was not needed
+        with suppress(FileNotFoundError):
+            if (data_dir / DONE_FILE).read_bytes() == _done(purge, _generation(context)):
+                return 0
+    return purge
+
+
+async def _erase(context: FeatureContext, purge: int) -> None:
+    data_dir, began = context.settings.data_dir, time.monotonic()
+    (data_dir / DONE_FILE).unlink(missing_ok=True)
+    if context.node.machine.free_bytes() < context.read(_used_bytes) + 2 * ROOM_BYTES:
+        raise StateUnreadable(f"the disk of {data_dir} has no room for a copy of the state")
+    generation = _generation(context) + 1
+    index = await _rewrite_state(context)
+    await asyncio.sleep(GRACE_SECONDS)
+    while not await context.server.erase(index):  # noqa: ASYNC110 - there is no event for this
+        await asyncio.sleep(POLL_SECONDS)
+    await asyncio.to_thread((data_dir / DONE_FILE).write_bytes, _done(purge, generation))
+    log.info(
+        "the values that were purged up to index %d are erased from this node's files (%.1f s)",
+        purge,
+        time.monotonic() - began,
+    )
+    for directory in quarantine.directories(data_dir):
+        log.warning("the quarantined files in %s may still contain purged values", directory)
+
+
+async def _rewrite_state(context: FeatureContext) -> int:
+    """Replace the state file with a clean copy. Return the index of its last entry."""
+    machine, driver = context.node.machine, context.server.driver
+    rewrite = Rewrite(machine.store, context.settings.data_dir)
+    outcomes: asyncio.Queue[object] = asyncio.Queue()
+
+    def switch() -> int:
+        rewrite.finish()
+        machine.adopt()
+        return machine.store.applied_index
+
+    def switched(outcome: object) -> None:
+        if isinstance(outcome, RaftError):
+            driver.fail(outcome)  # at once, so that no later error hides a full disk
+        context.node.publish_changes()
+        outcomes.put_nowait(outcome)
+
+    preparing = asyncio.create_task(asyncio.to_thread(rewrite.prepare))
+    try:
+        await asyncio.wait((preparing,))
+        preparing.result()
+        context.server.driver.applier.call(switch, switched)
+        outcome = await outcomes.get()
+    finally:
+        # The task is cancelled only after the apply thread has ended, so switch() is not running.
+        rewrite.cancelled = True
+        await asyncio.gather(preparing, return_exceptions=True)
+        await asyncio.to_thread(rewrite.close)
+    if isinstance(outcome, int):
+        return outcome
+    raise outcome if isinstance(outcome, StateUnreadable) else StateUnreadable(str(outcome))
+
+
+def _generation(context: FeatureContext) -> int:
+    return context.node.machine.store.generation
+
+
+def _done(purge: int, generation: int) -> bytes:
+    return b"purge %d, generation %d\n" % (purge, generation)
+
+
+def _used_bytes(connection: Connection) -> int:
+    query = "SELECT page_count - freelist_count FROM pragma_page_count, pragma_freelist_count"
+    return int(connection.execute(query).fetchone()[0]) * PAGE_BYTES

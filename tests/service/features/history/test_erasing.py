@@ -1,0 +1,210 @@
+"""A purge removes old values from the other tables, and a rewrite removes them from the file."""
+
+import asyncio
+import base64
+import json
+import shutil
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from raft.errors import NodeStopped
+from service.domain import codec, results
+from service.domain.commands import Command, KvPut, RaiseLevel, RestoreBegin, RestorePart
+from service.domain.entries import Row
+from service.domain.history import Purge, SetRetention
+from service.domain.levels import FEATURE_LEVEL
+from service.errors import StateDamaged, StateUnreadable
+from service.features.history import erasing, rows
+from service.features.state import REGISTRY
+from service.store.disk import files
+from service.store.machine import KvMachine
+from service.store.reader import Reader
+from service.store.rewrite import Rewrite
+from tests.support.api_worker import Worker
+
+SECRET = b"hunter2-"
+
+
+def apply(machine: KvMachine, *commands: Command) -> bytes:
+    """Apply one batch, and return the last result."""
+    entries = [
+        (index, 1, codec.stamp(codec.encode(command), 1))
+        for index, command in enumerate(commands, machine.applied_index + 1)
+    ]
+    return machine.apply(entries)[-1]
+
+
+def traces(directory: Path) -> list[Path]:
+    """The files that contain the secret. This releases SQLite's locks on them."""
+    return [path for path in directory.rglob("*") if path.is_file() and SECRET in path.read_bytes()]
+
+
+@pytest.fixture
+def directory(tmp_path: Path) -> Path:
+    """A data directory."""
+    (tmp_path / "data").mkdir()
+    return tmp_path / "data"
+
+
+@pytest.fixture
+def machine(directory: Path) -> Iterator[KvMachine]:
+    """A state whose file contains remains of values that were replaced before the history began."""
+    with closing(KvMachine(directory, REGISTRY)) as made:
+        keys = [b"app/%d" % number for number in range(300)]
+        apply(made, *(KvPut(key, SECRET * (number * 7 + 1)) for number, key in enumerate(keys)))
+        made.checkpoint()
+        apply(made, *(KvPut(key, b"new") for key in keys))
+        apply(made, RaiseLevel(FEATURE_LEVEL), Purge(b"app/", tree=True))
+        yield made
+
+
+def test_a_rewrite_keeps_the_state_and_nothing_else(machine: KvMachine, directory: Path) -> None:
+    """Writes during the rewrite are included, readers follow, and the checksums are valid."""
+    assert traces(directory)
+    with closing(Reader(directory)) as reader:
+        reader.get(b"app/1")
+        with closing(Rewrite(machine, directory)) as rewrite:
+            rewrite.prepare()
+            apply(machine, SetRetention(rules={b"": True}))
+            apply(
+                machine, *(KvPut(b"app/%d" % (number % 7), b"%d" % number) for number in range(600))
+            )
+            digest = machine.digest()
+            rewrite.finish()
+            machine.adopt()
+        assert (machine.generation, machine.restores, machine.digest()) == (2, 0, digest)
+        apply(machine, KvPut(b"app/1", b"later"))
+        assert reader.get(b"app/1").row[1] == b"later"  # type: ignore[index]  # the key exists
+    machine.checkpoint()
+    machine.check_all()
+    assert traces(directory) == []
+
+
+@pytest.mark.parametrize("steps", [1, 2, 3])
+def test_a_crash_during_a_rewrite(machine: KvMachine, directory: Path, steps: int) -> None:
+    """After each step, a node can start with the files, and removes the temporary ones."""
+    digest, crashed = machine.digest(), directory.with_name("crashed")
+    with closing(Rewrite(machine, directory)) as rewrite:
+        for step in (rewrite.prepare, rewrite.finish, machine.adopt)[:steps]:
+            step()
+        shutil.copytree(directory, crashed)
+    with closing(KvMachine(crashed, REGISTRY)) as restarted:
+        assert restarted.digest() == digest
+        assert files.generations(crashed) == [2 if steps == 3 else 1]
+        assert not files.rewrite_path(crashed).exists()
+
+
+def test_a_snapshot_ends_a_rewrite(machine: KvMachine, directory: Path) -> None:
+    """The copy of an earlier state never replaces an installed snapshot."""
+    with closing(Rewrite(machine, directory)) as rewrite:
+        rewrite.prepare()
+        pieces: list[bytes] = []
+        with closing(machine.capture()) as capture:
+            capture.write(pieces.append)
+        machine.restore(*machine.applied(), lambda _: pieces.pop(0) if pieces else b"")
+        with pytest.raises(StateUnreadable, match="a snapshot has replaced"):
+            rewrite.finish()
+    assert (machine.followed, files.generations(directory)) == (None, [2])
+
+
+def test_damage_gets_no_new_checksums(machine: KvMachine, directory: Path) -> None:
+    """A damaged file is not copied."""
+    machine.checkpoint()
+    path = files.state_path(directory, 1)
+    path.write_bytes(path.read_bytes().replace(b"new", b"now"))
+    with closing(Rewrite(machine, directory)) as rewrite, pytest.raises(StateDamaged):
+        rewrite.prepare()
+
+
+def test_what_makes_a_purge_unfinished(directory: Path) -> None:
+    """A node begins again after a later purge, and after any snapshot from another node."""
+    store = SimpleNamespace(generation=2)
+    state = {rows.read_last_purge: 0}
+    context: Any = SimpleNamespace(
+        settings=SimpleNamespace(data_dir=directory),
+        node=SimpleNamespace(machine=SimpleNamespace(store=store)),
+        read=state.get,
+    )
+    assert erasing._unfinished(context) == 0
+    state[rows.read_last_purge] = 7
+    assert erasing._unfinished(context) == 7
+    for purge, generation, expected in ((6, 2, 7), (7, 1, 7), (7, 2, 0)):
+        (directory / erasing.DONE_FILE).write_bytes(erasing._done(purge, generation))
+        assert erasing._unfinished(context) == expected
+    files.received_path(directory).touch()
+    assert erasing._unfinished(context) == 7
+
+
+def test_a_full_disk_postpones_the_work(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The node begins no copy that would fill the disk, warns once, and tries again."""
+    attempts: list[int] = []
+    warnings: list[object] = []
+
+    def free_bytes() -> int:
+        attempts.append(1)
+        if len(attempts) == 3:
+            raise NodeStopped("the test is over")
+        return 2**30
+
+    context: Any = SimpleNamespace(
+        settings=SimpleNamespace(data_dir=directory),
+        node=SimpleNamespace(machine=SimpleNamespace(free_bytes=free_bytes)),
+        read={rows.read_last_purge: 7, erasing._used_bytes: 2**30}.get,
+    )
+    monkeypatch.setattr(erasing, "POLL_SECONDS", 0)
+    monkeypatch.setattr(erasing, "PAUSE_SECONDS", 0)
+    monkeypatch.setattr(erasing.log, "warning", lambda _, error: warnings.append(error))
+    asyncio.run(erasing.run(context))
+    assert (len(attempts), len(warnings)) == (3, 1)
+    assert "has no room" in str(warnings[0])
+
+
+def test_a_purge_ends_an_unfinished_restore(machine: KvMachine, directory: Path) -> None:
+    """The stored parts are removed, and the restore can't continue without them."""
+    part = RestorePart("r", 0, [Row(b"app/1", SECRET, 0, 0, None, 1, 1)])
+    assert results.decode(apply(machine, RestoreBegin("r"), part)).ok
+    apply(machine, Purge(b"app/1"))
+    assert "a purge has ended" in results.decode(apply(machine, RestorePart("r", 1))).error
+    with closing(Rewrite(machine, directory)) as rewrite:
+        rewrite.prepare()
+        assert traces(files.rewrite_path(directory)) == []
+
+
+def test_idempotency_keys_stay_used(worker: Worker) -> None:
+    """Only a stored result with an old value of a purged key goes, and no replay is applied."""
+    worker.raise_level()
+
+    def send(key: str) -> Any:
+        operations = [
+            {"KV": {"Verb": "get", "Key": key}},
+            {
+                "KV": {
+                    "Verb": "set",
+                    "Key": "count",
+                    "Value": base64.b64encode(key.encode()).decode(),
+                }
+            },
+        ]
+        return worker.call("PUT", "/v1/txn", json.dumps(operations).encode(), Idempotency_Key=key)
+
+    first = {}
+    for key in ("app/old", "app/current", "other/app/"):
+        worker.put(key, SECRET)
+        first[key] = send(key).body
+    worker.call("PUT", "/v1/kv/app/old", b"new", Idempotency_Key="put")
+    worker.put("other/app/", b"new")
+    worker.put("count", b"last")
+    assert worker.call("DELETE", "/v1/history/app/?recurse").status == 200
+    gone = send("app/old")
+    assert (gone.status, gone.headers["X-Kvorum-Outcome"]) == (410, "unknown")
+    assert b"was carried out earlier" in gone.body
+    for key in ("app/current", "other/app/"):
+        assert send(key).body == first[key]
+    again = worker.call("PUT", "/v1/kv/app/old", b"new", Idempotency_Key="put")
+    assert again.headers["Idempotency-Replayed"] == "true"
+    assert worker.call("GET", "/v1/kv/count?raw").body == b"last"
