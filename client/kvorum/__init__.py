@@ -22,7 +22,15 @@ effect.
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-from kvorum.errors import AddressInvalid, ClientError, Conflict, HistoryGone, PermissionDenied
+from kvorum.errors import (
+    AddressInvalid,
+    ClientError,
+    Conflict,
+    HistoryGone,
+    LockLost,
+    LockTimeout,
+    PermissionDenied,
+)
 
 if TYPE_CHECKING:
     from kvorum.answers import Entry, Page
@@ -42,6 +50,7 @@ if TYPE_CHECKING:
     from kvorum.live.fixed import fixed_settings
     from kvorum.live.start import Timings
     from kvorum.live.typed import Settings, settings
+    from kvorum.locks.lock import Lock
     from kvorum.once import Once
 
 __all__ = [
@@ -58,6 +67,9 @@ __all__ = [
     "Heartbeat",
     "HistoryGone",
     "Invalid",
+    "Lock",
+    "LockLost",
+    "LockTimeout",
     "Moment",
     "Once",
     "Page",
@@ -82,6 +94,7 @@ _LOADED_WHEN_USED = {
     "Entry": "kvorum.answers",
     "Heartbeat": "kvorum.history.watch",
     "Invalid": "kvorum.live.errors",
+    "Lock": "kvorum.locks.lock",
     "Moment": "kvorum.history.moments",
     "Once": "kvorum.once",
     "Page": "kvorum.answers",

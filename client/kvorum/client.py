@@ -14,13 +14,14 @@ from kvorum.connection import Request
 from kvorum.operations.base import read_mode
 from kvorum.operations.history import History
 from kvorum.operations.keys import Keys
+from kvorum.operations.locks import Locks
 
 _MEMBERS = "/v1/cluster/members"
 _TRANSFER = "/v1/cluster/transfer"
 _SNAPSHOT = "/v1/snapshot"
 
 
-class Client(Keys, History):
+class Client(Keys, History, Locks):
     """A client for a cluster. Every node accepts every request.
 
     The client keeps its connections open. Close it with :meth:`close`, or use a ``with`` block.
@@ -32,7 +33,7 @@ class Client(Keys, History):
     once. Other writes, and all writes to Consul, are repeated only if they certainly had no effect.
 
     With a Consul server, only these methods work: :meth:`reload`, :meth:`leader`, and the methods
-    for keys and snapshots except :meth:`scan` and :meth:`scan_pages`.
+    for keys, locks and snapshots except :meth:`scan` and :meth:`scan_pages`.
 
     Every method that sends a request raises a :class:`ClientError` if the request fails in the
     end.

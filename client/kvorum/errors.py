@@ -7,6 +7,8 @@
         ├── AddressInvalid   an address, a token or a variable can't be used
         ├── Conflict         a revert, a rollback or a purge conflicts with the current keys
         ├── HistoryGone      the history no longer has the answer
+        ├── LockLost         a lock was lost before its release
+        ├── LockTimeout      a lock was not acquired in time
         ├── PermissionDenied the token lacks a permission
         ├── TlsFailed        there was no TLS connection
         └── Unreachable      there was no connection
@@ -95,6 +97,18 @@ class HistoryGone(ClientError):
     def oldest(self) -> int | None:
         """The oldest index that works; None if the node has named none."""
         return self.problem.get("oldest")
+
+
+class LockLost(ClientError):
+    """A lock was lost before its release, so another process may have held it in the meantime."""
+
+    exit_code = 13
+
+
+class LockTimeout(ClientError):
+    """A lock was not acquired within its timeout."""
+
+    exit_code = 12
 
 
 class TlsFailed(ClientError):

@@ -37,6 +37,10 @@ COMMANDS = {
     "Real clusters under faults": {
         "write-faults": (".faults.write_faults", "writes while leaders, workers and disks fail"),
         "session-faults": (".faults.session_faults", "sessions and locks while leaders change"),
+        "lock-faults": (
+            ".faults.lock_faults",
+            "hand-overs of `client.lock` under kills and pauses",
+        ),
         "watch-faults": (".faults.watch_faults", "blocking queries while leaders are killed"),
         "expiry": (".faults.expiry", "keys with TTLs while leaders are killed"),
         "older-copies": (".faults.older_copies", "disks that return to an earlier state"),

@@ -42,11 +42,16 @@ Exit codes:
   9    the outcome of a write is unknown: it may have happened
   10   status: the node works, but the cluster has a problem
   11   status: the node has no leader or no quorum, or is not ready
+  12   lock: not acquired in time, 13 lost while the program ran
   130  interrupted (Ctrl-C), 143 terminated
 """
 
 FILTERED = "the token may not read all keys with this prefix, so keys may be missing"
 """The warning for a listing after which :attr:`kvorum.Client.filtered` is true."""
+
+INHERITED_UMASK = os.umask(0o077)
+"""The umask with which this process was started, for the programs that it runs."""
+os.umask(INHERITED_UMASK)
 
 _REASON = "kvorum.reason"
 _Command = TypeVar("_Command", bound=Callable[..., Any])

@@ -68,7 +68,7 @@ class Base:
         return answers.expires(self._node.headers)
 
     def close(self) -> None:
-        """Close all connections, and end all watches."""
+        """Close all connections, and end all watches. Locks that are still held count as lost."""
         self._node.close()
 
     def __enter__(self) -> Self:

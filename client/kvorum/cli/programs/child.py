@@ -1,0 +1,246 @@
+"""Runs a program as if this process were not in between: signals, the terminal, the exit code.
+
+The program gets its own process group, so that stopping it also stops what it has started.
+"""
+
+import logging
+import os
+import select
+import signal
+import subprocess
+import sys
+import time
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import ExitStack, suppress
+from typing import Any, Self
+
+import click
+
+from kvorum.cli.console import INHERITED_UMASK, printable
+from kvorum.errors import KvorumError
+
+_TO_GROUP = ("SIGINT", "SIGQUIT", "SIGTSTP", "SIGCONT", "SIGWINCH")
+"""A terminal sends these signals to a whole process group, so they are passed on in that way."""
+_TO_PROGRAM = ("SIGTERM", "SIGHUP", "SIGUSR1", "SIGUSR2", "SIGALRM")
+_ENDING = ("SIGTERM", "SIGINT", "SIGQUIT")
+_GUARD = 'while read -r line; do group=$line; done; [ -z "$group" ] || kill -s KILL -- "-$group"'
+"""Kills the last process group that was named, when the pipe from this process closes."""
+_PR_SET_CHILD_SUBREAPER = 36
+_GLANCE_SECONDS = 0.1
+
+log = logging.getLogger("kvorum")
+
+
+class NotStarted(KvorumError):
+    """The program can't be started. The exit codes are those of a shell."""
+
+    def __init__(self, program: str, error: OSError) -> None:
+        super().__init__(f"the program {printable(program)} can't be started: {error.strerror}")
+        self.exit_code = 127 if isinstance(error, FileNotFoundError) else 126
+
+
+def stop_option(seconds_max: float) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
+    """The option ``--stop-timeout``. The command's function receives ``stop_seconds``."""
+    return click.option(
+        "--stop-timeout",
+        "stop_seconds",
+        metavar="SECONDS",
+        type=click.FloatRange(0, seconds_max),
+        default=10,
+        show_default=True,
+        help="The time between SIGTERM and SIGKILL when kvorum stops the program.",
+    )
+
+
+def show_log() -> None:
+    """Print the warnings of the client library on standard error."""
+    handler = logging.StreamHandler()
+    handler.setFormatter(logging.Formatter("kvorum: %(message)s"))
+    log.addHandler(handler)
+
+
+class Child:
+    """A program that can be started and stopped several times. Use it in a ``with`` block of the
+    main thread. In this block, signals go to the program, and all child processes are reaped.
+
+    :ivar code: the exit code of the latest start, 128+N after signal N; None while it runs.
+    :ivar was_told_to_end: whether a user or a supervisor has asked the program to end.
+    """
+
+    def __init__(self, arguments: Sequence[str], stop_seconds: float) -> None:
+        self.code: int | None = None
+        self.was_told_to_end = False
+        self._arguments, self._stop_seconds = arguments, stop_seconds
+        self._pid = 0
+        self._signals: deque[int] = deque()
+        self._guard: subprocess.Popen[bytes] | None = None
+        self._terminal: int | None = None
+        self._exit = ExitStack()
+        # The pipe is never closed, because other threads may call wake at any time.
+        self._wakeups, self._waker = os.pipe()
+        os.set_blocking(self._waker, False)
+
+    def __enter__(self) -> Self:
+        os.umask(INHERITED_UMASK)
+        _adopt_orphans()
+        with suppress(OSError):
+            self._terminal = os.open("/dev/tty", os.O_RDWR)
+            self._exit.callback(os.close, self._terminal)
+        self._exit.callback(signal.set_wakeup_fd, signal.set_wakeup_fd(self._waker))
+        for name in (*_TO_GROUP, *_TO_PROGRAM, "SIGCHLD"):
+            number = signal.Signals[name]
+            # The program inherits an ignored signal, as nohup expects.
+            if name == "SIGCHLD" or signal.getsignal(number) != signal.SIG_IGN:
+                self._exit.callback(signal.signal, number, signal.signal(number, self._note))
+        if os.getpid() != 1:  # the end of a container's first process kills all others
+            self._guard = self._exit.enter_context(
+                subprocess.Popen(
+                    ["/bin/sh", "-c", _GUARD],
+                    bufsize=0,
+                    stdin=subprocess.PIPE,
+                    stdout=subprocess.DEVNULL,
+                    stderr=subprocess.DEVNULL,
+                    start_new_session=True,
+                )
+            )
+        return self
+
+    def __exit__(self, *_exception: object) -> None:
+        with self._exit:
+            self.stop()
+
+    def start(self, environ: Mapping[bytes, bytes]) -> None:
+        """Start the program.
+
+        :raises NotStarted: when the system refuses.
+        """
+        try:
+            # Unlike a fork, this runs no Python code in the child, which threads would make unsafe.
+            self._pid = os.posix_spawnp(
+                self._arguments[0],
+                list(self._arguments),
+                environ,
+                setpgroup=0,
+                setsigdef=(signal.SIGPIPE, signal.SIGXFSZ),  # Python ignores these
+            )
+        except OSError as error:
+            raise NotStarted(self._arguments[0], error) from error
+        self.code = None
+        self._tell_guard(str(self._pid))
+
+    def wake(self) -> None:
+        """Make :meth:`wait` check its condition. Any thread may call this."""
+        with suppress(BlockingIOError):
+            os.write(self._waker, b"\0")
+
+    def wait(self, until: Callable[[], bool]) -> None:
+        """Pass signals on until the program has ended, or the condition is true."""
+        while self.code is None and not until():
+            self._step(None)
+
+    def stop(self) -> int:
+        """End the program, and then the rest of its process group: with SIGTERM, and with SIGKILL
+        when the time is over. Return the exit code of the program.
+        """
+        if self._pid:
+            deadline = time.monotonic() + self._stop_seconds
+            self._terminate(self._pid, lambda: self.code is None, deadline)
+            self._terminate(-self._pid, lambda: _send(-self._pid, 0), deadline)
+            if _send(-self._pid, signal.SIGKILL):
+                log.warning("the program was killed %g s after SIGTERM", self._stop_seconds)
+            while self.code is None:
+                _send(self._pid, signal.SIGKILL)  # it may have left its group
+                self._step(_GLANCE_SECONDS)
+            self._tell_guard("")
+            self._move_terminal(self._pid, os.getpgrp())
+            self._pid = 0
+        return self.code or 0
+
+    def _terminate(self, target: int, runs: Callable[[], bool], deadline: float) -> None:
+        if runs():
+            _send(target, signal.SIGTERM)
+            _send(-self._pid, signal.SIGCONT)
+        while runs() and time.monotonic() < deadline:
+            self._step(_GLANCE_SECONDS)
+
+    def _note(self, number: int, _frame: object) -> None:
+        self.was_told_to_end |= signal.Signals(number).name in _ENDING
+        if number != signal.SIGCHLD:
+            self._signals.append(number)
+        self.wake()
+
+    def _step(self, seconds: float | None) -> None:
+        """Pass on the signals that have arrived, or else wait for news. Then reap."""
+        if not self._signals and select.select([self._wakeups], [], [], seconds)[0]:
+            os.read(self._wakeups, 4096)
+        elif self._signals:
+            number = self._signals.popleft()
+            is_for_program = self.code is None and signal.Signals(number).name in _TO_PROGRAM
+            _send(self._pid if is_for_program else -self._pid, number)
+        with suppress(ChildProcessError):
+            while (found := os.waitpid(-1, os.WNOHANG | os.WUNTRACED))[0]:
+                if found[0] == self._pid:
+                    self._judge(found[1])
+
+    def _judge(self, status: int) -> None:
+        if os.WIFSTOPPED(status):
+            self._follow_stop(os.WSTOPSIG(status))
+            return
+        code = os.waitstatus_to_exitcode(status)
+        self.code = code if code >= 0 else 128 - code
+        # While the program has the terminal, Ctrl-C does not reach this process.
+        had_terminal = self._move_terminal(self._pid, os.getpgrp())
+        self.was_told_to_end |= had_terminal and self.code == 128 + signal.SIGINT
+
+    def _follow_stop(self, number: int) -> None:
+        """Do the job control of a shell. The program gets the terminal only when it needs it, so
+        that a pager in the same pipeline can otherwise keep it.
+        """
+        if number == signal.SIGSTOP or self._terminal is None:
+            return
+        if number == signal.SIGTSTP or not self._move_terminal(os.getpgrp(), self._pid):
+            self._move_terminal(self._pid, os.getpgrp())
+            handler = signal.signal(signal.SIGTSTP, signal.SIG_DFL)
+            os.killpg(0, signal.SIGTSTP)
+            # The signal stops this process within this time, unless no shell could continue it.
+            select.select([], [], [], _GLANCE_SECONDS)
+            signal.signal(signal.SIGTSTP, handler)
+        self._signals.append(signal.SIGCONT)
+
+    def _move_terminal(self, owner: int, receiver: int) -> bool:
+        """Give the terminal to a process group, if another given group has it."""
+        with suppress(OSError):
+            if self._terminal is not None and os.tcgetpgrp(self._terminal) == owner:
+                mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTTOU})
+                try:
+                    os.tcsetpgrp(self._terminal, receiver)
+                finally:
+                    signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+                return True
+        return False
+
+    def _tell_guard(self, group: str) -> None:
+        if self._guard is not None and self._guard.stdin is not None:
+            with suppress(BrokenPipeError):
+                self._guard.stdin.write(f"{group}\n".encode())
+
+
+def _send(target: int, number: int) -> bool:
+    """Send a signal. Return False if no process can receive it."""
+    try:
+        os.kill(target, number)
+    except (ProcessLookupError, PermissionError):
+        return False
+    return True
+
+
+def _adopt_orphans() -> None:
+    """Become the parent of the program's orphans. Where no process reaps them, as in many
+    containers, they would stay in the process group for ever.
+    """
+    if sys.platform == "linux":
+        with suppress(ImportError, OSError, AttributeError):
+            import ctypes  # noqa: PLC0415 - some builds of Python lack it
+
+            ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, ctypes.c_ulong(1), 0, 0, 0)

@@ -1,0 +1,1 @@
+"""Locks with fencing tokens, which work together with Consul's locks."""

@@ -1,0 +1,150 @@
+"""The requests with which one candidate takes, keeps and releases a lock."""
+
+import json
+import math
+import time
+from typing import NamedTuple
+
+import requests
+
+from kvorum import answers
+from kvorum.connection import NOTHING, Connection, Parameters, Request
+from kvorum.errors import ClientError
+from kvorum.operations.transactions import key_path
+
+LOCK_FLAGS = 0x2DDCCBC058A50C18
+"""The flags by which Consul's clients recognize the key of a lock."""
+TTL_SECONDS_MIN, TTL_SECONDS_MAX = 10, 86_400
+DELAY_SECONDS_MAX = 60
+
+
+def now() -> float:
+    """Monotonic seconds. On Linux, they include the time in which the machine was suspended."""
+    if hasattr(time, "CLOCK_BOOTTIME"):
+        return time.clock_gettime(time.CLOCK_BOOTTIME)
+    return time.monotonic()
+
+
+class Terms(NamedTuple):
+    """What a candidate asks for; see :meth:`kvorum.Client.lock`."""
+
+    key: str
+    name: str
+    ttl: float
+    lock_delay: float
+
+    def check(self) -> None:
+        """Raise a ValueError if the cluster would refuse the terms."""
+        if not self.key or key_path(self.key) is None:
+            raise ValueError(f"the key of a lock must fit into a URL path, unlike {self.key!r}")
+        if not TTL_SECONDS_MIN <= self.ttl <= TTL_SECONDS_MAX:
+            raise ValueError(
+                f"ttl is {self.ttl}; allowed: {TTL_SECONDS_MIN} to {TTL_SECONDS_MAX} seconds"
+            )
+        if not 0 <= self.lock_delay <= DELAY_SECONDS_MAX:
+            raise ValueError(
+                f"lock_delay is {self.lock_delay}; allowed: 0 to {DELAY_SECONDS_MAX} seconds"
+            )
+
+
+class Seen(NamedTuple):
+    """The key of a lock at one moment. A missing key looks like a free lock.
+
+    :ivar cursor: a blocking query with this index waits for the next change.
+    :ivar session: the holder; empty if there is none.
+    """
+
+    cursor: int
+    session: str = ""
+    flags: int = LOCK_FLAGS
+    create_index: int = 0
+    modify_index: int = 0
+
+
+class Claim:
+    """One session and one key. Each request tries each node once, and leaves a silent node early
+    enough to renew the session at another one.
+
+    :ivar session: the id; empty until the first :meth:`refresh`.
+    :ivar renewed_at: when the last successful renewal was *sent*, by :func:`now`. The cluster
+        begins to count later, so it can't end the session before this process expects that.
+    """
+
+    def __init__(self, node: Connection, terms: Terms) -> None:
+        self.terms = terms
+        self.session = ""
+        self.renewed_at = -math.inf
+        self._node, self._path = node, key_path(terms.key) or ""
+        self._answer_seconds = min(terms.ttl / 4, 10)
+
+    @property
+    def age(self) -> float:
+        """The seconds since :attr:`renewed_at`."""
+        return now() - self.renewed_at
+
+    def refresh(self) -> None:
+        """Renew the session, or create one if there is none."""
+        if self.session and self.renew():
+            return
+        fields = {
+            "Name": self.terms.name,
+            "TTL": f"{self.terms.ttl:.3f}s",
+            "LockDelay": f"{self.terms.lock_delay:.3f}s",
+        }
+        sent_at = now()
+        response = self._write("/v1/session/create", body=json.dumps(fields).encode())
+        self.session, self.renewed_at = str(self._node.json(response, dict).get("ID")), sent_at
+
+    def renew(self) -> bool:
+        """Renew the session. Return False if it has ended."""
+        sent_at, path = now(), f"/v1/session/renew/{self.session}"
+        # A renewal may arrive twice, like a read.
+        request = Request("PUT", path, reads=True, answer_seconds=self._answer_seconds)
+        if self._send(request).status_code == 404:
+            return False
+        self.renewed_at = sent_at
+        return True
+
+    def look(self, index: int = 0, seconds: float = 0) -> Seen:
+        """Read the key. With an index, first wait up to ``seconds`` for a later change."""
+        blocking = {"index": str(index), "wait": f"{max(seconds, 0.001):.3f}s"} if index else {}
+        # A node adds up to a sixteenth to the wait.
+        patience = self._answer_seconds + (seconds * 17 / 16 if index else 0)
+        query = {"consistent": "", **blocking}
+        response = self._send(Request("GET", self._path, query, answer_seconds=patience))
+        try:
+            index = max(1, int(response.headers[answers.READ_INDEX_HEADER]))
+            if response.status_code == 404:
+                return Seen(index)
+            (row,) = self._node.json(response, list)
+            holder = row.get("Session") or ""
+            return Seen(index, holder, row["Flags"], row["CreateIndex"], row["ModifyIndex"])
+        except (KeyError, ValueError, AttributeError) as error:
+            raise ClientError(f"{self._node.url} sent a key that can't be read") from error
+
+    def take(self) -> bool:
+        """Try to lock the key. Return False if it is held, or has a lock delay."""
+        query: Parameters = {"acquire": self.session, "flags": LOCK_FLAGS}
+        return self._node.verdict(self._write(self._path, query))
+
+    def unlock(self, *, patient: bool) -> bool:
+        """Unlock the key, without a lock delay. Return False if the session did not hold it."""
+        query: Parameters = {"release": self.session, "flags": LOCK_FLAGS}
+        return self._node.verdict(self._write(self._path, query, patient=patient))
+
+    def destroy(self) -> None:
+        """End the session. A request to lock the key that is still on its way then fails."""
+        self._write(f"/v1/session/destroy/{self.session}")
+
+    def _write(
+        self, path: str, query: Parameters = NOTHING, body: bytes = b"", *, patient: bool = False
+    ) -> requests.Response:
+        headers = self._node.write_headers(None, "", "")
+        request = Request("PUT", path, query, body, headers, answer_seconds=self._answer_seconds)
+        return self._node.found(self._send(request, patient=patient))
+
+    def _send(self, request: Request, *, patient: bool = False) -> requests.Response:
+        response = self._node.send(request, patient=patient)
+        if response.status_code not in {200, 404}:
+            raise self._node.refused(request, response)
+        return response

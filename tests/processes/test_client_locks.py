@@ -1,0 +1,213 @@
+"""``client.lock`` and ``kvorum lock`` with a real node."""
+
+import os
+import signal
+import subprocess
+import sys
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from queue import SimpleQueue
+
+import pytest
+
+from kvorum import Client, ClientError, Conflict, LockLost, LockTimeout
+from kvorum.locks import claim, tenure
+from tests.support.cluster import PATIENCE_SECONDS, Node, alive, running, wait_until
+from tests.support.consul_server import find_consul
+from tests.support.programs import started
+from tests.support.relay import Relay
+
+pytestmark = pytest.mark.processes
+KEY = "jobs/.lock"
+LONG = {"ttl": 3600, "lock_delay": 60}
+"""With these, no pause of the machine ends a lock, and a test fails if it meets a lock delay."""
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
+    """One node for all tests."""
+    with running(tmp_path_factory.mktemp("locks"), 1) as cluster:
+        yield cluster.nodes[0]
+
+
+@pytest.fixture
+def client(node: Node) -> Iterator[Client]:
+    """A client of the node, which has no keys."""
+    with Client(node.url) as made:
+        made.delete_tree("")
+        yield made
+
+
+def holder(client: Client, key: str = KEY) -> str:
+    """The session that holds a key."""
+    return client.call("GET", f"/v1/kv/{key}")[0].get("Session", "")
+
+
+def test_threads_take_turns_with_rising_tokens(client: Client) -> None:
+    """A release causes no lock delay, and leaves no session."""
+    before, tokens, inside = client.call("GET", "/v1/session/list"), [], threading.Lock()
+
+    def work(_number: int) -> None:
+        with client.lock(KEY, timeout=50, **LONG) as lock:
+            assert inside.acquire(blocking=False)
+            tokens.append(lock.token)
+            client.put("work", "done")
+            inside.release()
+        assert not lock.lost
+
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(work, range(12)))
+    assert tokens == sorted(set(tokens))
+    assert client.call("GET", "/v1/session/list") == before
+
+
+def test_refusals(client: Client) -> None:
+    """A held lock, a key with data and wrong parameters each have their own error."""
+    with client.lock(KEY, **LONG) as lock:
+        for timeout in (0, 0.05):
+            with pytest.raises(LockTimeout, match="another client holds it"):
+                client.lock(KEY, timeout=timeout).acquire()
+        with pytest.raises(RuntimeError, match="already in use"):
+            lock.acquire()
+    client.put("data", "precious")
+    with pytest.raises(Conflict, match="not a lock"):
+        client.lock("data").acquire()
+    assert client.get("data").value == b"precious"
+    for wrong in ({"ttl": 9}, {"lock_delay": 61}, {"timeout": -1}):
+        with pytest.raises(ValueError, match=next(iter(wrong))):
+            client.lock(KEY, **wrong)
+    with pytest.raises(ClientError, match="can't be reached"):
+        Client("127.0.0.1:1").lock(KEY).acquire()
+
+
+@pytest.mark.parametrize("deleted", ["key", "session"])
+def test_a_deletion_is_a_loss(client: Client, deleted: str) -> None:
+    """The holder learns of it before its next renewal, and the next token is larger."""
+    errors: SimpleQueue[LockLost] = SimpleQueue()
+    lock = client.lock(KEY, ttl=3600, lock_delay=0.2, on_lost=errors.put)
+    lock.acquire()
+    if deleted == "key":
+        client.delete(KEY)
+    else:
+        client.call("PUT", f"/v1/session/destroy/{holder(client)}")
+    assert lock.lost.wait(PATIENCE_SECONDS)
+    assert deleted in str(errors.get(timeout=PATIENCE_SECONDS))
+    with client.lock(KEY, **LONG) as following:
+        assert following.token > lock.token
+        with pytest.raises(LockLost):
+            lock.__exit__(None, None, None)
+        assert holder(client)
+
+
+def test_the_clock_alone_ends_a_lock(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The time counts from the sending of a renewal, and no thread has to run for the loss."""
+    clock = [0.0]
+    for module in (claim, tenure):
+        monkeypatch.setattr(module, "now", lambda: clock[0])
+    monkeypatch.setattr(tenure.Tenure, "start", lambda *_: None)
+
+    def delay_response(request: bytes) -> bool:
+        clock[0] = 100 if b"LockDelay" in request else clock[0]
+        return False
+
+    with Relay(client.url) as relay, Client(relay.address) as slow:
+        relay.breaks = delay_response
+        lock = slow.lock(KEY, **LONG)
+        lock.acquire()
+        assert clock == [100]
+        clock[0] = 3599
+        lock.check()
+        clock[0] = 3600
+        assert lock.lost.is_set()
+        with pytest.raises(LockLost, match="no renewal"):
+            lock.release()
+    assert not holder(client)
+
+
+def test_unknown_outcomes_and_failover(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    """No response to an acquisition arrives, and renewals succeed only at the second address."""
+    monkeypatch.setattr(tenure, "RENEWALS_PER_TTL", 36_000)
+    renewals = []
+
+    def count(request: bytes) -> bool:
+        renewals.extend([1] * (b"/renew/" in request))
+        return b"acquire=" in request
+
+    with Relay(client.url) as first, Relay(client.url) as second:
+        first.breaks = lambda request: b"acquire=" in request or b"/renew/" in request
+        second.breaks = count
+        with Client([first.address, second.address]) as own, own.lock(KEY, **LONG) as lock:
+            assert lock.token == client.get(KEY).modify_index
+            wait_until(lambda: len(renewals) > 3, "the session is renewed")
+        with Client(first.address) as own, pytest.raises(LockTimeout, match="unknown"):
+            own.lock(KEY, timeout=0, **LONG).acquire()
+    assert not holder(client)
+
+
+def test_a_child_leaves_the_lock_to_its_parent(client: Client) -> None:
+    """The child of a fork sees the lock as lost, and leaves the block without a release."""
+    program = f"""if True:
+        import os, kvorum
+        with kvorum.Client({client.url!r}) as client, client.lock("k", ttl=3600) as lock:
+            if os.fork():
+                os.wait()
+            print(bool(lock.lost), "Session" in client.call("GET", "/v1/kv/k")[0], flush=True)
+    """
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, check=True)
+    assert done.stdout.split() == [b"True", b"True", b"False", b"True"]
+
+
+@pytest.mark.skipif(not find_consul(), reason="needs Consul")
+def test_consul_lock_is_excluded_and_excludes(client: Client, tmp_path: Path) -> None:
+    """Each waits while the other holds the lock, and gets it afterwards."""
+    command = [find_consul(), "lock", f"-http-addr={client.url}"]
+    with client.lock(KEY, **LONG) as first:
+        refused = subprocess.run(
+            [*command, "-timeout=100ms", "jobs", "echo ran"], capture_output=True, check=False
+        )
+        assert (refused.stdout, b"timeout" in refused.stderr) == (b"", True)
+        script = f"echo ran; until [ -e {tmp_path}/end ]; do sleep 0.05; done"
+        consul = subprocess.Popen([*command, "jobs", script], stdout=subprocess.PIPE)
+    with consul:
+        try:
+            assert consul.stdout.readline() == b"ran\n"
+            with pytest.raises(LockTimeout):
+                client.lock(KEY, timeout=0).acquire()
+        finally:
+            (tmp_path / "end").touch()
+        with client.lock(KEY, timeout=PATIENCE_SECONDS, **LONG) as second:
+            assert second.token > first.token
+
+
+def test_the_command_passes_everything_on(client: Client) -> None:
+    """The program gets the token, the umask, input and signals. Its exit code comes back."""
+    script = 'trap "exit 7" USR1; read x; echo $x $KVORUM_LOCK_TOKEN $(umask); sleep 600 & wait'
+    with started(client.url, "lock", KEY, script=script, umask=0o027) as run:
+        run.write("hello")
+        assert run.line().split() == ["hello", str(client.get(KEY).modify_index), "0027"]
+        with started(client.url, "lock", "--timeout=0", KEY, script="echo ran") as second:
+            assert second.end() == (12, "")
+        run.process.send_signal(signal.SIGUSR1)
+        assert run.end() == (7, "")
+    assert not holder(client)
+    with started(client.url, "lock", KEY, "--", "/no/such/program") as run:
+        assert run.end() == (127, "")
+    assert not holder(client)
+
+
+@pytest.mark.parametrize("fault", ["lost", "killed"])
+def test_the_program_never_outlives_the_lock(client: Client, fault: str) -> None:
+    """Also a process that the program has started ends, although it ignores SIGTERM."""
+    script = 'trap "" TERM; trap "echo got" USR1; sleep 600 & echo $$ $!; wait; wait'
+    with started(client.url, "lock", "--stop-timeout=0.1", fault, script=script) as run:
+        pids = [int(word) for word in run.line().split()]
+        run.process.send_signal(signal.SIGUSR1)
+        assert run.line() == "got"
+        if fault == "lost":
+            client.delete(fault)
+        else:
+            os.killpg(run.process.pid, signal.SIGKILL)
+        assert run.end() == (13 if fault == "lost" else -signal.SIGKILL, "")
+        wait_until(lambda: not any(map(alive, pids)), "the program has ended")

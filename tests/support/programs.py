@@ -1,0 +1,64 @@
+"""Runs ``kvorum lock`` and ``kvorum exec`` with a shell script as their program."""
+
+import os
+import select
+import subprocess
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any
+
+from tests.support.cluster import PATIENCE_SECONDS
+
+
+class Run:
+    """A running command.
+
+    :ivar errors: its standard error, after :meth:`end`.
+    """
+
+    def __init__(self, process: Any) -> None:
+        self.process = process
+        self.errors = ""
+
+    def write(self, line: str) -> None:
+        """Send a line to standard input."""
+        self.process.stdin.write(f"{line}\n".encode())
+
+    def line(self) -> str:
+        """Wait for the next line of standard output."""
+        assert select.select([self.process.stdout], [], [], PATIENCE_SECONDS)[0], "no output"
+        return str(self.process.stdout.readline().decode().rstrip())
+
+    def end(self) -> tuple[int, str]:
+        """Wait for the end. Return the exit code and the rest of the output."""
+        output, errors = self.process.communicate(timeout=PATIENCE_SECONDS)
+        self.errors = errors.decode()
+        assert "Traceback" not in self.errors, self.errors
+        return self.process.returncode, output.decode()
+
+
+@contextmanager
+def started(
+    url: str, *arguments: str, script: str = "", before: Sequence[str] = (), **options: Any
+) -> Iterator[Run]:
+    """Start ``kvorum`` in a session of its own, and kill it at the end.
+
+    :param before: a command that starts ``kvorum``.
+    :param options: for :class:`subprocess.Popen`.
+    """
+    program = ["--", "sh", "-c", script] if script else []
+    with subprocess.Popen(
+        [*before, sys.executable, "-m", "kvorum", *arguments, *program],
+        env={**os.environ, "KVORUM_HTTP_ADDR": url},
+        bufsize=0,
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        start_new_session=True,
+        **options,
+    ) as process:
+        try:
+            yield Run(process)
+        finally:
+            process.kill()

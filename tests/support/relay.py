@@ -1,0 +1,49 @@
+"""A TCP relay in front of a node, with which a test cuts one client off."""
+
+import select
+import socket
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from socketserver import BaseRequestHandler, ThreadingTCPServer
+
+
+class Relay(ThreadingTCPServer):
+    """Passes bytes between its clients and a node, inside a ``with`` block.
+
+    :ivar silent: while True, all bytes vanish, and the connections stay open.
+    :ivar breaks: gets the latest bytes of a request. If it returns True, the connection is closed
+        instead of passing on the response.
+    """
+
+    daemon_threads = True
+
+    def __init__(self, url: str) -> None:
+        super().__init__(("127.0.0.1", 0), _Handler)
+        self.target = "127.0.0.1", int(url.rpartition(":")[2])
+        self.address = f"127.0.0.1:{self.server_address[1]}"
+        self.silent = False
+        self.breaks: Callable[[bytes], bool] = lambda _request: False
+        threading.Thread(target=self.serve_forever, args=(0.1,), daemon=True).start()
+
+    def __exit__(self, *_exception: object) -> None:
+        self.shutdown()
+        self.server_close()
+
+
+class _Handler(BaseRequestHandler):
+    server: Relay
+
+    def handle(self) -> None:
+        client, request = self.request, b""
+        with suppress(OSError), socket.create_connection(self.server.target) as node:
+            for one in (client, node):
+                one.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            while True:
+                source = select.select([client, node], [], [])[0][0]
+                data = source.recv(65536)
+                if not data or (source is node and self.server.breaks(request)):
+                    return
+                request = data if source is client else request
+                if not self.server.silent:
+                    (node if source is client else client).sendall(data)
