@@ -25,6 +25,10 @@ from kvorum.text import escaped
 from kvorum.variables import Variables
 
 CONNECT_SECONDS = 3.0
+FAILOVER_SECONDS = 5.0
+"""How long the first node may be silent, if another node can take the request. A frozen node still
+accepts connections.
+"""
 IDLE_CONNECTIONS_MAX = 64
 """How many connections to one node stay open. More threads can send requests at the same time."""
 _PAUSE_SECONDS_MIN, _PAUSE_SECONDS_MAX = 0.1, 1.0
@@ -228,8 +232,9 @@ class Connection:
             failures: list[ClientError] = []
             first = self.urls.index(self._preferred)
             for url in self.urls[first:] + self.urls[:first]:
+                attempt = self._hurried(request) if is_first and not failures else request
                 try:
-                    return self._conclude(url, request, doubt, since)
+                    return self._conclude(url, attempt, doubt, since)
                 except ClientError as error:
                     failures.append(error)
                     if doubt is None and error.outcome == UNKNOWN:
@@ -242,6 +247,13 @@ class Connection:
                 raise _summary(failures, doubt)
             threading.Event().wait(random.uniform(pause / 2, pause))  # noqa: S311 - no secret
             pause, is_first = min(2 * pause, _PAUSE_SECONDS_MAX), False
+
+    def _hurried(self, request: Request) -> Request:
+        """Shorten the time limit of a request that can safely go to another node."""
+        is_safe = not request.writes or KEY_HEADER in request.headers
+        if len(self.urls) == 1 or not is_safe or request.answer_seconds or request.stream:
+            return request
+        return request._replace(answer_seconds=min(self._answer_seconds, FAILOVER_SECONDS))
 
     def avoid(self, url: str) -> None:
         """Begin later requests with the node after this one."""

@@ -154,3 +154,13 @@ def test_a_child_has_its_own_connection(node: Any) -> None:
         os.waitpid(child, 0)
         assert client.keys() == ["child", "parent"]
     assert node.ports[0] == node.ports[2] != node.ports[1]
+
+
+def test_a_frozen_node_is_left_early(other: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    """It accepts the connection, but the client does not wait for its usual time limit."""
+    monkeypatch.setattr(connection, "FAILOVER_SECONDS", 0.05)
+    other.store("k", b"v")
+    with socket.create_server(("127.0.0.1", 0)) as frozen:
+        addresses = [f"127.0.0.1:{frozen.getsockname()[1]}", other.address]
+        with Client(addresses, answer_seconds=3_600) as client:
+            assert client.get("k").value == b"v"
