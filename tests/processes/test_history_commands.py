@@ -74,20 +74,20 @@ def test_find_and_undo_one_change(client: Client, kvorum: Run) -> None:
     assert kvorum("kv", "put", "shop/pool", "500", "--reason", "plus de débit,\nvoilà").code == 0
     client.put("shop/title", "The shop", reason="Nicer")
     (bad,) = json.loads(kvorum("log", "shop/", "--author", "EVE", "-o", "json").out)
-    assert bad["reason"] == "plus de débit, voilà"
-    assert bad["keys"][0]["old"] == {"value": "MTA=", "flags": 0}
+    assert bad["Reason"] == "plus de débit, voilà"
+    assert bad["Keys"][0]["Old"] == "MTA="
     log = kvorum("log", "shop/", "--since", "1h ago").out
     assert log.index("Nicer") < log.index("By:     eve@") < log.index('shop/pool: "10" -> "500"')
 
-    refused = kvorum("revert", bad["index"])
+    refused = kvorum("revert", bad["Index"])
     assert (refused.code, '"500" -> "10"' in refused.out) == (2, True)
-    assert kvorum("revert", bad["index"], "--dry-run", "--yes").code == 0
+    assert kvorum("revert", bad["Index"], "--dry-run", "--yes").code == 0
     assert values(client, "shop/")["pool"] == b"500"
-    assert kvorum("revert", bad["index"], "--yes", "-m", "Too many").code == 0
+    assert kvorum("revert", bad["Index"], "--yes", "-m", "Too many").code == 0
     assert values(client, "shop/") == {"pool": b"10", "title": b"The shop"}
     assert next(client.history("shop/pool")).reason == "Too many"
-    assert kvorum("kv", "get", "shop/pool", "--at", bad["index"]).out == "500"
-    assert kvorum("kv", "get", "shop/pool", "--at", f"{bad['index']}^").out == "10"
+    assert kvorum("kv", "get", "shop/pool", "--at", bad["Index"]).out == "500"
+    assert kvorum("kv", "get", "shop/pool", "--at", f"{bad['Index']}^").out == "10"
     assert kvorum("history", "shop/pool").out.count("shop/pool: ") == 3
     assert kvorum("history", "shop").code == 1
 
@@ -121,7 +121,7 @@ def test_a_rollback_writes_only_what_was_shown(
     assert "name r/" in kvorum("rollback", "r", "--to", good).err
     assert "created  r/b" in kvorum("diff", "r/", "--from", good).out
     done = json.loads(kvorum("rollback", "r/", "--to", good, "--yes", "-o", "json").out)
-    assert (done["count"], values(client, "r/")) == (2, {"a": b"\0\1"})
+    assert (done["Count"], values(client, "r/")) == (2, {"a": b"\0\1"})
     assert list(client.diff("r/", since=good)) == []
     assert list(client.diff("r/", other="none/")) == [Difference("a", Content(b"\0\1", 3), None)]
 
@@ -151,7 +151,7 @@ def test_watch(client: Client, kvorum: Run) -> None:
     client.put("w//odd", "2")
     client.delete("w/a")
     lines = kvorum("watch", "w/", "--since", start, "-n", 2, "-o", "json").out.splitlines()
-    assert [json.loads(line)["keys"][0]["key"] for line in lines] == ["w//odd", "w/a"]
+    assert [json.loads(line)["Keys"][0]["Key"] for line in lines] == ["w//odd", "w/a"]
     assert [one.content for one in client.history("w//odd")] == [Content(b"2")]
     events = client.watch("w/").events()
     assert isinstance(next(events), Heartbeat)

@@ -13,6 +13,7 @@ import click
 from kvorum.cli.console import printable
 from kvorum.errors import HistoryGone
 from kvorum.history.moments import moment_text
+from kvorum.history.records import Content, Difference, Retention, Revision
 
 MOMENTS = (
     "A MOMENT is an index (812, or 812^ for just before it), a time (14:30, '2026-01-31 14:30',"
@@ -54,7 +55,7 @@ def explained() -> Iterator[None]:
 
 
 def as_json(record: object) -> str:
-    """Encode a result of the client in one line. Values are in Base64."""
+    """Encode a result of the client in one line, with the fields of the HTTP API."""
     return json.dumps(record, default=_plain)
 
 
@@ -74,6 +75,25 @@ def _plain(value: object) -> object:
         return b64encode(value).decode("ascii")
     if isinstance(value, datetime):
         return value.isoformat(timespec="milliseconds")
-    if is_dataclass(value):
-        return {field.name: getattr(value, field.name) for field in fields(value)}
-    raise TypeError(f"a {type(value).__name__} has no JSON")
+    if isinstance(value, Retention):
+        rules = [{"Prefix": prefix, "Keep": keep} for prefix, keep in value.values.items()]
+        sizes = {"Bytes": value.bytes_max, "UsedBytes": value.bytes_used}
+        return {"Days": value.days, **sizes, "Values": rules}
+    if isinstance(value, Difference):
+        old, new = _content(value.old, "Old", "OldFlags"), _content(value.new, "New", "NewFlags")
+        return {"Key": value.key, **old, **new}
+    if not is_dataclass(value):
+        raise TypeError(f"a {type(value).__name__} has no JSON")
+    found = {field.name.title(): getattr(value, field.name) for field in fields(value)}
+    if isinstance(value, Revision):
+        found["Type"] = "put" if found.pop("Content") else "delete"
+        found |= _content(value.content, "Value", "Flags")
+    return found
+
+
+def _content(content: Content | None, value: str, flags: str) -> dict[str, object]:
+    if content is None:
+        return {value: None, flags: 0}
+    return ({"Purged": True} if content.value is None else {value: content.value}) | {
+        flags: content.flags
+    }
