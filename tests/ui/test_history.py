@@ -1,5 +1,6 @@
 """The history in a real browser: finding a change, and putting back what it has replaced."""
 
+import time
 from collections.abc import Callable
 
 import pytest
@@ -16,9 +17,8 @@ SETTINGS = WITH_ACL
 
 @pytest.fixture
 def admin(tab: Tab) -> Tab:
-    """A tab with the management token."""
-    tab.open("sign-in")
-    tab.sign_in(MANAGEMENT)
+    """A tab with the management token. It has not loaded a page yet."""
+    tab.keep_token(MANAGEMENT)
     return tab
 
 
@@ -48,7 +48,7 @@ def test_one_prefix_on_a_phone(new_tab: Callable[..., Tab], api: Api) -> None:
     expect(tab.page.locator(".changes li")).to_have_count(50)
     assert "billing" not in tab.page.content()
     tab.follow("Older changes")
-    tab.sees("120 → 0")
+    tab.sees("created shop/test/added; changed shop/test/limit 120 → 0")
     tab.type("Exact author", SCRIPT)
     tab.press("Filter")
     expect(tab.page.locator(".changes li")).to_have_count(1)
@@ -61,26 +61,29 @@ def test_one_prefix_on_a_phone(new_tab: Callable[..., Tab], api: Api) -> None:
     tab.sees("shop-team (web UI) changed 2 keys")
     tab.sees("Nothing could be ordered", "h1")
     assert values(api, *keys, "shop/test/counter") == [b"120", None, b"49"]
-    tab.follow("Undo the revert")
+    tab.follow("Undo this revert…")
+    tab.type("Your name", "Zoë")
     tab.press("Revert 2 keys")
-    tab.sees("Undo the revert")
+    tab.sees("Zoë (shop-team) changed 2 keys")
     assert values(api, *keys) == [b"0", SCRIPT.encode()]
 
     api.put({"shop/prod/currency": b"USD"})
     tab.follow("Changes")
+    tab.sees("Reverted by change", ".changes li:has-text('Nothing could be ordered')")
     revert(tab, "EUR → USD")
     tab.sees("This change can't be reverted")
 
 
 def test_reverting_after_later_changes(admin: Tab, api: Api) -> None:
     """Later changes of other lines stay. Others are dropped only after the user has seen them."""
+    admin.open("")
     api.put({"later": b"a\nb\nc\n"})
     api.by("jonas", "the mistake").put({"later": b"bad\nb\nc\n"})
     api.by("maria", "the improvement").put({"later": b"bad\nb\ngood\n"})
-    revert(admin, "the mistake")  # on the overview, which has followed these changes
+    revert(admin, "the mistake")  # the overview has followed these changes
     admin.sees("the improvement", ".notice")
     admin.press("Revert and keep the later changes")
-    admin.sees("Undo the revert")
+    admin.sees("you can undo it")
     assert values(api, "later") == [b"a\nb\ngood\n"]
 
     api.put({"later": b"other\n"})
@@ -92,7 +95,7 @@ def test_reverting_after_later_changes(admin: Tab, api: Api) -> None:
     admin.sees("unseen", ".diff")
     assert values(api, "later") == [b"unseen\n"]
     admin.press("Revert 1 key and drop the later changes")
-    admin.sees("Undo the revert")
+    admin.sees("you can undo it")
     assert values(api, "later") == [b"a\nb\nc\n"]
 
 
@@ -112,7 +115,7 @@ def test_revisions_of_a_key(admin: Tab, api: Api) -> None:
     admin.follow("Restore the earlier value…")
     expect(admin.page.locator(".diff mark")).to_have_text(["three", "one"])
     admin.press(f"Restore {key}")
-    admin.sees("Restored the value of log entry", ".revisions")
+    admin.sees("Restored the value of change", ".revisions")
     entry = api.entry(key)
     assert (entry["Value"], entry["Flags"]) == (b"one", 2**64 - 1)
 
@@ -145,20 +148,24 @@ def test_secret_and_missing_values(admin: Tab, api: Api) -> None:
     api.put({"vault/db": b"password=hunter2"})
     api.put({"vault/db": b"moved"})
     index = api.entry("vault/db")["ModifyIndex"]
-    for address in ("changes", f"changes/{index}", f"changes/{index}?do=revert", "keys/vault/db"):
-        admin.open(address)
+    admin.open("search")
+    for link in ("Changes", f"Change {index}", "Revert this change…", "vault/db"):
+        admin.follow(link)
         admin.sees("vault/")
         assert "hunter2" not in admin.page.content()
     admin.press("Show the difference")
     admin.sees("hunter2")
     admin.follow("Delete")
     admin.sees("You can undo this")
+    admin.follow("Cancel")
 
     api.call("DELETE", "history/vault/db")
+    admin.page.clock.set_fixed_time(time.time() + 3600)  # an open page reloads its data at times
+    admin.sees("the value was purged")
+    admin.follow("Delete")
     api.call("PUT", "retention", {"Values": [{"Prefix": "", "Keep": False}]})
     try:
         admin.follow("Cancel")
-        admin.sees("the value was purged")
         admin.sees("kvorum retention --keep-values ''")
         expect(admin.page.get_by_role("link", name="Restore")).to_have_count(0)
         admin.follow("Delete")

@@ -122,6 +122,10 @@ class Tab:
         self.sees("Signed in", "footer")
         self.wait_loaded()
 
+    def keep_token(self, secret: str) -> None:
+        """Begin every page with a token. This saves the load of the page that asks for one."""
+        self.page.add_init_script(f"sessionStorage.setItem('kvorum token for /ui/', '{secret}')")
+
     def audit(self) -> None:
         """Check the page with all default rules of axe, and check that it fits its window."""
         self.wait_loaded()

@@ -110,7 +110,7 @@ def past(api: Api, node: Node) -> None:
 def reverting(camera: Camera) -> None:
     """A change, and its revert after a later change of the same key."""
     camera.tab.open("changes?author=maria@laptop")
-    camera.tab.page.get_by_role("link", name="Details").click()
+    camera.tab.page.locator(".changes .actions a").first.click()
     camera.take("change")
     camera.tab.follow("Revert this change…")
     camera.take("revert")

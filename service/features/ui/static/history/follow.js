@@ -9,6 +9,8 @@ import { reload } from "../lib/router.js";
 import { indexOf } from "./record.js";
 
 const INTERVAL_MS = 2000;
+// A purge is not a change of keys, so only a new load finds that an old value is gone.
+const RELOAD_MS = 30_000;
 const CONTROLS = "a, button, summary, input";
 
 /**
@@ -20,6 +22,7 @@ export async function followed({ signal, context }, filter, load, draw) {
   let data = await load();
   const element = h("div.followed", draw(data));
   let since = context.history?.index;
+  let loadedAt = Date.now();
 
   async function update() {
     const { body, headers } = await request("GET", `changes?${filter}&since=${since}&limit=1`)
@@ -28,11 +31,11 @@ export async function followed({ signal, context }, filter, load, draw) {
         if (![400, 410].includes(error.status)) throw error;
         return { headers: (await request("GET", "heads?limit=1&stale")).headers };
       });
-    if (body?.changes.length !== 0) {
+    if (body?.changes.length !== 0 || Date.now() - loadedAt > RELOAD_MS) {
       const fresh = await load();
       if (isInUse(element)) return;
-      if (fingerprint(fresh) !== fingerprint(data)) redraw(element, draw(fresh));
-      data = fresh;
+      if (fingerprint(fresh) !== fingerprint(data)) redraw(element, () => draw(fresh));
+      [data, loadedAt] = [fresh, Date.now()];
     }
     since = indexOf(headers);
   }
@@ -62,13 +65,13 @@ function isInUse(element) {
 }
 
 /** Replace the content, and keep the keyboard's place and what the user has unfolded. */
-function redraw(element, content) {
+function redraw(element, draw) {
   const nameOf = (control) => control.getAttribute("href") ?? control.textContent;
   const named = (name) => [...element.querySelectorAll(CONTROLS)].find((c) => nameOf(c) === name);
   const { activeElement } = document;
   const hadFocus = element.contains(activeElement);
   const unfolded = [...element.querySelectorAll("[open] > summary")].map(nameOf);
-  fill(element, content);
+  fill(element, draw());
   for (const name of unfolded) named(name)?.closest("details")?.setAttribute("open", "");
   if (hadFocus) focus(named(nameOf(activeElement)) ?? element, { preventScroll: true });
 }

@@ -5,14 +5,15 @@ import { nameOf, pathInQuery, pathOf } from "../keys/paths.js";
 import { h } from "../lib/dom.js";
 import { go } from "../lib/router.js";
 import { token } from "../lib/token.js";
-import { counted, number } from "../lib/words.js";
+import { counted, duration, number } from "../lib/words.js";
 import { field, form, input } from "../parts/form.js";
 import { pageHead, section, separated } from "../parts/layout.js";
 import { failure } from "../parts/notice.js";
 import { changes as changedLines, splitLines } from "../values/diff.js";
 import { followed } from "./follow.js";
 import {
-  changeHref, isSecret, keyLink, revertHref, textIn, untrusted, valuesOffNotice, when, who,
+  changeHref, changeLink, isSecret, keyLink, revertHref, revertedIndex, summaryOf, textIn,
+  untrusted, valuesOffNotice, when, who,
 } from "./parts.js";
 import { differenceOf, filterOf, readChanges } from "./record.js";
 
@@ -84,35 +85,46 @@ function filterForm(path, author) {
       h("button", "Filter"))));
 }
 
-const changeList = ({ changes }) =>
-  (changes.length > 0 ? h("ol.changes", changes.map(row)) : h("p.empty", "No changes to show."));
+function changeList({ changes }) {
+  if (changes.length === 0) return h("p.empty", "No changes to show.");
+  const reverts = new Map(changes.map((change) => [revertedIndex(change), change.Index]));
+  return h("ol.changes", changes.map((change) => row(change, reverts.get(change.Index))));
+}
 
-function row(change) {
-  const { Index, Kind, Reason, Summary } = change;
-  const link = (label, href) =>
-    h("a", { href, "aria-label": `${label}: change ${number(Index)}` }, label);
+/** `revert` is the index of a later change that has reverted this one. */
+function row(change, revert) {
+  const { Index, Kind, Reason, Summary, Time } = change;
+  const name = `Change ${number(Index)}`;
+  function showAge({ target }) {
+    target.title = `${duration(Math.max(1000, Date.now() - Date.parse(Time)))} ago`;
+  }
   return h("li",
-    h("time", when(change)),
+    h("time", { onpointerenter: Time && showAge }, when(change)),
     h("div",
       h("p", who(change), Kind === "keys" ? [" ", effect(change)] : [": ", untrusted(Summary)]),
       Boolean(Reason) && h("p.reason", "“", untrusted(Reason), "”"),
-      Kind === "keys" && Summary && h("p.reason", "This ", untrusted(Summary), ".")),
+      Kind === "keys" && Summary && h("p.reason", "This ", summaryOf(change), "."),
+      revert && h("p.reason", h("strong", "Reverted"), " by ", changeLink(revert), ".")),
     h("div.actions",
-      link("Details", changeHref(Index)),
-      Kind === "keys" && link("Revert", revertHref(Index))));
+      h("a", { href: changeHref(Index) }, name),
+      Kind === "keys"
+        && h("a", { href: revertHref(Index), "aria-label": `Revert: ${name}` }, "Revert")));
 }
 
-/** "changed a, b, c and 4 more keys". */
+const verbOf = ({ Old, New }) =>
+  (New === null && "deleted") || (Old === null && "created") || "changed";
+
+/** "changed a, b and 4 more keys; deleted c". */
 function effect({ Keys, More }) {
-  const isAll = (side) => Keys.every((key) => key[side] === null);
-  const verb = (isAll("New") && "deleted") || (isAll("Old") && "created") || "changed";
-  const named = Keys.slice(0, NAMED_KEYS_MAX).map(differenceOf);
-  const rest = Keys.length - named.length;
-  return [
+  const groups = [...Map.groupBy(Keys, verbOf)];
+  const namedMax = Math.ceil(NAMED_KEYS_MAX / groups.length);
+  const phrase = ([verb, keys]) => [
     `${verb} `,
-    separated(named.map((one) => [keyLink(one.path), shortDifference(one)])),
-    (rest > 0 || More) && ` and ${More ? "over " : ""}${counted(rest, "more key")}`,
+    separated(keys.slice(0, namedMax).map(differenceOf)
+      .map((one) => [keyLink(one.path), shortDifference(one)])),
+    keys.length > namedMax && ` and ${counted(keys.length - namedMax, "more key")}`,
   ];
+  return [separated(groups.map(phrase), "; "), More && "; further keys are not counted here"];
 }
 
 /** "20 → 48", if the values differ in one short line. */

@@ -1,7 +1,7 @@
 // How all pages show a change: who made it, when, why, and what it did to a key.
 
 import { keyHref, nameOf } from "../keys/paths.js";
-import { AUTHOR } from "../lib/api.js";
+import { NO_NAME } from "../lib/author.js";
 import { h } from "../lib/dom.js";
 import { counted, moment, number, size } from "../lib/words.js";
 import { command, shellWord } from "../parts/command.js";
@@ -12,9 +12,22 @@ import { textOf } from "../values/formats.js";
 import { concealed, looksSecret } from "../values/secrets.js";
 
 const DIFFERENCES_MAX = 20;
+const UNVERIFIED = "A client can send any name.";
 
 export const changeHref = (index) => `changes/${index}`;
 export const revertHref = (index) => `changes/${index}?do=revert`;
+
+export const changeLink = (index) => h("a", { href: changeHref(index) }, `change ${number(index)}`);
+
+/** The index of the change that a change has reverted, or null. Only the node writes a summary. */
+export const revertedIndex = ({ Summary }) =>
+  Number(Summary?.match(/^reverted change (\d+)$/)?.[1]) || null;
+
+/** The summary of a change. It begins with a verb. */
+export const summaryOf = (change) =>
+  (revertedIndex(change) ? ["reverted ", changeLink(revertedIndex(change))] : untrusted(change.Summary));
+
+export const notVerified = () => h("span.explained", { title: UNVERIFIED }, "not verified");
 
 /** Text from a client. It can't change the direction of the text around it. */
 export const untrusted = (text) => h("bdi", text);
@@ -29,7 +42,7 @@ export function who({ Actor, Author, Address }) {
   if (!Actor) return untrusted(Author || Address || "the cluster");
   if (!Author) return tokenName(Actor);
   const names = [untrusted(Author), tokenName(Actor)];
-  const [first, second] = Author === AUTHOR ? names.toReversed() : names;
+  const [first, second] = Author === NO_NAME ? names.toReversed() : names;
   return [first, quiet(" (", second, ")")];
 }
 
@@ -43,13 +56,13 @@ export function changeFacts(change) {
   const others =
     h("a", { href: `changes?author=${encodeURIComponent(Author)}` }, untrusted(Author));
   return facts({
+    Change: number(Index),
     Reason: Reason ? untrusted(Reason) : quiet("No reason given"),
-    ...(Summary && { Effect: untrusted(Summary) }),
+    ...(Summary && { Effect: summaryOf(change) }),
     Time: when(change, "medium"),
     ...(Actor && { Token: [tokenName(Actor), h("br"), h("small", Actor.Accessor)] }),
-    ...(Author && { Author: [others, quiet(", not verified")] }),
+    ...(Author && { Author: [others, h("br"), h("small", `Not verified. ${UNVERIFIED}`)] }),
     ...(Address && { Address }),
-    "Log entry": number(Index),
   });
 }
 

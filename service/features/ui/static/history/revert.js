@@ -1,6 +1,6 @@
 // Undoes one change, after the user has seen what this would do.
 
-import { reasonField, reasonInput } from "../keys/parts.js";
+import { reasonFields, reasonInput } from "../keys/parts.js";
 import { exactName, pathOfExact } from "../keys/paths.js";
 import { readKey, writeTogether } from "../keys/store.js";
 import { toBytes, toLatin1 } from "../lib/bytes.js";
@@ -11,9 +11,7 @@ import { actions, form, linkButton } from "../parts/form.js";
 import { pageHead, section } from "../parts/layout.js";
 import { failure, notice } from "../parts/notice.js";
 import { merge } from "../values/diff.js";
-import {
-  changeFacts, changeHref, differenceList, keyLink, revertHref, textIn, when, who, why,
-} from "./parts.js";
+import { changeFacts, changeHref, differenceList, keyLink, textIn, when, who, why } from "./parts.js";
 import { differenceOf, planRevert, readRevisions, revert } from "./record.js";
 
 const COMBINED_KEYS_MAX = 20;
@@ -26,7 +24,9 @@ export async function revertPage(change) {
   });
   return [
     pageHead("Revert this change?", [who(change), `, ${when(change)}: `, why(change)]),
-    h("div.with-aside", h("div", content), changeFacts(change)),
+    h("div.with-aside",
+      h("div", content),
+      h("div", h("h2", "The change that you revert"), changeFacts(change))),
   ];
 }
 
@@ -72,10 +72,10 @@ function confirmation(change, differences, control, submit) {
       return reload(notice("warning", "Not reverted: a key has just changed",
         "This page now shows the new difference."));
     }
-    return go(changeHref(index), notice("good", "Reverted", "The revert is a change of its own.",
-      h("a", { href: revertHref(index) }, "Undo the revert")));
+    return go(changeHref(index),
+      notice("good", "Reverted", "The revert is a change of its own, so you can undo it, too."));
   }
-  return form(run, differences, reasonField(reason),
+  return form(run, differences, reasonFields(reason, "Reason for the revert"),
     actions(control, linkButton("Cancel", changeHref(change.Index))));
 }
 

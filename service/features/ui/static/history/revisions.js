@@ -1,6 +1,6 @@
 // The revisions of one key, and the page that restores one of them.
 
-import { pathHead, reasonField, reasonInput } from "../keys/parts.js";
+import { pathHead, reasonFields, reasonInput } from "../keys/parts.js";
 import { keyHref, nameOf } from "../keys/paths.js";
 import { writeKey } from "../keys/store.js";
 import { fill, h } from "../lib/dom.js";
@@ -9,7 +9,9 @@ import { number } from "../lib/words.js";
 import { actions, form, linkButton, submitButton } from "../parts/form.js";
 import { section } from "../parts/layout.js";
 import { notice } from "../parts/notice.js";
-import { changeHref, differenceView, valuesOffNotice, when, who, why } from "./parts.js";
+import {
+  changeHref, differenceView, notVerified, valuesOffNotice, when, who, why,
+} from "./parts.js";
 import { contentOfRevision, keptValues, readRevisions } from "./record.js";
 
 const PAGE_ROWS = 8;
@@ -27,8 +29,8 @@ export async function loadRevisions(path, start) {
 /** "maria, 14:21". */
 export function signature(revision) {
   if (!revision.Time) return when(revision);
-  return [who(revision), !revision.Actor && revision.Author !== "" && ", not verified", ", ",
-    when(revision)];
+  const isOnlyClaimed = !revision.Actor && revision.Author !== "";
+  return [who(revision), isOnlyClaimed && [", ", notVerified()], ", ", when(revision)];
 }
 
 /** `choice.index` remembers the chosen revision while the page follows changes. */
@@ -43,7 +45,7 @@ export function revisionSection({ entry, access, history }, context, choice) {
       h("span", revision.Time ? why(revision) : "The oldest known value"),
       h("small",
         h("span", revision.Type === "delete" && "deleted by ", signature(revision)),
-        Boolean(revision.Time) && h("span", number(revision.Index)))));
+        Boolean(revision.Time) && h("span", `change ${number(revision.Index)}`))));
 
   function choose(place, byUser) {
     buttons.forEach((button, other) => (button.ariaCurrent = other === place ? "true" : null));
@@ -94,7 +96,7 @@ export async function restorePage(entry, index) {
   }
   const reason = reasonInput();
   async function submit() {
-    const text = reason.value.trim() || `Restored the value of log entry ${revision.Index}`;
+    const text = reason.value.trim() || `Restored the value of change ${revision.Index}`;
     const isSaved = await writeKey({ ...entry, flags: after.flags }, after.value, text);
     if (!reason.isConnected) return null;
     if (isSaved) return go(keyHref(path), notice("good", "Restored", text));
@@ -109,7 +111,7 @@ export async function restorePage(entry, index) {
     form(submit,
       session && notice("warning", "A session has locked this key", "The session keeps its lock."),
       differenceView({ path, before: version ? entry : null, after }, "Now", "After restoring"),
-      reasonField(reason),
+      reasonFields(reason),
       actions(submitButton(`Restore ${nameOf(path)}`), linkButton("Cancel", keyHref(path)))),
   ];
 }

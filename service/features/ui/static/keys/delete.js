@@ -6,7 +6,7 @@ import { confirmByName } from "../parts/form.js";
 import { section } from "../parts/layout.js";
 import { mark, notice } from "../parts/notice.js";
 import { valueView } from "./key.js";
-import { keyCount, keyTable, pathHead, reasonField, reasonInput } from "./parts.js";
+import { keyCount, keyTable, pathHead, reasonFields, reasonInput } from "./parts.js";
 import { folderHref, keyHref, nameOf, parentOf } from "./paths.js";
 import { deleteFolder, deleteKey, keysBelow, listFolder } from "./store.js";
 
@@ -31,7 +31,7 @@ export function deleteKeyPage(entry, kept) {
     question("Delete this key?", WAYS_BACK[kept]),
     entry.session && notice("warning", "A session has locked this key", "It loses the lock."),
     confirmByName({ name: nameOf(entry.path), label: "Delete the key", back, submit },
-      reasonField(reason)),
+      reasonFields(reason)),
     section("The value that will be deleted", null, valueView(entry)),
   ];
 }
@@ -51,7 +51,7 @@ export async function deleteFolderPage(path, kept) {
       label: `Delete ${keys}`,
       back: folderHref(path),
       submit: () => deleteFolder(path, reason.value.trim()).then(() => showDeleted(path)),
-    }, reasonField(reason)),
+    }, reasonFields(reason)),
     section(`${which} that will be deleted`, null, keyTable(entries, nameOf)),
   ];
 }

@@ -12,7 +12,7 @@ import { merge, withoutEnd } from "../values/diff.js";
 import { guessFormat, textOf } from "../values/formats.js";
 import { concealed, looksSecret } from "../values/secrets.js";
 import { TextField } from "../values/text-field.js";
-import { countdown, pathHead, reasonField, reasonInput } from "./parts.js";
+import { countdown, pathHead, reasonFields, reasonInput } from "./parts.js";
 import { folderHref, keyHref, nameOf, pathOf } from "./paths.js";
 import { absentEntry, readKey, writeKey } from "./store.js";
 
@@ -126,7 +126,7 @@ class Edit {
       Boolean(lineEndsHint) && h("p.hint", lineEndsHint),
       Boolean(flags) && h("p.hint", `The key keeps its flags (${flags}).`),
       deadline && h("p.hint", "The key keeps its deadline. It expires ", countdown(deadline), "."),
-      reasonField(this.#reason),
+      reasonFields(this.#reason),
       actions(
         submitButton(`${version ? "Save" : "Create"} ${nameOf(path)}`),
         button("Keep editing", () => this.#write()))));

@@ -44,8 +44,8 @@ export function keyPage({ entry, access, history }, context) {
           ...(entry.deadline && { Expires: countdown(entry.deadline) }),
           Changed: newest?.Time
             ? ["by ", signature(newest)]
-            : `in log entry ${number(entry.version)}`,
-          Created: `in log entry ${number(entry.created)}`,
+            : `in change ${number(entry.version)}`,
+          Created: `in change ${number(entry.created)}`,
           Flags: entry.flags,
           Lock: session ? lockHolder(session) : "none",
         }),

@@ -1,6 +1,7 @@
 // What the pages about keys have in common.
 
 import { changeHref, when, who } from "../history/parts.js";
+import { NO_NAME, authorName, setAuthorName } from "../lib/author.js";
 import { h, patch, svg } from "../lib/dom.js";
 import { counted, duration, moment, number, size } from "../lib/words.js";
 import { field, input } from "../parts/form.js";
@@ -79,8 +80,14 @@ export function countdown({ atMs, remainingMs }) {
 
 export const reasonInput = () => input({ maxlength: 200 });
 
-export const reasonField = (control) =>
-  field("Reason (optional)", control, "The cluster records it with the change.");
+/** The fields for what the history records with a change: the reason, and the user's name. */
+export function reasonFields(control, label = "Reason") {
+  const name = input({ maxlength: 60, value: authorName(), placeholder: NO_NAME });
+  name.oninput = () => setAuthorName(name.value);
+  return h("div.attribution",
+    field(`${label} (optional)`, control, "The cluster records it with the change."),
+    field("Your name (optional)", name, "This browser remembers it."));
+}
 
 export const staleNotice = () =>
   notice("warning", "This may be out of date", "The node has no leader, so it shows its own copy.");

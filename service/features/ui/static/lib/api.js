@@ -1,13 +1,12 @@
 // Sends requests to the node's HTTP API.
 
 import { ROOT } from "./address.js";
+import { NO_NAME, authorName } from "./author.js";
+import { toBytes, toLatin1 } from "./bytes.js";
 import { token } from "./token.js";
 
 const API = new URL("../v1/", ROOT);
 const TIMEOUT_MS = 60_000;
-
-/** The author of all changes that the UI makes. */
-export const AUTHOR = "web UI";
 
 /**
  * A request has failed.
@@ -37,7 +36,7 @@ export async function open(method, path, options = {}) {
   const { json, secret = token(), changes = method !== "GET" } = options;
   const headers = new Headers(options.headers);
   if (secret) headers.set("X-Consul-Token", secret);
-  if (changes) headers.set("X-Change-Author", AUTHOR);
+  if (changes) headers.set("X-Change-Author", toLatin1(toBytes(authorName().trim() || NO_NAME)));
   if (json) headers.set("Content-Type", "application/json");
   const response = await fetch(apiUrl(path), {
     method,

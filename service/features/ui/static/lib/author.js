@@ -1,0 +1,25 @@
+// Keeps the name under which the history records the user's changes.
+
+const ITEM = "kvorum author";
+
+/** The author of changes while the user has given no name. */
+export const NO_NAME = "web UI";
+
+let inMemory = "";
+
+/** The name as the user has typed it; empty if there is none. */
+export function authorName() {
+  try {
+    return localStorage.getItem(ITEM) ?? inMemory;
+  } catch {
+    return inMemory;
+  }
+}
+
+export function setAuthorName(name) {
+  try {
+    localStorage.setItem(ITEM, name);
+  } catch {
+    inMemory = name; // The browser blocks storage, so the name lasts until the next reload.
+  }
+}
