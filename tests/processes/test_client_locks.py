@@ -126,6 +126,24 @@ def test_the_clock_alone_ends_a_lock(client: Client, monkeypatch: pytest.MonkeyP
     assert not holder(client)
 
 
+@pytest.mark.parametrize("cause", ["no renewal", "closed"])
+def test_a_callback_needs_no_node(
+    client: Client, monkeypatch: pytest.MonkeyPatch, cause: str
+) -> None:
+    """A holder that asks nothing is called when its time is over, or when its client is closed."""
+    errors: SimpleQueue[LockLost] = SimpleQueue()
+    lock = client.lock(KEY, on_lost=errors.put, **LONG)
+    lock.acquire()
+    if cause == "closed":
+        client.close()
+    else:
+        monkeypatch.setattr(tenure, "now", lambda: claim.now() + 3600)
+    assert cause in str(errors.get(timeout=PATIENCE_SECONDS))
+    with pytest.raises(LockLost):
+        lock.release()
+    assert not holder(client)
+
+
 def test_unknown_outcomes_and_failover(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     """No response to an acquisition arrives, and renewals succeed only at the second address."""
     monkeypatch.setattr(tenure, "RENEWALS_PER_TTL", 36_000)

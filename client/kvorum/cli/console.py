@@ -211,6 +211,16 @@ def say(text: str) -> None:
     click.echo(text, err=True)
 
 
+def show_warnings() -> None:
+    """Print the warnings of the client library on standard error, until the command ends."""
+    import logging  # noqa: PLC0415 - the health check does not need it
+
+    log, handler = logging.getLogger("kvorum"), logging.StreamHandler()
+    handler.setFormatter(logging.Formatter("kvorum: %(message)s"))
+    log.addHandler(handler)
+    click.get_current_context().call_on_close(lambda: log.removeHandler(handler))
+
+
 def complain(text: str) -> None:
     """Print an error. If the text has several lines, indent all lines after the first."""
     say("kvorum: error: " + text.replace("\n", "\n  "))

@@ -7,7 +7,7 @@ import logging
 import os
 import random
 import threading
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
@@ -68,6 +68,8 @@ class Follower(Generic[T]):
         the new one. An exception rejects the change.
     :param undo: called after ``apply`` has raised, with the rejected value and the old one.
         :attr:`current` is the old one again.
+    :param settle: returns pauses in seconds, to turn a burst of changes into one call of ``apply``.
+        The keys are read again after each pause, until a pause has passed without a change.
     :param unknown: returns those of some valid keys that ``parse`` ignores.
     :param allow_empty: True if each prefix may lack keys, or else those prefixes that may.
     :param copy_dir: replaces ``KVORUM_COPY_DIR``.
@@ -88,6 +90,7 @@ class Follower(Generic[T]):
         parse: Callable[[Keys], T],
         apply: Callable[[T, T], object],
         undo: Callable[[T, T], object] = lambda _rejected, _old: None,
+        settle: Callable[[], Iterable[float]] | None = None,
         unknown: Callable[[Keys], list[str]] = lambda _keys: [],
         allow_empty: bool | Collection[str] = False,
         copy_dir: Path | str | None = None,
@@ -97,6 +100,7 @@ class Follower(Generic[T]):
         self.name = reports.instance_name(name)
         self._prefixes = Prefixes(prefixes, allow_empty)
         self._parse, self._apply, self._undo, self._unknown = parse, apply, undo, unknown
+        self._settle = settle
         self._timings = timings or Timings()
         self._owns_client = client is None
         self._remote = Remote(client or Client(), self._prefixes)
@@ -118,8 +122,8 @@ class Follower(Generic[T]):
         """The revision of the value: the index of the last change that it includes."""
         return self.state.snapshot.revision
 
-    def start(self) -> None:
-        """Find the first value, and begin to follow. ``apply`` is not called for this value.
+    def start(self) -> T:
+        """Return the first value, and begin to follow. ``apply`` is not called for this value.
 
         :raises Invalid: when the keys are invalid, and no earlier settings are known.
         :raises ClientError: when no node answers or the token is refused, and there is no copy.
@@ -131,7 +135,9 @@ class Follower(Generic[T]):
             raise
         self._verdict = _Verdict(self.state, rejected, self._find_unknown(self.state, []))
         process.members.add(self)
+        first = self.current
         self._launch(self._run, 0)
+        return first
 
     def close(self, *, goodbye: bool = True) -> None:
         """Stop following. The value stays, and a call of ``apply`` that has begun continues.
@@ -221,9 +227,12 @@ class Follower(Generic[T]):
         before, known = self._verdict, self._verdict.newest
         is_known = (known.cluster, known.revision) == (snapshot.cluster, snapshot.revision)
         is_judged = before.rejected or before.state.source == "cluster"
-        if is_known and is_judged and known.keys == snapshot.keys:
+        if snapshot.is_behind(known) or (is_known and is_judged and known.keys == snapshot.keys):
             return
         found = judge(self._prefixes, self._parse, snapshot, "cluster")
+        if self._settle and isinstance(found, State) and found.value != before.state.value:
+            snapshot = self._settled(run, snapshot, self._settle())
+            found = judge(self._prefixes, self._parse, snapshot, "cluster")
         if run.is_over:
             return
         if isinstance(found, State):
@@ -239,6 +248,14 @@ class Follower(Generic[T]):
             log.info("revision %d of the settings in %s is in force", self.index, self._prefixes)
             self._schedule_copy()
         run.reporter.wake(urgent=isinstance(found, Rejected))
+
+    def _settled(self, run: _Run, snapshot: Snapshot, pauses: Iterable[float]) -> Snapshot:
+        """Read ahead of the stream. :meth:`_offer` later skips the events that this includes."""
+        for seconds in pauses:
+            if run.closed.wait(seconds) or (newer := self._read()).revision == snapshot.revision:
+                break
+            snapshot = newer
+        return snapshot
 
     def _switch(self, old: State[T], new: State[T]) -> State[T] | Rejected:
         if new.keys == old.keys:

@@ -3,7 +3,6 @@
 The program gets its own process group, so that stopping it also stops what it has started.
 """
 
-import logging
 import os
 import select
 import signal
@@ -17,7 +16,7 @@ from typing import Any, Self
 
 import click
 
-from kvorum.cli.console import INHERITED_UMASK, printable
+from kvorum.cli.console import INHERITED_UMASK, printable, say
 from kvorum.errors import KvorumError
 
 _TO_GROUP = ("SIGINT", "SIGQUIT", "SIGTSTP", "SIGCONT", "SIGWINCH")
@@ -29,7 +28,7 @@ _GUARD = 'while read -r line; do group=$line; done; [ -z "$group" ] || kill -s K
 _PR_SET_CHILD_SUBREAPER = 36
 _GLANCE_SECONDS = 0.1
 
-log = logging.getLogger("kvorum")
+_Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
 
 
 class NotStarted(KvorumError):
@@ -40,24 +39,31 @@ class NotStarted(KvorumError):
         self.exit_code = 127 if isinstance(error, FileNotFoundError) else 126
 
 
-def stop_option(seconds_max: float) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
-    """The option ``--stop-timeout``. The command's function receives ``stop_seconds``."""
+def seconds_option(
+    name: str, limits: tuple[float, float], *, default: float | None, about: str
+) -> _Decorator:
+    """An option for a number of seconds."""
+
+    def check(_context: object, _option: object, seconds: float | None) -> float | None:
+        if seconds is not None and not limits[0] <= seconds <= limits[1]:
+            raise click.BadParameter(f"{seconds:g} is not between {limits[0]:g} and {limits[1]:g}")
+        return seconds
+
     return click.option(
-        "--stop-timeout",
-        "stop_seconds",
+        name,
         metavar="SECONDS",
-        type=click.FloatRange(0, seconds_max),
-        default=10,
+        type=float,
+        default=default,
         show_default=True,
-        help="The time between SIGTERM and SIGKILL when kvorum stops the program.",
+        callback=check,
+        help=about,
     )
 
 
-def show_log() -> None:
-    """Print the warnings of the client library on standard error."""
-    handler = logging.StreamHandler()
-    handler.setFormatter(logging.Formatter("kvorum: %(message)s"))
-    log.addHandler(handler)
+def stop_option(seconds_max: float) -> _Decorator:
+    """The option ``--stop-timeout``."""
+    about = "The time between SIGTERM and SIGKILL when kvorum stops the program."
+    return seconds_option("--stop-timeout", (0, seconds_max), default=10, about=about)
 
 
 class Child:
@@ -73,6 +79,7 @@ class Child:
         self.was_told_to_end = False
         self._arguments, self._stop_seconds = arguments, stop_seconds
         self._pid = 0
+        self._got_hangup = False
         self._signals: deque[int] = deque()
         self._guard: subprocess.Popen[bytes] | None = None
         self._terminal: int | None = None
@@ -148,7 +155,7 @@ class Child:
             self._terminate(self._pid, lambda: self.code is None, deadline)
             self._terminate(-self._pid, lambda: _send(-self._pid, 0), deadline)
             if _send(-self._pid, signal.SIGKILL):
-                log.warning("the program was killed %g s after SIGTERM", self._stop_seconds)
+                say(f"kvorum: killing the program, {self._stop_seconds:g} s after SIGTERM")
             while self.code is None:
                 _send(self._pid, signal.SIGKILL)  # it may have left its group
                 self._step(_GLANCE_SECONDS)
@@ -166,6 +173,7 @@ class Child:
 
     def _note(self, number: int, _frame: object) -> None:
         self.was_told_to_end |= signal.Signals(number).name in _ENDING
+        self._got_hangup |= number == signal.SIGHUP
         if number != signal.SIGCHLD:
             self._signals.append(number)
         self.wake()
@@ -192,6 +200,8 @@ class Child:
         # While the program has the terminal, Ctrl-C does not reach this process.
         had_terminal = self._move_terminal(self._pid, os.getpgrp())
         self.was_told_to_end |= had_terminal and self.code == 128 + signal.SIGINT
+        # Many programs take SIGHUP as a request to reload, so it counts only if it was fatal.
+        self.was_told_to_end |= self._got_hangup and self.code == 128 + signal.SIGHUP
 
     def _follow_stop(self, number: int) -> None:
         """Do the job control of a shell. The program gets the terminal only when it needs it, so

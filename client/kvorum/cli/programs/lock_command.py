@@ -1,12 +1,13 @@
 """``kvorum lock``: runs a program while it holds a lock."""
 
+import math
 import os
 
 import click
 
 from kvorum.cli.commands import Command
-from kvorum.cli.console import leave, node_options, say, writer
-from kvorum.cli.programs.child import Child, show_log, stop_option
+from kvorum.cli.console import leave, node_options, say, show_warnings, writer
+from kvorum.cli.programs.child import Child, seconds_option, stop_option
 from kvorum.locks.claim import DELAY_SECONDS_MAX, TTL_SECONDS_MAX, TTL_SECONDS_MIN
 from kvorum.operations.locks import TTL_SECONDS
 
@@ -23,19 +24,17 @@ _NOTICE_SECONDS = 1
 )
 @click.argument("key")
 @click.argument("program", nargs=-1, required=True, metavar="-- PROGRAM [ARGUMENT]...")
-@click.option(
+@seconds_option(
     "--timeout",
-    metavar="SECONDS",
-    type=click.FloatRange(0),
-    help="Give up after this time, with exit code 12; 0 tries once. Default: wait without a limit.",
+    (0, math.inf),
+    default=None,
+    about="Give up after this time, with exit code 12; 0 tries once. Default: no limit.",
 )
-@click.option(
+@seconds_option(
     "--ttl",
-    metavar="SECONDS",
-    type=click.FloatRange(TTL_SECONDS_MIN, TTL_SECONDS_MAX),
+    (TTL_SECONDS_MIN, TTL_SECONDS_MAX),
     default=TTL_SECONDS,
-    show_default=True,
-    help="The lock is lost after this time without contact to the cluster.",
+    about="The lock is lost after this time without contact to the cluster.",
 )
 @stop_option(DELAY_SECONDS_MAX - _NOTICE_SECONDS)
 @node_options
@@ -45,7 +44,7 @@ def lock(
     program: tuple[str, ...],
     timeout: float | None,
     ttl: float,
-    stop_seconds: float,
+    stop_timeout: float,
     address: str | None,
     token: str | None,
 ) -> None:
@@ -55,15 +54,15 @@ def lock(
     command, and its exit code becomes that of this command. If the lock is lost, the program is
     stopped, and the exit code is 13. "consul lock jobs" uses the key jobs/.lock.
     """
-    show_log()
-    child = Child(program, stop_seconds)
+    show_warnings()
+    child = Child(program, stop_timeout)
     with writer(address, token) as client:
         try:
             wanted = client.lock(
                 key,
                 timeout=timeout,
                 ttl=ttl,
-                lock_delay=stop_seconds + _NOTICE_SECONDS,
+                lock_delay=stop_timeout + _NOTICE_SECONDS,
                 on_lost=lambda _error: child.wake(),
             )
         except ValueError as error:

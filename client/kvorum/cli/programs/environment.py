@@ -1,0 +1,75 @@
+"""Converts keys to the environment variables of a program."""
+
+import os
+import re
+from collections.abc import Mapping, Sequence
+
+from kvorum.live.errors import Invalid
+
+VARIABLE_BYTES_MAX = 128 * 1024 - 1
+"""Linux's limit for a name, the equals sign and a value."""
+_TOTAL_BYTES_MAX = 6 * 1024 * 1024
+"""Linux accepts no more than this, whatever ``ARG_MAX`` says."""
+_RESERVE_BYTES = 8192
+"""For the path of the program, and for the interpreter of a script."""
+_ENTRY_BYTES = 10
+"""What the system adds to each text: a pointer, a zero byte, and an equals sign."""
+_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
+_RESERVED = re.compile(r"PATH\Z|LD_|DYLD_|KVORUM_")
+_SEPARATORS = str.maketrans("-./ ", "____")
+
+
+class Environment:
+    """The rules for one program.
+
+    :param name_prefix: begins each name.
+    :param arguments: the command line, which shares the system's size limit with the variables.
+    :param inherited: the variables that the program gets unless a key replaces them.
+    :raises ValueError: when ``name_prefix`` allows no name.
+    """
+
+    def __init__(
+        self, name_prefix: str, arguments: Sequence[str], inherited: Mapping[bytes, bytes]
+    ) -> None:
+        if not _NAME.fullmatch(f"{name_prefix}X") or _RESERVED.match(f"{name_prefix}X"):
+            raise ValueError(
+                f"--env-prefix is {name_prefix!r}; use letters, digits and underscores, and begin"
+                " with none of these: a digit, LD_, DYLD_, KVORUM_"
+            )
+        self._prefix, self._inherited = name_prefix, dict(inherited)
+        self._bytes_max = min(os.sysconf("SC_ARG_MAX"), _TOTAL_BYTES_MAX) - _RESERVE_BYTES
+        self._bytes_max -= sum(len(os.fsencode(one)) + _ENTRY_BYTES for one in arguments)
+
+    def build(self, keys: Mapping[str, bytes]) -> dict[bytes, bytes]:
+        """Return the whole environment of the program.
+
+        :raises Invalid: when a key can't be passed.
+        """
+        environ, origins = dict(self._inherited), dict[str, str]()
+        for key, value in sorted(keys.items()):
+            name = self._name(key)
+            if origins.setdefault(name, key) != key:
+                raise Invalid(key, f"and {origins[name]} would both become {name}")
+            if b"\0" in value:
+                raise Invalid(key, "has a zero byte, which a variable can't hold")
+            if len(value) > (allowed := VARIABLE_BYTES_MAX - len(name) - 1):
+                raise Invalid(key, f"is too long for a variable; the limit is {allowed:,} bytes")
+            environ[name.encode()] = value
+        size = sum(len(name) + len(value) + _ENTRY_BYTES for name, value in environ.items())
+        if keys and size > self._bytes_max:
+            raise Invalid(
+                max(keys, key=lambda key: len(keys[key])),
+                f"is the largest of variables that together exceed {self._bytes_max:,} bytes",
+            )
+        return environ
+
+    def _name(self, key: str) -> str:
+        name = self._prefix + key.translate(_SEPARATORS).upper()
+        if not key.isascii() or not _NAME.fullmatch(name):
+            raise Invalid(
+                key,
+                "can't become a variable; use ASCII letters, digits and _-./, and no digit first",
+            )
+        if _RESERVED.match(name):
+            raise Invalid(key, f"would become {name}, which keys may not set")
+        return name

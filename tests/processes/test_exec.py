@@ -1,0 +1,226 @@
+"""``kvorum exec`` with a real node. Each test has its own prefix."""
+
+import os
+import pty
+import select
+import signal
+import subprocess
+import sys
+import threading
+from collections.abc import Iterator
+from contextlib import AbstractContextManager
+from pathlib import Path
+from typing import Any
+from uuid import uuid4
+
+import pytest
+import requests
+
+from kvorum import Client
+from kvorum.live.follower import Follower
+from tests.support.cluster import PATIENCE_SECONDS, Node, alive, running, wait_until
+from tests.support.programs import Run, started
+
+pytestmark = pytest.mark.processes
+MANAGEMENT = str(uuid4())
+ACL = {
+    "KVORUM_ACL_ENABLED": "true",
+    "KVORUM_ACL_DEFAULT_POLICY": "deny",
+    "KVORUM_ACL_INITIAL_MANAGEMENT": MANAGEMENT,
+}
+SHOW = 'trap "echo stopped; exit 3" TERM; sleep 600 & echo "size $DB_POOL_SIZE"; wait'
+NAMESPACE = ["unshare", "--map-root-user", "--pid", "--fork", "--kill-child", "--mount-proc"]
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
+    """One node with access control."""
+    with running(tmp_path_factory.mktemp("exec"), 1, ACL) as cluster:
+        url = f"{cluster.nodes[0].url}/v1/settings?prefix=a"
+        headers = {"X-Consul-Token": MANAGEMENT}
+        wait_until(lambda: requests.get(url, headers=headers, timeout=30), "settings are served")
+        yield cluster.nodes[0]
+
+
+class Shop:
+    """A prefix with the key ``db-pool.size``."""
+
+    def __init__(self, admin: Client) -> None:
+        self.admin, self.prefix = admin, f"{uuid4().hex}/"
+        self.first = self.put("db-pool.size", "1")
+
+    def put(self, key: str, value: str) -> int:
+        """Write a key, and return the index of the change."""
+        self.admin.put(self.prefix + key, value)
+        return self.admin.index
+
+    def run(self, script: str, *more: str, **options: Any) -> AbstractContextManager[Run]:
+        """Start ``kvorum exec``."""
+        arguments = ["exec", "--prefix", self.prefix, "--restart-delay=0", *more]
+        return started(self.admin.url, *arguments, script=script, **options)
+
+    def clients(self) -> list[dict[str, Any]]:
+        """Who runs what."""
+        return self.admin.call("GET", f"/v1/clients?prefix={self.prefix}")["Clients"]
+
+    def listed(self, state: str, index: int) -> dict[str, Any]:
+        """Wait until an instance has this state and index, and return it."""
+        return wait_until(
+            lambda: [
+                one for one in self.clients() if (one["State"], one["Index"]) == (state, index)
+            ],
+            f"an instance is {state} at {index}",
+        )[0]
+
+
+@pytest.fixture
+def shop(node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Shop]:
+    """A new prefix, and a new folder for copies."""
+    monkeypatch.setenv("KVORUM_COPY_DIR", str(tmp_path))
+    monkeypatch.setenv("KVORUM_HTTP_TOKEN", MANAGEMENT)
+    with Client(node.url) as admin:
+        yield Shop(admin)
+
+
+def test_only_a_valid_difference_restarts(shop: Shop) -> None:
+    """An invalid change and its repair leave the program alone. A requested end says goodbye."""
+    with shop.run(SHOW) as run:
+        assert run.line() == "size 1"
+        assert shop.listed("current", shop.first)["Name"].startswith("sh@")
+        shop.put("ld.preload", "hunter2")
+        assert shop.listed("rejected", shop.first)["Reason"].startswith("ld.preload would become")
+        shop.admin.delete(f"{shop.prefix}ld.preload")
+        shop.listed("current", shop.admin.index)
+        index = shop.put("db-pool.size", "2")
+        assert [run.line(), run.line()] == ["stopped", "size 2"]
+        shop.listed("current", index)
+        run.process.terminate()
+        assert run.end() == (3, "stopped\n")
+    assert "ld.preload" in run.errors
+    assert "hunter2" not in run.errors
+    wait_until(lambda: not shop.clients(), "the goodbye has arrived")
+
+
+def test_a_burst_is_one_change(shop: Shop) -> None:
+    """The follower applies only the end of a burst, and later skips the burst's events."""
+    applied, is_over = [], threading.Event()
+
+    def pauses() -> Iterator[float]:
+        for size in () if is_over.is_set() else ("3", "4"):
+            shop.put("db-pool.size", size)
+            yield 0
+        is_over.set()
+
+    follower = Follower(
+        shop.admin,
+        shop.prefix,
+        parse=lambda keys: keys["db-pool.size"],
+        apply=lambda _old, new: applied.append(new),
+        settle=pauses,
+    )
+    follower.start()
+    try:
+        shop.put("db-pool.size", "2")
+        wait_until(lambda: applied, "the burst is applied")
+        shop.listed("current", shop.put("db-pool.size", "5"))
+    finally:
+        follower.close()
+    assert applied == [b"4", b"5"]
+
+
+def test_reports_wait_for_the_restart(shop: Shop) -> None:
+    """While the old program stops, its index is listed. A SIGTERM in this time ends the command."""
+    script = 'trap "echo stopping; read x; exit 0" TERM; sleep 600 & echo started; wait'
+    with shop.run(script, "--stop-timeout=600") as run:
+        assert run.line() == "started"
+        shop.put("db-pool.size", "2")
+        assert run.line() == "stopping"
+        shop.listed("behind", shop.first)
+        run.process.terminate()
+        code, output = run.end()
+    assert (code, "started" in output) == (0, False)
+
+
+@pytest.mark.parametrize(("script", "code"), [("exit 0", 0), ("exit 5", 5), ("kill -KILL $$", 137)])
+def test_a_crash_says_no_goodbye(shop: Shop, script: str, code: int) -> None:
+    """A program that has failed stays in the list, where it later counts as lost."""
+    with shop.run(f"read x; {script}") as run:
+        shop.listed("current", shop.first)
+        assert run.end() == (code, "")
+    wait_until(lambda: len(shop.clients()) == bool(code), "the list shows only failures")
+
+
+def test_a_revoked_token_changes_nothing(shop: Shop) -> None:
+    """The program is not restarted with empty variables (consul-template#1713). The next start
+    uses the copy.
+    """
+    rules = f'key_prefix "{shop.prefix}" {{ policy = "read" }}'
+    policy = shop.admin.call("PUT", "/v1/acl/policy", {"Name": uuid4().hex, "Rules": rules})
+    token = shop.admin.call("PUT", "/v1/acl/token", {"Policies": [{"ID": policy["ID"]}]})
+    options = ["--token", token["SecretID"], "--allow-empty", shop.prefix]
+    with shop.run(SHOW, *options) as run:
+        assert run.line() == "size 1"
+        shop.admin.call("DELETE", f"/v1/acl/token/{token['AccessorID']}")
+        assert select.select([run.process.stderr], [], [], PATIENCE_SECONDS)[0]
+        assert b"stay as they are" in run.process.stderr.readline()
+        run.process.terminate()
+        assert run.end() == (3, "stopped\n")
+    with shop.run("echo $DB_POOL_SIZE", *options) as run:
+        assert run.end() == (0, "1\n")
+
+
+def test_starts(shop: Shop) -> None:
+    """A start finds valid keys in the history. Without any, the program does not run."""
+    shop.put("db_pool/size", "2")
+    with shop.run("echo $APP_DB_POOL_SIZE", "--env-prefix=APP_") as run:
+        assert run.end() == (0, "1\n")
+    assert "would both become APP_DB_POOL_SIZE" in run.errors
+    with shop.run("echo ran", "--prefix=typo/") as run:
+        assert run.end() == (1, "")
+    assert "typo/ has no keys" in run.errors
+
+
+def test_the_first_process_of_a_container(shop: Shop) -> None:
+    """As process 1, the command reaps orphans and passes SIGTERM on."""
+    if subprocess.run(["env", *NAMESPACE, "true"], capture_output=True, check=False).returncode:
+        pytest.skip("needs PID namespaces")
+    script = """orphan=$(sleep 0.1 >/dev/null & echo $!)
+        while [ -e /proc/$orphan ]; do sleep 0.05; done
+        echo $PPID; kill -TERM 1; exec sleep 600"""
+    with shop.run(script, before=NAMESPACE) as run:
+        assert run.end() == (128 + signal.SIGTERM, "1\n")
+
+
+def test_the_terminal(shop: Shop) -> None:
+    """In a shell, the program reads the terminal, survives Ctrl-Z and fg, and ends with Ctrl-C."""
+    ours, theirs = pty.openpty()
+    program = "sh -c 'while read x; do echo got-$x-$$.; done'"
+    command = f"{sys.executable} -m kvorum exec --addr {shop.admin.url} --prefix {shop.prefix}"
+
+    def type_and_expect(typed: str, expected: str) -> str:
+        os.write(ours, typed.encode())
+        shown = ""
+        while expected not in shown:
+            assert select.select([ours], [], [], PATIENCE_SECONDS)[0], shown
+            shown += os.read(ours, 4096).decode()
+        return shown
+
+    # Tests that run in the background would pass on an ignored SIGINT.
+    shell = ["env", "--default-signal", "setsid", "--ctty"]
+    shell += ["bash", "--norc", "--noediting", "+o", "history", "-i"]
+    streams = dict.fromkeys(("stdin", "stdout", "stderr"), theirs)
+    with subprocess.Popen(shell, env={**os.environ, "PS1": "ready>"}, **streams) as bash:
+        try:
+            type_and_expect("", "ready>")
+            shown = type_and_expect(f"{command} -- {program}\none\n", "got-one-")
+            pid = int(shown.partition("got-one-")[2].partition(".")[0])
+            assert "Stopped" in type_and_expect("\x1a", "ready>")
+            type_and_expect("fg\ntwo\n", "got-two-")
+            type_and_expect("\x03", "ready>")
+            type_and_expect("echo code-$?\n", "code-130")
+            assert not alive(pid)
+            wait_until(lambda: not shop.clients(), "the goodbye has arrived")
+        finally:
+            os.close(ours)
+            os.close(theirs)
+            bash.send_signal(signal.SIGHUP)
