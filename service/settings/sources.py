@@ -17,7 +17,7 @@ INVITATION = "KVORUM_INVITATION"
 # Variables that the client library and the command line use. They are not settings of a node.
 _OF_CLIENTS = (
     "HTTP_ADDR HTTP_SSL HTTP_SSL_VERIFY HTTP_AUTH HTTP_TOKEN HTTP_TOKEN_FILE CACERT CAPATH"
-    " CLIENT_CERT CLIENT_KEY TLS_SERVER_NAME"
+    " CLIENT_CERT CLIENT_KEY TLS_SERVER_NAME COPY_DIR LOCK_TOKEN"
 )
 CLIENT_VARIABLES = frozenset(
     {PREFIX + name for name in _OF_CLIENTS.split()} | {CONFIG_FILE, INVITATION}
