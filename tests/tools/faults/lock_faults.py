@@ -19,10 +19,9 @@ import random
 import signal
 import statistics
 import tempfile
-import threading
 import time
 from collections import Counter, defaultdict
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import dataclass
 from multiprocessing.connection import Connection as Pipe
@@ -39,7 +38,8 @@ CANDIDATES = 10
 PATIENCE_SECONDS = 120.0
 SHARES = {"kill": 0.02, "pause": 0.02, "cut": 0.025, "destroy": 0.05, "delete": 0.1}
 """How often a tenure ends by each fault. The first three take more than 20 seconds each."""
-DISTURBED_SECONDS = 15.0
+DISTURBED_EVERY = 8
+"""After so many hand-overs, the leader fails while the next hand-over begins."""
 
 
 def compete(addresses: list[str], pipe: Pipe) -> None:
@@ -211,12 +211,7 @@ def run(directory: Path, *, count: int, seed: int) -> tuple[list[str], list[str]
     faults = [name for name, share in SHARES.items() for _ in range(max(1, round(share * count)))]
     faults += ["release"] * (count - len(faults))
     dice.shuffle(faults)
-    disturbances, done = [], threading.Event()
-
-    def disturb_nodes(dice: random.Random) -> None:
-        while not done.wait(dice.uniform(0.2, 1) * DISTURBED_SECONDS):
-            disturbances.append(disturb(cluster, len(disturbances) + 1, dice))
-
+    disturbances: list[Future[float]] = []
     with ExitStack() as stack:
         stack.callback(cluster.kill_all)
         cluster.start_all()
@@ -225,15 +220,18 @@ def run(directory: Path, *, count: int, seed: int) -> tuple[list[str], list[str]
             relays = [stack.enter_context(Relay(node.url)) for node in cluster.nodes]
             contest.candidates.append(Candidate(dice.sample(relays, len(relays))))
             stack.callback(contest.candidates[-1].kill)
-        disturbing = stack.enter_context(ThreadPoolExecutor(1)).submit(
-            disturb_nodes, random.Random(seed + 1)
-        )
-        stack.callback(done.set)
+        background, node_dice = stack.enter_context(ThreadPoolExecutor(1)), random.Random(seed + 1)
         contest.listen()
         for number, fault in enumerate(faults):
-            time.sleep(dice.uniform(0, 0.4))
+            if number % DISTURBED_EVERY == 0:
+                for earlier in disturbances:
+                    earlier.result()
+                disturbances.append(
+                    background.submit(disturb, cluster, len(disturbances) + 1, node_dice)
+                )
+            time.sleep(dice.uniform(0, 0.2))
             contest.end(contest.tenures[number], fault)
-    disturbing.result()
+    disturbances[-1].result()
     violations, lines = judge(contest.tenures[: len(faults) + 1])
     summary = (
         f"{len(faults)} hand-overs among {CANDIDATES} candidates in"
