@@ -34,6 +34,10 @@ class Services:
     :ivar loops: functions that never return. The worker runs each of them in its own greenlet.
     :ivar file_servers: functions that serve static files, which need no token. Each gets a request
         and its undecoded target before the router does, and returns None to decline.
+    :ivar fast_puts: lets a frequent PUT of a feature bypass Flask. It maps a path that ends with a
+        slash to a function, which gets the last segment of the path and the request. The function
+        checks the permission itself. The route also needs a view that calls this function, because
+        Flask still handles browsers, and all requests with a query or with escapes.
     """
 
     def __init__(self, backend: AgentClient, state: Reader, settings: Settings) -> None:
@@ -51,6 +55,7 @@ class Services:
         self.request_log = RequestLog(backend)
         self.loops: list[Callable[[], None]] = []
         self.file_servers: list[Callable[[Environ, str], Answer | None]] = []
+        self.fast_puts: dict[str, Callable[[str, Environ], Answer]] = {}
         backend.on_configured = self._configure
         backend.on_state = self._state_changed
 

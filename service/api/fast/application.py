@@ -1,5 +1,5 @@
-"""Handles the most frequent requests without Flask: GET of a key or a listing, PUT of a key, and
-transactions.
+"""Handles the most frequent requests without Flask: GET of a key or a listing, PUT of a key,
+transactions, and the PUTs that features have added (``Services.fast_puts``).
 
 The fast path calls the same functions of :mod:`service.api.keys.endpoints` and
 :mod:`service.api.txn.endpoints` as the Flask views, with the same arguments. Flask handles all
@@ -9,7 +9,8 @@ Flask give the same responses.
 
 import io
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 from time import perf_counter
 from typing import Any
 from wsgiref.types import StartResponse
@@ -23,7 +24,8 @@ from service.api.http.errors import RequestRefused
 from service.api.http.origins import is_browser
 from service.api.http.params import NO_PARAMS, parse
 from service.api.http.responses import complete, respond
-from service.api.http.types import LongAnswer
+from service.api.http.types import Environ, LongAnswer
+from service.api.monitoring.metrics import is_traffic
 from service.api.monitoring.security_log import REFUSALS
 from service.api.reads.response_cache import CacheDependencies, ResponseCache
 from service.api.services import services
@@ -32,6 +34,7 @@ from service.worker.short_path import Caller
 
 _PREFIX = "/v1/kv/"
 _TXN = "/v1/txn"
+_WITH_NAME = re.compile(r"(/[a-z0-9/]+/)([A-Za-z0-9_-]+)")
 _ESSENTIAL = re.compile(
     rb"DELETE |PUT /v1/session/(renew|destroy)/"
     rb"|(GET|HEAD) /(livez|readyz|metrics|v1/agent/metrics|v1/status/leader)[ ?]"
@@ -53,6 +56,7 @@ class FastPath:
         self._blocking = shared.access.blocking
         self._permissions = shared.access.permissions
         self._txn = shared.txn
+        self._fast_puts = shared.fast_puts
         self._security_log = shared.security_log
         self._compress = shared.compression.apply
         self._log = shared.request_log
@@ -153,11 +157,9 @@ class FastPath:
     ) -> LongAnswer | None:
         """Respond to a request if the fast path supports it. Otherwise, return None."""
         path, _, query = target.partition("?")
-        if (
-            method not in ("GET", "PUT")
-            or not (_is_plain(path) or (path == _TXN and method == "PUT"))
-            or is_browser(environ)
-        ):
+        is_key = method in ("GET", "PUT") and _is_plain(path)
+        put = self._other_put(path, target) if method == "PUT" and not is_key else None
+        if not (is_key or put) or is_browser(environ):
             return None
         params = NO_PARAMS
         if query:
@@ -170,8 +172,8 @@ class FastPath:
         began = perf_counter()
         was_open = not self._permissions.enabled
         try:
-            if path == _TXN:
-                answer = self._txn.put(environ)
+            if put:
+                answer = put(environ)
             else:
                 key = path[len(_PREFIX) :].encode("ascii")
                 answer = self._kv.handle(method, key, params, environ, basis)
@@ -186,8 +188,17 @@ class FastPath:
             answer = self._compress(environ, answer)
         if self._log.on:
             self._log.note(method, target, answer[1], perf_counter() - began)
-        self._count(method, answer[1], perf_counter() - began, waited="index=" in query)
+        waited, traffic = "index=" in query, is_key or is_traffic(path)
+        self._count(method, answer[1], perf_counter() - began, waited=waited, traffic=traffic)
         return answer
+
+    def _other_put(self, path: str, target: str) -> Callable[[Environ], LongAnswer] | None:
+        """The function for a PUT that is not that of a key; None if only Flask can handle it."""
+        if path == _TXN:
+            return self._txn.put
+        found = _WITH_NAME.fullmatch(target)
+        put = self._fast_puts.get(found[1]) if found else None
+        return partial(put, found[2]) if found and put else None
 
     @staticmethod
     def is_essential(head: bytes) -> bool:

@@ -1,10 +1,10 @@
 """``PUT /v1/clients/ID``: a process reports the revision that it uses."""
 
 import re
-from typing import TypedDict
+from typing import TypedDict, cast
 
 import msgspec
-from flask import Blueprint, current_app, request
+from flask import Blueprint, request
 from flask.blueprints import BlueprintSetupState
 
 from service.api.access import read_body
@@ -13,14 +13,16 @@ from service.api.acl.resolver import denied
 from service.api.http.errors import RequestRefused
 from service.api.http.responses import JSON, OK
 from service.api.http.types import Answer, Environ
+from service.api.monitoring.security_log import AS_PROBLEM
 from service.api.openapi.annotations import documented
 from service.api.services import Services, local_params, services
 from service.domain.acl.authorizer import EVERYTHING, Authorizer
 from service.domain.acl.rules import READ
 from service.domain.quoting import quote_start
-from service.errors import NoLeader
+from service.errors import BackendError, NoLeader
 from service.features.clients.model import Entry, Process, Rejection, Report, Store
 from service.features.clients.routes.batches import Batches
+from service.features.history.routes import problems
 from service.features.history.routes.common import PREFIXES_MAX
 
 BODY_BYTES_MAX = 64 * 1024
@@ -28,8 +30,10 @@ NAME_CHARACTERS_MAX = 256
 PREFIX_BYTES_MAX = 1024
 TEXT_CHARACTERS_MAX = 256
 UNKNOWN_MAX = 20
-PAUSE_SECONDS = 0.0
+PAUSE_SECONDS = 0.05
+"""The pause between two batches for the agent. Waking the agent costs more than a report."""
 
+_PATH = "/v1/clients/"
 _ID = re.compile(r"[A-Za-z0-9_-]{8,64}")
 _REPORT = msgspec.json.Decoder(Report)
 
@@ -42,10 +46,11 @@ class Receipt(TypedDict):
 
 @blueprint.record
 def _set_up(setup: BlueprintSetupState) -> None:
-    setup.app.extensions[__name__] = _Reports(services(setup.app))
+    shared = services(setup.app)
+    shared.fast_puts[_PATH] = _Reports(shared).put
 
 
-@blueprint.put("/v1/clients/<text:process>")
+@blueprint.put(_PATH + "<text:process>")
 @permission(view_checks("Needs the right to read every key below the prefixes of the report."))
 @documented(Receipt, body=Report)
 def put_report(process: str) -> Answer:
@@ -54,8 +59,7 @@ def put_report(process: str) -> Answer:
     :param process: a random id, which is new for each start of a process.
     """
     local_params()
-    reports: _Reports = current_app.extensions[__name__]
-    return reports.put(process, request.environ)
+    return services().fast_puts[_PATH](process, request.environ)
 
 
 class _Reports:
@@ -68,6 +72,14 @@ class _Reports:
         )
 
     def put(self, id_: str, environ: Environ) -> Answer:
+        try:
+            self._store(id_, environ)
+        except (RequestRefused, BackendError) as error:
+            cast("dict[str, object]", environ)[AS_PROBLEM] = True  # a PUT has its own dictionary
+            return problems.answer({"REQUEST_METHOD": "PUT"}, error)
+        return b"{}", OK, [JSON]
+
+    def _store(self, id_: str, environ: Environ) -> None:
         shared = self._shared
         if not _ID.fullmatch(id_):
             expected = "expected 8 to 64 letters, digits, hyphens or underscores"
@@ -84,7 +96,6 @@ class _Reports:
         if not self._batches.submit(Process(who.accessor, id_, address, 0.0, 0.0, report)):
             text = "this node has no room for more reports from this token and this address"
             raise RequestRefused(429, text, (("Retry-After", "10"),))
-        return b"{}", OK, [JSON]
 
 
 def _hidden(who: Authorizer, report: Report) -> str | None:

@@ -1,0 +1,200 @@
+"""Measures what a fleet of applications costs three nodes: ``python -m tests.tools fleet``.
+
+Each simulated instance follows docs/client-protocol.md with two connections: it reads its settings,
+watches them, and reports after each change and every ten seconds. Access control is on.
+"""
+
+import argparse
+import asyncio
+import json
+import multiprocessing
+import random
+import re
+import secrets
+import tempfile
+import time
+from multiprocessing.connection import Connection
+from pathlib import Path
+from typing import Any
+
+import requests
+
+from service.process.gc_tuning import collect_less_often
+from service.process.open_files import raise_limit
+from tests.support.cluster import REQUEST_SECONDS, Cluster, processor_seconds, wait_until
+
+PREFIX = "shop/prod/"
+REPORT_SECONDS = 10.0
+STARTED_AT_ONCE = 50
+POLL_SECONDS = 0.1
+ACL = {"KVORUM_ACL_ENABLED": "true", "KVORUM_ACL_DEFAULT_POLICY": "deny"}
+_CHANGE = re.compile(rb"event: change\nid: (\d+)\n")
+
+
+class Instance(asyncio.Protocol):
+    """One process of an application. This object is the protocol of its stream."""
+
+    def __init__(self, port: int, token: str) -> None:
+        self.changed_at = 0.0
+        self._port, self._id = port, secrets.token_hex(16)
+        self._headers = f"Host: localhost\r\nX-Consul-Token: {token}\r\n"
+        self._state = {"Name": f"shop@{self._id[:12]}", "Prefixes": [PREFIX], "Sequence": 0}
+        self._due = asyncio.Event()
+
+    async def start(self) -> None:
+        """Read the settings, and open the stream."""
+        self._reader, self._writer = await asyncio.open_connection("127.0.0.1", self._port)
+        found = json.loads(await self._ask(f"GET /v1/settings?prefix={PREFIX}"))
+        self._state |= {"Index": found["Revision"], "Cluster": found["Cluster"]}
+        self._state["Source"] = "cluster"
+        loop = asyncio.get_running_loop()
+        stream, _ = await loop.create_connection(lambda: self, "127.0.0.1", self._port)
+        request = f"GET /v1/watch?prefix={PREFIX}&since={found['Index']} HTTP/1.1\r\n"
+        stream.write(f"{request}{self._headers}X-Kvorum-Process: {self._id}\r\n\r\n".encode())
+
+    def data_received(self, data: bytes) -> None:
+        """Take a change. The events of this program are so short that they arrive whole."""
+        if found := _CHANGE.findall(data):
+            self._state["Index"], self.changed_at = int(found[-1]), time.monotonic()
+            self._due.set()
+
+    async def keep_reporting(self) -> None:
+        """Report at once, after each change, and regularly."""
+        loop, pause = asyncio.get_running_loop(), random.uniform(0, REPORT_SECONDS)
+        while True:
+            self._due.clear()
+            self._state["Sequence"] += 1
+            await self._ask(f"PUT /v1/clients/{self._id}", json.dumps(self._state))
+            timer = loop.call_later(pause, self._due.set)
+            await self._due.wait()
+            timer.cancel()
+            pause = REPORT_SECONDS
+
+    async def _ask(self, request: str, body: str = "") -> bytes:
+        head = f"{request} HTTP/1.1\r\n{self._headers}Content-Length: {len(body)}\r\n\r\n"
+        self._writer.write((head + body).encode())
+        received = await self._reader.readuntil(b"\r\n\r\n")
+        length = received.partition(b"Content-Length: ")[2].partition(b"\r")[0]
+        content = await self._reader.readexactly(int(length))
+        if not received.startswith(b"HTTP/1.1 200"):
+            raise RuntimeError(f"{request} has failed: {content!r}")
+        return content
+
+
+def simulate(port: int, token: str, count: int, pipe: Connection) -> None:
+    """Run the instances of one node. Answer each message with the time of the last change."""
+
+    async def run() -> None:
+        instances = [Instance(port, token) for _ in range(count)]
+        async with asyncio.TaskGroup() as tasks:
+            for at in range(0, count, STARTED_AT_ONCE):
+                some = instances[at : at + STARTED_AT_ONCE]
+                await asyncio.gather(*(one.start() for one in some))
+                for one in some:
+                    tasks.create_task(one.keep_reporting())
+            collect_less_often()
+            while True:
+                await asyncio.to_thread(pipe.recv)
+                pipe.send(max(one.changed_at for one in instances))
+
+    raise_limit()
+    asyncio.run(run())
+
+
+class Measurement:
+    """Three nodes with some settings, and a token that may read them."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster, self._session = cluster, requests.Session()
+        self._session.headers["X-Consul-Token"] = self._call("PUT", "acl/bootstrap")["SecretID"]
+        rules = f'key_prefix "{PREFIX}" {{ policy = "read" }}'
+        self._call("PUT", "acl/policy", {"Name": "shop", "Rules": rules})
+        self._token = self._call("PUT", "acl/token", {"Policies": [{"Name": "shop"}]})["SecretID"]
+        url = f"{cluster.nodes[0].url}/v1/settings?prefix={PREFIX}"
+        wait_until(lambda: self._session.get(url, timeout=REQUEST_SECONDS), "the history begins")
+        for number in range(20):
+            self._call("PUT", f"kv/{PREFIX}setting_{number}", number)
+        self._pipes: list[Connection] = []
+
+    def run(self, count: int, idle_seconds: float, changes: int) -> None:
+        """Print all figures."""
+        print(f"without instances: {self._cores(10)}")
+        before, began = self._memory(), time.monotonic()
+        self._start(count)
+        wait_until(lambda: self._current() == count, "all instances report", 300)
+        self._last_change()
+        print(f"{count} instances have started in {time.monotonic() - began:.1f} s")
+        print(f"idle: {self._cores(idle_seconds)}")
+        whole, agents = ((now - was) / count for now, was in zip(self._memory(), before))  # noqa: B905 - both are pairs
+        print(f"memory for each instance: {whole:.1f} KiB, of which {agents:.1f} in the agents")
+        for number in range(changes):
+            began = time.monotonic()
+            self._call("PUT", f"kv/{PREFIX}pool_size", number)
+            while self._current() < count:
+                time.sleep(POLL_SECONDS)
+            shown, reached = time.monotonic() - began, self._last_change() - began
+            print(f"a change reaches the last one in {reached:.2f} s; listed in {shown:.2f} s")
+            time.sleep(1)
+        began = time.monotonic()
+        self._current()
+        print(f"one list takes {time.monotonic() - began:.3f} s")
+
+    def _start(self, count: int) -> None:
+        for number, node in enumerate(self._cluster.nodes):
+            ours, theirs = multiprocessing.Pipe()
+            port, share = int(node.url.rpartition(":")[2]), len(range(number, count, 3))
+            arguments = port, self._token, share, theirs
+            multiprocessing.Process(target=simulate, args=arguments, daemon=True).start()
+            theirs.close()
+            self._pipes.append(ours)
+
+    def _call(self, method: str, path: str, body: object = None) -> Any:
+        url = f"{self._cluster.nodes[0].url}/v1/{path}"
+        response = self._session.request(method, url, json=body, timeout=REQUEST_SECONDS)
+        response.raise_for_status()
+        return response.json()
+
+    def _current(self) -> int:
+        found = self._call("GET", f"clients?prefix={PREFIX}")["Clients"]
+        return sum(one["State"] == "current" for one in found)
+
+    def _last_change(self) -> float:
+        for pipe in self._pipes:
+            pipe.send(None)
+        return max(pipe.recv() for pipe in self._pipes)
+
+    def _cores(self, seconds: float) -> str:
+        nodes = self._cluster.nodes
+        groups = [pid for one in nodes for pid in one.pids()], [one.agent_pid() for one in nodes]
+        before = [processor_seconds(pids) for pids in groups]
+        time.sleep(seconds)
+        whole, agents = ((processor_seconds(groups[at]) - before[at]) / seconds for at in (0, 1))
+        return f"{whole:.3f} cores, of which {agents:.3f} in the agents"
+
+    def _memory(self) -> tuple[int, int]:
+        """The resident KiB of all processes of the nodes, and of the agents alone."""
+        nodes = self._cluster.nodes
+        whole = sum(_resident(pid) for node in nodes for pid in node.pids())
+        return whole, sum(_resident(node.agent_pid()) for node in nodes)
+
+
+def _resident(pid: int) -> int:
+    return int(Path(f"/proc/{pid}/status").read_text().partition("VmRSS:")[2].split()[0])
+
+
+def main() -> None:
+    """Start three nodes and the instances, and print the figures."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--instances", type=int, default=2_000)
+    parser.add_argument("--idle-seconds", type=float, default=30.0)
+    parser.add_argument("--changes", type=int, default=5)
+    options = parser.parse_args()
+    with tempfile.TemporaryDirectory() as directory:
+        cluster = Cluster(Path(directory), 3, ACL)
+        try:
+            cluster.start_all()
+            Measurement(cluster).run(options.instances, options.idle_seconds, options.changes)
+        finally:
+            for child in multiprocessing.active_children():
+                child.kill()
+            cluster.kill_all()
