@@ -52,6 +52,7 @@ if TYPE_CHECKING:
     from kvorum.live.typed import Settings, settings
     from kvorum.locks.lock import Lock
     from kvorum.once import Once
+    from kvorum.operations.clients import Instance, Instances
 
 __all__ = [
     "Actor",
@@ -66,6 +67,8 @@ __all__ = [
     "Entry",
     "Heartbeat",
     "HistoryGone",
+    "Instance",
+    "Instances",
     "Invalid",
     "Lock",
     "LockLost",
@@ -93,6 +96,8 @@ _LOADED_WHEN_USED = {
     "Disconnected": "kvorum.history.watch",
     "Entry": "kvorum.answers",
     "Heartbeat": "kvorum.history.watch",
+    "Instance": "kvorum.operations.clients",
+    "Instances": "kvorum.operations.clients",
     "Invalid": "kvorum.live.errors",
     "Lock": "kvorum.locks.lock",
     "Moment": "kvorum.history.moments",

@@ -12,6 +12,7 @@ from kvorum import answers
 from kvorum.answers import CHUNK_BYTES
 from kvorum.connection import Request
 from kvorum.operations.base import read_mode
+from kvorum.operations.clients import Clients
 from kvorum.operations.history import History
 from kvorum.operations.keys import Keys
 from kvorum.operations.locks import Locks
@@ -21,7 +22,7 @@ _TRANSFER = "/v1/cluster/transfer"
 _SNAPSHOT = "/v1/snapshot"
 
 
-class Client(Keys, History, Locks):
+class Client(Keys, History, Locks, Clients):
     """A client for a cluster. Every node accepts every request.
 
     The client keeps its connections open. Close it with :meth:`close`, or use a ``with`` block.

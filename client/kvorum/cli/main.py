@@ -33,6 +33,7 @@ _COMMANDS = {
     "history": ("history.reading", "Show the revisions of one key."),
     "diff": ("history.reading", "Compare two moments or two prefixes."),
     "watch": ("history.reading", "Show changes as they happen."),
+    "clients": ("cluster.clients", "Show which applications use which revision."),
     "revert": ("history.undoing", "Undo one change, and keep the later ones."),
     "rollback": ("history.undoing", "Return a key or a prefix to an earlier moment."),
     "retention": ("history.keeping", "Show or change what the history keeps."),

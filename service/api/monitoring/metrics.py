@@ -26,7 +26,14 @@ from service.settings.reloadable import WORKER_VARIABLE
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 _KNOWN_METHODS = frozenset({"GET", "PUT", "DELETE", "HEAD", "OPTIONS", "POST"})
 _BOUNDS = (*(str(float(bound)) for bound in BUCKETS_SECONDS), "+Inf")
-_MONITORING = ("/v1/ui/", "/v1/cluster/", "/v1/status/", "/v1/agent/metrics", "/v1/clients", "/v1/changes")
+_MONITORING = (
+    "/v1/ui/",
+    "/v1/cluster/",
+    "/v1/status/",
+    "/v1/agent/metrics",
+    "/v1/clients",
+    "/v1/changes",
+)
 
 Sample = tuple[str, dict[str, str], float | Durations]
 """The name of a metric without its prefix, the labels, and the value."""

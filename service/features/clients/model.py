@@ -55,7 +55,7 @@ class Mark(NamedTuple):
 
     accessor: str
     id: str
-    sequence: int
+    sequence: Number
 
 
 class _Entry(msgspec.Struct, array_like=True, gc=False):

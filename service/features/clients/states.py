@@ -94,11 +94,13 @@ class Revisions:
         """
         if silent_seconds >= LOST_SECONDS:
             return LOST
-        # This node may lag, so an index from the future counts only if the cluster is unknown.
-        is_ours = report.cluster == self._cluster if report.cluster else report.index <= self._now
-        if is_ours and report.index >= revision and (report.index or not report.rejected):
-            return CURRENT
         # An older rejection says nothing about this revision.
         if report.rejected and not 0 < report.rejected.index < revision:
             return REJECTED
-        return BEHIND
+        return CURRENT if self.is_reached(report, revision) else BEHIND
+
+    def is_reached(self, report: Report, revision: int) -> bool:
+        """Whether a process uses a revision of this cluster, or a later one."""
+        # This node may lag, so an index from the future counts only if the cluster is unknown.
+        is_ours = report.cluster == self._cluster if report.cluster else report.index <= self._now
+        return is_ours and report.index >= revision

@@ -99,14 +99,18 @@ class Clients:
         self._table.heard.tick(listens=self._listens())
 
     async def pass_goodbyes_on(self) -> None:
-        """Send each goodbye to the other members once. A member that misses it asks later."""
+        """Call :meth:`send_goodbyes` soon after each goodbye."""
         async with asyncio.TaskGroup() as sending:
             while await self._has_goodbyes.wait():
                 self._has_goodbyes.clear()
-                goodbyes, self._goodbyes = self._goodbyes, []
                 # A member that does not respond must not delay the next goodbyes.
-                sending.create_task(self.peers.compare(goodbyes=goodbyes))
+                sending.create_task(self.send_goodbyes())
                 await asyncio.sleep(GOODBYE_PAUSE_SECONDS)
+
+    async def send_goodbyes(self) -> None:
+        """Send the new goodbyes to the other members, once. A member that misses one asks later."""
+        goodbyes, self._goodbyes = self._goodbyes, []
+        await self.peers.compare(goodbyes=goodbyes)
 
     async def keep_sweeping(self) -> None:
         """Call :meth:`sweep` regularly."""

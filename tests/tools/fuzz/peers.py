@@ -30,6 +30,7 @@ from raft.transport.http_server import MESSAGES_PATH, SNAPSHOT_PATH
 from raft.transport.security import PROOF_PATH
 from service.agent.integrity import state_comparison
 from service.agent.membership import bootstrap, discovery, member_requests
+from service.features.clients import peers as clients
 from service.features.ui import survey
 from tests.tools.fuzz.by_type import maker_of
 from tests.tools.fuzz.inputs import (
@@ -178,6 +179,7 @@ def _question(dice: Random) -> Input:
             (bootstrap.PATH, {}),
             (discovery.PATH, _announcement(dice)),
             (survey.PATH, _survey(dice)),
+            (clients.PATH, _about_clients(dice)),
             (state_comparison.PATH, {"cluster_id": CLUSTER_ID, "index": dice.choice(NUMBERS)}),
             (member_requests.PATH, {"operation": {"type": "members", "stale": chance(dice, 0.5)}}),
             (member_requests.PATH, {"operation": {"type": "health"}}),
@@ -198,6 +200,13 @@ def _survey(dice: Random) -> dict[str, Any]:
     """A request for events and traffic, from any position."""
     numbers = {name: dice.choice(NUMBERS) for name in ("cursor", "first_step")}
     return {"cluster_id": CLUSTER_ID, "name": odd_text(dice), **numbers}
+
+
+def _about_clients(dice: Random) -> dict[str, Any]:
+    """A request for any page of clients, with a goodbye and a silent process."""
+    marks = {one: [["", odd_text(dice), dice.choice(NUMBERS)]] for one in ("goodbyes", "silent")}
+    recipient, start = dice.choice(NODE_IDS), dice.choice(NUMBERS)
+    return {"cluster_id": CLUSTER_ID, "recipient": recipient, "start": start, **marks}
 
 
 def _announcement(dice: Random) -> dict[str, Any]:

@@ -1,6 +1,6 @@
 """``GET /v1/clients``: who runs what."""
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from functools import cache, partial
@@ -29,6 +29,8 @@ from service.features.clients.states import (
     BEHIND,
     CURRENT,
     FETCHED,
+    LOST,
+    REJECTED,
     STATES,
     Revisions,
     Seen,
@@ -68,6 +70,7 @@ class Instances(TypedDict):
     """The clients that use some keys, the worst state first."""
 
     Index: Annotated[int, note("The last change of the keys.")]
+    Summary: Annotated[str, note("A sentence for people. It can contain text from a client.")]
     Unreachable: Annotated[list[str], note("The nodes whose clients are missing.")]
     Clients: list[Instance]
 
@@ -153,10 +156,13 @@ class _Listing:
             if not report.goodbye and (scope := scope_of(report.prefixes)):
                 by_name[report.name].append(self._process(seen, scope))
         instances = sorted(map(_joined, by_name.values()), key=_worst_first)
+        instances += self._fetchers(view.fetchers)
+        index = self._revisions.of([self._keys])
         return {
-            "Index": self._revisions.of([self._keys]),
+            "Index": index,
+            "Summary": _summary(instances, index, view.unreachable),
             "Unreachable": view.unreachable,
-            "Clients": [*instances, *self._fetchers(view.fetchers)],
+            "Clients": instances,
         }
 
     def _shared(self, ranges: Iterable[Range]) -> list[Range]:
@@ -174,8 +180,9 @@ class _Listing:
         report = seen.process.report
         state = self._revisions.state(report, seen.silent_seconds, scope.revision)
         if not scope.is_whole:
-            has_it = state != BEHIND and report.index >= scope.revision
-            return Instance(report.name, state, scope.revision if has_it else 0)
+            if not self._revisions.is_reached(report, scope.revision):
+                return Instance(report.name, state, 0)
+            return Instance(report.name, LOST if state == LOST else CURRENT, scope.revision)
         rejected = None if state in (CURRENT, BEHIND) else report.rejected
         reason = f"{rejected.key} {rejected.rule}".strip() if rejected else ""
         return Instance(report.name, state, report.index, reason, 1, report.source, report.unknown)
@@ -206,3 +213,26 @@ def _joined(processes: list[Instance]) -> Instance:
         processes=len(processes),
         unknown=tuple(sorted({key for one in processes for key in one.unknown})[:UNKNOWN_MAX]),
     )
+
+
+def _summary(instances: list[Instance], index: int, unreachable: list[str]) -> str:
+    """Create a sentence such as "38 of 40 use revision 812; 2 rejected it: x is missing"."""
+    states = Counter(one.state for one in instances)
+    parts = ["No instance reports on these keys"]
+    if reporting := len(instances) - states[FETCHED]:
+        parts = [f"{states[CURRENT]} of {reporting} use revision {index}"]
+    if states[REJECTED]:
+        reasons = Counter(one.reason for one in instances if one.state == REJECTED and one.reason)
+        why = "".join(f": {reason}" for reason, _ in reasons.most_common(1))
+        more = " (and other reasons)" if len(reasons) > 1 else ""
+        parts.append(f"{states[REJECTED]} rejected it{why}{more}")
+    for state, one, several in (
+        (BEHIND, "is behind", "are behind"),
+        (LOST, "is lost", "are lost"),
+        (FETCHED, "client fetches without reporting", "clients fetch without reporting"),
+    ):
+        if count := states[state]:
+            parts.append(f"{count} {one if count == 1 else several}")
+    if unreachable:
+        parts.append(f"{', '.join(unreachable)} could not be asked, so clients may be missing")
+    return "; ".join(parts)

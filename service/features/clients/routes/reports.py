@@ -30,7 +30,7 @@ NAME_CHARACTERS_MAX = 256
 PREFIX_BYTES_MAX = 1024
 TEXT_CHARACTERS_MAX = 256
 UNKNOWN_MAX = 20
-PAUSE_SECONDS = 0.05
+PAUSE_SECONDS = 0.1
 """The pause between two batches for the agent. Waking the agent costs more than a report."""
 
 _PATH = "/v1/clients/"

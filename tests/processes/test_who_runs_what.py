@@ -1,0 +1,64 @@
+"""Reports, ``Client.clients`` and ``kvorum clients`` on real nodes."""
+
+import json
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+import pytest
+import requests
+
+from kvorum import Client
+from kvorum.cli.main import run
+from tests.support.cluster import REQUEST_SECONDS, Cluster, Node, wait_until
+
+pytestmark = [pytest.mark.processes, pytest.mark.timeout(300)]
+
+
+def report(node: Node, name: str, sequence: int, **fields: Any) -> None:
+    """Send a report until the node takes it."""
+    url = f"{node.url}/v1/clients/process-{name}"
+    body = {"Name": name, "Prefixes": ["app/"], "Sequence": sequence, **fields}
+    wait_until(lambda: requests.put(url, json=body, timeout=REQUEST_SECONDS), "the node takes it")
+
+
+def test_any_node_answers_for_the_cluster(
+    cluster: Cluster, capfd: pytest.CaptureFixture[str]
+) -> None:
+    """A goodbye outlives its node, and the last node still answers without a quorum."""
+    first, (second, third) = cluster.leader(), cluster.followers()
+    url = f"{first.url}/v1/settings?prefix=app/"
+    wait_until(lambda: requests.get(url, timeout=REQUEST_SECONDS), "the history has begun")
+    first.store("app/pool_size", b"64")
+    found = requests.get(url, timeout=REQUEST_SECONDS).json()
+    index = found["Revision"]
+    rejected = {"Index": index, "Key": "pool_size", "Rule": "must be at most 32"}
+    sentence = f"1 of 2 use revision {index}; 1 rejected it: pool_size must be at most 32"
+
+    def shown(*options: str) -> str:
+        report(first, "a", 1, Index=index, Cluster=found["Cluster"])
+        report(second, "b", 1, Rejected=rejected)
+        assert run(["clients", "app/", "--http-addr", third.url, *options]) == 0
+        return capfd.readouterr().out
+
+    def only_one_is_left() -> bool:
+        shown()
+        metrics = requests.get(f"{first.url}/metrics", timeout=REQUEST_SECONDS).text
+        counts = ("current 1.0", "behind 0.0", "lost 0.0")
+        return all(f"kvorum_client_processes_{one}" in metrics for one in counts)
+
+    report(first, "ends", 1)
+    report(second, "ends", 2, Goodbye=True)
+    wait_until(lambda: shown().startswith(sentence), "the command shows the sentence")
+    assert json.loads(shown("-o", "json"))["index"] == index
+    wait_until(only_one_is_left, "the first node has learned of the goodbye")
+    with ThreadPoolExecutor() as pool:
+        waiting = pool.submit(third.get, "app/pool_size", f"index={index}&wait=60s", 120)
+        wait_until(lambda: "1 client fetches" in shown(), "the blocking query is listed")
+        first.store("app/pool_size", b"8")
+        waiting.result()
+    second.kill()
+    third.kill()
+    with Client(first.url) as client:
+        left = client.clients("app/")
+    assert left.unreachable == sorted([second.name, third.name])
+    assert [one.name for one in left.clients] == ["a"]

@@ -1,0 +1,97 @@
+"""The list of clients stays right while processes move and nodes fail."""
+
+import pytest
+
+from raft.errors import NotLeader
+from service.features.clients.model import Store
+from tests.support.reporting import Agents, run
+
+
+def test_a_silent_process_is_lost_for_an_hour(agents: Agents) -> None:
+    """It keeps its last index. A process that has said goodbye is not listed."""
+    index = agents.put("app/a")
+    agents.report("crashed", node=1, Index=index)
+    agents.report("ended", Index=index)
+    agents.report("ended", 2, Goodbye=True)
+    agents.wait(29)
+    assert agents.states() == {"crashed": "current"}
+    agents.wait(1)
+    agents.put("app/a", b"2")
+    (one,) = agents.listed()["Clients"]
+    assert (one["State"], one["Index"]) == ("lost", index)
+    agents.wait(3595)
+    assert agents.states() == {"crashed": "lost"}
+    assert agents.nodes[1].clients.numbers()["client_processes_lost"] == 1
+    agents.wait(5)
+    assert agents.states() == {}
+
+
+def test_the_newest_report_wins(agents: Agents) -> None:
+    """This also holds if an older report arrives later, at the same node or at another."""
+    index = agents.put("app/a")
+    agents.report("a", 3, node=1, Index=index)
+    agents.report("a", 2, node=1)
+    agents.report("a", 1, node=2)
+    (one,) = agents.listed()["Clients"]
+    assert (one["State"], one["Processes"]) == ("current", 1)
+
+
+def test_a_process_that_has_moved_leaves_nothing_behind(agents: Agents) -> None:
+    """The first node may have received the same report, whose response was lost."""
+    agents.report("a", 1)
+    for sequence in range(1, 6):
+        agents.report("a", sequence, node=1)
+        agents.wait(10)
+        assert agents.states() == {"a": "current"}
+    agents.nodes[1].restart()
+    assert agents.states() == {}
+
+
+@pytest.mark.parametrize("condition", ["up", "paused", "cut off"])
+def test_a_goodbye_outlives_the_node_that_received_it(agents: Agents, condition: str) -> None:
+    """The node with the earlier reports may miss the goodbye, and may get a late report."""
+    agents.report("a")
+    agents.nodes[0].condition = condition
+    agents.report("a", 3, node=1, Goodbye=True)
+    agents.nodes[1].restart()
+    agents.wait(100)
+    agents.nodes[0].condition = "up"
+    agents.report("a", 2)
+    for _ in range(9):
+        agents.wait(5)
+        assert "lost" not in agents.states().values()
+    assert agents.states() == {}
+
+
+@pytest.mark.parametrize("condition", ["paused", "cut off"])
+def test_an_outage_is_not_the_silence_of_a_process(agents: Agents, condition: str) -> None:
+    """But a lost process stays lost, and one that has crashed in the meantime becomes lost."""
+    agents.report("lost")
+    agents.wait(30)
+    agents.report("crashes")
+    agents.report("waits")
+    agents.at.condition = condition
+    agents.wait(100)
+    agents.at.condition = "up"
+    agents.wait(10)
+    assert agents.states() == {"lost": "lost", "crashes": "current", "waits": "current"}
+    agents.report("waits", 2)
+    agents.wait(21)
+    assert agents.states() == {"lost": "lost", "crashes": "lost", "waits": "current"}
+
+
+def test_a_node_that_is_cut_off_lists_but_takes_no_reports(agents: Agents) -> None:
+    """Each side names the nodes that it could not ask."""
+    agents.report("a")
+    agents.report("b", node=1)
+    agents.at.condition = "cut off"
+    agents.worker.agent.failing = "no-leader"
+    agents.worker.agent.tell(leader_known=False, leading=False)
+    agents.worker.until(lambda: not agents.worker.client.node_state.leader_known)
+    assert agents.send("a", 2)[0] == 503
+    with pytest.raises(NotLeader):
+        run(agents.at.store(Store([])))
+    assert (agents.states(), agents.listed()["Unreachable"]) == ({"a": "current"}, ["n2", "n3"])
+    agents.at = agents.nodes[2]
+    assert agents.states() == {"b": "current"}
+    assert agents.listed()["Summary"].endswith("n1 could not be asked, so clients may be missing")

@@ -1,0 +1,105 @@
+"""``GET /v1/settings``, and the watch with several prefixes."""
+
+import random
+from base64 import b64decode
+from contextlib import closing
+from typing import Any
+
+import pytest
+
+from service.features.clients.routes import settings
+from tests.support.acl_keeper import Keeper
+from tests.support.api_worker import Worker
+from tests.support.reporting import Agents
+
+
+def read(agents: Agents, query: str) -> tuple[int, list[tuple[str, bytes]]]:
+    """The revision and the keys."""
+    status, found = agents.call("GET", f"/v1/settings?{query}")
+    assert status == 200, found
+    return found["Revision"], [(one["Key"], b64decode(one["Value"])) for one in found["Keys"]]
+
+
+@pytest.mark.parametrize("seed", [27])
+def test_every_moment_agrees_with_a_model(agents: Agents, seed: int) -> None:
+    """Each moment has its keys once and sorted, and the last change of these keys as revision."""
+    dice, query = random.Random(seed), "prefix=b/&prefix=a/&prefix=a/x"
+    keys: dict[str, bytes] = {}
+    moments, revision = {}, 0
+    for _ in range(80):
+        key, before = dice.choice(("a/x", "a/y", "b/x", "c/x")), dict(keys)
+        if dice.random() < 0.3:
+            agents.call("DELETE", f"/v1/kv/{key}")
+            keys.pop(key, None)
+        else:
+            keys[key] = dice.choice((b"", b"1", b"\xff"))
+            agents.put(key, keys[key])
+        index = agents.worker.agent.machine.data_index
+        revision = index if keys != before and key != "c/x" else revision
+        moments[index] = revision, sorted(one for one in keys.items() if one[0] != "c/x")
+        assert read(agents, query) == moments[index]
+    for index, expected in moments.items():
+        assert read(agents, f"{query}&at={index}") == expected
+    found = agents.call("GET", "/v1/settings?prefix=none/")[1]
+    assert found == {"Cluster": "c1", "Index": max(moments), "Revision": 0, "Keys": []}
+
+
+def test_keys_from_before_the_history_have_a_revision(worker: Worker) -> None:
+    """Before the history has begun, the route says that the cluster is too old."""
+    index = worker.put("app/a")
+    worker.put("other")
+    assert worker.call("GET", "/v1/settings?prefix=app/").status == 501
+    assert read(Agents(worker), "prefix=app/") == (index, [("app/a", b"v")])
+
+
+def test_a_restore_is_a_revision_of_every_prefix(agents: Agents) -> None:
+    """So a process that has not read its keys again is behind."""
+    agents.put("app/a", b"saved")
+    archive = agents.worker.call("GET", "/v1/snapshot?format=kvorum").body
+    agents.report("a", Index=agents.put("app/a", b"lost"))
+    assert agents.worker.call("PUT", "/v1/snapshot", archive).status == 200
+    revision, keys = read(agents, "prefix=app/")
+    assert (keys, agents.states()) == ([("app/a", b"saved")], {"a": "behind"})
+    agents.report("a", 2, Index=revision)
+    assert agents.states() == {"a": "current"}
+
+
+def test_a_hidden_key_refuses_the_whole_read(guarded: Agents, acl: Keeper) -> None:
+    """So a lost permission never looks like a deletion."""
+    rules = 'key_prefix "" { policy = "read" } key "b/secret" { policy = "deny" }'
+    guarded.token = acl.token(rules)["SecretID"]
+    assert read(guarded, "prefix=a/") == (0, [])
+    assert guarded.call("GET", "/v1/settings?prefix=a/&prefix=b/")[0] == 403
+
+
+@pytest.mark.parametrize(
+    ("query", "status", "detail"),
+    [
+        ("", 400, "prefix is missing"),
+        ("prefix=a&" * 17, 400, "17 prefixes; the limit is 16"),
+        ("prefix=a&at=999", 400, "in the future"),
+        ("prefix=large", 413, "more than 100 bytes"),
+    ],
+)
+def test_refusals_name_the_limit(
+    agents: Agents, monkeypatch: pytest.MonkeyPatch, query: str, status: int, detail: str
+) -> None:
+    """Each refusal is a problem that says what is wrong."""
+    monkeypatch.setattr(settings, "BYTES_MAX", 100)
+    agents.put("large", b"x" * 100)
+    found, problem = agents.call("GET", f"/v1/settings?{query}")
+    assert found == status
+    assert detail in problem["detail"]
+
+
+def test_one_change_of_several_prefixes_is_one_event(agents: Agents) -> None:
+    """Prefixes that overlap repeat no key, and the response names the cluster."""
+    operations = [{"KV": {"Verb": "set", "Key": key}} for key in ("a/x", "b/x", "c/x")]
+    since = agents.put("a/first")
+    agents.call("PUT", "/v1/txn", operations)
+    started: list[Any] = []
+    uri = f"/v1/watch?prefix=c/&prefix=a/&prefix=a/x&since={since}"
+    with closing(agents.worker._start(started, "GET", uri, None)) as pieces:
+        event = next(one for one in pieces if b"event: change" in one)
+    assert [event.count(key) for key in (b'"a/x"', b'"b/x"', b'"c/x"')] == [1, 0, 1]
+    assert dict(started[1])["X-Kvorum-Cluster"] == "c1"

@@ -1,0 +1,138 @@
+"""The agents' side of the feature ``clients``, with a clock of the test and without a network."""
+
+import asyncio
+import json
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from types import SimpleNamespace
+from typing import Any
+
+import msgspec
+from gevent import get_hub
+
+from raft.core.model import Member
+from service.features.clients.model import Store
+from service.features.clients.tasks import SWEEP_SECONDS, Clients
+from tests.support.api_worker import Worker
+
+
+def run(coroutine: Any) -> Any:
+    """Run a coroutine in a thread, so that it does not meet the loop of another greenlet."""
+    return get_hub().threadpool.apply(asyncio.run, (coroutine,))
+
+
+class Agent:
+    """Stands for a node, for its ``FeatureContext``, and for the connections to it.
+
+    :ivar condition: ``up``, ``paused`` or ``cut off``.
+    """
+
+    cluster_id = "c1"
+
+    def __init__(self, name: str, agents: "Agents") -> None:
+        self.node, self._agents = self, agents
+        self.identity = SimpleNamespace(name=name, incarnation=name)
+        self.condition = "up"
+        self.restart()
+
+    def restart(self) -> None:
+        """Lose everything in the memory."""
+        self.clients = Clients(self, lambda: self._agents.now)  # type: ignore[arg-type]  # a double
+
+    @property
+    def running(self) -> Any:
+        """The Raft server."""
+        return SimpleNamespace(leader=None if self.condition == "cut off" else "n1")
+
+    def read(self, query: Any) -> Any:
+        """Read the state, which all nodes share."""
+        return self._agents.worker.reader.tables(query)[0]
+
+    def others(self) -> list[Member]:
+        """The other members."""
+        names = (one.identity.name for one in self._agents.nodes if one is not self)
+        return [Member(id=name, name=name, address=name) for name in names]
+
+    @asynccontextmanager
+    async def calling(self, member: Member, _seconds: float) -> AsyncIterator["Agent"]:
+        """Connect to a member."""
+        (other,) = (one for one in self._agents.nodes if one.identity.name == member.name)
+        if {self.condition, other.condition} != {"up"}:
+            raise TimeoutError
+        yield other
+
+    async def call(self, _path: str, body: bytes, _seconds: float) -> tuple[int, bytes]:
+        """Receive a request of a member."""
+        status, response = self.clients.peers.answer(body)
+        assert len(response) <= 1024 * 1024, "the transport would refuse this response"
+        return status, response
+
+    async def store(self, request: Store) -> list[bool]:
+        """Keep entries, and pass the goodbyes on."""
+        stored = await self.clients.store(request)
+        await self.clients.send_goodbyes()
+        return stored
+
+
+class Agents:
+    """Three agents behind one worker. The worker talks to the agent ``at``."""
+
+    def __init__(self, worker: Worker) -> None:
+        self.worker, self.now = worker, 1000.0
+        self.nodes = [Agent(f"n{number}", self) for number in (1, 2, 3)]
+        self.at = self.nodes[0]
+        self.token = ""
+        worker.raise_level()
+        worker.client.ask_feature = self._ask  # type: ignore[method-assign,assignment]  # a double
+        worker.client.notify_feature = lambda request: self._ask(request, Any)  # type: ignore[method-assign]  # a double
+
+    def _ask(self, request: Any, response: Any) -> Any:
+        request = msgspec.msgpack.decode(msgspec.msgpack.encode(request), type=type(request))
+        is_store = isinstance(request, Store)
+        result = run(self.at.store(request) if is_store else self.at.clients.peers.survey())
+        return msgspec.msgpack.decode(msgspec.msgpack.encode(result), type=response)
+
+    def wait(self, seconds: int) -> None:
+        """Let time pass, with the ticks and the sweeps of all nodes that are not paused."""
+
+        async def passing() -> None:
+            for second in range(1, seconds + 1):
+                self.now += 1
+                for node in (one for one in self.nodes if one.condition != "paused"):
+                    node.clients.tick()
+                    if seconds - second < 60 and self.now % SWEEP_SECONDS == 0:
+                        await node.clients.sweep()
+
+        run(passing())
+
+    def call(self, method: str, uri: str, body: object = None, **more: Any) -> tuple[int, Any]:
+        """Send a request with ``token``, and return the status and the JSON of the response."""
+        data = body if body is None or isinstance(body, bytes) else json.dumps(body).encode()
+        reply = self.worker.call(method, uri, data, **{"X_Consul_Token": self.token, **more})
+        return reply.status, json.loads(reply.body)
+
+    def put(self, key: str, value: bytes = b"v") -> int:
+        """Write a key, and return the index."""
+        assert self.call("PUT", f"/v1/kv/{key}", value) == (200, True)
+        return self.worker.agent.machine.data_index
+
+    def send(self, process: str, sequence: int = 1, **fields: Any) -> tuple[int, Any]:
+        """Send a report. By default, the process has its id as its name, and follows ``app/``."""
+        body = {"Name": process, "Prefixes": ["app/"], "Sequence": sequence, **fields}
+        return self.call("PUT", f"/v1/clients/process-{process}", body)
+
+    def report(self, process: str, sequence: int = 1, node: int = 0, **fields: Any) -> None:
+        """Send a report to a node, which must accept it."""
+        before, self.at = self.at, self.nodes[node]
+        assert self.send(process, sequence, **fields) == (200, {})
+        self.at = before
+
+    def listed(self, query: str = "prefix=app/") -> dict[str, Any]:
+        """The response of ``/v1/clients``."""
+        status, found = self.call("GET", f"/v1/clients?{query}")
+        assert status == 200, found
+        return dict(found)
+
+    def states(self, query: str = "prefix=app/") -> dict[str, str]:
+        """The state of each instance."""
+        return {one["Name"]: one["State"] for one in self.listed(query)["Clients"]}
