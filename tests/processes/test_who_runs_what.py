@@ -49,7 +49,7 @@ def test_any_node_answers_for_the_cluster(
     report(first, "ends", 1)
     report(second, "ends", 2, Goodbye=True)
     wait_until(lambda: shown().startswith(sentence), "the command shows the sentence")
-    assert json.loads(shown("-o", "json"))["index"] == index
+    assert json.loads(shown("-o", "json"))["Index"] == index
     wait_until(only_one_is_left, "the first node has learned of the goodbye")
     with ThreadPoolExecutor() as pool:
         waiting = pool.submit(third.get, "app/pool_size", f"index={index}&wait=60s", 120)
