@@ -2,6 +2,7 @@
 says whether the write may have taken effect.
 """
 
+import copy
 import os
 import random
 import threading
@@ -153,6 +154,13 @@ class Connection:
             )
             made = self._made = _Process(adapter, made)
         return made
+
+    def separate(self) -> "Connection":
+        """Another connection with the same addresses and credentials, but with its own sockets."""
+        other = copy.copy(self)
+        other._latest, other._made = _Latest(), None  # noqa: SLF001 - of this class
+        other._process()  # noqa: SLF001 - of this class
+        return other
 
     def close_with(self, dependent: Closable) -> None:
         """Close something, such as a watch, when :meth:`close` is called in this process."""

@@ -2,7 +2,6 @@
 :func:`kvorum.settings` and ``kvorum exec`` share this module.
 """
 
-import _thread
 import logging
 import os
 import random
@@ -10,6 +9,7 @@ import threading
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import closing
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any, Generic, NamedTuple, TypeVar
 
@@ -60,7 +60,7 @@ class _Run:
 class Follower(Generic[T]):
     """Follows keys in a background thread, keeps their copy on disk, and reports to the cluster.
 
-    :param client: None for a client of its own, which reads the environment variables.
+    :param client: gives the addresses and the token; None for the environment variables.
     :param prefixes: one or several; later ones win.
     :param name: the name of the instance; ``program@host`` by default.
     :param parse: makes the value from the merged keys, or raises :class:`Invalid`.
@@ -102,8 +102,7 @@ class Follower(Generic[T]):
         self._parse, self._apply, self._undo, self._unknown = parse, apply, undo, unknown
         self._settle = settle
         self._timings = timings or Timings()
-        self._owns_client = client is None
-        self._remote = Remote(client or Client(), self._prefixes)
+        self._remote = Remote(client, self._prefixes)
         self._copy = Copy(copy_dir, self._remote.node.urls, self._prefixes.names, model)
         self._run = self._new_run()
 
@@ -152,8 +151,7 @@ class Follower(Generic[T]):
         if (watch := run.watch) is not None:
             watch.close()
         run.reporter.close(goodbye=goodbye)
-        if self._owns_client:
-            self._remote.node.close()
+        self._remote.node.close()
 
     def after_fork(self) -> None:
         """Continue in the child as a new process, without the parent's sockets and locks."""
@@ -163,8 +161,7 @@ class Follower(Generic[T]):
         # made this fork would then fork without end.
         if parent.thread_id == threading.get_ident() and self.state is not self._verdict.state:
             self._verdict = _Verdict(self.state, None, [])
-        # Thread.start waits. Under gevent, other greenlets would then run within the fork.
-        _thread.start_new_thread(self._launch, (self._run, self._timings.fork_seconds))
+        process.after_the_fork(partial(self._launch, self._run, self._timings.fork_seconds))
 
     def _new_run(self) -> _Run:
         return _Run(Reporter(self._remote.node, self._describe, self._timings))

@@ -1,11 +1,14 @@
 """Lets live settings notice the forks and the end of their process, without a signal handler."""
 
+import _thread
 import atexit
 import os
 import sys
 import threading
 from collections.abc import Callable
 from typing import Any, Protocol
+
+_PATCH_SECONDS = 1.0
 
 
 class Member(Protocol):
@@ -38,11 +41,33 @@ def in_background(name: str, function: Callable[..., None], *arguments: object) 
             _greenlets.discard(greenlet)
             if os.getpid() != pid:
                 # Python has forgotten this thread, and would print a traceback at its end.
-                threading.Event().wait()
+                _wait_for_ever()
 
     thread = threading.Thread(target=run, name=name, daemon=True)
     thread.start()
     return thread
+
+
+def after_the_fork(launch: Callable[[], None]) -> None:
+    """Call a function that starts threads, once the fork has returned. ``Thread.start`` waits, so
+    under gevent it would let other greenlets run within the fork.
+    """
+    monkey = sys.modules.get("gevent.monkey")
+    may_patch = monkey is not None and not monkey.is_module_patched("threading")
+
+    def run() -> None:
+        if may_patch:  # as gunicorn's workers do first of all; running threads would break
+            threading.Event().wait(_PATCH_SECONDS)
+        launch()
+        if may_patch:  # the new threads may be greenlets, which live only as long as this thread
+            _wait_for_ever()
+
+    _thread.start_new_thread(run, ())
+
+
+def _wait_for_ever() -> None:
+    while True:
+        threading.Event().wait(3600)  # without a limit, gevent would report a deadlock
 
 
 def _current_greenlet() -> Any:

@@ -1,7 +1,7 @@
 """A source for pydantic-settings, which needs the extra ``pydantic``."""
 
 from collections.abc import Collection, Mapping, Sequence
-from contextlib import nullcontext
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -54,8 +54,8 @@ class KvorumSource(PydanticBaseSettingsSource):
 
         if (keys := fixed_keys()) is not None:
             return parse(keys)
-        with nullcontext(self._client) if self._client else Client() as client:
-            remote = Remote(client, self._prefixes)
+        remote = Remote(self._client, self._prefixes)
+        with closing(remote.node):
             copy = Copy(self._copy_dir, remote.node.urls, self._prefixes.names, model.identity)
             state, _ = Start(remote, copy, parse, self._timings).run()
         if state.source != "copy":

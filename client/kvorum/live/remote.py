@@ -24,10 +24,15 @@ _AVAILABLE = {"consistency": "available"}
 
 
 class Remote:
-    """The keys below some prefixes in a cluster. Each request can raise a :class:`ClientError`."""
+    """The keys below some prefixes in a cluster. Each request can raise a :class:`ClientError`.
 
-    def __init__(self, client: Client, prefixes: Prefixes) -> None:
-        self.node, self.prefixes = client._node, prefixes  # noqa: SLF001 - private only for applications
+    :param client: gives the addresses and the credentials; None for the environment variables.
+    :ivar node: shares no socket with the client. The caller closes it.
+    """
+
+    def __init__(self, client: Client | None, prefixes: Prefixes) -> None:
+        self.node = (client or Client())._node.separate()  # noqa: SLF001 - private only for applications
+        self.prefixes = prefixes
         self._selection: Parameters = {"prefix": list(map(key_bytes, prefixes.names)), **EXACT}
 
     def read(self) -> Snapshot:

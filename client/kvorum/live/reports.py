@@ -9,7 +9,7 @@ import socket
 import sys
 import threading
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import PurePath
 from typing import Any
 
@@ -99,7 +99,7 @@ class Reporter:
         while (sequence := next(self._sequence)) and not self._is_closed:
             share = random.uniform(0.9, 1.0)  # noqa: S311 - no secret
             try:
-                self._send(sequence, _ANSWER_SECONDS)
+                self._send(self._node, sequence, _ANSWER_SECONDS)
             except ClientError as error:
                 if not 400 <= error.status < 500:
                     share = random.uniform(0.1, 0.5)  # noqa: S311 - no secret
@@ -110,11 +110,14 @@ class Reporter:
             self._news.clear()
 
     def _send_last(self, goodbye: bool) -> None:
-        with suppress(ClientError):
-            seconds = self._timings.goodbye_seconds / len(self._node.urls)
-            self._send(next(self._sequence), seconds, goodbye=goodbye)
+        # With its own sockets, because gevent binds a socket to the thread that has made it.
+        with suppress(ClientError), closing(self._node.separate()) as node:
+            seconds = self._timings.goodbye_seconds / len(node.urls)
+            self._send(node, next(self._sequence), seconds, goodbye=goodbye)
 
-    def _send(self, sequence: int, seconds: float, *, goodbye: bool = False) -> None:
+    def _send(
+        self, node: Connection, sequence: int, seconds: float, *, goodbye: bool = False
+    ) -> None:
         request = Request(
             "PUT",
             f"/v1/clients/{self.id}",
@@ -125,5 +128,5 @@ class Reporter:
             reads=True,  # so any node may get it again
             answer_seconds=seconds,
         )
-        if (response := self._node.send(request, patient=False)).status_code >= 300:
-            raise self._node.refused(request, response)
+        if (response := node.send(request, patient=False)).status_code >= 300:
+            raise node.refused(request, response)

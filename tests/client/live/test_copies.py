@@ -1,0 +1,111 @@
+"""The copy on disk."""
+
+import random
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from kvorum.live.copies import Copy
+from kvorum.live.prefixes import Snapshot
+
+
+def copy_in(directory: Path, version: str = "1") -> Copy:
+    """The copy of one application."""
+    return Copy(directory, ["http://a:1"], ["shop/"], ("App", version))
+
+
+def snapshot(index: int, cluster: str = "c") -> Snapshot:
+    """Keys that tell their index."""
+    return Snapshot(cluster, index, index, {"shop/a": b"%d" % index, "shop/\udcff": b"\xff"})
+
+
+def test_older_keys_never_replace_newer_ones(tmp_path: Path) -> None:
+    """Only a later revision or another cluster replaces the file, which is private."""
+    copy = copy_in(tmp_path / "new")
+    for given, kept in [(5, 5), (4, 5), (6, 6)]:
+        copy.store(snapshot(given))
+        assert copy.load() == [snapshot(kept)]
+    copy.store(snapshot(1, "other"))
+    assert copy.load() == [snapshot(1, "other")]
+    assert [one.stat().st_mode & 0o777 for one in (copy.path, copy.path.parent)] == [0o600, 0o700]
+
+
+def test_copies_do_not_collide(tmp_path: Path) -> None:
+    """Other addresses, prefixes and models see nothing. Another version may read, but not write."""
+    copy_in(tmp_path).store(snapshot(5))
+    assert Copy(tmp_path, ["http://b:1"], ["shop/"], ("App", "1")).load() == []
+    assert Copy(tmp_path, ["http://a:1"], ["shop/", "b/"], ("App", "1")).load() == []
+    assert Copy(tmp_path, ["http://a:1"], ["shop/"], ("Other", "1")).load() == []
+    assert copy_in(tmp_path, "2").load() == [snapshot(5)]
+    copy_in(tmp_path, "2").store(snapshot(6))
+    assert snapshot(5) in copy_in(tmp_path).load()
+
+
+def test_a_bad_file_is_ignored(tmp_path: Path) -> None:
+    """A file that is damaged, or that everybody can write, counts as missing and is replaced."""
+    copy = copy_in(tmp_path)
+    for damage in (lambda: copy.path.write_text("[1"), lambda: copy.path.chmod(0o666)):
+        copy.store(snapshot(5))
+        damage()
+        assert copy.load() == []
+        copy.store(snapshot(4))
+        assert copy.load() == [snapshot(4)]
+
+
+def test_a_directory_that_cannot_be_written(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    """There is one warning, and no error."""
+    (tmp_path / "file").touch()
+    copy = copy_in(tmp_path / "file" / "below")
+    copy.store(snapshot(1))
+    copy.store(snapshot(2))
+    assert copy.load() == []
+    assert ["KVORUM_COPY_DIR" in one for one in caplog.messages] == [True]
+
+
+WRITERS = """
+import itertools, os, random, sys, time
+from kvorum.live.copies import Copy
+from kvorum.live.prefixes import Snapshot
+
+copy, dice = Copy(sys.argv[1], ["http://a:1"], ["shop/"], ("App", "1")), random.Random(sys.argv[2])
+
+def store():
+    index = time.monotonic_ns()
+    copy.store(Snapshot("c", index, index, dict.fromkeys("ab", b"%d" % index * 2000)))
+
+def start():
+    if pid := os.fork():
+        return pid
+    while True:
+        store()
+
+store()
+writers, last = [start() for _ in range(8)], 0
+try:
+    for _ in range(60):
+        time.sleep(dice.uniform(0, 0.02))
+        os.kill(victim := writers.pop(dice.randrange(8)), 9)
+        os.waitpid(victim, 0)
+        (found,) = copy.load()
+        assert found.keys == dict.fromkeys("ab", b"%d" % found.index * 2000)
+        assert last <= (last := found.index)
+        writers.append(start())
+finally:
+    for pid in writers:
+        os.kill(pid, 9)
+"""
+
+
+@pytest.mark.slow
+def test_processes_that_are_killed_leave_a_whole_copy(tmp_path: Path) -> None:
+    """Eight processes share a copy, and are killed at random. Each read finds one whole revision,
+    and never an older one (apollo#4727).
+    """
+    seed = random.randrange(10**6)
+    print(f"seed {seed}")  # noqa: T201 - to repeat a failure
+    subprocess.run([sys.executable, "-c", WRITERS, tmp_path, str(seed)], check=True)
+    assert len(list(tmp_path.iterdir())) <= 3

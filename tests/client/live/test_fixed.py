@@ -1,0 +1,77 @@
+"""Fixed values for an application's own tests, and the packages that live settings need."""
+
+import subprocess
+import sys
+import threading
+from dataclasses import dataclass, field
+from datetime import timedelta
+
+import pytest
+
+import kvorum
+
+
+@dataclass(frozen=True)
+class Db:
+    """A nested model."""
+
+    host: str
+    port: int = 5432
+
+
+@dataclass(frozen=True)
+class App:
+    """The settings of these tests."""
+
+    db: Db
+    pool_size: int = 4
+    hosts: list[str] = field(default_factory=list)
+    wait: timedelta | None = None
+
+
+def test_fixed_settings_need_no_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Settings are made from the given values and the defaults, until the block ends."""
+    monkeypatch.setenv("KVORUM_HTTP_ADDR", "not an address")
+    threads = set(threading.enumerate())
+    with kvorum.fixed_settings(db=Db("a"), wait=timedelta(minutes=1), of_another_model=1):
+        settings = kvorum.settings(App, prefix="shop/")
+    assert settings.current == App(Db("a"), wait=timedelta(minutes=1))
+    assert (settings.source, settings.index) == ("fixed", 0)
+    assert set(threading.enumerate()) <= threads
+    settings.close()
+    with pytest.raises(kvorum.AddressInvalid):
+        kvorum.settings(App, prefix="shop/")
+
+
+def test_an_override_is_validated_and_calls_back() -> None:
+    """An override changes only the given fields, and only within its block."""
+    with kvorum.fixed_settings({"db/host": "a"}, hosts=["x", "y"]):
+        settings = kvorum.settings(App, prefix="shop/")
+    before, calls = settings.current, []
+    settings.on_change(lambda old, new: calls.append((old, new)))
+    with settings.override(db={"port": 1}, hosts=[]) as during:
+        assert settings.current == during == App(Db("a", 1))
+    assert calls == [(before, during), (during, before)]
+    for values, reason in [({"pool_size": "x"}, "whole number"), ({"typo": 1}, "is not a field")]:
+        with pytest.raises(kvorum.Invalid, match=reason), settings.override(values):
+            pass
+    assert settings.current is before
+
+
+def test_an_async_callback_is_refused() -> None:
+    """It would never run."""
+
+    async def callback(_old: App, _new: App) -> None: ...
+
+    with kvorum.fixed_settings(db=Db("a")), pytest.raises(TypeError, match="plain function"):
+        kvorum.settings(App, prefix="shop/").on_change(callback)
+
+
+def test_only_what_is_needed_is_imported() -> None:
+    """The rules need no package, and a dataclass does not need pydantic."""
+    program = (
+        "import sys, dataclasses; sys.modules['pydantic'] = None; import kvorum.live.fields;"
+        " assert 'requests' not in sys.modules; kvorum.fixed_settings(x=1);"
+        " print(kvorum.settings(dataclasses.make_dataclass('A', [('x', int)]), 'a/').current)"
+    )
+    assert subprocess.check_output([sys.executable, "-c", program], text=True) == "A(x=1)\n"

@@ -1,0 +1,459 @@
+"""Live settings against one real node. Each test has its own prefix."""
+
+import json
+import logging
+import os
+import subprocess
+import sys
+import threading
+import traceback
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, suppress
+from dataclasses import replace
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from pathlib import Path
+from typing import Any
+from uuid import uuid4
+
+import pytest
+import requests
+from pydantic import BaseModel, Field
+from pydantic_settings import BaseSettings
+
+import kvorum
+from kvorum import Client, ClientError, Invalid, PermissionDenied, Settings, Timings
+from kvorum.live.pydantic_source import KvorumSource
+from tests.support.cluster import PATIENCE_SECONDS, Node, free_ports, running, wait_until
+from tests.support.switch import Switch
+
+pytestmark = [pytest.mark.processes]
+
+MANAGEMENT = str(uuid4())
+ACL = {
+    "KVORUM_ACL_ENABLED": "true",
+    "KVORUM_ACL_DEFAULT_POLICY": "allow",
+    "KVORUM_ACL_INITIAL_MANAGEMENT": MANAGEMENT,
+}
+# A start waits long, so that a busy machine does not send it to the copy.
+QUICK = Timings(60, 60, copy_seconds=3600, goodbye_seconds=30, pause_seconds=0.05)
+OUTAGE = replace(QUICK, start_seconds=0.3, start_without_copy_seconds=0.3, goodbye_seconds=0.1)
+SECRET = "hunter2"
+
+
+class App(BaseModel):
+    """The settings of these tests."""
+
+    pool_size: int = Field(4, le=32)
+    label: str = ""
+
+
+def has_history(node: Node) -> bool:
+    """Whether a new node serves settings."""
+    return requests.get(f"{node.url}/v1/settings?prefix=a", timeout=30).ok
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
+    """One node, at which a request without a token may use all keys."""
+    with running(tmp_path_factory.mktemp("live"), 1, ACL) as cluster:
+        wait_until(lambda: has_history(cluster.nodes[0]), "the history has begun")
+        yield cluster.nodes[0]
+
+
+class Shop:
+    """A prefix, and settings that reach it through a switch."""
+
+    def __init__(self, node: Node, directory: Path, stack: ExitStack) -> None:
+        self.node, self.directory, self.stack = node, directory, stack
+        self.prefix = f"{uuid4().hex}/"
+        self.admin = stack.enter_context(Client(node.url, MANAGEMENT, environ={}))
+        self.switch = stack.enter_context(closing(Switch(node.url)))
+        self.calls: list[tuple[int, int]] = []
+
+    def write(self, **values: object) -> int:
+        """Write keys in one change, and return its index."""
+        self.admin.put_all([(self.prefix + key, str(one), 0) for key, one in values.items()])
+        return self.admin.index
+
+    def start(self, token: str | None = None, address: str = "", **more: Any) -> Settings[App]:
+        """Create settings whose changes are noted in ``calls``."""
+        client = self.stack.enter_context(Client(address or self.switch.address, token, environ={}))
+        given = {"prefix": self.prefix, "copy_dir": self.directory, "timings": QUICK} | more
+        made = self.stack.enter_context(kvorum.settings(App, client=client, **given))
+        made.on_change(lambda old, new: self.calls.append((old.pool_size, new.pool_size)))
+        return made
+
+    def clients(self) -> list[dict[str, Any]]:
+        """Who runs what."""
+        return self.admin.call("GET", f"/v1/clients?prefix={self.prefix}")["Clients"]
+
+    def listed(self, **expected: object) -> None:
+        """Wait until the only instance has these fields."""
+
+        def matches() -> bool:
+            return [{name: one[name] for name in expected} for one in self.clients()] == [expected]
+
+        wait_until(matches, f"the list shows {expected}")
+
+    def count(self, request: str) -> int:
+        """How many requests have begun like this."""
+        return sum(one.startswith(request) for one in self.switch.requests)
+
+    def run(self, program: str) -> subprocess.Popen[str]:
+        """Start a program that has ``settings``. It is killed at the end of the test."""
+        before, _, after = program.rpartition("# start\n")
+        environ = {"KVORUM_HTTP_ADDR": self.node.url, "KVORUM_COPY_DIR": str(self.directory)}
+        pipes: Any = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
+        command = [sys.executable, "-u", "-c", before + PRELUDE + after, self.prefix]
+        made = subprocess.Popen(command, env=environ, text=True, process_group=0, **pipes)
+        self.stack.enter_context(made)
+        self.stack.callback(kill_group, made.pid)
+        return made
+
+
+def kill_group(pid: int) -> None:
+    """Kill a program with its children."""
+    with suppress(ProcessLookupError):
+        os.killpg(pid, 9)
+
+
+@pytest.fixture
+def shop(node: Node, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> Iterator[Shop]:
+    """A new prefix with ``pool_size`` 1. No test may log the secret."""
+    caplog.set_level(logging.DEBUG, "kvorum")
+    with ExitStack() as stack:
+        made = Shop(node, tmp_path, stack)
+        made.write(pool_size=1)
+        yield made
+    assert not any(SECRET in one.getMessage() or one.exc_info for one in caplog.get_records("call"))
+
+
+def test_changes_are_whole_validated_and_reported(shop: Shop) -> None:
+    """Keys switch together. An invalid change or an emptied prefix leaves the old settings."""
+    settings, seen = shop.start(name="web"), []
+    settings.on_change(lambda _old, new: seen.append((new, settings.current)))
+    good = shop.write(pool_size=2, label="two", pool_szie=3)
+    shop.listed(Name="web", State="current", Index=good, Unknown=["pool_szie"])
+    assert seen == [(App(pool_size=2, label="two"),) * 2]
+    shop.write(pool_size=33, label="three")
+    shop.listed(State="rejected", Index=good, Reason="pool_size must be at most 32")
+    shop.write(pool_size=SECRET)
+    shop.listed(Reason="pool_size must be a whole number")
+    shop.admin.delete_tree(shop.prefix)
+    shop.listed(Reason=f"{shop.prefix} has no keys")
+    assert (settings.current.label, settings.index, settings.source) == ("two", good, "cluster")
+    shop.listed(State="current", Index=shop.write(pool_size="+2", label="two"))
+    shop.listed(State="current", Index=shop.write(pool_size=5), Reason="")
+    assert shop.calls == [(1, 2), (2, 5)]
+    settings.close()
+    wait_until(lambda: shop.clients() == [], "the goodbye has arrived")
+
+
+def test_a_callback_that_raises(shop: Shop) -> None:
+    """The old settings return, also for earlier callbacks. A new connection does not try again."""
+    settings, seen = shop.start(), []
+    settings.on_change(lambda _old, _new: seen.append(settings.current.pool_size))
+    settings.on_change(lambda _old, new: int(new.label or 0))
+    shop.write(pool_size=2, label=SECRET)
+    shop.listed(State="rejected")
+    assert "ValueError in <lambda>, test_live_settings.py" in shop.clients()[0]["Reason"]
+    assert (settings.current, seen) == (App(pool_size=1), [2, 1])
+    streams = shop.count("GET /v1/watch")
+    shop.switch.lead_to(shop.node.url)
+    wait_until(lambda: shop.count("GET /v1/watch") > streams, "the settings have reconnected")
+    shop.listed(State="current", Index=shop.write(pool_size=3, label=""))
+    assert shop.calls == [(1, 2), (2, 1), (1, 3)]
+
+
+def test_a_slow_callback_does_not_stop_the_reports(shop: Shop) -> None:
+    """The process goes on reporting the old revision until the callback has returned."""
+    settings, release = shop.start(timings=replace(QUICK, report_seconds=0.05)), threading.Event()
+    settings.on_change(lambda _old, _new: release.wait(PATIENCE_SECONDS))
+    index = shop.write(pool_size=2)
+    wait_until(lambda: shop.calls, "the callbacks have begun")
+    reports = shop.count("PUT /v1/clients")
+    wait_until(lambda: shop.count("PUT /v1/clients") > reports + 3, "reports go on")
+    shop.listed(State="behind")
+    release.set()
+    shop.listed(State="current", Index=index)
+
+
+def test_the_last_key_of_an_optional_prefix(shop: Shop) -> None:
+    """The settings reload once, and do not spin (spring-cloud-consul#780)."""
+    optional = shop.prefix.replace("/", "-local/")
+    shop.admin.put(optional + "pool_size", "2")
+    shop.start(prefix=[shop.prefix, optional], allow_empty=[optional])
+    wait_until(lambda: shop.count("GET /v1/watch"), "the stream has begun")
+    reads = shop.count("GET")
+    shop.admin.delete(optional + "pool_size")
+    shop.listed(State="current", Index=shop.admin.index)
+    shop.listed(State="current", Index=shop.write(pool_size=3))
+    assert (shop.calls, shop.count("GET")) == ([(2, 1), (1, 3)], reads)
+
+
+def test_a_replaced_cluster_wins(shop: Shop, tmp_path: Path) -> None:
+    """Another cluster's value is taken although its index is lower (spring-cloud-consul#731)."""
+    for _ in range(20):
+        index = shop.write(pool_size=1, label=uuid4())
+    settings = shop.start()
+    with running(tmp_path, 1) as other:
+        wait_until(lambda: has_history(other.nodes[0]), "the history has begun")
+        other.nodes[0].store(shop.prefix + "pool_size", b"2")
+        shop.switch.lead_to(other.nodes[0].url)
+        wait_until(lambda: settings.current.pool_size == 2, "the new value is in force")
+        assert settings.index < index
+        assert shop.start().current.pool_size == 2
+
+
+def test_a_node_that_lags(shop: Shop) -> None:
+    """Neither running settings nor a start go back to older keys (spring-cloud-alibaba#3600)."""
+    old = json.dumps(shop.admin.call("GET", f"/v1/settings?prefix={shop.prefix}")).encode()
+
+    class Lagging(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            self.wfile.write(b"HTTP/1.0 200 OK\r\n\r\n" + old)
+
+    shop.write(pool_size=2)
+    settings, server = shop.start(), HTTPServer(("127.0.0.1", 0), Lagging)
+    shop.stack.enter_context(server)
+    threading.Thread(target=server.serve_forever, args=[0.01]).start()
+    shop.stack.callback(server.shutdown)
+    shop.switch.lead_to(f"http://127.0.0.1:{server.server_port}")
+    reads = shop.count("GET /v1/settings")
+    wait_until(lambda: shop.count("GET /v1/settings") > reads + 1, "the old keys were read")
+    with shop.start() as second:
+        assert (second.source, second.current.pool_size) == ("copy", 2)
+    assert (settings.current.pool_size, shop.calls) == (2, [])
+    shop.switch.lead_to(shop.node.url)
+    shop.listed(State="current", Index=shop.write(pool_size=3))
+
+
+def test_a_lost_permission_is_no_deletion(shop: Shop, caplog: pytest.LogCaptureFixture) -> None:
+    """A hidden key or a deleted token changes nothing, also at a start (consul-template#1713)."""
+    name = uuid4().hex
+    policy = shop.admin.call("PUT", "/v1/acl/policy", {"Name": name, "Rules": ""})["ID"]
+    token = shop.admin.call("PUT", "/v1/acl/token", {"Policies": [{"ID": policy}]})
+
+    def set_rules(rules: str) -> None:
+        shop.admin.call("PUT", f"/v1/acl/policy/{policy}", {"Name": name, "Rules": rules})
+
+    def refusals() -> int:
+        return sum("stay as they are" in one and "403" in one for one in caplog.messages)
+
+    settings = shop.start(token["SecretID"], allow_empty=True)
+    set_rules(f'key "{shop.prefix}pool_size" {{ policy = "deny" }}')
+    wait_until(lambda: refusals() == 1, "the settings have noticed the rule")
+    index = shop.write(pool_size=2)
+    assert settings.current.pool_size == 1
+    set_rules("")
+    shop.listed(State="current", Index=index)
+    shop.admin.call("DELETE", f"/v1/acl/token/{token['AccessorID']}")
+    wait_until(lambda: refusals() == 2, "the settings have noticed the deletion")
+    assert shop.calls == [(1, 2)]
+    assert shop.start(token["SecretID"]).source == "copy"
+    with pytest.raises(PermissionDenied, match="have no copy"):
+        shop.start(token["SecretID"], copy_dir=shop.directory / "empty")
+
+
+def test_a_start_after_an_invalid_change(shop: Shop, caplog: pytest.LogCaptureFixture) -> None:
+    """A new container uses the newest valid revision, and says so."""
+    good = shop.write(pool_size=2)
+    shop.write(pool_size=33)
+    shop.write(label="valid alone")
+    settings = shop.start()
+    assert (settings.current, settings.source, settings.index) == (
+        App(pool_size=2),
+        "history",
+        good,
+    )
+    assert f"using revision {good} from the history" in caplog.text
+    shop.listed(State="rejected", Source="history", Reason="pool_size must be at most 32")
+    shop.listed(State="current", Source="cluster", Index=shop.write(pool_size=3))
+
+
+def test_a_start_without_valid_settings(shop: Shop) -> None:
+    """The error names the empty prefix, the invalid key, or each node."""
+    with pytest.raises(Invalid, match="typo/ has no keys"):
+        shop.start(prefix="typo")
+    shop.write(**{"other/pool_size": SECRET})
+    with pytest.raises(Invalid, match="pool_size must be a whole number") as caught:
+        shop.start(prefix=shop.prefix + "other")
+    assert SECRET not in "".join(traceback.format_exception(caught.value))
+    shop.switch.lead_to(Switch.SILENT)
+    closed = f"127.0.0.1:{free_ports(1)[0]}"
+    with pytest.raises(ClientError, match=f"{shop.switch.address} did not answer.*{closed}"):
+        shop.start(address=f"{shop.switch.address},{closed}", timings=OUTAGE)
+
+
+def test_a_silent_node_does_not_stop_a_start(shop: Shop) -> None:
+    """The next address is asked while the first one hangs, and the settings stay with it."""
+    shop.switch.lead_to(Switch.SILENT)
+    assert shop.start(address=f"{shop.switch.address},{shop.node.url}").source == "cluster"
+    shop.listed(State="current")
+
+
+@pytest.mark.parametrize("outage", [Switch.DOWN, Switch.SILENT])
+def test_a_start_during_an_outage(shop: Shop, outage: str) -> None:
+    """The copy has the first settings, because later ones have not run long enough."""
+    with shop.start():
+        shop.listed(Index=shop.write(pool_size=2))
+    shop.switch.lead_to(outage)
+    shop.start(timings=OUTAGE).close()
+    settings = shop.start(timings=replace(OUTAGE, copy_seconds=0.05))
+    assert (settings.source, settings.current.pool_size) == ("copy", 1)
+    shop.switch.lead_to(shop.node.url)
+    wait_until(lambda: settings.source == "cluster", "the settings have caught up")
+    assert settings.current.pool_size == 2
+    (path,) = shop.directory.glob("*.json")
+    wait_until(lambda: json.loads(path.read_text())["Revision"] == settings.index, "a new copy")
+
+
+def test_a_restore_is_followed(shop: Shop) -> None:
+    """No event describes a restore, so the settings read the keys again."""
+    archive = shop.directory / "archive"
+    archive.write_bytes(b"".join(shop.admin.save_snapshot()))
+    shop.write(pool_size=2)
+    shop.start()
+    with archive.open("rb") as file:
+        shop.admin.restore_snapshot(file)
+    wait_until(lambda: shop.calls == [(2, 1)], "the restored value is in force")
+    shop.listed(State="current")
+
+
+def test_the_source_for_pydantic_settings(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Earlier sources win, an invalid change is skipped, and an outage uses the copy."""
+    client = shop.stack.enter_context(Client(shop.switch.address, environ={}))
+
+    class Config(BaseSettings):
+        pool_size: int = Field(le=32)
+        label: str
+        region: str
+
+        @classmethod
+        def settings_customise_sources(cls, settings_cls: Any, **sources: Any) -> Any:
+            options = {"client": client, "copy_dir": shop.directory, "timings": QUICK}
+            return (
+                sources["init_settings"],
+                sources["env_settings"],
+                KvorumSource(settings_cls, shop.prefix, **options),
+            )
+
+    monkeypatch.setenv("LABEL", "env")
+    shop.write(pool_size=2, label="key")
+    shop.write(pool_size=33)
+    expected = {"pool_size": 2, "label": "env", "region": "eu"}
+    assert Config(region="eu").model_dump() == expected
+    shop.switch.lead_to(Switch.DOWN)
+    assert Config(region="eu").model_dump() == expected
+    with kvorum.fixed_settings(pool_size=7):
+        assert Config(region="eu").pool_size == 7
+
+
+PRELUDE = """
+import dataclasses, multiprocessing, os, sys, time, kvorum
+App = dataclasses.make_dataclass("App", [("pool_size", int)])
+timings = kvorum.Timings(60, 60, goodbye_seconds=30, fork_seconds=globals().get("delay", 0))
+settings = kvorum.settings(App, sys.argv[1], name="shop", timings=timings)
+
+def until(pool_size):
+    while settings.current.pool_size != pool_size:
+        time.sleep(0.01)
+"""
+
+
+@pytest.mark.parametrize(
+    ("ending", "stays"),
+    [
+        ("pass", False),
+        ("sys.exit(0)", False),
+        ("1 / 0", True),
+        ("with settings: sys.exit(3)", True),
+    ],
+)
+def test_only_a_normal_exit_says_goodbye(shop: Shop, ending: str, stays: bool) -> None:
+    """After a crash, the process stays in the list, where it turns into a lost one."""
+    program = shop.run(f"input()\n{ending}")
+    shop.listed(Name="shop")
+    program.communicate("\n")
+    wait_until(lambda: len(shop.clients()) == stays, "the list is right")
+
+
+FORKS = """
+seen = []
+settings.on_change(lambda old, new: seen.append(new.pool_size))
+time.sleep({pause})
+children = []
+for _ in range(3):
+    if not (pid := os.fork()):
+        until(20)
+        sys.exit(0)
+    children.append(pid)
+until(21)
+assert seen == list(range(2, 22)), seen
+assert [os.waitpid(pid, 0)[1] for pid in children] == [0, 0, 0]
+"""
+GEVENT = "from gevent import monkey; monkey.patch_all()\n"
+PROGRAMS = {
+    "threads": FORKS.format(pause=0),
+    "gevent, while connecting": GEVENT + "# start\n" + FORKS.format(pause=0.001),
+    "gevent, while streaming": GEVENT + "# start\n" + FORKS.format(pause=0.3),
+    "multiprocessing": """
+children = [multiprocessing.get_context("fork").Process(target=until, args=[20]) for _ in range(3)]
+for child in children:
+    child.start()
+until(21)
+""",
+}
+
+
+@pytest.mark.parametrize("kind", PROGRAMS)
+def test_children_follow_and_say_their_own_goodbye(shop: Shop, kind: str) -> None:
+    """Each child of a fork is a process of its own, and takes no event away from its parent."""
+    program = shop.run(PROGRAMS[kind])
+    shop.listed(Processes=4)
+    for size in range(2, 20):
+        shop.listed(State="current", Index=shop.write(pool_size=size), Processes=4)
+    shop.listed(State="current", Index=shop.write(pool_size=20), Processes=1)
+    shop.write(pool_size=21)
+    errors = program.communicate()[1]
+    assert (errors, program.returncode) == ("", 0), errors
+    wait_until(lambda: shop.clients() == [], "all have said goodbye")
+
+
+def test_a_short_fork_leaves_no_trace(shop: Shop) -> None:
+    """A child that follows a change and then ends with os._exit is never listed."""
+    program = shop.run(
+        "delay = 600\n# start\nif not os.fork():\n  until(2); os._exit(0)\nos.wait(); input()"
+    )
+    shop.listed(Processes=1)
+    shop.write(pool_size=2)
+    program.communicate("\n")
+    wait_until(lambda: shop.clients() == [], "the parent has said goodbye")
+
+
+@pytest.mark.parametrize("worker", ["sync", "gevent"])
+def test_workers_of_gunicorn(shop: Shop, worker: str) -> None:
+    """Preloaded settings follow in each worker, and a graceful stop says goodbye for all."""
+    arguments = [
+        "--preload",
+        "-w2",
+        "-k",
+        worker,
+        "-b",
+        f"unix:{shop.directory}/s",
+        "__main__:until",
+    ]
+    program = shop.run(
+        f"from gunicorn.app.wsgiapp import run\nsys.argv[1:] = {arguments}\n"
+        f"os.environ['HOME'] = '{shop.directory}'\nrun()"
+    )
+    shop.listed(Processes=3)
+    booted: Callable[[], str] = program.stderr.readline  # type: ignore[union-attr]  # it is a pipe
+    for _ in range(2):
+        while "Booting worker" not in booted():
+            pass
+    for size in range(2, 6):
+        shop.listed(State="current", Index=shop.write(pool_size=size), Processes=3)
+    program.terminate()
+    assert "Traceback" not in program.communicate()[1]
+    wait_until(lambda: shop.clients() == [], "all have said goodbye")
