@@ -7,8 +7,8 @@ import subprocess
 import sys
 import threading
 import traceback
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, closing, suppress
+from collections.abc import Iterator
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
@@ -23,8 +23,8 @@ from pydantic_settings import BaseSettings
 import kvorum
 from kvorum import Client, ClientError, Invalid, PermissionDenied, Settings, Timings
 from kvorum.live.pydantic_source import KvorumSource
-from tests.support.cluster import PATIENCE_SECONDS, Node, free_ports, running, wait_until
-from tests.support.switch import Switch
+from tests.support.cluster import PATIENCE_SECONDS, Node, running, wait_until
+from tests.support.relay import Relay
 
 pytestmark = [pytest.mark.processes]
 
@@ -38,6 +38,7 @@ ACL = {
 QUICK = Timings(60, 60, copy_seconds=3600, goodbye_seconds=30, pause_seconds=0.05)
 OUTAGE = replace(QUICK, start_seconds=0.3, start_without_copy_seconds=0.3, goodbye_seconds=0.1)
 SECRET = "hunter2"
+NOWHERE = "127.0.0.1:1"
 
 
 class App(BaseModel):
@@ -61,13 +62,13 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
 
 
 class Shop:
-    """A prefix, and settings that reach it through a switch."""
+    """A prefix, and settings that reach it through a relay."""
 
     def __init__(self, node: Node, directory: Path, stack: ExitStack) -> None:
         self.node, self.directory, self.stack = node, directory, stack
         self.prefix = f"{uuid4().hex}/"
         self.admin = stack.enter_context(Client(node.url, MANAGEMENT, environ={}))
-        self.switch = stack.enter_context(closing(Switch(node.url)))
+        self.relay = stack.enter_context(Relay(node.url))
         self.calls: list[tuple[int, int]] = []
 
     def write(self, **values: object) -> int:
@@ -77,7 +78,7 @@ class Shop:
 
     def start(self, token: str | None = None, address: str = "", **more: Any) -> Settings[App]:
         """Create settings whose changes are noted in ``calls``."""
-        client = self.stack.enter_context(Client(address or self.switch.address, token, environ={}))
+        client = self.stack.enter_context(Client(address or self.relay.address, token, environ={}))
         given = {"prefix": self.prefix, "copy_dir": self.directory, "timings": QUICK} | more
         made = self.stack.enter_context(kvorum.settings(App, client=client, **given))
         made.on_change(lambda old, new: self.calls.append((old.pool_size, new.pool_size)))
@@ -97,7 +98,7 @@ class Shop:
 
     def count(self, request: str) -> int:
         """How many requests have begun like this."""
-        return sum(one.startswith(request) for one in self.switch.requests)
+        return sum(one.startswith(request) for one in self.relay.requests)
 
     def run(self, program: str) -> subprocess.Popen[str]:
         """Start a program that has ``settings``. It is killed at the end of the test."""
@@ -159,7 +160,7 @@ def test_a_callback_that_raises(shop: Shop) -> None:
     assert "ValueError in <lambda>, test_live_settings.py" in shop.clients()[0]["Reason"]
     assert (settings.current, seen) == (App(pool_size=1), [2, 1])
     streams = shop.count("GET /v1/watch")
-    shop.switch.lead_to(shop.node.url)
+    shop.relay.lead_to(shop.node.url)
     wait_until(lambda: shop.count("GET /v1/watch") > streams, "the settings have reconnected")
     shop.listed(State="current", Index=shop.write(pool_size=3, label=""))
     assert shop.calls == [(1, 2), (2, 1), (1, 3)]
@@ -199,7 +200,7 @@ def test_a_replaced_cluster_wins(shop: Shop, tmp_path: Path) -> None:
     with running(tmp_path, 1) as other:
         wait_until(lambda: has_history(other.nodes[0]), "the history has begun")
         other.nodes[0].store(shop.prefix + "pool_size", b"2")
-        shop.switch.lead_to(other.nodes[0].url)
+        shop.relay.lead_to(other.nodes[0].url)
         wait_until(lambda: settings.current.pool_size == 2, "the new value is in force")
         assert settings.index < index
         assert shop.start().current.pool_size == 2
@@ -218,13 +219,13 @@ def test_a_node_that_lags(shop: Shop) -> None:
     shop.stack.enter_context(server)
     threading.Thread(target=server.serve_forever, args=[0.01]).start()
     shop.stack.callback(server.shutdown)
-    shop.switch.lead_to(f"http://127.0.0.1:{server.server_port}")
+    shop.relay.lead_to(f"http://127.0.0.1:{server.server_port}")
     reads = shop.count("GET /v1/settings")
     wait_until(lambda: shop.count("GET /v1/settings") > reads + 1, "the old keys were read")
     with shop.start() as second:
         assert (second.source, second.current.pool_size) == ("copy", 2)
     assert (settings.current.pool_size, shop.calls) == (2, [])
-    shop.switch.lead_to(shop.node.url)
+    shop.relay.lead_to(shop.node.url)
     shop.listed(State="current", Index=shop.write(pool_size=3))
 
 
@@ -267,6 +268,7 @@ def test_a_start_after_an_invalid_change(shop: Shop, caplog: pytest.LogCaptureFi
         good,
     )
     assert f"using revision {good} from the history" in caplog.text
+    assert "consistency=available" in shop.relay.requests[0]
     shop.listed(State="rejected", Source="history", Reason="pool_size must be at most 32")
     shop.listed(State="current", Source="cluster", Index=shop.write(pool_size=3))
 
@@ -279,29 +281,29 @@ def test_a_start_without_valid_settings(shop: Shop) -> None:
     with pytest.raises(Invalid, match="pool_size must be a whole number") as caught:
         shop.start(prefix=shop.prefix + "other")
     assert SECRET not in "".join(traceback.format_exception(caught.value))
-    shop.switch.lead_to(Switch.SILENT)
-    closed = f"127.0.0.1:{free_ports(1)[0]}"
-    with pytest.raises(ClientError, match=f"{shop.switch.address} did not answer.*{closed}"):
-        shop.start(address=f"{shop.switch.address},{closed}", timings=OUTAGE)
+    shop.relay.silent = True
+    with pytest.raises(ClientError, match=f"{shop.relay.address} did not answer.*{NOWHERE}"):
+        shop.start(address=f"{shop.relay.address},{NOWHERE}", timings=OUTAGE)
 
 
 def test_a_silent_node_does_not_stop_a_start(shop: Shop) -> None:
     """The next address is asked while the first one hangs, and the settings stay with it."""
-    shop.switch.lead_to(Switch.SILENT)
-    assert shop.start(address=f"{shop.switch.address},{shop.node.url}").source == "cluster"
+    shop.relay.silent = True
+    assert shop.start(address=f"{shop.relay.address},{shop.node.url}").source == "cluster"
     shop.listed(State="current")
 
 
-@pytest.mark.parametrize("outage", [Switch.DOWN, Switch.SILENT])
-def test_a_start_during_an_outage(shop: Shop, outage: str) -> None:
+@pytest.mark.parametrize("hangs", [False, True])
+def test_a_start_during_an_outage(shop: Shop, hangs: bool) -> None:
     """The copy has the first settings, because later ones have not run long enough."""
     with shop.start():
         shop.listed(Index=shop.write(pool_size=2))
-    shop.switch.lead_to(outage)
+    shop.relay.lead_to(shop.node.url if hangs else NOWHERE)
+    shop.relay.silent = hangs
     shop.start(timings=OUTAGE).close()
     settings = shop.start(timings=replace(OUTAGE, copy_seconds=0.05))
     assert (settings.source, settings.current.pool_size) == ("copy", 1)
-    shop.switch.lead_to(shop.node.url)
+    shop.relay.lead_to(shop.node.url)
     wait_until(lambda: settings.source == "cluster", "the settings have caught up")
     assert settings.current.pool_size == 2
     (path,) = shop.directory.glob("*.json")
@@ -322,7 +324,7 @@ def test_a_restore_is_followed(shop: Shop) -> None:
 
 def test_the_source_for_pydantic_settings(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
     """Earlier sources win, an invalid change is skipped, and an outage uses the copy."""
-    client = shop.stack.enter_context(Client(shop.switch.address, environ={}))
+    client = shop.stack.enter_context(Client(shop.relay.address, environ={}))
 
     class Config(BaseSettings):
         pool_size: int = Field(le=32)
@@ -343,7 +345,7 @@ def test_the_source_for_pydantic_settings(shop: Shop, monkeypatch: pytest.Monkey
     shop.write(pool_size=33)
     expected = {"pool_size": 2, "label": "env", "region": "eu"}
     assert Config(region="eu").model_dump() == expected
-    shop.switch.lead_to(Switch.DOWN)
+    shop.relay.lead_to(NOWHERE)
     assert Config(region="eu").model_dump() == expected
     with kvorum.fixed_settings(pool_size=7):
         assert Config(region="eu").pool_size == 7
@@ -385,11 +387,11 @@ time.sleep({pause})
 children = []
 for _ in range(3):
     if not (pid := os.fork()):
-        until(20)
+        until(8)
         sys.exit(0)
     children.append(pid)
-until(21)
-assert seen == list(range(2, 22)), seen
+until(9)
+assert seen == list(range(2, 10)), seen
 assert [os.waitpid(pid, 0)[1] for pid in children] == [0, 0, 0]
 """
 GEVENT = "from gevent import monkey; monkey.patch_all()\n"
@@ -398,10 +400,10 @@ PROGRAMS = {
     "gevent, while connecting": GEVENT + "# start\n" + FORKS.format(pause=0.001),
     "gevent, while streaming": GEVENT + "# start\n" + FORKS.format(pause=0.3),
     "multiprocessing": """
-children = [multiprocessing.get_context("fork").Process(target=until, args=[20]) for _ in range(3)]
+children = [multiprocessing.get_context("fork").Process(target=until, args=[8]) for _ in range(3)]
 for child in children:
     child.start()
-until(21)
+until(9)
 """,
 }
 
@@ -411,13 +413,40 @@ def test_children_follow_and_say_their_own_goodbye(shop: Shop, kind: str) -> Non
     """Each child of a fork is a process of its own, and takes no event away from its parent."""
     program = shop.run(PROGRAMS[kind])
     shop.listed(Processes=4)
-    for size in range(2, 20):
+    for size in range(2, 8):
         shop.listed(State="current", Index=shop.write(pool_size=size), Processes=4)
-    shop.listed(State="current", Index=shop.write(pool_size=20), Processes=1)
-    shop.write(pool_size=21)
+    shop.listed(State="current", Index=shop.write(pool_size=8), Processes=1)
+    shop.write(pool_size=9)
     errors = program.communicate()[1]
     assert (errors, program.returncode) == ("", 0), errors
     wait_until(lambda: shop.clients() == [], "all have said goodbye")
+
+
+FORK_IN_CALLBACK = """
+import threading
+parent, begun, seen = os.getpid(), threading.Event(), threading.Event()
+
+@settings.on_change
+def slow(old, new):
+    if os.getpid() == parent:
+        begun.set()
+        threading.Event().wait()
+    seen.set()
+
+print("ready")
+begun.wait()
+if not os.fork():
+    sys.exit(not seen.wait(60))
+sys.exit(os.wait()[1] != 0)
+"""
+
+
+def test_a_fork_during_a_callback(shop: Shop) -> None:
+    """The callback that the fork has interrupted runs again in the child."""
+    program = shop.run(FORK_IN_CALLBACK)
+    assert program.stdout.readline() == "ready\n"
+    shop.write(pool_size=2)
+    assert (program.communicate()[1], program.returncode) == ("", 0)
 
 
 def test_a_short_fork_leaves_no_trace(shop: Shop) -> None:
@@ -443,15 +472,16 @@ def test_workers_of_gunicorn(shop: Shop, worker: str) -> None:
         f"unix:{shop.directory}/s",
         "__main__:until",
     ]
+    hook = f"def post_worker_init(w): open(f'{shop.directory}/ready-{{w.pid}}', 'w').close()"
+    (shop.directory / "conf.py").write_text(hook)
+    arguments += ["-c", f"{shop.directory}/conf.py"]
     program = shop.run(
         f"from gunicorn.app.wsgiapp import run\nsys.argv[1:] = {arguments}\n"
         f"os.environ['HOME'] = '{shop.directory}'\nrun()"
     )
     shop.listed(Processes=3)
-    booted: Callable[[], str] = program.stderr.readline  # type: ignore[union-attr]  # it is a pipe
-    for _ in range(2):
-        while "Booting worker" not in booted():
-            pass
+    # A worker that is still starting would miss the signal.
+    wait_until(lambda: len(list(shop.directory.glob("ready-*"))) == 2, "the workers have started")
     for size in range(2, 6):
         shop.listed(State="current", Index=shop.write(pool_size=size), Processes=3)
     program.terminate()

@@ -14,6 +14,7 @@ class Relay(ThreadingTCPServer):
     :ivar silent: while True, all bytes vanish, and the connections stay open.
     :ivar breaks: gets the latest bytes of a request. If it returns True, the connection is closed
         instead of passing on the response.
+    :ivar requests: the first line of each GET and PUT.
     """
 
     daemon_threads = True
@@ -24,7 +25,16 @@ class Relay(ThreadingTCPServer):
         self.address = f"127.0.0.1:{self.server_address[1]}"
         self.silent = False
         self.breaks: Callable[[bytes], bool] = lambda _request: False
+        self.requests: list[str] = []
+        self.clients: set[socket.socket] = set()
         threading.Thread(target=self.serve_forever, args=(0.1,), daemon=True).start()
+
+    def lead_to(self, url: str) -> None:
+        """Break all connections, and pass new ones on to a URL."""
+        self.target, self.silent = ("127.0.0.1", int(url.rpartition(":")[2])), False
+        for one in list(self.clients):
+            with suppress(OSError):
+                one.shutdown(socket.SHUT_RDWR)
 
     def __exit__(self, *_exception: object) -> None:
         self.shutdown()
@@ -36,6 +46,7 @@ class _Handler(BaseRequestHandler):
 
     def handle(self) -> None:
         client, request = self.request, b""
+        self.server.clients.add(client)
         with suppress(OSError), socket.create_connection(self.server.target) as node:
             for one in (client, node):
                 one.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -45,5 +56,7 @@ class _Handler(BaseRequestHandler):
                 if not data or (source is node and self.server.breaks(request)):
                     return
                 request = data if source is client else request
+                if source is client and data.startswith((b"GET /", b"PUT /")):
+                    self.server.requests.append(data.partition(b"\r")[0].decode())
                 if not self.server.silent:
                     (node if source is client else client).sendall(data)

@@ -42,6 +42,7 @@ COMMANDS = {
             "hand-overs of `client.lock` under kills and pauses",
         ),
         "watch-faults": (".faults.watch_faults", "blocking queries while leaders are killed"),
+        "settings-faults": (".faults.settings_faults", "live settings while nodes fail"),
         "expiry": (".faults.expiry", "keys with TTLs while leaders are killed"),
         "older-copies": (".faults.older_copies", "disks that return to an earlier state"),
         "renewals": (".faults.renewals", "certificates are replaced under load"),

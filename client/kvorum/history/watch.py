@@ -68,7 +68,7 @@ class Watch:
         self.position = int(since) if since is not None and since.isdecimal() else None
         self.filtered = False
         self._closed = threading.Event()
-        self._socket: tuple[int, socket.socket] | None = None
+        self._socket: tuple[int, socket.socket, int] | None = None
         node.close_with(self)
         if since is None:
             # "Now" must be the time of this call, however much later the iteration begins.
@@ -92,6 +92,15 @@ class Watch:
         if (held := self._socket) is not None and held[0] == os.getpid():
             with suppress(OSError):
                 held[1].shutdown(socket.SHUT_RDWR)
+
+    def leave_to_parent(self) -> None:
+        """In the child of a fork, give up the stream, so that only the parent can read it."""
+        if (held := self._socket) is not None:
+            with suppress(OSError), socket.socket() as unconnected:
+                # Objects still hold these numbers, so they must not become free for other files.
+                if os.path.sameopenfile(held[2], held[1].fileno()):
+                    os.dup2(unconnected.fileno(), held[2], inheritable=False)
+                os.dup2(unconnected.fileno(), held[1].fileno(), inheritable=False)
 
     def events(self) -> Iterator[Change | Heartbeat | Disconnected]:
         """Iterate over the changes, and also over the news about the connection. A heartbeat
@@ -151,7 +160,7 @@ class Watch:
         any time, and the number may then belong to another file. So this uses a copy.
         """
         with socket.socket(fileno=socket.dup(response.raw.fileno())) as copy:
-            self._socket = os.getpid(), copy
+            self._socket = os.getpid(), copy, response.raw.fileno()
             try:
                 yield
             finally:

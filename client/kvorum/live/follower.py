@@ -156,6 +156,8 @@ class Follower(Generic[T]):
     def after_fork(self) -> None:
         """Continue in the child as a new process, without the parent's sockets and locks."""
         parent, self._run = self._run, self._new_run()
+        if parent.watch is not None:
+            parent.watch.leave_to_parent()
         self._copy.after_fork()
         # If callbacks were under way, they run again in the child. But a callback that has itself
         # made this fork would then fork without end.

@@ -6,6 +6,7 @@ import os
 import sys
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, Protocol
 
 _PATCH_SECONDS = 1.0
@@ -66,8 +67,10 @@ def after_the_fork(launch: Callable[[], None]) -> None:
 
 
 def _wait_for_ever() -> None:
+    kills = [sys.modules["greenlet"].GreenletExit] if _current_greenlet() else []
     while True:
-        threading.Event().wait(3600)  # without a limit, gevent would report a deadlock
+        with suppress(*kills):
+            threading.Event().wait(3600)  # without a limit, gevent would report a deadlock
 
 
 def _current_greenlet() -> Any:
@@ -76,7 +79,7 @@ def _current_greenlet() -> Any:
 
 def _after_fork() -> None:
     for greenlet in _greenlets - {_current_greenlet()}:
-        greenlet.kill(block=False)  # or else it would read the parent's events from the same socket
+        greenlet.kill(block=False)  # or else it would take responses away from the parent
     for member in list(members):
         member.after_fork()
     # A child of multiprocessing ends with os._exit, and runs only the finalizers of that package.
