@@ -38,6 +38,23 @@ x-environment: &environment
     ${KVORUM_PEER_BIND:-}${KVORUM_PEER_TLS_CERT:-}${KVORUM_PEER_TLS_KEY:-}${KVORUM_PEER_TLS_CA:-}\
     ${KVORUM_NAME:-}${KVORUM_API_ADVERTISE:-}${KVORUM_PEER_ADVERTISE:-}${KVORUM_BROWSER_URL:-}"
 
+x-shop: &shop
+  <<: *confined
+  profiles: [shop]
+  image: ${NODE_IMAGE:-kvorum:local} # it contains the client, Flask and gunicorn
+  pull_policy: never
+  depends_on: {shop-settings: {condition: service_completed_successfully}}
+  working_dir: /examples
+  entrypoint: [gunicorn, --preload, --workers=2, --no-control-socket, "--bind=0.0.0.0:8000", "flask_shop:app"]
+  volumes: ["./examples:/examples:ro", "shop-copy:/data"]
+  tmpfs: ["/tmp:size=8m,mode=1777"]
+  healthcheck: {test: [CMD, bash, -c, ": </dev/tcp/127.0.0.1/8000"], interval: 5s}
+
+x-shop-environment: &shop-environment
+  KVORUM_HTTP_ADDR: node1:8500,node2:8500,node3:8500
+  KVORUM_HTTP_TOKEN: ${SHOP_TOKEN:-}
+  KVORUM_COPY_DIR: /data
+
 services:
   node1:
     <<: *node
@@ -101,6 +118,30 @@ services:
     tmpfs: ["/tmp:size=8m", "/data:size=8m"]
     healthcheck: {test: [CMD, redis-cli, ping], interval: 3s, timeout: 3s, retries: 4, start_period: 10s}
 
+  # An example application, three times: `docker compose --profile shop up`. See examples/README.md.
+  web1:
+    <<: *shop
+    environment: {<<: *shop-environment, SHOP_NAME: shop@web-1}
+    ports: ["127.0.0.1:${WEB1_PORT:-8001}:8000"]
+
+  web2:
+    <<: *shop
+    environment: {<<: *shop-environment, SHOP_NAME: shop@web-2}
+    ports: ["127.0.0.1:${WEB2_PORT:-8002}:8000"]
+
+  web3:
+    <<: *shop
+    environment: {<<: *shop-environment, SHOP_NAME: shop@web-3}
+    ports: ["127.0.0.1:${WEB3_PORT:-8003}:8000"]
+
+  shop-settings:
+    <<: *shop
+    depends_on: [node1, node2, node3]
+    restart: "no"
+    entrypoint: [sh, first-settings.sh]
+    environment: *shop-environment
+    healthcheck: {disable: true}
+
 volumes:
   authority:
   node1-data:
@@ -109,3 +150,4 @@ volumes:
   node2-tls:
   node3-data:
   node3-tls:
+  shop-copy:

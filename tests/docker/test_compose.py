@@ -68,7 +68,7 @@ def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
             run([str(TOP / "docker" / "up.sh")], UP_SECONDS_MAX)
             yield Cluster()
         finally:
-            compose("down", "--volumes", "--remove-orphans")
+            compose("--profile=cache", "--profile=shop", "down", "--volumes", "--remove-orphans")
 
 
 def test_containers_are_confined(cluster: Cluster) -> None:
@@ -275,9 +275,29 @@ def test_the_start_of_the_readme(cluster: Cluster) -> None:
     assert printed == "truehellohello"
 
 
+@with_one_compose
+def test_the_shop(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The profile `shop` imports the settings, and starts three instances that follow them."""
+    ports = free_ports(3)
+    for number, port in enumerate(ports, start=1):
+        monkeypatch.setenv(f"WEB{number}_PORT", str(port))
+    compose("--profile", "shop", "up", "--detach", "--no-recreate")
+    url = cluster.leader().url
+    assert requests.put(f"{url}/v1/kv/shop/prod/banner", data=b"Sale", timeout=60).text == "true"
+
+    def are_current() -> bool:
+        found = requests.get(f"{url}/v1/clients?prefix=shop/", timeout=60).json()["Clients"]
+        names = {one["Name"] for one in found if one["State"] == "current"}
+        return names == {"shop@web-1", "shop@web-2", "shop@web-3"}
+
+    wait_until("all instances use the change", are_current, 120)
+    for port in ports:
+        assert requests.get(f"http://127.0.0.1:{port}/", timeout=60).json()["banner"] == "Sale"
+
+
 def test_down_stops_redis_too(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    """`make down` removes Redis although the profile is not set, and the keys stay. The nodes end
-    on SIGTERM, so the engine does not have to kill them.
+    """`make down` removes Redis and the shop although no profile is set, and the keys stay. The
+    nodes end on SIGTERM, so the engine does not have to kill them.
     """
     url = f"{cluster.leader().url}/v1/kv/compose/kept"
     assert requests.put(url, data=b"kept", timeout=60).text == "true"

@@ -1,0 +1,51 @@
+"""The shop with FastAPI and pydantic: ``uvicorn --app-dir examples fastapi_shop:app``."""
+
+import asyncio
+import os
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+from anyio.to_thread import current_default_thread_limiter
+from fastapi import FastAPI
+from pydantic import BaseModel, Field
+
+import kvorum
+
+CENTS = {"tea": 400, "mug": 1200}
+
+
+class Shop(BaseModel, frozen=True):
+    """Each field reads one key below the prefix. A missing key means the default."""
+
+    banner: str
+    discount_percent: int = Field(default=0, ge=0, le=50)
+    pool_size: int = Field(default=8, ge=1, le=32)
+
+
+settings = kvorum.settings(Shop, prefix="shop/prod/", name=os.environ.get("SHOP_NAME"))
+
+
+@asynccontextmanager
+async def lifespan(_app: FastAPI) -> AsyncIterator[None]:
+    """Keep the pool of threads, in which FastAPI runs plain functions, at the right size."""
+    loop, pool = asyncio.get_running_loop(), current_default_thread_limiter()
+
+    def resize_pool() -> None:
+        pool.total_tokens = settings.current.pool_size
+
+    # Callbacks run in a background thread, so this one hands its work to the event loop.
+    settings.on_change(lambda _old, _new: loop.call_soon_threadsafe(resize_pool))
+    resize_pool()
+    yield
+    settings.close()  # uvicorn ends by a signal, which would otherwise look like a crash
+
+
+app = FastAPI(lifespan=lifespan)
+
+
+@app.get("/")
+def front_page() -> dict[str, object]:
+    """Show the banner and the prices."""
+    shop = settings.current  # read once, so that the whole page uses one revision
+    cents = {item: full * (100 - shop.discount_percent) // 100 for item, full in CENTS.items()}
+    return {"banner": shop.banner, "cents": cents}
