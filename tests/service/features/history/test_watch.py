@@ -14,7 +14,6 @@ import pytest
 from service.api.reads import cut_off
 from service.domain import codec, commands
 from service.domain.history import SetRetention, TrimHistory
-from service.features.history import changes
 from service.features.history.routes import events, feeds, watch
 from service.ipc import protocol
 from service.worker.buffers import Buffers
@@ -208,10 +207,12 @@ def test_streams_share_one_read(guarded: Server, acl: Keeper, reads: list[Any]) 
     assert len({one.may.accessor for one in guarded.feeds.streams()}) == 3
 
 
-def test_a_break_in_a_large_deletion(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Only the last part has the id, so a client that resumes gets the whole change."""
-    monkeypatch.setattr(changes, "PART_KEYS_MAX", 1_000)
-    keys = [f"tree/{number:05}" for number in range(4_500)]
+@pytest.mark.slow
+def test_a_break_in_a_large_deletion(server: Server) -> None:
+    """Only the last part has the id, so a client that resumes gets the whole change. One
+    revert brings all keys back.
+    """
+    keys = [f"tree/{number:05}" for number in range(100_000)]
     before = server.apply(*(commands.KvPut(key.encode(), b"v", 0) for key in keys))
     broken = server.watch("prefix=tree/")
     server.worker.call("DELETE", "/v1/kv/tree/?recurse")
@@ -219,12 +220,18 @@ def test_a_break_in_a_large_deletion(server: Server, monkeypatch: pytest.MonkeyP
     broken.close()
     assert broken.position == before
     resumed = server.watch("prefix=tree/", Last_Event_ID=broken.position)
-    parts = [resumed.event() for _ in range(5)]
+    parts = [resumed.event() for _ in range(10)]
     assert [key for part in parts for key in part.keys] == keys
     assert {part.data["Index"] for part in parts} == {before + 1}
-    assert [(part.id, "More" in part.data) for part in parts] == [(None, True)] * 4 + [
+    assert [(part.id, "More" in part.data) for part in parts] == [(None, True)] * 9 + [
         (before + 1, False)
     ]
+    done = json.loads(server.worker.call("POST", "/v1/revert", b'{"Index":%d}' % (before + 1)).body)
+    assert (done["Count"], len(done["Keys"]), server.worker.reader.totals().keys) == (
+        100_000,
+        1_000,
+        100_000,
+    )
 
 
 def test_slow_clients_cost_a_cursor(server: Server) -> None:
