@@ -121,8 +121,8 @@ class Measurement:
         print(f"without instances: {self._cores(10)}")
         before, began = self._memory(), time.monotonic()
         self._start(count)
-        wait_until(lambda: self._current() == count, "all instances report", 300)
-        self._last_change()
+        self._last_change()  # waits until all have started
+        wait_until(lambda: self._current() == count, "all instances report")
         print(f"{count} instances have started in {time.monotonic() - began:.1f} s")
         print(f"idle: {self._cores(idle_seconds)}")
         whole, agents = ((now - was) / count for now, was in zip(self._memory(), before))  # noqa: B905 - both are pairs
