@@ -1,5 +1,6 @@
-"""The history in a real browser: finding a change, and putting back what it has replaced."""
+"""The history in a real browser: finding a change, and putting it back, and who runs it."""
 
+import re
 import time
 from collections.abc import Callable
 
@@ -129,7 +130,8 @@ def test_a_deleted_folder_is_found_and_brought_back(admin: Tab, api: Api) -> Non
     admin.sees("maria (", "tr:has-text('needle')")
     api.by("jonas").call("DELETE", "kv/gone/?recurse")
     admin.sees("All keys of this folder were deleted")
-    admin.open("search?q=NEEDLE")
+    admin.page.get_by_label("Find a key").fill("NEEDLE")
+    admin.page.keyboard.press("Enter")
     admin.sees("jonas (", ".deleted")
     admin.follow("gone/sub/needle")
     admin.sees("This key was deleted by")
@@ -172,6 +174,38 @@ def test_secret_and_missing_values(admin: Tab, api: Api) -> None:
         admin.sees("can't be undone")
     finally:
         api.call("PUT", "retention", {"Values": [{"Prefix": "", "Keep": None}]})
+
+
+def test_who_runs_what(new_tab: Callable[..., Tab], api: Api) -> None:
+    """The pages follow the reports, with the words of the node. Names and rules are only text."""
+    prefix = "shop/fleet/"
+    api.put({f"{prefix}pool_size": b"20", f"{prefix}currency": b"EUR"})
+    old = api.revision(prefix)
+    api.put({f"{prefix}pool_size": b"48"})
+    new = api.revision(prefix)
+    api.report("fine", prefix, new)
+    api.report("slow", prefix, old)
+    api.report(SCRIPT * 8, prefix, old, f"pool_size {SCRIPT}")
+    tab = new_tab(api.url, color_scheme="dark", viewport={"width": 390, "height": 800})
+    tab.keep_token(api.limited_token("fleet-team")["SecretID"])
+    tab.open(f"keys/{prefix}")
+    headline, *others = api.call("GET", f"clients?prefix={prefix}")["Summary"].split("; ")
+    expect(tab.page.locator(".instances h2")).to_have_text(headline)
+    expect(tab.page.locator(".instances .groups p")).to_have_text(others)
+    expect(tab.page.locator(".instances code")).to_have_text([SCRIPT * 8, "slow"])
+    expect(tab.page.locator(".instance-marks .instance")).to_have_count(3)
+
+    tab.follow("currency")  # its own last change is not the revision that was rejected
+    tab.sees(f"1 of 3 use revision {new}")
+    tab.press("Show more names")
+    api.report("slow", prefix, new)
+    tab.sees("2 are current")
+    expect(tab.button("Show fewer names")).to_be_focused()
+    tab.audit()
+
+    tab.page.route(re.compile("/v1/clients"), lambda route: route.fulfill(status=404))
+    expect(tab.page.locator(".instances")).to_be_empty()
+    tab.sees("EUR", ".value")
 
 
 def test_a_server_without_a_history(admin: Tab) -> None:

@@ -3,6 +3,8 @@
 import base64
 import copy
 import json
+import time
+from hashlib import sha256
 from typing import Any
 
 import requests
@@ -104,6 +106,21 @@ class Api:
         session = self.call("PUT", "session/create", {"Name": name, "TTL": "3600s"})["ID"]
         self.put({key: value}, Verb="lock", Session=session, Flags=flags)
         return session
+
+    def report(self, name: str, prefix: str, index: int, rejected: str = "") -> None:
+        """Report as the instance ``name``, which uses the revision ``index``.
+
+        :param rejected: the key and the rule for which it rejects the newest revision.
+        """
+        body = {"Name": name, "Prefixes": [prefix], "Sequence": time.time_ns() // 1000}
+        if rejected:
+            key, rule = rejected.split(" ", 1)
+            body["Rejected"] = {"Index": self.revision(prefix), "Key": key, "Rule": rule}
+        self.call("PUT", f"clients/{sha256(name.encode()).hexdigest()}", body | {"Index": index})
+
+    def revision(self, prefix: str) -> int:
+        """The index of the last change of a prefix."""
+        return self.call("GET", f"settings?prefix={prefix}")["Revision"]
 
     def limited_token(self, name: str) -> dict[str, Any]:
         """Create a policy with :data:`RULES` and a token for it, both called ``name``."""

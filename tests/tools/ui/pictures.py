@@ -107,6 +107,23 @@ def past(api: Api, node: Node) -> None:
     api.by("deploy-bot").put({"shop/prod/release": KEYS["shop/prod/release"]})
 
 
+def instances(camera: Camera, api: Api) -> None:
+    """Forty instances, of which two reject a change."""
+    prefix, key = "checkout/", "checkout/pool_size"
+    api.by("import").put({key: b"20", f"{prefix}currency": b"EUR", f"{prefix}timeout": b"2.5"})
+    old = api.revision(prefix)
+    api.by("maria@laptop", "The checkout waits for connections at noon").put({key: b"48"})
+    new = api.revision(prefix)
+    for name, path in (("key-instances", key), ("keys-instances", prefix)):
+        for number in range(38):
+            api.report(f"checkout@web-{number}", prefix, new)
+        for number in (3, 4):
+            api.report(f"invoices@worker-{number}", prefix, old, "pool_size must be at most 32")
+        camera.tab.open(f"keys/{path}")
+        camera.tab.sees("38 of 40")
+        camera.take(name)
+
+
 def reverting(camera: Camera) -> None:
     """A change, and its revert after a later change of the same key."""
     camera.tab.open("changes?author=maria@laptop")
@@ -197,6 +214,7 @@ def tour(camera: Camera, cluster: Cluster, keys: int) -> None:
         for name, address in (PAGES | {"session": f"locks/{session}"}).items():
             camera.take(name, address)
         reverting(camera)
+        instances(camera, api)
         editing(camera, api)
         failures(camera, cluster, api, cluster.nodes[-1])
     if keys:

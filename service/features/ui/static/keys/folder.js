@@ -5,6 +5,7 @@ import { deletedSection, readDeleted } from "../history/deleted.js";
 import { followed } from "../history/follow.js";
 import { changesHref } from "../history/list.js";
 import { filterOf, readHeads } from "../history/record.js";
+import { instancePanel } from "../instances/panel.js";
 import { fill, h } from "../lib/dom.js";
 import { go } from "../lib/router.js";
 import { token } from "../lib/token.js";
@@ -28,10 +29,12 @@ export function folderPage(path, from, visit) {
   const start = path + from;
   // The keys matter more than their history, so the page also opens without it.
   const optional = (read) => visit.context.history && read().catch(console.warn);
+  const panel = visit.context.history && instancePanel("prefix", path, visit.signal);
   const load = () => Promise.all([
     listFolder(path, start, PAGE_ROWS),
     optional(() => readHeads(`prefix=${path}&start=${start}&limit=${PAGE_ROWS}`)),
     optional(() => readDeleted(`prefix=${path}`, start)),
+    panel,
   ]);
   return followed(visit, filterOf(path), load, (pages) =>
     folderView(path, from, pages, tree(trail, [...above, pages[0]]), visit.signal));
@@ -40,7 +43,7 @@ export function folderPage(path, from, visit) {
 const labelIn = (path) => (full) =>
   nameOf(canonical(full).slice(path.length)) || "(the folder's own key)";
 
-function folderView(path, from, [page, heads, deleted], folders, signal) {
+function folderView(path, from, [page, heads, deleted, instances], folders, signal) {
   const isEmpty = page.entries.length === 0 && !from && !page.next;
   if (isEmpty && page.filtered && !page.writable && !token()) return signInPage();
   const more = Boolean(path) && page.writable && h("details.more", h("summary", "More actions"),
@@ -52,6 +55,7 @@ function folderView(path, from, [page, heads, deleted], folders, signal) {
     page.stale && staleNotice(),
     h("div.browser",
       h("div",
+        instances,
         isEmpty ? emptyFolder(path, page, deleted) : [listing(path, from, page, heads), more],
         deleted && deletedSection(`prefix=${path}`, labelIn(path), signal, deleted)),
       folders),

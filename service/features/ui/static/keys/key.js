@@ -25,7 +25,7 @@ function decoded({ path, value }) {
 /** The newest revisions of a key, if its page has them. */
 const newestOf = (history) => (history && !history.start ? history.revisions : []);
 
-export function keyPage({ entry, access, history }, context) {
+export function keyPage({ entry, access, history, instances }, context) {
   const [newest] = newestOf(history);
   const { path, value, session } = entry;
   const { text, format } = decoded(entry);
@@ -37,7 +37,8 @@ export function keyPage({ entry, access, history }, context) {
     entry.stale && staleNotice(),
     h("div.with-aside",
       valueView(entry),
-      h("div",
+      h("div.key-aside",
+        instances,
         facts({
           Format: [FORMATS[format] ?? "Binary", text?.includes("\r\n") && ", CRLF line ends"],
           Size: size(value.length),

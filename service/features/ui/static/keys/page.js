@@ -3,6 +3,7 @@
 import { followed } from "../history/follow.js";
 import { filterOf, keptValues } from "../history/record.js";
 import { loadRevisions, restorePage, revisionSection } from "../history/revisions.js";
+import { instancePanel } from "../instances/panel.js";
 import { setTitle } from "../lib/router.js";
 import { deleteFolderPage, deleteKeyPage } from "./delete.js";
 import { editPage, newKeyPage } from "./edit.js";
@@ -38,15 +39,17 @@ const indexIn = (query, name) => query.get(name)?.match(/^\d+$/)?.[0];
 
 function followedKey(path, visit) {
   const { query, context } = visit;
+  const panel = context.history && instancePanel("key", path, visit.signal);
   async function load() {
-    const [entry, access, history] = await Promise.all([
+    const [entry, access, history, instances] = await Promise.all([
       readKey(path),
       accessTo(path),
       // The value matters more than its history, so the page also opens without it.
       context.history && loadRevisions(path, indexIn(query, "start")).catch(console.warn),
+      panel,
     ]);
     const folder = entry.version ? null : await listFolder(`${path}/`, "", 1);
-    return { entry, access, history, folder };
+    return { entry, access, history, instances, folder };
   }
   const choice = {};
   return followed(visit, filterOf(path), load, (key) => [

@@ -1,0 +1,155 @@
+// Who runs what: the instances that use a key or a folder. A server may lack this feature.
+
+import { untrusted } from "../history/parts.js";
+import { request } from "../lib/api.js";
+import { h, patch } from "../lib/dom.js";
+import { counted, listed, number } from "../lib/words.js";
+import { button } from "../parts/form.js";
+import { instanceMarks, stateMark } from "./marks.js";
+
+const PAUSE_MS = { usual: 2000, empty: 5000, max: 15_000 };
+/** Each request makes the node ask all other nodes, so slow responses lead to long pauses. */
+const PAUSE_PER_RESPONSE_TIME = 10;
+const FIRST_RESPONSE_MS = 150;
+const ROWS = { folded: 3, unfolded: 200 };
+const REASONS_MAX = 3;
+/** The token may not read all of the keys, or the server can't list clients. */
+const UNAVAILABLE = [403, 404, 501];
+
+const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
+
+/**
+ * An element that follows the instances of a "key" or a "prefix" until `signal` fires.
+ * It waits a moment for the first response, so that the page does not jump when that arrives.
+ */
+export async function instancePanel(kind, path, signal) {
+  const element = h("div.instances");
+  let [list, isUnfolded] = [null, false];
+  const draw = () => patch(element, list && view(kind, list, isUnfolded, toggle));
+  function toggle() {
+    isUnfolded = !isUnfolded;
+    draw();
+  }
+
+  /** Return the time until the next update, or null if there is no point in one. */
+  async function update() {
+    const start = performance.now();
+    try {
+      const { body, headers } = await request("GET", `clients?${kind}=${path}`);
+      list = { ...body, isFiltered: headers.has("X-Consul-Results-Filtered-By-ACLs") };
+    } catch (error) {
+      list = list && !UNAVAILABLE.includes(error.status) ? { ...list, isOld: true } : null;
+      if (UNAVAILABLE.includes(error.status)) return null;
+    } finally {
+      draw();
+    }
+    const least = list?.Clients.length ? PAUSE_MS.usual : PAUSE_MS.empty;
+    const fair = (performance.now() - start) * PAUSE_PER_RESPONSE_TIME;
+    return Math.min(Math.max(least, fair), PAUSE_MS.max);
+  }
+
+  async function keepUpdating(pauseMs) {
+    while (pauseMs) {
+      await sleep(pauseMs);
+      if (signal.aborted) return;
+      if (!document.hidden && element.isConnected) pauseMs = await update();
+    }
+  }
+  const first = update();
+  first.then(keepUpdating);
+  await Promise.race([first, sleep(FIRST_RESPONSE_MS)]);
+  return element;
+}
+
+/** The words are those of the field Summary, which `kvorum clients` prints. */
+function view(kind, list, isUnfolded, toggle) {
+  const { Clients, Unreachable, isFiltered, isOld } = list;
+  const keys = kind === "key" ? "this key" : "these keys";
+  const missing = Unreachable.length > 0
+    && `${listed(Unreachable)} could not be asked, so clients may be missing.`;
+  if (Clients.length === 0) {
+    return kind === "key" && h("p.hint", `No instance reports on ${keys}. `, missing
+      || ["See ", h("code", "docs/applications.md"), " in kvorum's documentation."]);
+  }
+  const reporting = Clients.filter(({ State }) => State !== "fetched");
+  const groups = groupsOf(Clients, isUnfolded);
+  const isComplete = groups.reduce((sum, { named }) => sum + named.length, 0) === Clients.length;
+  return h("section", { "aria-label": "Who runs what", class: isOld && "outdated" },
+    reporting.length > 0 && [
+      h("small", `Instances that use ${keys}`),
+      h("h2", headline(reporting, list.Index)),
+      instanceMarks(reporting),
+    ],
+    h("div.groups", groups.map(groupView)),
+    h("div", [
+      isOld && "The node did not send a new list, so this one may be out of date.",
+      missing,
+      isFiltered && "Some also use keys that your token may not read, so details are missing.",
+    ].map((text) => text && h("p.hint", text))),
+    (isUnfolded || !isComplete)
+      && button(isUnfolded ? "Show fewer names" : "Show more names", toggle, "plain"));
+}
+
+/**
+ * An instance follows its own prefixes, which can hold more or fewer keys than the page.
+ * So the headline names a revision only if that is the newest one for all instances.
+ */
+function headline(instances, lastChange) {
+  const current = instances.filter(({ State }) => State === "current");
+  const index = current.reduce((most, { Index }) => Math.max(most, Index), lastChange);
+  const fits = ({ State, Index }) =>
+    State === "lost" || (State === "current" ? Index === index : Index < index);
+  const revision = instances.every(fits) ? `revision ${number(index)}` : "their newest revision";
+  return `${number(current.length)} of ${number(instances.length)} use ${revision}`;
+}
+
+/** The clients by state and reason. `named` are the members that the page lists. */
+function groupsOf(clients, isUnfolded) {
+  const { rejected = [], behind, lost, current, fetched } = Object.groupBy(clients, (c) => c.State);
+  const reasons = [...Map.groupBy(rejected, ({ Reason }) => Reason).values()]
+    .sort((one, other) => other.length - one.length);
+  const rest = reasons.slice(REASONS_MAX).flat();
+  const group = (members, rows) =>
+    members?.length && { members, named: members.slice(0, isUnfolded ? ROWS.unfolded : rows) };
+  return [
+    ...[...reasons.slice(0, REASONS_MAX), rest, behind, lost].map((one) => group(one, ROWS.folded)),
+    isUnfolded && group(current),
+    group(fetched, 0),
+  ].filter(Boolean);
+}
+
+function groupView({ members, named }) {
+  const [{ State, Reason }] = members;
+  const reason = members.every((one) => one.Reason === Reason) ? Reason : null;
+  const count = (one, many) => counted(members.length, one, many);
+  const title = {
+    rejected: [
+      count("rejected it", "rejected it"),
+      reason === null && " for other reasons",
+      Boolean(reason) && [": ", h("strong", untrusted(reason))],
+    ],
+    behind: count("is behind", "are behind"),
+    lost: [count("is lost", "are lost"), h("small", " · silent, without a goodbye")],
+    current: count("is current", "are current"),
+    fetched: count("client fetches without reporting", "clients fetch without reporting"),
+  }[State];
+  const rest = members.length - named.length;
+  return h("div",
+    h("p", State !== "fetched" && stateMark(State), title),
+    named.length > 0 && h("ul",
+      named.map((one) => row(one, State !== "rejected" || reason === null)),
+      rest > 0 && h("li", h("small", `and ${number(rest)} more`))));
+}
+
+function row({ Name, State, Index, Reason, Processes, Source }, withReason) {
+  const verb = { lost: "last used", fetched: "fetched", rejected: "keeps" }[State] ?? "uses";
+  const details = [
+    Index > 0 && `${verb} revision ${number(Index)}`,
+    Source === "copy" && "from its copy on disk",
+    Processes > 1 && `${number(Processes)} processes`,
+  ];
+  return h("li",
+    h("code", untrusted(Name)),
+    h("small", details.filter(Boolean).join(", ")),
+    withReason && Boolean(Reason) && h("small.rule", "rejected: ", untrusted(Reason)));
+}
