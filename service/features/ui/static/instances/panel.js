@@ -129,7 +129,7 @@ function groupView({ members, named }) {
       Boolean(reason) && [": ", h("strong", untrusted(reason))],
     ],
     behind: count("is behind", "are behind"),
-    lost: [count("is lost", "are lost"), h("small", " · silent, without a goodbye")],
+    lost: [count("is lost", "are lost"), h("small", " · no report, and no goodbye")],
     current: count("is current", "are current"),
     fetched: count("client fetches without reporting", "clients fetch without reporting"),
   }[State];
