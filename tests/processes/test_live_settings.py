@@ -449,6 +449,21 @@ def test_a_fork_during_a_callback(shop: Shop) -> None:
     assert (program.communicate()[1], program.returncode) == ("", 0)
 
 
+def test_settings_that_a_child_of_multiprocessing_creates(shop: Shop) -> None:
+    """They say goodbye although the child ends with os._exit."""
+    program = shop.run(
+        "settings.close()\n"
+        "def child():\n"
+        "  global settings\n"
+        "  settings = kvorum.settings(App, sys.argv[1], name='child', timings=timings); until(2)\n"
+        "multiprocessing.get_context('fork').Process(target=child).start()"
+    )
+    shop.listed(Name="child")
+    shop.write(pool_size=2)
+    program.communicate()
+    wait_until(lambda: shop.clients() == [], "the child has said goodbye")
+
+
 def test_a_short_fork_leaves_no_trace(shop: Shop) -> None:
     """A child that follows a change and then ends with os._exit is never listed."""
     program = shop.run(

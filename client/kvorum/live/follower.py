@@ -133,7 +133,7 @@ class Follower(Generic[T]):
             self.close()
             raise
         self._verdict = _Verdict(self.state, rejected, self._find_unknown(self.state, []))
-        process.members.add(self)
+        process.add(self)
         first = self.current
         self._launch(self._run, 0)
         return first

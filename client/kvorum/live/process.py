@@ -28,6 +28,12 @@ _greenlets: set[Any] = set()
 """Our threads, if gevent has made them greenlets. Unlike real threads, these survive a fork."""
 
 
+def add(member: Member) -> None:
+    """Add to :data:`members`."""
+    members.add(member)
+    _add_finalizer()
+
+
 def in_background(name: str, function: Callable[..., None], *arguments: object) -> threading.Thread:
     """Start a thread that neither keeps the process alive nor continues in the child of a fork."""
     pid = os.getpid()
@@ -82,11 +88,15 @@ def _after_fork() -> None:
         greenlet.kill(block=False)  # or else it would take responses away from the parent
     for member in list(members):
         member.after_fork()
-    # A child of multiprocessing ends with os._exit, and runs only the finalizers of that package.
     if members and (util := sys.modules.get("multiprocessing.util")) is not None:
-        util.register_after_fork(
-            _at_exit, lambda function: util.Finalize(None, function, exitpriority=0)
-        )
+        util.register_after_fork(_at_exit, lambda _: _add_finalizer())  # it clears them first
+
+
+def _add_finalizer() -> None:
+    """A child of multiprocessing ends with ``os._exit``, after that package's finalizers."""
+    package = sys.modules.get("multiprocessing")
+    if package is not None and package.parent_process() is not None:
+        package.util.Finalize(None, _at_exit, exitpriority=0)
 
 
 def _at_exit() -> None:

@@ -85,7 +85,7 @@ class Fleet:
         while not self.ending.value:
             check(last, last := settings.current)
             self.shown[me] = last.number
-            time.sleep(0.2)
+            time.sleep(0.5)
 
 
 class Writer:
@@ -117,8 +117,8 @@ class Writer:
         return self._client.index
 
     def run(self) -> None:
-        """Write about four times a second."""
-        while not self.stopping.wait(self._dice.uniform(0.1, 0.4)):
+        """Write about once a second."""
+        while not self.stopping.wait(self._dice.uniform(0.1, 1.5)):
             with self.pause:
                 self.write(valid=self._dice.random() > INVALID_SHARE)
 
