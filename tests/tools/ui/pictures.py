@@ -191,7 +191,7 @@ def failures(camera: Camera, cluster: Cluster, api: Api, own: Node) -> None:
     other.kill()
     tab.sees("See what to do", "#banner")
     tab.follow("Overview")
-    tab.sees("no longer reaches a majority", ".events")
+    tab.sees("it has no leader", ".events")
     camera.take("overview-no-quorum")
     camera.take("keys-no-quorum", PAGES["keys"])
     tab.follow("Overview")
