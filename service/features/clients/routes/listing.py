@@ -215,12 +215,23 @@ def _joined(processes: list[Instance]) -> Instance:
     )
 
 
+def _revision(instances: list[Instance], last_change: int) -> str:
+    """Name a revision only if it is the newest one for all instances. An instance follows its own
+    prefixes, which can have more or fewer keys than the request.
+    """
+    current = {one.index for one in instances if one.state == CURRENT}
+    newest = max([last_change, *current])
+    others = (one.index for one in instances if one.state in (REJECTED, BEHIND))
+    fits = current <= {newest} and all(index < newest for index in others)
+    return f"revision {newest}" if fits else "their newest revision"
+
+
 def _summary(instances: list[Instance], index: int, unreachable: list[str]) -> str:
     """Create a sentence such as "38 of 40 use revision 812; 2 rejected it: x is missing"."""
     states = Counter(one.state for one in instances)
     parts = ["No instance reports on these keys"]
     if reporting := len(instances) - states[FETCHED]:
-        parts = [f"{states[CURRENT]} of {reporting} use revision {index}"]
+        parts = [f"{states[CURRENT]} of {reporting} use {_revision(instances, index)}"]
     if states[REJECTED]:
         reasons = Counter(one.reason for one in instances if one.state == REJECTED and one.reason)
         why = "".join(f": {reason}" for reason, _ in reasons.most_common(1))

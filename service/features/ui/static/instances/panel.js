@@ -77,7 +77,7 @@ function view(kind, list, isUnfolded, toggle) {
   return h("section", { "aria-label": "Who runs what", class: isOld && "outdated" },
     reporting.length > 0 && [
       h("small", `Instances that use ${keys}`),
-      h("h2", headline(reporting, list.Index)),
+      h("h2", list.Summary.split("; ")[0]),
       instanceMarks(reporting),
     ],
     h("div.groups", groups.map(groupView)),
@@ -88,19 +88,6 @@ function view(kind, list, isUnfolded, toggle) {
     ].map((text) => text && h("p.hint", text))),
     (isUnfolded || !isComplete)
       && button(isUnfolded ? "Show fewer names" : "Show more names", toggle, "plain"));
-}
-
-/**
- * An instance follows its own prefixes, which can hold more or fewer keys than the page.
- * So the headline names a revision only if that is the newest one for all instances.
- */
-function headline(instances, lastChange) {
-  const current = instances.filter(({ State }) => State === "current");
-  const index = current.reduce((most, { Index }) => Math.max(most, Index), lastChange);
-  const fits = ({ State, Index }) =>
-    State === "lost" || (State === "current" ? Index === index : Index < index);
-  const revision = instances.every(fits) ? `revision ${number(index)}` : "their newest revision";
-  return `${number(current.length)} of ${number(instances.length)} use ${revision}`;
 }
 
 /** The clients by state and reason. `named` are the members that the page lists. */
