@@ -2,13 +2,10 @@
 
 import json
 import logging
-import os
-import subprocess
-import sys
 import threading
 import traceback
 from collections.abc import Iterator
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from dataclasses import replace
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
@@ -17,35 +14,20 @@ from uuid import uuid4
 
 import pytest
 import requests
-from pydantic import BaseModel, Field
+from pydantic import Field
 from pydantic_settings import BaseSettings
 
 import kvorum
-from kvorum import Client, ClientError, Invalid, PermissionDenied, Settings, Timings
+from kvorum import Client, ClientError, Invalid, PermissionDenied
 from kvorum.live.pydantic_source import KvorumSource
 from tests.support.cluster import PATIENCE_SECONDS, Node, running, wait_until
-from tests.support.relay import Relay
+from tests.support.live_shop import ACL, QUICK, App, Shop
 
 pytestmark = [pytest.mark.processes]
 
-MANAGEMENT = str(uuid4())
-ACL = {
-    "KVORUM_ACL_ENABLED": "true",
-    "KVORUM_ACL_DEFAULT_POLICY": "allow",
-    "KVORUM_ACL_INITIAL_MANAGEMENT": MANAGEMENT,
-}
-# A start waits long, so that a busy machine does not send it to the copy.
-QUICK = Timings(60, 60, copy_seconds=3600, goodbye_seconds=30, pause_seconds=0.05)
 OUTAGE = replace(QUICK, start_seconds=0.3, start_without_copy_seconds=0.3, goodbye_seconds=0.1)
 SECRET = "hunter2"
 NOWHERE = "127.0.0.1:1"
-
-
-class App(BaseModel):
-    """The settings of these tests."""
-
-    pool_size: int = Field(4, le=32)
-    label: str = ""
 
 
 def has_history(node: Node) -> bool:
@@ -59,63 +41,6 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
     with running(tmp_path_factory.mktemp("live"), 1, ACL) as cluster:
         wait_until(lambda: has_history(cluster.nodes[0]), "the history has begun")
         yield cluster.nodes[0]
-
-
-class Shop:
-    """A prefix, and settings that reach it through a relay."""
-
-    def __init__(self, node: Node, directory: Path, stack: ExitStack) -> None:
-        self.node, self.directory, self.stack = node, directory, stack
-        self.prefix = f"{uuid4().hex}/"
-        self.admin = stack.enter_context(Client(node.url, MANAGEMENT, environ={}))
-        self.relay = stack.enter_context(Relay(node.url))
-        self.calls: list[tuple[int, int]] = []
-
-    def write(self, **values: object) -> int:
-        """Write keys in one change, and return its index."""
-        self.admin.put_all([(self.prefix + key, str(one), 0) for key, one in values.items()])
-        return self.admin.index
-
-    def start(self, token: str | None = None, address: str = "", **more: Any) -> Settings[App]:
-        """Create settings whose changes are noted in ``calls``."""
-        client = self.stack.enter_context(Client(address or self.relay.address, token, environ={}))
-        given = {"prefix": self.prefix, "copy_dir": self.directory, "timings": QUICK} | more
-        made = self.stack.enter_context(kvorum.settings(App, client=client, **given))
-        made.on_change(lambda old, new: self.calls.append((old.pool_size, new.pool_size)))
-        return made
-
-    def clients(self) -> list[dict[str, Any]]:
-        """Who runs what."""
-        return self.admin.call("GET", f"/v1/clients?prefix={self.prefix}")["Clients"]
-
-    def listed(self, **expected: object) -> None:
-        """Wait until the only instance has these fields."""
-
-        def matches() -> bool:
-            return [{name: one[name] for name in expected} for one in self.clients()] == [expected]
-
-        wait_until(matches, f"the list shows {expected}")
-
-    def count(self, request: str) -> int:
-        """How many requests have begun like this."""
-        return sum(one.startswith(request) for one in self.relay.requests)
-
-    def run(self, program: str) -> subprocess.Popen[str]:
-        """Start a program that has ``settings``. It is killed at the end of the test."""
-        before, _, after = program.rpartition("# start\n")
-        environ = {"KVORUM_HTTP_ADDR": self.node.url, "KVORUM_COPY_DIR": str(self.directory)}
-        pipes: Any = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
-        command = [sys.executable, "-u", "-c", before + PRELUDE + after, self.prefix]
-        made = subprocess.Popen(command, env=environ, text=True, process_group=0, **pipes)
-        self.stack.enter_context(made)
-        self.stack.callback(kill_group, made.pid)
-        return made
-
-
-def kill_group(pid: int) -> None:
-    """Kill a program with its children."""
-    with suppress(ProcessLookupError):
-        os.killpg(pid, 9)
 
 
 @pytest.fixture
@@ -349,18 +274,6 @@ def test_the_source_for_pydantic_settings(shop: Shop, monkeypatch: pytest.Monkey
     assert Config(region="eu").model_dump() == expected
     with kvorum.fixed_settings(pool_size=7):
         assert Config(region="eu").pool_size == 7
-
-
-PRELUDE = """
-import dataclasses, multiprocessing, os, sys, time, kvorum
-App = dataclasses.make_dataclass("App", [("pool_size", int)])
-timings = kvorum.Timings(60, 60, goodbye_seconds=30, fork_seconds=globals().get("delay", 0))
-settings = kvorum.settings(App, sys.argv[1], name="shop", timings=timings)
-
-def until(pool_size):
-    while settings.current.pool_size != pool_size:
-        time.sleep(0.01)
-"""
 
 
 @pytest.mark.parametrize(

@@ -14,7 +14,7 @@ from kvorum.history.records import Change, decoding
 from kvorum.history.watch import Watch
 from kvorum.live.prefixes import Prefixes, Snapshot
 from kvorum.operations.base import EXACT
-from kvorum.operations.transactions import key_bytes
+from kvorum.paths import key_bytes
 
 ANSWER_SECONDS = 10.0
 """Longer than a node waits for a leader, so that the node can say what is wrong."""

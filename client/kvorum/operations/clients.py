@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from kvorum.connection import Request
 from kvorum.errors import ClientError
 from kvorum.operations.base import Base
-from kvorum.operations.transactions import key_bytes
+from kvorum.paths import key_bytes
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,7 +14,7 @@ from kvorum.history.records import Change, Difference, Retention, Revision, Undo
 from kvorum.history.watch import Watch
 from kvorum.once import Once
 from kvorum.operations.base import EXACT, Base, read_mode
-from kvorum.operations.transactions import key_bytes, key_path
+from kvorum.paths import key_bytes, key_path
 
 _Result = TypeVar("_Result")
 _REVISIONS = "/v1/history/"

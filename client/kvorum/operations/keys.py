@@ -13,7 +13,8 @@ from kvorum.history.moments import Moment, moment_text
 from kvorum.once import Once
 from kvorum.operations import transactions
 from kvorum.operations.base import EXACT, Base, read_mode
-from kvorum.operations.transactions import as_bytes, key_path, operation
+from kvorum.operations.transactions import as_bytes, operation
+from kvorum.paths import key_path
 
 SCAN_PAGE = 1_000
 

@@ -6,11 +6,9 @@ request, where these rules do not apply.
 """
 
 import json
-import re
 from base64 import b64encode
 from collections.abc import Sequence
 from typing import Any
-from urllib.parse import quote
 
 import requests
 
@@ -20,32 +18,12 @@ from kvorum.connection import NOTHING, Connection, Headers, Parameters, Request
 from kvorum.errors import ClientError
 from kvorum.text import is_utf8
 
-PATH_CHARACTERS_MAX = 8_000
-"""Many proxies refuse a request line of more than 8 KiB."""
-_REDIRECTED = re.compile(r"//|/\.\.?(/|\Z)")
 # Two errors are normal results. Only the end of the error text identifies them.
 _CONDITION_NOT_MET = ", index is stale"
 _NO_SUCH_KEY = " doesn't exist"
 _DENIED = "Permission denied"
 
 Operation = dict[str, str | int]
-
-
-def key_bytes(key: str) -> bytes:
-    """Return the bytes of a key or a prefix."""
-    try:
-        return key.encode("utf-8", "surrogateescape")
-    except UnicodeEncodeError as error:
-        raise ClientError(f"the key {key!r} is not valid Unicode") from error
-
-
-def key_path(key: str, route: str = "/v1/kv/") -> str | None:
-    """Return the URL path of a key or a prefix; None if a path can't carry the key."""
-    raw = key_bytes(key)
-    path = route + quote(raw, safe="/")
-    if _REDIRECTED.search(path) or not raw.decode("utf-8", "replace").isprintable():
-        return None
-    return None if len(path) > PATH_CHARACTERS_MAX and is_utf8(key) else path
 
 
 def as_bytes(value: object) -> bytes:

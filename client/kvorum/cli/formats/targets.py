@@ -14,7 +14,7 @@ from kvorum.cli.formats.directory_source import is_internal
 from kvorum.cli.formats.env_file import quoted
 from kvorum.cli.formats.errors import ExportInvalid
 from kvorum.cli.formats.sources import DEPTH_MAX, as_folder
-from kvorum.operations.transactions import key_path
+from kvorum.paths import key_path
 from kvorum.text import is_utf8
 
 FORMATS = ("consul", "json", "yaml", "env", "dir")

@@ -1,0 +1,100 @@
+"""Live settings and programs with a prefix of their own, at a real node."""
+
+import os
+import subprocess
+import sys
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import Any
+from uuid import uuid4
+
+from pydantic import BaseModel, Field
+
+import kvorum
+from kvorum import Client, Settings, Timings
+from tests.support.cluster import Node, wait_until
+from tests.support.relay import Relay
+
+MANAGEMENT = str(uuid4())
+ACL = {
+    "KVORUM_ACL_ENABLED": "true",
+    "KVORUM_ACL_DEFAULT_POLICY": "allow",
+    "KVORUM_ACL_INITIAL_MANAGEMENT": MANAGEMENT,
+}
+# A start waits long, so that a busy machine does not send it to the copy.
+QUICK = Timings(60, 60, copy_seconds=3600, goodbye_seconds=30, pause_seconds=0.05)
+
+PRELUDE = """
+import dataclasses, multiprocessing, os, sys, time, kvorum
+App = dataclasses.make_dataclass("App", [("pool_size", int)])
+timings = kvorum.Timings(60, 60, goodbye_seconds=30, fork_seconds=globals().get("delay", 0))
+settings = kvorum.settings(App, sys.argv[1], name="shop", timings=timings)
+
+def until(pool_size):
+    while settings.current.pool_size != pool_size:
+        time.sleep(0.01)
+"""
+
+
+class App(BaseModel):
+    """The settings of these tests."""
+
+    pool_size: int = Field(4, le=32)
+    label: str = ""
+
+
+class Shop:
+    """A prefix, and settings that reach it through a relay."""
+
+    def __init__(self, node: Node, directory: Path, stack: ExitStack) -> None:
+        self.node, self.directory, self.stack = node, directory, stack
+        self.prefix = f"{uuid4().hex}/"
+        self.admin = stack.enter_context(Client(node.url, MANAGEMENT, environ={}))
+        self.relay = stack.enter_context(Relay(node.url))
+        self.calls: list[tuple[int, int]] = []
+
+    def write(self, **values: object) -> int:
+        """Write keys in one change, and return its index."""
+        self.admin.put_all([(self.prefix + key, str(one), 0) for key, one in values.items()])
+        return self.admin.index
+
+    def start(self, token: str | None = None, address: str = "", **more: Any) -> Settings[App]:
+        """Create settings whose changes are noted in ``calls``."""
+        client = self.stack.enter_context(Client(address or self.relay.address, token, environ={}))
+        given = {"prefix": self.prefix, "copy_dir": self.directory, "timings": QUICK} | more
+        made = self.stack.enter_context(kvorum.settings(App, client=client, **given))
+        made.on_change(lambda old, new: self.calls.append((old.pool_size, new.pool_size)))
+        return made
+
+    def clients(self) -> list[dict[str, Any]]:
+        """Who runs what."""
+        return self.admin.call("GET", f"/v1/clients?prefix={self.prefix}")["Clients"]
+
+    def listed(self, **expected: object) -> None:
+        """Wait until the only instance has these fields."""
+
+        def matches() -> bool:
+            return [{name: one[name] for name in expected} for one in self.clients()] == [expected]
+
+        wait_until(matches, f"the list shows {expected}")
+
+    def count(self, request: str) -> int:
+        """How many requests have begun like this."""
+        return sum(one.startswith(request) for one in self.relay.requests)
+
+    def run(self, program: str) -> subprocess.Popen[str]:
+        """Start a program that has ``settings``. It is killed at the end of the test."""
+        before, _, after = program.rpartition("# start\n")
+        environ = {"KVORUM_HTTP_ADDR": self.node.url, "KVORUM_COPY_DIR": str(self.directory)}
+        pipes: Any = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
+        command = [sys.executable, "-u", "-c", before + PRELUDE + after, self.prefix]
+        made = subprocess.Popen(command, env=environ, text=True, process_group=0, **pipes)
+        self.stack.enter_context(made)
+        self.stack.callback(kill_group, made.pid)
+        return made
+
+
+def kill_group(pid: int) -> None:
+    """Kill a program with its children."""
+    with suppress(ProcessLookupError):
+        os.killpg(pid, 9)
