@@ -11,10 +11,11 @@ _TELLING_BYTES_MIN = 4
 """A shorter value, such as ``1`` or ``on``, is a part of many sentences by chance."""
 
 
-class Invalid(KvorumError):
+class Invalid(KvorumError, ValueError):  # pydantic notes the place only of a ValueError
     """The keys don't make valid settings. Validators and callbacks may raise this error, too.
 
-    :ivar key: relative to the prefix. Empty if the rule concerns the settings as a whole.
+    :ivar key: relative to the prefix. Empty if the rule concerns the settings as a whole. A
+        nested model names its own field, and the library adds the path of the model.
     :ivar rule: continues a sentence that begins with the key, such as ``must be at most 32``. It
         appears in logs and reports, so it must not contain the value.
     """
@@ -37,7 +38,8 @@ def rejection(error: BaseException, values: Iterable[bytes], key: str = "") -> I
     :param key: the key that the code has checked; empty if it has checked all settings.
     """
     if isinstance(error, Invalid):
-        return Invalid(error.key, error.rule)
+        own = error.key.removeprefix(f"{key}/") if key else error.key
+        return Invalid("/".join(filter(None, (key, own))), error.rule)
     text = type(error).__name__
     if frames := list(traceback.walk_tb(error.__traceback__)):
         code, line = frames[-1][0].f_code, frames[-1][1]

@@ -67,10 +67,10 @@ def merge(layers: Iterable[Keys]) -> dict[str, bytes]:
     """
     merged: dict[str, bytes] = {}
     for layer in layers:
-        lists = {key.removesuffix("/0") for key in _with_folders(layer) if key.endswith("/0")}
+        lists = {key.removesuffix("/0") for key in with_folders(layer) if key.endswith("/0")}
         replaced = lists | layer.keys()
         merged = {
-            key: value for key, value in merged.items() if replaced.isdisjoint(_with_folders([key]))
+            key: value for key, value in merged.items() if replaced.isdisjoint(with_folders([key]))
         }
         merged.update(layer)
     return merged
@@ -92,6 +92,11 @@ def misfit(root: Schema, schema: Schema, content: Any) -> tuple[int, int, int]:
     return _Reader(root).read(schema, content, "").misfit()
 
 
+def field_keys(schema: Schema) -> list[str]:
+    """The keys of the fields, down to the third level. A model can contain itself."""
+    return list(_Reader(schema).field_keys(schema, "", 3))
+
+
 def below(key: str, name: object) -> str:
     """The key of a field or an item."""
     return f"{key}/{name}" if key else str(name)
@@ -102,7 +107,8 @@ def exists(keys: Keys, key: str) -> bool:
     return key in keys or any(one.startswith(f"{key}/") for one in keys)
 
 
-def _with_folders(keys: Iterable[str]) -> Iterator[str]:
+def with_folders(keys: Iterable[str]) -> Iterator[str]:
+    """Each key, after the folders that contain it: ``a``, ``a/b``, ``a/b/c``."""
     for key in keys:
         yield from (key[: slash.start()] for slash in re.finditer("/", key))
         yield key
@@ -173,6 +179,12 @@ class _Reader:
         result.unknown += [below(key, one) for one in node.keys]
         return result
 
+    def field_keys(self, schema: Schema | bool, key: str, levels: int) -> Iterator[str]:
+        for option in self._options(schema) if levels else ():
+            for name, part in option.get("properties", {}).items():
+                yield below(key, name)
+                yield from self.field_keys(part, below(key, name), levels - 1)
+
     def _options(self, schema: Schema | bool) -> Iterator[Schema]:
         """The alternatives that a schema allows, each with exactly one type."""
         if isinstance(schema, bool):
@@ -208,7 +220,8 @@ class _Reader:
         if result := next(filter(None, found), None):
             return result
         is_json = any(one["type"] in {"array", "object"} for one in options)
-        return _wrong(key, _expected(options) + " in JSON" * is_json)
+        example = ', such as ["a", "b"] or [1, 2]' * any(one["type"] == "array" for one in options)
+        return _wrong(key, _expected(options) + " in JSON" * is_json + example)
 
     def _best(self, options: list[Schema], value: Any, key: str) -> _Result | None:
         """Read a JSON value. Return None if no option has its type."""

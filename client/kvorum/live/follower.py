@@ -71,6 +71,7 @@ class Follower(Generic[T]):
     :param settle: returns pauses in seconds, to turn a burst of changes into one call of ``apply``.
         The keys are read again after each pause, until a pause has passed without a change.
     :param unknown: returns those of some valid keys that ``parse`` ignores.
+    :param hint: returns the text that follows such a key in the log.
     :param allow_empty: True if each prefix may lack keys, or else those prefixes that may.
     :param copy_dir: replaces ``KVORUM_COPY_DIR``.
     :param model: the name and the version of what ``parse`` accepts; see :class:`Copy`.
@@ -92,6 +93,7 @@ class Follower(Generic[T]):
         undo: Callable[[T, T], object] = lambda _rejected, _old: None,
         settle: Callable[[], Iterable[float]] | None = None,
         unknown: Callable[[Keys], list[str]] = lambda _keys: [],
+        hint: Callable[[str], str] = lambda _key: "",
         allow_empty: bool | Collection[str] = False,
         copy_dir: Path | str | None = None,
         model: tuple[str, str] = ("", ""),
@@ -100,7 +102,7 @@ class Follower(Generic[T]):
         self.name = reports.instance_name(name)
         self._prefixes = Prefixes(prefixes, allow_empty)
         self._parse, self._apply, self._undo, self._unknown = parse, apply, undo, unknown
-        self._settle = settle
+        self._settle, self._hint = settle, hint
         self._timings = timings or Timings()
         self._remote = Remote(client, self._prefixes)
         self._copy = Copy(copy_dir, self._remote.node.urls, self._prefixes.names, model)
@@ -279,7 +281,8 @@ class Follower(Generic[T]):
     def _find_unknown(self, state: State[T], before: list[str]) -> list[str]:
         found = [shortened(key) for key in self._unknown(state.keys)[: reports.UNKNOWN_KEYS_MAX]]
         if found and found != before:
-            log.warning("no field reads these keys in %s: %s", self._prefixes, ", ".join(found))
+            named = ", ".join(key + self._hint(key) for key in found)
+            log.warning("no field reads these keys in %s: %s", self._prefixes, named)
         return found
 
     def _describe(self) -> dict[str, Any]:

@@ -3,6 +3,7 @@
 import dataclasses
 import json
 from contextvars import ContextVar
+from difflib import get_close_matches
 from typing import Any, Generic, Protocol, TypeVar, cast
 
 from kvorum.live import fields
@@ -68,6 +69,11 @@ class Model(Generic[T]):
     def unknown(self, keys: Keys) -> list[str]:
         """Those of some valid keys that no field reads."""
         return fields.read(self.schema, keys).unknown
+
+    def hint(self, key: str) -> str:
+        """A question that names the field which an unknown key resembles; empty if none does."""
+        close = get_close_matches(key.lower(), fields.field_keys(self.schema), n=1, cutoff=0.75)
+        return f" (did you mean {close[0]}?)" if close else ""
 
 
 def _outline(schema: Any) -> Any:

@@ -96,8 +96,10 @@ class PydanticModel:
         key, context = self._key(error, content, keys), error.get("ctx", {})
         if error["loc"][-1:] == ("[key]",):
             return Invalid(key, fields.WRONG_NAME)
-        if isinstance(context.get("error"), Exception):
-            return rejection(context["error"], keys.values(), key)
+        if isinstance(raised := context.get("error"), Invalid) and raised.key:
+            key = _owner(key, raised.key.partition("/")[0], error["input"])
+        if isinstance(raised, Exception):
+            return rejection(raised, keys.values(), key)
         try:
             return Invalid(key, _RULES[error["type"]].format_map(context))
         except KeyError:
@@ -115,6 +117,20 @@ class PydanticModel:
             elif part in self._declared and part == error["loc"][-1]:
                 key = below(key, part)
         return key
+
+
+def _owner(key: str, name: str, given: object) -> str:
+    """The key of the model whose field a validator has named.
+
+    :param key: what the validator has checked: this model, one of its fields, or an item of one.
+    :param given: the content of that key.
+    """
+    if isinstance(given, dict) and name in given:
+        return key
+    outer, found, _ = f"/{key}/".rpartition(f"/{name}/")
+    if found:
+        return outer.removeprefix("/")
+    return key if isinstance(given, dict) else key.rpartition("/")[0]
 
 
 def _field_names(schema: Any) -> Iterator[str]:

@@ -120,7 +120,7 @@ class Start(Generic[T]):
             rejected = found
             if (earlier := self._newest_valid(url, newest) or self._stored) is None:
                 rejected.problem.add_note(
-                    f"The settings in {prefixes} at {url} have no valid earlier revision or copy."
+                    f"To start, correct the keys in {prefixes} at {url}: {rejected.problem}"
                 )
                 raise rejected.problem
             found = earlier

@@ -178,6 +178,7 @@ def settings(
             name=name,
             parse=described.parse,
             unknown=described.unknown,
+            hint=described.hint,
             allow_empty=allow_empty,
             copy_dir=copy_dir,
             model=described.identity,

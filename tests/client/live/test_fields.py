@@ -156,8 +156,8 @@ INVALID = [
     (UUID, SECRET, "x must be a UUID"),
     (IPv4Address, SECRET, "x must be an IPv4 address"),
     (Decimal, SECRET, "x must be a number"),
-    (list[str], f"{SECRET},b", "x must be a list in JSON"),
-    (list[int], "[" * 100_000, "x must be a list in JSON"),
+    (list[str], f"{SECRET},b", 'x must be a list in JSON, such as ["a", "b"] or [1, 2]'),
+    (list[int], "[" * 100_000, 'x must be a list in JSON, such as ["a", "b"] or [1, 2]'),
     (list[int], '[1, "2"]', "x/1 must be a whole number"),
     (list[int], {"x/a": "1"}, "x must be a list, whose keys are named 0, 1, 2 and so on"),
     (list[int], {"x": "[]", "x/0": "1"}, "x must be either one key or a folder of keys, not both"),
@@ -324,3 +324,46 @@ def test_a_model_that_cannot_be_used() -> None:
         Model(dict)
     with pytest.raises(TypeError, match=r"A\.x has the type <class 'complex'>"):
         Model(make_dataclass("A", [("x", list[complex])]))
+
+
+@dataclass
+class Retry:
+    """A nested dataclass that names its own field."""
+
+    attempts: int = 0
+
+    def __post_init__(self) -> None:
+        raise Invalid("attempts", "is wrong")
+
+
+class CheckedRetry(BaseModel):
+    """Names its own field from both kinds of validators."""
+
+    attempts: int = 0
+    delay: int = 0
+
+    @pydantic.field_validator("attempts", "delay")
+    @classmethod
+    def _field(cls, value: int) -> int:
+        if value:
+            raise Invalid("attempts", "is wrong")
+        return value
+
+    @pydantic.model_validator(mode="after")
+    def _whole(self) -> CheckedRetry:
+        raise Invalid("attempts", "is wrong")
+
+
+@pytest.mark.parametrize("key", ["attempts", "delay"])
+@pytest.mark.parametrize("value", [b"0", b"1"])
+def test_a_nested_model_names_its_own_field(key: str, value: bytes) -> None:
+    """The rejection has the whole path, and has it once."""
+    for model in (*models(Retry), Model(pydantic.create_model("A", x=(CheckedRetry, ...)))):
+        assert refusal(model, {f"x/{key}": value}) == "x/attempts is wrong"
+    assert refusal(Model(CheckedRetry), {key: value}) == "attempts is wrong"
+
+
+def test_an_unknown_key_gets_a_hint() -> None:
+    """Only a key that resembles a field does."""
+    for model in models(Db):
+        assert (model.hint("x.host"), model.hint("colour")) == (" (did you mean x/host?)", "")
