@@ -2,6 +2,7 @@
 
 import json
 import os
+import shlex
 import signal
 import subprocess
 import threading
@@ -139,6 +140,13 @@ def puts(node: Any) -> list[dict[str, str]]:
     ]
 
 
+@pytest.fixture
+def one_by_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Even a few keys are too many for one transaction."""
+    monkeypatch.setattr(bulk, "TOGETHER_MAX", 1)
+
+
+@pytest.mark.usefixtures("one_by_one")
 def test_an_unknown_write_to_a_consul_is_counted_and_never_repeated(
     node: Any, kvorum: Run, files: Path
 ) -> None:
@@ -153,6 +161,7 @@ def test_an_unknown_write_to_a_consul_is_counted_and_never_repeated(
     assert "the connection to" in ran.err
 
 
+@pytest.mark.usefixtures("one_by_one")
 def test_an_unknown_write_is_made_again_under_its_key(node: Any, kvorum: Run, files: Path) -> None:
     """A connection that breaks does not end an import: the write comes again as the same one, since
     the same index; no two records share a key.
@@ -177,6 +186,38 @@ def many(directory: Path, count: int = MANY) -> Path:
     path = directory / "many.json"
     path.write_text(json.dumps({f"k{number}": f"v{number}" for number in range(count)}))
     return path
+
+
+def test_an_import_that_fits_is_one_change(node: Any, kvorum: Run, tmp_path: Path) -> None:
+    """Only the keys to write count. A refusal for the size is no error."""
+
+    def imported(count: int, *options: str) -> tuple[int, str]:
+        before = len(puts(node))
+        ran = kvorum("kv", "import", str(many(tmp_path, count)), *options)
+        assert (ran.code, len(node.data)) == (0, count)
+        return len(puts(node)) - before, ran.err.strip().rpartition(", as ")[2]
+
+    node.fail(413, "too large", times=1, method="PUT")
+    assert imported(3) == (4, "separate changes")
+    assert imported(TOGETHER_MAX) == (1, "one change")
+    assert imported(TOGETHER_MAX + 1) == (TOGETHER_MAX + 1, "separate changes")
+    assert imported(TOGETHER_MAX + 5, "--skip-unchanged") == (1, "one change")
+
+
+def test_old_keys_that_spoil_a_list_are_named(node: Any, kvorum: Run, tmp_path: Path) -> None:
+    """Other old keys are not, and a token that can't list gets no warning."""
+    spoiling = ["p/as json", "p/dbs/0/port", "p/dbs/1/host", "p/domains/2", "p/single/0"]
+    for key in [*spoiling, "p", "p/domains/1", "p/domains2", "p/map/old", "p/other/1"]:
+        node.store(key, b"old")
+    path = tmp_path / "c.yaml"
+    path.write_text("domains: [a, b]\nas json: [a]\ndbs: [{host: a}]\nsingle: '[]'\nmap: {a: 1}")
+    ran = kvorum("kv", "import", str(path), "--prefix", "p")
+    commands = [line.partition("with: ")[2] for line in ran.err.splitlines()[1:]]
+    assert ran.code == 0
+    assert list(map(shlex.split, commands)) == [["kvorum", "kv", "delete", key] for key in spoiling]
+    node.fail(403, "Permission denied", method="GET")
+    ran = kvorum("kv", "import", str(path), "--prefix", "p")
+    assert (ran.code, len(ran.err.splitlines())) == (0, 1)
 
 
 def test_many_keys_go_in_transactions(node: Any, kvorum: Run, tmp_path: Path) -> None:
@@ -283,11 +324,12 @@ def test_a_final_refusal_is_counted_and_the_rest_goes_on(
     node: Any, kvorum: Run, files: Path
 ) -> None:
     """A value over the limit is rejected with the node's words; the other keys are written."""
-    node.fail(413, "Value exceeds 524288 byte limit", times=1, method="PUT")
+    node.fail(413, "Value exceeds 524288 byte limit", times=2, method="PUT")
     ran = kvorum("kv", "import", str(files), "--parallel", "1", "-o", "json")
     counts = json.loads(ran.out)
     assert (ran.code, counts["rejected"], counts["written"]) == (1, 1, 3)
     assert "524288 byte limit" in ran.err
+    assert not counts["atomic"]
 
 
 def test_a_node_that_stays_away_ends_the_import(

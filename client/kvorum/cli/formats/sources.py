@@ -58,11 +58,13 @@ class Source(NamedTuple):
 
     :ivar notes: sentences about everything that is left out or becomes an empty value.
     :ivar may_be_empty: whether the input is valid without keys, as the export of an empty store is.
+    :ivar is_nested: whether the keys come from the maps and lists of YAML, JSON or TOML.
     """
 
     records: list[Record]
     notes: tuple[str, ...] = ()
     may_be_empty: bool = False
+    is_nested: bool = False
 
 
 class _Notes:
@@ -120,7 +122,9 @@ def open_source(
         raise ImportInvalid(
             f"{place}: line {error.lineno}, column {error.colno}: {error.msg}"
         ) from error
-    return Source(records, notes.all(), bool(_CONSUL_EXPORT.match(data)))
+    is_export = bool(_CONSUL_EXPORT.match(data))
+    is_nested = chosen in {"json", "yaml", "toml"} and not is_export
+    return Source(records, notes.all(), is_export, is_nested)
 
 
 def as_folder(prefix: str) -> str:
@@ -247,7 +251,7 @@ def _flatten(
         raise ImportInvalid(f"{place}: {prefix!r} is nested more than {DEPTH_MAX} levels deep")
     if isinstance(content, (dict, list)):
         if depth and not content:
-            note(f"{prefix!r} is an empty list or map, so it gives no key")
+            note(f"{prefix!r} is an empty list or map, so it gives no key and deletes none")
         items = content.items() if isinstance(content, dict) else enumerate(content)
         for name, value in items:
             yield from _flatten(

@@ -101,7 +101,7 @@ class _Document:
         if node.tag == _NULL_TAG:
             self._note(f"{key!r} is null, so it gets an empty value")
         if isinstance(node, yaml.CollectionNode) and not node.value:
-            self._note(f"{key!r} is an empty list or map, so it gives no key")
+            self._note(f"{key!r} is an empty list or map, so it gives no key and deletes none")
         elif isinstance(node, yaml.MappingNode):
             for name, value in self.items(node).items():
                 yield from self._below(f"{key}/{name}", value, depth + 1)

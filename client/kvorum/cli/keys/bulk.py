@@ -1,5 +1,6 @@
 """Writes many keys in parallel over a few connections, and counts the outcomes.
 
+An import that fits into one transaction is written as one, so that no reader sees a part of it.
 An import of 1,000 keys or more uses transactions of up to 64 keys. Such a transaction costs a node
 only a little more work than a few single writes. If the node rejects a transaction, the keys of
 this transaction are written one by one, so that each key has its own outcome.
@@ -42,7 +43,7 @@ Digest = tuple[bytes, int]
 class Tally:
     """The number of keys with each outcome. ``rejected``: the key was certainly not written.
     ``unknown``: the key may have been written. ``unreadable``: the value could not be read from the
-    source.
+    source. ``atomic``: all keys to write were sent as one change.
     """
 
     written: int = 0
@@ -52,6 +53,7 @@ class Tally:
     unreadable: int = 0
     not_tried: int = 0
     bytes_written: int = 0
+    atomic: bool = False
     messages: list[str] = field(default_factory=list)
 
     def complain(self, message: str) -> None:
@@ -124,6 +126,12 @@ class BulkWriter:
         waiting = (records[start : start + length] for start in range(0, len(records), length))
         under_way: set[Future[list[_Outcome]]] = set()
         with self._signals_noted(), ThreadPoolExecutor(self._parallel) as pool:
+            if (outcomes := self._write_at_once(records)) is not None:
+                for outcome in outcomes:
+                    _count(tally, outcome)
+                    advance()
+                tally.atomic = True
+                return tally
             while True:
                 while (
                     len(under_way) < self._parallel * _UNDER_WAY_PER_THREAD
@@ -158,6 +166,25 @@ class BulkWriter:
         self.stopped_by = signal.Signals(number)
         self._stopping.set()
 
+    def _write_at_once(self, records: Sequence[Record]) -> list[_Outcome] | None:
+        """Write all records as one change. Return None if they don't fit into a transaction, or if
+        the node refuses it. Nothing is written then.
+        """
+        outcomes: list[_Outcome] = []
+        pairs: list[tuple[Record, bytes]] = []
+        size = 0
+        for record in records:
+            value = self._read(record)
+            if isinstance(value, _Outcome):
+                outcomes.append(value)
+                continue
+            pairs.append((record, value))
+            size += len(value)
+            if len(pairs) > TOGETHER_MAX or size > TOGETHER_BYTES_MAX or not is_utf8(record.key):
+                return None
+        written = self._transact(pairs)
+        return None if written is None else outcomes + written
+
     def _write_some(self, records: Sequence[Record]) -> list[_Outcome]:
         outcomes: list[_Outcome] = []
         together: list[tuple[Record, bytes]] = []
@@ -191,13 +218,17 @@ class BulkWriter:
         return value
 
     def _put_together(self, pairs: Sequence[tuple[Record, bytes]]) -> list[_Outcome]:
+        return self._transact(pairs) or [self._put(record, value) for record, value in pairs]
+
+    def _transact(self, pairs: Sequence[tuple[Record, bytes]]) -> list[_Outcome] | None:
+        """Write keys with one request. Return None if the node refuses the transaction for good."""
         if len(pairs) < 2:
             return [self._put(record, value) for record, value in pairs]
         entries = [(record.key, value, record.flags) for record, value in pairs]
         once = self._once()
         counter, error = self._attempt(lambda client: client.put_all(entries, once=once), once)
         if error is not None and counter != UNKNOWN and not error.retryable:
-            return [self._put(record, value) for record, value in pairs]
+            return None
         return [_outcome(record, value, counter, error) for record, value in pairs]
 
     def _put(self, record: Record, value: bytes) -> _Outcome:

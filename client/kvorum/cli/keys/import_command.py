@@ -25,8 +25,9 @@ from kvorum.cli.console import (
     writer,
 )
 from kvorum.cli.formats.errors import ImportInvalid
-from kvorum.cli.formats.sources import FORMATS, Source, open_source
+from kvorum.cli.formats.sources import FORMATS, Source, as_folder, open_source
 from kvorum.cli.keys.bulk import MESSAGES_MAX, BulkWriter, Digest, Tally, digest
+from kvorum.cli.keys.leftovers import leftover_warnings
 from kvorum.cli.progress import progress
 
 
@@ -91,6 +92,10 @@ def import_command(
     input; other formats then need --format. Nested names are joined by "/" to form a key. An
     invalid file is rejected before any key is written.
 
+    Up to 64 keys with up to 256 KiB of values are written as one change, in one transaction. A
+    larger import, or one whose transaction is refused, makes several changes. An import deletes
+    nothing, but warns about old keys that would spoil a list or a map of the file.
+
     If a write fails temporarily, the command repeats it. A write with an unknown outcome is
     repeated only on a kvorum server, where it takes effect only once.
     """
@@ -110,10 +115,14 @@ def import_command(
     # The bulk writer has its own pauses, which a signal can end.
     with writer(address, token, retry_seconds=0) as client:
         known = _stored(client, prefix) if skip_unchanged else None
+        keys = {record.key for record in source.records if source.is_nested}
+        warnings = leftover_warnings(client, as_folder(prefix), keys) if keys else []
         with progress("importing", len(source.records)) as advance:
             bulk = BulkWriter(client, parallel, patience_seconds, since=_index(client), known=known)
             tally = bulk.write(source.records, advance)
     _report(source, tally, time.monotonic() - started, output)
+    for warning in warnings if tally.written or tally.unchanged else []:
+        say(printable(warning))
     if bulk.stopped_by is not None:
         raise Terminated if bulk.stopped_by == signal.SIGTERM else KeyboardInterrupt
     leave(_exit_code(tally))
@@ -156,8 +165,10 @@ def _report(source: Source, tally: Tally, seconds: float, output: str) -> None:
         for name in ("unreadable", "not_tried")
         if counts[name]
     )
+    changes = ", as one change" if tally.atomic else ", as separate changes"
     say(
         f"{len(source.records)} keys: {told}{extra}; {tally.bytes_written} bytes in {seconds:.1f} s"
+        + (changes if tally.written > 1 else "")
     )
 
 
