@@ -92,7 +92,7 @@ def _print_json(nodes: Sequence[dict[str, Any]]) -> None:
 
 
 def _print_text(nodes: Sequence[dict[str, Any]]) -> None:
-    first = nodes[0]["api"]
+    first, every = nodes[0]["api"], ",".join(node["api"] for node in nodes)
     # If the virtual environment is not activated, show the command with its path.
     command = "kvorum" if which("kvorum") else str(Path(sys.executable).with_name("kvorum"))
     click.echo(f"The cluster is ready: {len(nodes)} nodes.\n")
@@ -104,7 +104,7 @@ def _print_text(nodes: Sequence[dict[str, Any]]) -> None:
     click.echo(f"\nThe web UI is at {first}/ui/")
     click.echo(f"\nAfter you have killed a node, restart it with: {restart_command()}")
     click.echo(
-        f"\nTry, in another terminal:\n\n  export KVORUM_HTTP_ADDR={first}\n  {command} kv put"
+        f"\nTry, in another terminal:\n\n  export KVORUM_HTTP_ADDR={every}\n  {command} kv put"
         f" greeting hello\n  {command} kv get greeting\n  {command} status\n  curl"
         f" {first}/v1/kv/greeting?raw\n\nThe nodes speak Consul's KV API"
         f" (CONSUL_HTTP_ADDR={first}). Ctrl-C stops them; the data stay."

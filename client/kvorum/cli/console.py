@@ -274,7 +274,7 @@ def columns(rows: Sequence[Sequence[object]]) -> str:
     cells = [["-" if cell is None or cell == "" else str(cell) for cell in row] for row in rows]
     widths = [max(len(row[i]) for row in cells) for i in range(len(cells[0]))]
     numeric = [
-        all(row[i].isdigit() or row[i] == "-" for row in cells[1:]) for i in range(len(widths))
+        "".join(row[i] for row in cells[1:] if row[i] != "-").isdigit() for i in range(len(widths))
     ]
     lines = []
     for row in cells:

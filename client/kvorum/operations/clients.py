@@ -20,6 +20,7 @@ class Instance:
     :ivar source: from where the worst process has its settings: ``cluster``, ``history`` or
         ``copy``.
     :ivar unknown: keys that a process has no use for.
+    :ivar note: a sentence that says what the processes do, if their states differ; otherwise empty.
     """
 
     name: str
@@ -29,6 +30,7 @@ class Instance:
     processes: int
     source: str
     unknown: list[str]
+    note: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +65,7 @@ class Clients(Base):
         if response.status_code != 200:
             raise self._node.refused(request, response)
         found = self._node.json(response, dict)
-        names = "Name", "State", "Index", "Reason", "Processes", "Source", "Unknown"
+        names = "Name", "State", "Index", "Reason", "Processes", "Source", "Unknown", "Note"
         try:
             clients = [Instance(*(one[name] for name in names)) for one in found["Clients"]]
             return Instances(found["Index"], found["Summary"], found["Unreachable"], clients)

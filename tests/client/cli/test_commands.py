@@ -252,3 +252,21 @@ def test_the_module_can_be_run(node: Any, spawn: Spawn) -> None:
     _out, err = process.communicate(b"from a pipe\n", timeout=60)
     assert process.returncode == 0, err
     assert node.data[b"k"].value == b"from a pipe\n"
+
+
+def test_clients_explains_a_mixed_instance(node: Any, kvorum: Run) -> None:
+    """The note replaces the reason, and the hint begins at the revision in use."""
+    one = {"Name": "a", "State": "lost", "Index": 9, "Reason": "x is missing", "Processes": 2}
+    one |= {"Source": "cluster", "Unknown": [], "Note": "1 of 2 processes lost"}
+    node.documents["/v1/clients"] = {
+        "Index": 12,
+        "Summary": "",
+        "Unreachable": [],
+        "Clients": [one],
+    }
+    ran = kvorum("clients", "app/")
+    assert ran.out.endswith(b"2  1 of 2 processes lost\n")
+    assert ran.err.endswith(": kvorum log app/ --since 9\n")
+    one |= {"Reason": "", "Note": ""}
+    ran = kvorum("clients", "app/")
+    assert (ran.out.endswith(b"2  -\n"), ran.err) == (True, "")

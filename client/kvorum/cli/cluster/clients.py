@@ -1,5 +1,7 @@
 """``kvorum clients``: which applications use which revision of their settings."""
 
+import shlex
+
 import click
 
 from kvorum import Client, Instance
@@ -7,7 +9,7 @@ from kvorum.cli.commands import Command
 from kvorum.cli.console import columns, node_options, output_option, printable, say
 from kvorum.cli.history.common import as_json
 
-_SOURCES = {"copy": "runs on its copy on disk", "history": "runs on an earlier revision"}
+_SOURCES = {"copy": "runs on its copy on disk", "history": "started from the history"}
 
 
 @click.command(cls=Command, examples=["shop/prod/", "shop/prod/ -o json"])
@@ -23,6 +25,10 @@ def clients(*, prefix: str, output: str, address: str | None, token: str | None)
     rejected  has refused the last revision, and keeps an earlier one
     lost      has been silent for 30 seconds, without a goodbye
     fetched   waits for changes, but does not report what it does with them
+
+    All processes with one name are one instance, which shows the state and the revision of its
+    worst process. A killed process looks alive for 30 seconds. It then stays lost for an hour, even
+    if a new process has taken its name.
     """  # noqa: D301 - click needs the control character
     with Client(address, token) as client:
         found, is_filtered = client.clients(prefix), client.filtered
@@ -33,12 +39,18 @@ def clients(*, prefix: str, output: str, address: str | None, token: str | None)
         if found.clients:
             head = "NAME", "STATE", "REVISION", "PROCESSES", "DETAILS"
             click.echo("\n" + columns([head, *map(_row, found.clients)]))
+        if in_use := [one.index for one in found.clients if one.reason]:
+            # The newest revision is rejected, but an earlier change may be the cause.
+            since = ["--since", str(min(in_use))] if min(in_use) else []
+            command = shlex.join(filter(None, ["kvorum", "log", prefix, *since]))
+            say(f"\nto find the change that caused a rejection: {printable(command)}")
     if is_filtered:
         say("some instances also use keys that the token may not read, so details are missing")
 
 
 def _row(one: Instance) -> tuple[object, ...]:
     unknown = one.unknown and f"unknown keys: {', '.join(one.unknown)}"
-    details = "; ".join(text for text in (one.reason, _SOURCES.get(one.source), unknown) if text)
+    texts = [one.note] if one.note else [one.reason, _SOURCES.get(one.source)]
+    details = "; ".join(text for text in (*texts, unknown) if text)
     processes = None if one.state == "fetched" else one.processes
     return printable(one.name), one.state, one.index or None, processes, printable(details)

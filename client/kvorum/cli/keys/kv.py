@@ -34,6 +34,7 @@ from kvorum.cli.console import (
 )
 from kvorum.cli.formats.sources import as_folder
 from kvorum.cli.history.common import MOMENT, MOMENTS, explained
+from kvorum.cli.history.display import counted
 from kvorum.cli.keys.export_command import export_command
 from kvorum.cli.keys.import_command import import_command
 from kvorum.cli.keys.scan_command import scan_command
@@ -188,7 +189,7 @@ def put(
     print_result(output, {"key": key, "written": done, "bytes": len(data)} | _deadline(expires))
     if done:
         until = f"; expires at {_local_time(expires)}" if expires else ""
-        say(f"written: {printable(key)} ({len(data)} bytes){until}")
+        say(f"written: {printable(key)} ({counted(len(data), 'byte')}){until}")
     else:
         _condition_not_met(key, cas)
 

@@ -55,6 +55,7 @@ class Instance(msgspec.Struct, rename="pascal"):
     :param reason: the key and the rule of a rejection; text from the client.
     :param source: from where the worst process has its settings.
     :param unknown: keys that a process has no use for.
+    :param note: what the processes do, if their states differ. It can contain text from a client.
     """
 
     name: str
@@ -64,6 +65,7 @@ class Instance(msgspec.Struct, rename="pascal"):
     processes: int = 1
     source: str = ""
     unknown: tuple[str, ...] = ()
+    note: str = ""
 
 
 class Instances(TypedDict):
@@ -212,6 +214,7 @@ def _joined(processes: list[Instance]) -> Instance:
         reason=next((one.reason for one in processes if one.reason), ""),
         processes=len(processes),
         unknown=tuple(sorted({key for one in processes for key in one.unknown})[:UNKNOWN_MAX]),
+        note=_note(processes),
     )
 
 
@@ -224,6 +227,28 @@ def _revision(instances: list[Instance], last_change: int) -> str:
     others = (one.index for one in instances if one.state in (REJECTED, BEHIND))
     fits = current <= {newest} and all(index < newest for index in others)
     return f"revision {newest}" if fits else "their newest revision"
+
+
+def _note(processes: list[Instance]) -> str:
+    """Create a sentence such as "1 of 2 processes lost; the other is current".
+
+    :param processes: the worst one first.
+    """
+    counts = Counter(one.state for one in processes)
+    if len(counts) == 1:
+        return ""
+    parts: list[str] = []
+    for state, count in counts.items():
+        if not parts:
+            who, verb = f"{count} of {len(processes)} processes", ""
+        else:
+            who = "the other" if len(processes) == 2 else str(count)
+            verb = "is " if count == 1 else "are "
+        reason = next((one.reason for one in processes if one.state == state and one.reason), "")
+        what = "rejected it" if state == REJECTED else verb + state
+        why = f": {reason}" if state == REJECTED else f" (had rejected it: {reason})"
+        parts.append(f"{who} {what}{why if reason else ''}")
+    return "; ".join(parts)
 
 
 def _summary(instances: list[Instance], index: int, unreachable: list[str]) -> str:

@@ -25,6 +25,11 @@ def test_an_instance_has_the_worst_state_of_its_processes(agents: Agents) -> Non
     agents.report("b2", node=1, Name="b", Index=old, Rejected={"Index": new, **RULE}, Source="copy")
     agents.report("c", node=2, Index=0, Rejected={"Index": old, **RULE}, Later="is ignored")
     found = agents.listed()
+    assert [one.pop("Note") for one in found["Clients"]] == [
+        "1 of 2 processes rejected it: pool_size must be at most 32; the other is current",
+        "",
+        "",
+    ]
     assert [tuple(one.values()) for one in found["Clients"]] == [
         ("b", "rejected", old, "pool_size must be at most 32", 2, "copy", ["pool_szie"]),
         ("c", "behind", 0, "", 1, "", []),
@@ -86,7 +91,7 @@ def test_a_token_learns_nothing_of_hidden_prefixes(guarded: Agents, acl: Keeper)
     assert before.headers["X-Consul-Results-Filtered-By-ACLs"] == "true"
     guarded.token = reader
     (one,) = guarded.listed()["Clients"]
-    assert tuple(one.values()) == ("a", "current", index, "", 1, "", [])
+    assert tuple(one.values()) == ("a", "current", index, "", 1, "", [], "")
     for query in ("prefix=", "prefix=secret/", "key=secret/a"):
         assert guarded.call("GET", f"/v1/clients?{query}")[0] == 403
     status, problem = guarded.send("b", **both)
@@ -203,3 +208,20 @@ def test_waiting_clients_are_listed_as_fetched(guarded: Agents, acl: Keeper) -> 
     assert len(guarded.states("key=app/b")) == 1
     guarded.wait(1)
     assert guarded.states() == {}
+
+
+def test_a_restart_under_the_same_name_is_explained(agents: Agents) -> None:
+    """The killed process keeps the instance lost, and the note says what the others do."""
+    old = agents.put("app/a", b"1")
+    agents.report("killed", Name="a", Index=old)
+    agents.wait(35)
+    new = agents.put("app/a", b"2")
+    agents.report("second", Name="a", Index=old, Rejected={"Index": new, **RULE})
+    (one,) = agents.listed()["Clients"]
+    assert (one["State"], one["Note"]) == (
+        "lost",
+        "1 of 2 processes lost; the other rejected it: pool_size must be at most 32",
+    )
+    agents.report("second", 2, Name="a", Index=new)
+    agents.report("third", Name="a", Index=new)
+    assert agents.listed()["Clients"][0]["Note"] == "1 of 3 processes lost; 2 are current"

@@ -128,15 +128,16 @@ function groupView({ members, named }) {
       rest > 0 && h("li", h("small", `and ${number(rest)} more`))));
 }
 
-function row({ Name, State, Index, Reason, Processes, Source }, withReason) {
+function row({ Name, State, Index, Reason, Processes, Source, Note }, withReason) {
   const verb = { lost: "last used", fetched: "fetched", rejected: "keeps" }[State] ?? "uses";
   const details = [
     Index > 0 && `${verb} revision ${number(Index)}`,
     Source === "copy" && "from its copy on disk",
-    Processes > 1 && `${number(Processes)} processes`,
+    Processes > 1 && !Note && `${number(Processes)} processes`,
   ];
   return h("li",
     h("code", untrusted(Name)),
     h("small", details.filter(Boolean).join(", ")),
-    withReason && Boolean(Reason) && h("small.rule", "rejected: ", untrusted(Reason)));
+    Note ? h("small.rule", untrusted(Note))
+      : withReason && Boolean(Reason) && h("small.rule", "rejected: ", untrusted(Reason)));
 }
