@@ -14,6 +14,7 @@ control, has no owner. Its id is only the idempotency key.
 from sqlite3 import Connection
 from typing import NamedTuple
 
+import msgspec
 from sqlalchemy import (
     Column,
     Integer,
@@ -34,7 +35,14 @@ _OF_TRANSACTIONS = (
     "SELECT first_index, result FROM requests WHERE substr(result, 1, 1) = x'93'"
     " AND (?1 = x'' OR instr(result, ?1))"
 )
-"""Finds the results that may name a key. Only the result of a transaction has three fields."""
+"""Finds the results that have three fields, like that of a transaction, and may name a key."""
+
+
+def _rows_in(result: bytes) -> list[Row]:
+    try:
+        return decode_txn(result).rows
+    except msgspec.ValidationError:  # the result of another command
+        return []
 
 
 def _purge(connection: Connection, name: bytes, tree: bool) -> None:
@@ -49,7 +57,7 @@ def _purge(connection: Connection, name: bytes, tree: bool) -> None:
     found = [
         (PURGED, index)
         for index, result in connection.execute(_OF_TRANSACTIONS, (name,))
-        if any(map(is_old, decode_txn(result).rows))
+        if any(map(is_old, _rows_in(result)))
     ]
     connection.executemany("UPDATE requests SET result = ? WHERE first_index = ?", found)
 
