@@ -26,6 +26,7 @@ from service.api.services import Services
 from service.domain.acl.rules import WRITE
 from service.domain.codec import encode
 from service.domain.commands import KvPut, Permitted
+from service.domain.origin import Origin
 from service.domain.results import WriteResult, acl_moved, decode
 from service.errors import BackendError
 from service.worker import parser
@@ -106,16 +107,14 @@ class PlainWrites:
             return None
         key, proxies = line[1], self._live.now.api_trusted_proxies
         if not self._permissions.enabled:
-            return KvPut(
-                key, value, origin=attribution.origin(headers.variables, "", peer, proxies)
-            )
+            return KvPut(key, value, origin=_origin(lines, "", peer, proxies))
         remembered = self._resolver.remembered(headers.secret)
         if remembered is None:
             return None
         who, seen_index = remembered
         if not who.may(WRITE, "key", key):
             return None
-        origin = attribution.origin(headers.variables, who.accessor, peer, proxies)
+        origin = _origin(lines, who.accessor, peer, proxies)
         return Permitted(seen_index, KvPut(key, value, origin=origin))
 
     def _conclude(self, caller: Caller, outcome: bytes | BackendError) -> EncodedResponse | None:
@@ -149,3 +148,10 @@ def _headers(lines: bytes) -> _Headers | None:
     if is_browser(fields.variables):
         return None
     return _Headers(fields.length, secret_of(fields.variables), fields.variables)
+
+
+@lru_cache(HEADER_SETS_MAX)
+def _origin(lines: bytes, actor: str, peer: str, trusted_proxies: str) -> Origin:
+    """Return the origin of a write whose header lines :func:`_headers` has accepted."""
+    headers = _headers(lines)
+    return attribution.origin(headers.variables if headers else {}, actor, peer, trusted_proxies)

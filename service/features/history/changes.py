@@ -14,6 +14,7 @@ from service.features.history.past import Content, Difference
 
 PART_KEYS_MAX, PART_BYTES = 10_000, 4 * 1024 * 1024
 """A part of a change ends with the key that reaches one of these limits."""
+_CHANGE = "at, stamp_ms, kind, keys, accessor, description, author, address, reason, summary"
 
 
 class Change(NamedTuple):
@@ -76,11 +77,8 @@ class Revision(NamedTuple):
 
 def find(connection: Connection, index: int) -> Change | None:
     """Read a change without its keys."""
-    row = connection.execute(
-        "SELECT at, stamp_ms, kind, keys, accessor, description, author, address, reason, summary"
-        " FROM changes LEFT JOIN actors ON id = actor WHERE at = ?",
-        (index,),
-    ).fetchone()
+    query = f"SELECT {_CHANGE} FROM changes LEFT JOIN actors ON id = actor WHERE at = ?"
+    row = connection.execute(query, (index,)).fetchone()
     return Change(*row) if row else None
 
 
@@ -171,15 +169,19 @@ def revisions(connection: Connection, key: bytes, start: int) -> Iterator[Revisi
     """The revisions of a key up to the index ``start``, newest first."""
     index, content, trimmed = _revision_at(connection, key, start)
     while index > trimmed:
-        row = connection.execute(
-            "SELECT previous, old, old_flags FROM revisions WHERE at = ? AND key = ?", (index, key)
-        ).fetchone()
+        row = connection.execute(_REVISION, (index, key)).fetchone()
         if row is None:
             break
-        yield Revision(index, find(connection, index), content)
-        index, content = row[0], past.content(*row[1:])
+        yield Revision(index, Change(*row[3:]), content)
+        index, content = row[0], past.content(row[1], row[2])
     if content is not None and (index > trimmed or _is_current(connection, key, index)):
         yield Revision(index, None, content)
+
+
+_REVISION = f"""
+    SELECT previous, old, old_flags, {_CHANGE} FROM revisions CROSS JOIN changes USING (at)
+    LEFT JOIN actors ON actors.id = actor WHERE at = ? AND key = ?
+"""
 
 
 def _is_current(connection: Connection, key: bytes, index: int) -> bool:

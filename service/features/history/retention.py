@@ -9,6 +9,7 @@ Of each key, the oldest revisions always go first. So the remaining ones have no
   among the newest :data:`SPARED`. Only when the cursor is at the end do the oldest revisions go.
 """
 
+from collections.abc import Sequence
 from sqlite3 import Connection
 
 from service.features.history import rows
@@ -23,25 +24,24 @@ SLACK_BYTES, SLACK_MS = 512 * 1024, 1_000
 DAY_MS = 24 * 3_600_000
 
 _WINDOW = "id > :after AND id <= :last"
-_SURPLUS = f"""
-    WITH RECURSIVE found (id, key, number, previous, newest, start) AS (
-        SELECT id, key, revisions.number, previous, heads.number, trimmed
-        FROM revisions CROSS JOIN heads USING (key) WHERE {_WINDOW}
+_IS_SURPLUS = f"number <= (SELECT number FROM heads WHERE heads.key = revisions.key) - {SPARED}"
+_BEFORE_WINDOW = """id IN (
+    WITH RECURSIVE found (id, key, previous) AS (
+        SELECT older.id, older.key, older.previous FROM revisions AS newer
+        CROSS JOIN revisions AS older ON older.at = newer.previous AND older.key = newer.key
+        WHERE newer.id > :after AND newer.id <= :last AND older.id <= :after
         UNION ALL
-        SELECT older.id, older.key, older.number, older.previous, newest, start
-        FROM found CROSS JOIN revisions AS older
-        ON found.previous > start AND older.at = found.previous AND older.key = found.key
-        WHERE older.id <= :after
-    )
-    SELECT id FROM found WHERE number <= newest - {SPARED}
-"""
-"""Includes the revisions that the cursor has spared earlier, if their key was written again."""
-_REPLACED = f"""
+        SELECT older.id, older.key, older.previous FROM found
+        CROSS JOIN revisions AS older ON older.at = found.previous AND older.key = found.key
+    ) SELECT id FROM found
+)"""
+"""The revisions that the cursor has spared earlier, if their key was written again."""
+_SURPLUS = (f"{_BEFORE_WINDOW} AND {_IS_SURPLUS}", f"{_WINDOW} AND {_IS_SURPLUS}")
+_REPLACED = f"""id IN (
     SELECT older.id FROM (SELECT key, previous FROM revisions WHERE {_WINDOW}) AS newer
     CROSS JOIN revisions AS older ON older.at = newer.previous AND older.key = newer.key
     UNION SELECT id FROM revisions WHERE {_WINDOW} AND deleted
-"""
-_OLDEST = f"SELECT id FROM revisions WHERE {_WINDOW}"
+)"""
 _WITHOUT_REVISIONS = "NOT EXISTS (SELECT 1 FROM revisions WHERE revisions.at = changes.at)"
 _FIRST_OF_OTHER_KIND = (
     f"SELECT at, stamp_ms FROM changes WHERE kind != '{KEYS}' AND {_WITHOUT_REVISIONS}"
@@ -93,7 +93,7 @@ def _trim_by_age(connection: Connection, before_ms: int) -> None:
     if _last_older(connection, aged, before_ms, 1):
         last = _last_older(connection, aged, before_ms, ROWS_MAX)
         connection.execute("UPDATE history SET aged = ?", (last,))
-        _remove(connection, _REPLACED, aged, last)
+        _remove(connection, [_REPLACED], aged, last)
         drop_values(connection, _WINDOW, {"after": aged, "last": last})
     for _ in range(ROWS_MAX // 16):
         other = connection.execute(_FIRST_OF_OTHER_KIND).fetchone()
@@ -130,7 +130,7 @@ def _trim_by_size(connection: Connection, ledger: Ledger, excess: int, limit: in
         _remove_change(connection, *other)
         return 16
     count, last = _next_rows(connection, 0, excess, limit)
-    _remove(connection, _OLDEST, 0, last)
+    _remove(connection, [_WINDOW], 0, last)
     return count + 16
 
 
@@ -151,20 +151,23 @@ def _next_rows(connection: Connection, after: int, size_max: int, limit: int) ->
         limit = max(1, int(count * size_max / size))
 
 
-def _remove(connection: Connection, query: str, after: int, last: int) -> None:
-    """Remove the revisions whose ids a query selects, and note what is unknown from now on."""
+def _remove(connection: Connection, conditions: Sequence[str], after: int, last: int) -> None:
+    """Remove the revisions that meet an SQL condition, and note what is unknown from now on."""
     connection.execute(
         "CREATE TEMP TABLE IF NOT EXISTS removed (id INTEGER PRIMARY KEY, at, key, deleted, size)"
     )
-    connection.execute(
-        f"INSERT INTO removed SELECT id, at, key, deleted, {REVISION_BYTES} FROM revisions"
-        f" WHERE id IN ({query})",
-        {"after": after, "last": last},
-    )
+    for condition in conditions:
+        connection.execute(
+            f"INSERT INTO removed SELECT id, at, key, deleted, {REVISION_BYTES} FROM revisions"
+            f" WHERE {condition}",
+            {"after": after, "last": last},
+        )
     for statement in _REMOVAL:
         connection.execute(statement)
     _delete_changes(
-        connection, f"at IN (SELECT at FROM removed) AND kind = '{KEYS}' AND {_WITHOUT_REVISIONS}"
+        connection,
+        f"at IN (SELECT at FROM removed) AND kind = '{KEYS}'"
+        f" AND (keys = 1 OR {_WITHOUT_REVISIONS})",
     )
     connection.execute("DELETE FROM removed")
 
@@ -173,9 +176,9 @@ _FORGOTTEN = "removed CROSS JOIN heads USING (key, at) WHERE deleted"
 """The deleted keys that have no revision left."""
 _REMOVAL = (
     "DELETE FROM revisions WHERE id IN (SELECT id FROM removed)",
-    """UPDATE heads SET trimmed = newest.at
-       FROM (SELECT key, max(at) AS at FROM removed GROUP BY key) AS newest
-       WHERE heads.key = newest.key""",
+    # Each key has a head, so this inserts nothing. It is twice as fast as an UPDATE with a join.
+    """INSERT INTO heads SELECT key, 0, 0, at FROM removed ORDER BY id
+       ON CONFLICT (key) DO UPDATE SET trimmed = excluded.trimmed""",
     f"""UPDATE history SET floor = at, floor_ms = stamp_ms FROM changes
         WHERE at = (SELECT max(at) FROM {_FORGOTTEN}) AND at > floor""",
     f"DELETE FROM heads WHERE key IN (SELECT key FROM {_FORGOTTEN})",

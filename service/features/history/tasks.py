@@ -8,7 +8,7 @@ from service.domain.history import TrimHistory
 from service.domain.results import failure
 from service.features.history import erasing, retention, rows
 
-PAUSE_SECONDS = 0.5
+PAUSE_SECONDS = 1.0
 
 
 async def trim(context: FeatureContext) -> float | None:
