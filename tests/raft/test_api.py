@@ -64,6 +64,7 @@ def test_signatures_of_the_server() -> None:
         "change": ["wanted", "within", "seen"],
         "read": ["function", "within", "lease"],
         "snapshot": [],
+        "erase": ["index"],
         "know": ["addresses", "verified"],
         "transfer": ["target", "within"],
         "status": [],

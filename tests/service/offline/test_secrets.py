@@ -31,11 +31,11 @@ VALUE, SECRET = "VALUE-of-a-key", "SECRET-of-a-token"
 KINDS = get_args(Command)
 OTHERS = tuple(map(get_args, (results.Result, protocol.FromWorker, protocol.FromAgent)))
 HARMLESS = """
-    accessor actor address author behavior body datacenter datacenters deletes description error
-    failures id key kind logger members message name namespace node node_checks node_filter
-    node_name path policies problems reason records redundancy_zone_tag refusal request_id roles
-    rules service_checks service_filter service_name session sessions tables tag_filter ttl
-    upgrade_version_tag verb warnings
+    accessor actor address author behavior body cluster_id datacenter datacenters deletes
+    description error failures id key kind logger members message name namespace node node_checks
+    node_filter node_name path policies problems reason records redundancy_zone_tag refusal
+    request_id roles rules service_checks service_filter service_name session sessions tables
+    tag_filter ttl upgrade_version_tag verb warnings
 """
 """Fields whose text may be shown. A new field of text belongs here or into `SECRETS`."""
 
