@@ -173,14 +173,35 @@ def check_complete(connection: Connection, ranges: Sequence[Range], index: int) 
             raise Refused(TRIMMED, oldest=oldest)
 
 
+def is_readable(connection: Connection, ranges: Sequence[Range], index: int) -> bool:
+    """Whether it is known what some keys were like at an index, with or without values."""
+    ledger = rows.read_ledger(connection)
+    if replaced_by(connection, index):
+        return False
+    if index < ledger.floor:
+        return _was_replaced_later(connection, ranges, index)
+    return index >= ledger.trimmed or index >= _oldest_complete(connection, ranges)
+
+
 def check_readable(connection: Connection, ranges: Sequence[Range], index: int) -> None:
-    """Refuse an index unless it is known what some keys were like at this index, with or without
-    values. The error names a later index that also has all values.
+    """Refuse an index unless :func:`is_readable`. The error names a later index that works."""
+    if not is_readable(connection, ranges, index):
+        raise Refused(TRIMMED, oldest=oldest_readable(connection, ranges, index))
+
+
+def _was_replaced_later(connection: Connection, ranges: Sequence[Range], index: int) -> bool:
+    """Whether the ranges are one key, and a revision says what this key contained at an index.
+    Before the floor, it is unknown which other keys existed, but that does not matter for one key.
     """
-    ledger, restored = rows.read_ledger(connection), replaced_by(connection, index)
-    may_be_trimmed = index < max(ledger.floor, ledger.trimmed)
-    if restored or (may_be_trimmed and index < _oldest_complete(connection, ranges)):
-        raise Refused(TRIMMED, oldest=max(oldest_readable(connection, ranges), restored))
+    if len(ranges) != 1 or ranges[0] != Range.only(ranges[0].first):
+        return False
+    found = connection.execute(
+        "SELECT 1 FROM heads CROSS JOIN revisions USING (key) WHERE key = :key AND heads.at > :at"
+        f" AND revisions.at = {first_after(':at')} AND max(previous, trimmed) <= :at"
+        " AND old_flags IS NOT NULL",
+        {"key": ranges[0].first, "at": index},
+    ).fetchall()
+    return bool(found) and index >= last_restore(connection)
 
 
 def _oldest_complete(connection: Connection, ranges: Sequence[Range]) -> int:
@@ -192,9 +213,13 @@ def _oldest_complete(connection: Connection, ranges: Sequence[Range]) -> int:
     return oldest
 
 
-def oldest_readable(connection: Connection, ranges: Sequence[Range]) -> int:
-    """The oldest index from which on all values of some keys are known."""
-    oldest = _oldest_complete(connection, ranges)
+def oldest_readable(connection: Connection, ranges: Sequence[Range], refused: int = 0) -> int:
+    """The oldest index from which on all values of some keys are known. This may read the whole
+    history, so a node must not call it while it applies an entry.
+
+    :param refused: the index that a client has asked for.
+    """
+    oldest = max(_oldest_complete(connection, ranges), replaced_by(connection, refused))
     condition, parameters = within(ranges)
     without_value = connection.execute(
         f"SELECT at, key FROM revisions WHERE at > :oldest AND {condition} AND old IS NULL"
@@ -245,10 +270,17 @@ def with_values(
         yield row
 
 
-def differences(old: Iterable[Row], new: Iterable[Row]) -> Iterator[Difference]:
-    """Compare two lists of keys in byte order."""
+def pairs(old: Iterable[Row], new: Iterable[Row]) -> Iterator[tuple[Row | None, Row | None]]:
+    """Join two lists of keys in byte order by their keys. None stands for a missing key."""
     sides = ((row.key, 0, row) for row in old), ((row.key, 1, row) for row in new)
-    for key, group in groupby(heapq.merge(*sides), itemgetter(0)):
-        both = {side: Content(row.value, row.flags) for _, side, row in group}
-        if both.get(0) != both.get(1):
-            yield Difference(key, both.get(0), both.get(1))
+    for _, group in groupby(heapq.merge(*sides), itemgetter(0)):
+        both = {side: row for _, side, row in group}
+        yield both.get(0), both.get(1)
+
+
+def differences(found: Iterable[tuple[Row | None, Row | None]]) -> Iterator[Difference]:
+    """Describe those results of :func:`pairs` that differ."""
+    for pair in found:
+        old, new = (row and Content(row.value, row.flags) for row in pair)
+        if old != new:
+            yield Difference(next(row.key for row in pair if row), old, new)

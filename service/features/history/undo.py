@@ -33,21 +33,36 @@ def keys_of(name: bytes, *, tree: bool) -> Range:
 def plan(connection: Connection, command: Revert | Rollback) -> list[Step]:
     """Return the steps of a command, in the order of their keys.
 
-    :raises Refused: when the command must change nothing.
+    :raises Refused: when the command must change nothing. See :func:`explained`.
     """
     if isinstance(command, Revert):
         check_change(connection, command.change)
         found = connection.execute(_REVERTED, {"at": command.change})
-        return _steps(connection, found, None if command.force else command.change, None)
+        return _steps(found, None if command.force else command.change)
     ranges = [keys_of(command.name, tree=command.tree)]
-    past.check_readable(connection, ranges, command.to)
+    if not past.is_readable(connection, ranges, command.to):
+        raise Refused(errors.TRIMMED)
     condition, parameters = past.within(ranges)
     if command.seen is not None:
         if command.seen < past.last_restore(connection):
             raise Refused(errors.CHANGED_SINCE, [command.name])
         _refuse_later_changes(connection, ranges, command.seen)
     found = connection.execute(_ROLLED_BACK.format(condition), parameters | {"at": command.to})
-    return _steps(connection, found, None, ranges)
+    return _steps(found, None)
+
+
+def explained(connection: Connection, command: Revert | Rollback, refused: Refused) -> Refused:
+    """Add the oldest index that works to a refusal of :func:`plan`. Only workers do this, because
+    the search would delay all later entries.
+    """
+    if refused.kind not in (errors.TRIMMED, errors.PURGED) or refused.oldest is not None:
+        return refused
+    if isinstance(command, Revert):
+        oldest = past.oldest_readable(connection, [Range.only(refused.keys[0])]) + 1
+    else:
+        ranges = [keys_of(command.name, tree=command.tree)]
+        oldest = past.oldest_readable(connection, ranges, command.to)
+    return Refused(refused.kind, refused.keys, oldest)
 
 
 def check_change(connection: Connection, index: int) -> None:
@@ -96,23 +111,19 @@ _ROLLED_BACK = f"""
 
 
 def _steps(
-    connection: Connection,
     found: Iterable[tuple[bytes, int, int, bool, bool, bool]],
     seen: int | None,
-    ranges: Sequence[Range] | None,
 ) -> list[Step]:
     """Check the rows of one of the two statements above.
 
     :param seen: refuse keys that have changed after this index.
-    :param ranges: the keys of a rollback.
     """
     steps: list[Step] = []
     locked: list[bytes] = []
     changed: list[bytes] = []
     for key, revision, changed_at, is_locked, is_purged, is_same in found:
         if is_purged:
-            oldest = past.oldest_readable(connection, ranges or [Range.only(key)])
-            raise Refused(errors.PURGED, [key], oldest)
+            raise Refused(errors.PURGED, [key])
         if seen is not None and changed_at > seen and len(changed) < KEYS_NAMED_MAX:
             changed.append(key)
         if is_same:

@@ -6,6 +6,7 @@ output is not a terminal.
 import os
 import time
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from datetime import datetime
 from difflib import unified_diff
 from itertools import islice
@@ -41,7 +42,9 @@ def when(moment: datetime | None) -> str:
     # Up to two of a unit, the next smaller unit says more: "75 minutes" instead of "1 hour".
     ages = (counted(int(seconds // size), unit) for unit, size in _AGES if seconds >= 2 * size)
     age = next((f"{age} ago" for age in ages), "just now")
-    return f"{moment.astimezone():%Y-%m-%d %H:%M:%S %z} ({age})"
+    with suppress(OverflowError, ValueError):  # the local date can be outside the years 1 to 9999
+        moment = moment.astimezone()
+    return f"{moment:%Y-%m-%d %H:%M:%S %z} ({age})"
 
 
 def who(made: Attribution) -> str:

@@ -73,7 +73,7 @@ def read_settings() -> Answer:
             "Keys": keys,
         }
 
-    return common.show(params, None, query)
+    return common.show(params, (), query)
 
 
 def _keys(connection: Connection, ranges: list[Range], index: int, *, exact: bool) -> list[Setting]:

@@ -1,7 +1,7 @@
 """What all routes of the history share: moments, pages, and the way to read and write the state."""
 
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -156,15 +156,15 @@ def read(
 
 
 def show(
-    params: Params, prefix: bytes | None, query: Callable[[Authorizer, Connection], object]
+    params: Params, prefixes: Sequence[bytes], query: Callable[[Authorizer, Connection], object]
 ) -> Answer:
     """Respond to the current request with the JSON document that a query returns.
 
-    :param prefix: the keys that the request asks for, if the result is filtered by the ACL.
+    :param prefixes: the keys that the request asks for, if the result is filtered by the ACL.
     """
 
     def encoded(who: Authorizer, connection: Connection) -> tuple[bytes, Headers]:
-        is_filtered = prefix is not None and not who.may_on_all(READ, prefix)
+        is_filtered = not all(who.may_on_all(READ, prefix) for prefix in prefixes)
         return json(query(who, connection)), [FILTERED] if is_filtered else []
 
     (body, filtered), headers = read(services(), request.environ, params, encoded)

@@ -96,7 +96,7 @@ def list_heads() -> Answer:
             Change=None if is_folder(name) else _newest_change(connection, name),
         )
 
-    return common.show(params, prefix, query)
+    return common.show(params, [prefix], query)
 
 
 _DELETED = (

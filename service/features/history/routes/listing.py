@@ -51,7 +51,7 @@ def list_revisions(key: bytes) -> Answer:
             "next": None if following is None else str(following.index),
         }
 
-    return common.show(params, None, query)
+    return common.show(params, (), query)
 
 
 @blueprint.get("/v1/changes")
@@ -86,7 +86,7 @@ def list_changes() -> Answer:
             "next": None if following is None else _start_of(following, found[-1]),
         }
 
-    return common.show(params, prefix, query)
+    return common.show(params, [prefix], query)
 
 
 def select(who: Authorizer, prefix: bytes) -> Selection:

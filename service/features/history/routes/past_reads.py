@@ -6,6 +6,7 @@ from http import HTTPStatus
 from itertools import groupby
 from pathlib import Path
 from sqlite3 import Connection
+from typing import cast
 
 from flask import Blueprint
 from flask.blueprints import BlueprintSetupState
@@ -18,6 +19,7 @@ from service.api.http.params import Params
 from service.api.http.problem_json import bytes_of, limit_of
 from service.api.http.responses import FILTERED, JSON, NOT_FOUND, OK, RAW_HEADERS, entries, texts
 from service.api.http.types import Answer, Environ, Headers, LongAnswer
+from service.api.monitoring.security_log import AS_PROBLEM
 from service.api.openapi.annotations import STALE, Parameter, documented, paging
 from service.api.reads import listings
 from service.api.services import Services, local_params, services
@@ -48,6 +50,7 @@ def _set_up(setup: BlueprintSetupState) -> None:
 
 def get_at(shared: Services, key: bytes, params: Params, environ: Environ) -> LongAnswer:
     """Read a key or a prefix as it was, in Consul's format."""
+    cast("dict[str, object]", environ)[AS_PROBLEM] = True  # a request with a query has its own
     try:
         moment = Moment.parse("at", params.query["at"][0])
         if params.keys or params.recurse:
@@ -123,12 +126,13 @@ def diff() -> Answer:
         text = "from and other are missing; name an index or a time, or another prefix"
         raise RequestRefused(HTTPStatus.BAD_REQUEST, text)
 
+    prefixes = [prefix, bytes_of(params, "other")] if "other" in params.query else [prefix]
+
     def query(who: Authorizer, connection: Connection) -> documents.DifferencePage:
         if not who.ranges(prefix):
             return {"Keys": [], "next": None}
         indexes = [one.resolve(connection) if one else past.now(connection) for one in moments]
         if "other" in params.query:
-            prefixes = prefix, bytes_of(params, "other")
             found = _between_prefixes(connection, who, prefixes, indexes, start)
         else:
             found = _between_moments(connection, who.ranges(prefix), indexes, start)
@@ -138,7 +142,7 @@ def diff() -> Answer:
             "next": common.next_text(following and following.key),
         }
 
-    return common.show(params, prefix, query)
+    return common.show(params, prefixes, query)
 
 
 def _between_moments(
@@ -147,11 +151,12 @@ def _between_moments(
     for index in sorted(indexes):
         past.check_readable(connection, ranges, index)
     rest = past.starting_at(ranges, start)
-    old, new = (
-        past.with_values(connection, ranges, past.keys_at(connection, rest, index, min(indexes)))
-        for index in indexes
-    )
-    return past.differences(old, new)
+    sides = (past.keys_at(connection, rest, index, min(indexes)) for index in indexes)
+    for old, new in past.pairs(*sides):
+        # A key that has changed only later needs no values.
+        if not (old and new and old.modify_index == new.modify_index):
+            list(past.with_values(connection, ranges, filter(None, (old, new))))
+            yield from past.differences([(old, new)])
 
 
 def _between_prefixes(
@@ -174,4 +179,4 @@ def _between_prefixes(
             if all(who.may(READ, "key", one + name) for one in prefixes):
                 yield row._replace(key=name)
 
-    return past.differences(*map(side, prefixes, indexes))
+    return past.differences(past.pairs(*map(side, prefixes, indexes)))

@@ -79,7 +79,7 @@ def show_retention() -> Answer:
             Days=ledger.days, Bytes=ledger.bytes_max, UsedBytes=ledger.bytes, Values=rules
         )
 
-    return common.show(local_params(), None, query)
+    return common.show(local_params(), (), query)
 
 
 @blueprint.put("/v1/retention")

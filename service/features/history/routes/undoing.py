@@ -21,8 +21,10 @@ from service.domain.acl.authorizer import Authorizer
 from service.domain.acl.rules import READ, WRITE
 from service.domain.history import Revert, Rollback
 from service.domain.quoting import quote_start
+from service.domain.results import HistoryResult
 from service.errors import BackendError, RequestRejected
-from service.features.history import changes, past, undo
+from service.features.history import changes, errors, past, rows, undo
+from service.features.history.errors import Refused
 from service.features.history.past import Difference
 from service.features.history.routes import common, documents
 from service.features.history.routes.common import Moment
@@ -84,6 +86,8 @@ def revert() -> Answer:
         if not who.may_on_any(WRITE, "key"):
             raise denied(WRITE, "key")
         index = moment.resolve(connection)
+        if moment.is_time and index < (trimmed := rows.read_ledger(connection).trimmed):
+            raise Refused(errors.TRIMMED, oldest=trimmed + 1)  # it may stand for a later change
         _check_change(who, connection, index)
         return Revert(index, asked.force)
 
@@ -142,7 +146,11 @@ def _check_change(who: Authorizer, connection: Connection, index: int) -> None:
 
 def _dry_run(params: Params, prepare: Prepare) -> Answer:
     def query(who: Authorizer, connection: Connection) -> bytes:
-        steps = undo.plan(connection, prepare(who, connection))
+        command = prepare(who, connection)
+        try:
+            steps = undo.plan(connection, command)
+        except Refused as refused:
+            raise undo.explained(connection, command, refused) from None
         found = (
             Difference(step.key, _current(connection, step.key), undo.wanted(connection, step))
             for step in steps
@@ -169,9 +177,21 @@ def _execute(params: Params, prepare: Prepare) -> Answer:
         command = msgspec.structs.replace(command, origin=request_origin(actor))
         with suppress(PermissionOutdated):
             done = shared.access.writes.propose(command, environ, seen_index=acl_index)
-            result = common.outcome(done.result)
+            result = _outcome(command, done.result)
             return _report(params, result.index, result.count), OK, [JSON, *done.headers]
     raise RequestRejected(f"the ACL has changed {ATTEMPTS} times during this request; try again")
+
+
+def _outcome(command: Revert | Rollback, encoded: bytes) -> HistoryResult:
+    try:
+        return common.outcome(encoded)
+    except Refused as error:
+        refused = error
+
+    def explain(_who: Authorizer, connection: Connection) -> Refused:
+        return undo.explained(connection, command, refused)
+
+    raise common.read(services(), request.environ, NO_PARAMS, explain)[0]
 
 
 def _report(params: Params, index: int, count: int) -> bytes:

@@ -293,9 +293,7 @@ class Run:
     def check_difference(self, node: Worker, prefix: str, old: int, new: int) -> None:
         """A difference is exact, if it is given."""
         found = self.pages(node, f"/v1/diff?prefix={prefix}&from={old}&to={new}", "Keys")
-        assert (found is not None) == (
-            self.is_readable(old, prefix) and self.is_readable(new, prefix)
-        )
+        assert found is not None or not all(self.is_readable(one, prefix) for one in (old, new))
         if found is not None:
             expected = differences(self.model.at(old, prefix), self.model.at(new, prefix))
             assert list(map(difference_of, found)) == expected

@@ -7,7 +7,8 @@ from typing import Any
 import pytest
 
 from service.domain import codec
-from service.domain.commands import KvPut, RaiseLevel
+from service.domain.commands import KvDelete, KvPut, RaiseLevel
+from service.domain.history import SetRetention, TrimHistory
 from service.features.history import changes, past, undo
 from tests.support.acl_keeper import Keeper
 from tests.support.api_worker import Worker
@@ -322,3 +323,65 @@ def test_only_trusted_proxies_name_the_address(
     monkeypatch.setattr("service.api.writes.client_of", lambda _: "::ffff:10.0.0.1")
     node.call("PUT", "/v1/kv/k", b"v", X_Forwarded_For=forwarded)
     assert get(node, "/v1/changes")["changes"][0]["Address"] == address
+
+
+def apply_at(node: Worker, stamp_ms: int, *commands: Any) -> None:
+    """Apply commands with a time stamp."""
+    for command in commands:
+        node.agent.apply(codec.stamp(codec.encode(command), stamp_ms))
+
+
+def test_a_value_that_was_stable_for_months_can_be_put_back(node: Worker) -> None:
+    """The history has forgotten a later deletion of another key, but that does not concern it."""
+    good = put_at(node, 10**12, b"good")
+    apply_at(node, 10**12, KvPut(b"other", b""), KvDelete(b"other"))
+    apply_at(node, 2 * 10**12, TrimHistory(2 * 10**12))
+    node.put("k", b"bad")
+    assert node.call("GET", f"/v1/kv/?recurse&at={good}").status == 410
+    assert node.call("GET", f"/v1/kv/k?at={good - 1}").status == 410
+    assert post(node, "/v1/rollback", {"Key": "k", "To": good, "Force": True})[0] == 200
+    assert node.call("GET", "/v1/kv/k?raw").body == b"good"
+
+
+def test_the_time_of_a_trimmed_change_reverts_no_other(node: Worker) -> None:
+    """The last change before that time that is still kept is a different one."""
+    apply_at(node, 1_000, KvPut(b"quiet", b""))
+    for number in range(30):
+        put_at(node, 2_000 + number, b"%04d" % number * 100)
+    apply_at(node, 3_000, SetRetention(bytes_max=8_000), TrimHistory(0))
+    assert post(node, "/v1/revert", {"Index": "1970-01-01T00:00:02Z"})[0] == 410
+
+
+def test_only_the_worker_searches_for_the_oldest_index(
+    node: Worker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The search can read the whole history, so it must not delay the entries of other clients."""
+    first, second = node.put("k", b"1"), node.put("k", b"2")
+    node.call("DELETE", "/v1/history/k")
+    search = past.oldest_readable
+
+    def read_only(connection: Any, *more: Any) -> int:
+        assert connection.execute("PRAGMA query_only").fetchone()[0]
+        return search(connection, *more)
+
+    monkeypatch.setattr(past, "oldest_readable", read_only)
+    status, problem = post(node, "/v1/rollback", {"Key": "k", "To": first, "Force": True})
+    assert (status, problem["oldest"]) == (410, second)
+
+
+def test_a_later_purge_does_not_hide_an_earlier_difference(node: Worker) -> None:
+    """The purged key was the same at both moments."""
+    before, after = node.put("password", b"1"), node.put("k")
+    node.put("password", b"2")
+    node.call("DELETE", "/v1/history/password")
+    assert [one["Key"] for one in get(node, f"/v1/diff?from={before}&to={after}")["Keys"]] == ["k"]
+    assert node.call("GET", f"/v1/diff?from={before}").status == 410
+
+
+def test_a_client_learns_what_it_may_not_see(guarded: Keeper) -> None:
+    """A hidden prefix must not look like an equal one."""
+    token = guarded.token(APP)["SecretID"]
+    reply = guarded.call("GET", "/v1/diff?prefix=app/a/&other=prod/", token=token)
+    assert reply.headers["X-Consul-Results-Filtered-By-ACLs"] == "true"
+    refused = guarded.call("GET", "/v1/kv/prod/k?at=1", token=token)
+    assert (refused.status, refused.headers["Content-Type"]) == (403, "application/problem+json")
