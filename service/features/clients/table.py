@@ -4,6 +4,7 @@ from collections import Counter, OrderedDict
 from collections.abc import Callable, Hashable
 
 import msgspec
+from msgspec.structs import replace
 
 from service.features.clients.model import LOST_SECONDS, Entry, Fetcher, Mark, Page, Process
 
@@ -77,8 +78,7 @@ class Table:
         if old is not None:
             entry.address = old.address  # the first address keeps paying for the entry
         growth = _size(entry) - (0 if old is None else _size(old))
-        # A number that needs a few more bytes must not make a process look lost.
-        if growth > 8 and not self._has_room(entry, growth):
+        if growth > 0 and not self._has_room(entry, growth):
             return is_goodbye
         self._shard(key)[key] = entry
         self._count(entry, growth)
@@ -170,4 +170,10 @@ def _owners(entry: Entry) -> tuple[Hashable, Hashable]:
 
 
 def _size(entry: Entry) -> int:
+    """Numbers count as zero, so that a longer number can't make a process look lost."""
+    if isinstance(entry, Fetcher):
+        entry = replace(entry, index=0)
+    else:
+        rejected = entry.report.rejected and replace(entry.report.rejected, index=0)
+        entry = replace(entry, report=replace(entry.report, sequence=0, index=0, rejected=rejected))
     return ENTRY_BYTES + len(msgspec.msgpack.encode(entry))

@@ -170,6 +170,21 @@ def test_a_greedy_client_leaves_room(agents: Agents, monkeypatch: pytest.MonkeyP
     assert flood(agents, "greedy", "10.0.0.2", 500) > 60
 
 
+def test_small_steps_take_no_more_room(monkeypatch: pytest.MonkeyPatch) -> None:
+    """In a full account, numbers may grow. A text may not, even if a number shrinks."""
+    monkeypatch.setattr(table, "BYTES_MAX", 1_400)
+    entries = table.Table(lambda: 0.0)
+
+    def store(length: int, index: int) -> bool:
+        report = Report("x" * length, ("app/",), 1, index)
+        return entries.store(Process("greedy", "id", "10.0.0.1", 0, 0, report))
+
+    longest = max(length for length in range(1, 257) if store(length, 1))
+    assert longest < 256
+    assert store(longest, 2**62)
+    assert not store(longest + 1, 1)
+
+
 def test_a_long_list_comes_in_pages(agents: Agents) -> None:
     """A response between nodes may have only 1 MiB."""
     agents.at = agents.nodes[1]
