@@ -29,6 +29,14 @@ ACL = {
     "KVORUM_ACL_INITIAL_MANAGEMENT": MANAGEMENT,
 }
 SHOW = 'trap "echo stopped; exit 3" TERM; sleep 600 & echo "size $DB_POOL_SIZE"; wait'
+DUMPS = """
+import os, signal
+signal.pthread_sigmask(signal.SIG_BLOCK, wanted := {signal.SIGQUIT, signal.SIGUSR1})
+print("size", os.environ["DB_POOL_SIZE"])
+while signal.sigwait(wanted) == signal.SIGQUIT:
+    print("dump")
+os._exit(5)
+"""
 NAMESPACE = ["unshare", "--map-root-user", "--pid", "--fork", "--kill-child", "--mount-proc"]
 
 
@@ -148,6 +156,32 @@ def test_a_crash_says_no_goodbye(shop: Shop, script: str, code: int) -> None:
         shop.listed("current", shop.first)
         assert run.end() == (code, "")
     wait_until(lambda: len(shop.clients()) == bool(code), "the list shows only failures")
+
+
+def test_a_signal_that_the_program_survives(shop: Shop) -> None:
+    """After a SIGQUIT that only causes output, changes still restart, and a crash is listed."""
+    script = f"exec {sys.executable} -uc '{DUMPS}'"
+    with shop.run(script, "--stop-timeout=0", before=["env", "--default-signal"]) as run:
+        assert run.line() == "size 1"
+        run.process.send_signal(signal.SIGQUIT)
+        assert run.line() == "dump"
+        index = shop.put("db-pool.size", "2")
+        assert run.line() == "size 2"
+        shop.listed("current", index)
+        run.process.send_signal(signal.SIGUSR1)
+        assert run.end() == (5, "")
+    assert len(shop.clients()) == 1
+
+
+def test_an_interrupt_that_ends_the_program_says_goodbye(shop: Shop) -> None:
+    """The exit code does not matter."""
+    script = 'trap "exit 5" INT; echo started; while :; do read x; done'
+    with shop.run(script, "--stop-timeout=600", before=["env", "--default-signal"]) as run:
+        assert run.line() == "started"
+        shop.listed("current", shop.first)
+        run.process.send_signal(signal.SIGINT)
+        assert run.end() == (5, "")
+    wait_until(lambda: not shop.clients(), "the goodbye has arrived")
 
 
 def test_a_revoked_token_changes_nothing(shop: Shop) -> None:

@@ -22,7 +22,9 @@ from kvorum.errors import KvorumError
 _TO_GROUP = ("SIGINT", "SIGQUIT", "SIGTSTP", "SIGCONT", "SIGWINCH")
 """A terminal sends these signals to a whole process group, so they are passed on in that way."""
 _TO_PROGRAM = ("SIGTERM", "SIGHUP", "SIGUSR1", "SIGUSR2", "SIGALRM")
-_ENDING = ("SIGTERM", "SIGINT", "SIGQUIT")
+_INTERRUPTS = ("SIGINT", "SIGQUIT")
+"""These signals end most programs. But a JVM, for example, only prints its threads on SIGQUIT."""
+_INTERRUPT_SECONDS_MIN = 1.0
 _GUARD = 'while read -r line; do group=$line; done; [ -z "$group" ] || kill -s KILL -- "-$group"'
 """Kills the last process group that was named, when the pipe from this process closes."""
 _PR_SET_CHILD_SUBREAPER = 36
@@ -71,15 +73,15 @@ class Child:
     main thread. In this block, signals go to the program, and all child processes are reaped.
 
     :ivar code: the exit code of the latest start, 128+N after signal N; None while it runs.
-    :ivar was_told_to_end: whether a user or a supervisor has asked the program to end.
     """
 
     def __init__(self, arguments: Sequence[str], stop_seconds: float) -> None:
         self.code: int | None = None
-        self.was_told_to_end = False
         self._arguments, self._stop_seconds = arguments, stop_seconds
         self._pid = 0
-        self._got_hangup = False
+        self._is_ending = False
+        self._interrupted_until = self._ended_at = float("-inf")
+        self._fatal_codes: set[int] = set()
         self._signals: deque[int] = deque()
         self._guard: subprocess.Popen[bytes] | None = None
         self._terminal: int | None = None
@@ -117,6 +119,14 @@ class Child:
         with self._exit:
             self.stop()
 
+    @property
+    def was_told_to_end(self) -> bool:
+        """Whether a user or a supervisor has asked the program to end. An interrupt no longer
+        counts when the program has outlived it by the time for a stop.
+        """
+        moment = time.monotonic() if self.code is None else self._ended_at
+        return self._is_ending or moment < self._interrupted_until
+
     def start(self, environ: Mapping[bytes, bytes]) -> None:
         """Start the program.
 
@@ -143,8 +153,12 @@ class Child:
 
     def wait(self, until: Callable[[], bool]) -> None:
         """Pass signals on until the program has ended, or the condition is true."""
-        while self.code is None and not until():
-            self._step(None)
+        while self.code is None:
+            # No signal announces that an interrupt has ceased to count.
+            seconds = _GLANCE_SECONDS if time.monotonic() < self._interrupted_until else None
+            if until():
+                return
+            self._step(seconds)
 
     def stop(self) -> int:
         """End the program, and then the rest of its process group: with SIGTERM, and with SIGKILL
@@ -172,8 +186,14 @@ class Child:
             self._step(_GLANCE_SECONDS)
 
     def _note(self, number: int, _frame: object) -> None:
-        self.was_told_to_end |= signal.Signals(number).name in _ENDING
-        self._got_hangup |= number == signal.SIGHUP
+        name = signal.Signals(number).name
+        if name == "SIGTERM":
+            self._is_ending = True
+        if name in _INTERRUPTS:
+            seconds = max(self._stop_seconds, _INTERRUPT_SECONDS_MIN)
+            self._interrupted_until = time.monotonic() + seconds
+        if name in (*_INTERRUPTS, "SIGHUP"):
+            self._fatal_codes.add(128 + number)
         if number != signal.SIGCHLD:
             self._signals.append(number)
         self.wake()
@@ -196,12 +216,14 @@ class Child:
             self._follow_stop(os.WSTOPSIG(status))
             return
         code = os.waitstatus_to_exitcode(status)
-        self.code = code if code >= 0 else 128 - code
+        self.code, self._ended_at = code if code >= 0 else 128 - code, time.monotonic()
         # While the program has the terminal, Ctrl-C does not reach this process.
         had_terminal = self._move_terminal(self._pid, os.getpgrp())
-        self.was_told_to_end |= had_terminal and self.code == 128 + signal.SIGINT
-        # Many programs take SIGHUP as a request to reload, so it counts only if it was fatal.
-        self.was_told_to_end |= self._got_hangup and self.code == 128 + signal.SIGHUP
+        is_interrupted = had_terminal and self.code == 128 + signal.SIGINT
+        # A fatal signal always counts. SIGHUP counts only then, because it often means "reload".
+        if is_interrupted or self.code in self._fatal_codes:
+            self._is_ending = True
+        self._fatal_codes.clear()
 
     def _follow_stop(self, number: int) -> None:
         """Do the job control of a shell. The program gets the terminal only when it needs it, so
