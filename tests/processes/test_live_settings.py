@@ -1,5 +1,6 @@
 """Live settings against one real node. Each test has its own prefix."""
 
+import asyncio
 import json
 import logging
 import threading
@@ -14,11 +15,13 @@ from uuid import uuid4
 
 import pytest
 import requests
+from greenlet import GreenletExit
 from pydantic import Field
 from pydantic_settings import BaseSettings
 
 import kvorum
 from kvorum import Client, ClientError, Invalid, PermissionDenied
+from kvorum.live import process
 from kvorum.live.pydantic_source import KvorumSource
 from tests.support.cluster import PATIENCE_SECONDS, Node, running, wait_until
 from tests.support.live_shop import ACL, QUICK, App, Shop
@@ -89,6 +92,24 @@ def test_a_callback_that_raises(shop: Shop) -> None:
     wait_until(lambda: shop.count("GET /v1/watch") > streams, "the settings have reconnected")
     shop.listed(State="current", Index=shop.write(pool_size=3, label=""))
     assert shop.calls == [(1, 2), (2, 1), (1, 3)]
+
+
+def test_a_callback_that_is_cancelled(shop: Shop) -> None:
+    """An error that is no ``Exception`` also rejects the change. Only gevent's kill passes."""
+    settings = shop.start()
+
+    def cancel(is_wanted: bool) -> None:
+        if is_wanted:
+            raise asyncio.CancelledError(SECRET)
+
+    settings.on_change(lambda old, _new: cancel(old.pool_size == 2))  # on the way back
+    settings.on_change(lambda _old, new: cancel(new.pool_size == 2))
+    shop.write(pool_size=2)
+    shop.listed(State="rejected")
+    shop.listed(State="current", Index=shop.write(pool_size=3))
+    assert shop.calls == [(1, 2), (2, 1), (1, 3)]
+    with pytest.raises(GreenletExit):
+        process.pass_on_kill(GreenletExit())
 
 
 def test_a_slow_callback_does_not_stop_the_reports(shop: Shop) -> None:
@@ -206,6 +227,7 @@ def test_a_start_without_valid_settings(shop: Shop) -> None:
     with pytest.raises(Invalid, match="pool_size must be a whole number") as caught:
         shop.start(prefix=shop.prefix + "other")
     assert SECRET not in "".join(traceback.format_exception(caught.value))
+    shop.listed(State="rejected", Index=0, Reason="pool_size must be a whole number")
     shop.relay.silent = True
     with pytest.raises(ClientError, match=f"{shop.relay.address} did not answer.*{NOWHERE}"):
         shop.start(address=f"{shop.relay.address},{NOWHERE}", timings=OUTAGE)
@@ -270,6 +292,13 @@ def test_the_source_for_pydantic_settings(shop: Shop, monkeypatch: pytest.Monkey
     shop.write(pool_size=33)
     expected = {"pool_size": 2, "label": "env", "region": "eu"}
     assert Config(region="eu").model_dump() == expected
+    for size, writes in [(2, 0), (3, 1)]:  # the copy has the first of these revisions
+        before = set(threading.enumerate())
+        if writes:
+            shop.write(pool_size=size)
+        assert [Config(region="eu").pool_size for _ in range(3)] == [size] * 3
+        new = set(threading.enumerate()) - before
+        assert sum(one.name == "kvorum-copy" for one in new) == writes
     shop.relay.lead_to(NOWHERE)
     assert Config(region="eu").model_dump() == expected
     with kvorum.fixed_settings(pool_size=7):

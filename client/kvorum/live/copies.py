@@ -9,6 +9,7 @@ import threading
 from base64 import b64decode, b64encode
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from kvorum.live.prefixes import Snapshot
@@ -33,6 +34,15 @@ def _default_directory() -> Path:
     return Path(os.environ.get("XDG_CACHE_HOME") or home_cache) / "kvorum"
 
 
+@dataclass(repr=False)
+class _Waiting:
+    """A write that waits until its value has been in force for long enough."""
+
+    snapshot: Snapshot
+    value: object
+    over: threading.Event = field(default_factory=threading.Event)
+
+
 class Copy:
     """One file, which all processes with the same addresses, prefixes and model share. The id of
     the cluster can't name the file, because a process does not know this id during an outage.
@@ -52,49 +62,66 @@ class Copy:
         self._family = _digest([sorted(urls), prefixes, model[0]])
         folder = Path(directory or _default_directory()).absolute()
         self.path = folder / f"{self._family}-{_digest(model[1])}.json"
-        self._cancelled = threading.Event()
+        self._waiting: _Waiting | None = None
         self._has_warned = False
 
     def load(self) -> list[Snapshot]:
-        """The copies of all versions, the last written one first. So a new version of an
-        application can start during an outage, too.
+        """The copies of all versions, so that a new version of an application can start during an
+        outage, too. The cluster of the last written copy comes first, from its newest revision on.
         """
-        found = []
+        paths = []
         with suppress(OSError):
-            paths = self.path.parent.glob(f"{self._family}-*.json")
-            found = sorted(paths, key=lambda path: -path.stat().st_mtime_ns)
-        return [snapshot for snapshot in map(_read, found) if snapshot is not None]
+            family = self.path.parent.glob(f"{self._family}-*.json")
+            paths = sorted(family, key=lambda path: -path.stat().st_mtime_ns)
+        found = [snapshot for snapshot in map(_read, paths) if snapshot is not None]
+        clusters = [one.cluster for one in found]
+        return sorted(found, key=lambda one: (clusters.index(one.cluster), -one.revision))
 
-    def store_after(self, seconds: float, snapshot: Snapshot) -> None:
-        """Store a snapshot later, unless this method or :meth:`cancel` is called before."""
+    def has(self, snapshot: Snapshot) -> bool:
+        """Whether the file of this version is at least as new as a snapshot."""
+        stored = _read(self.path)
+        if stored is None or stored.cluster != snapshot.cluster:
+            return False
+        return not stored.is_behind(snapshot)
+
+    def store_after(self, seconds: float, snapshot: Snapshot, value: object) -> None:
+        """Store a snapshot later, in place of the one that waits.
+
+        :param value: the settings that the snapshot makes. The time begins again only if they have
+            changed. Otherwise a busy key that no field reads would put off the write for ever.
+        """
+        if (before := self._waiting) is not None:
+            if snapshot.is_behind(before.snapshot):
+                return
+            if before.snapshot.keys == snapshot.keys or before.value == value:
+                before.snapshot = snapshot  # before the check, so that no lock is needed
+                if not before.over.is_set():
+                    return
         self.cancel()
-        cancelled = self._cancelled = threading.Event()
+        waiting = self._waiting = _Waiting(snapshot, value)
 
         def wait_and_store() -> None:
-            if not cancelled.wait(seconds):
-                self.store(snapshot)
+            if not waiting.over.wait(seconds) and self._waiting is waiting:
+                waiting.over.set()
+                self.store(waiting.snapshot)
 
         in_background("kvorum-copy", wait_and_store)
 
     def cancel(self) -> None:
         """Do not store the snapshot that waits."""
-        self._cancelled.set()
+        if (waiting := self._waiting) is not None:
+            waiting.over.set()
 
     def after_fork(self) -> None:
-        """Forget the parent's event, whose lock may be held for ever."""
-        self._cancelled = threading.Event()
+        """Forget the parent's write: its thread is gone, and its lock may be held for ever."""
+        self._waiting = None
 
     def store(self, snapshot: Snapshot) -> None:
         """Replace the file atomically, unless it is at least as new. A failure is only logged."""
         try:
             self.path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             with _locked(self.path.with_suffix(".lock")):
-                stored = _read(self.path)
-                if (
-                    stored is None
-                    or stored.cluster != snapshot.cluster
-                    or stored.is_behind(snapshot)
-                ):
+                if not self.has(snapshot):
                     _write(self.path, snapshot)
         except OSError as error:
             if not self._has_warned:

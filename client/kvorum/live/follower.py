@@ -106,6 +106,7 @@ class Follower(Generic[T]):
         self._timings = timings or Timings()
         self._remote = Remote(client, self._prefixes)
         self._copy = Copy(copy_dir, self._remote.node.urls, self._prefixes.names, model)
+        self._fatal: Rejected | None = None
         self._run = self._new_run()
 
     @property
@@ -129,10 +130,14 @@ class Follower(Generic[T]):
         :raises Invalid: when the keys are invalid, and no earlier settings are known.
         :raises ClientError: when no node answers or the token is refused, and there is no copy.
         """
+        start = None
         try:
-            self.state, rejected = Start(self._remote, self._copy, self._parse, self._timings).run()
+            start = Start(self._remote, self._copy, self._parse, self._timings)
+            self.state, rejected = start.run()
         except BaseException:
-            self.close()
+            # One report of the invalid keys, so that a program that can't start is listed.
+            self._fatal = start.fatal if start else None
+            self.close(goodbye=self._fatal is None)
             raise
         self._verdict = _Verdict(self.state, rejected, self._find_unknown(self.state, []))
         process.add(self)
@@ -197,7 +202,8 @@ class Follower(Generic[T]):
                 if snapshot is None and failure != (error.status == 403) and not run.is_over:
                     failure = error.status == 403
                     log.warning("the settings in %s stay as they are: %s", self._prefixes, error)
-            except Exception as error:  # noqa: BLE001 - this thread must never end
+            except BaseException as error:  # noqa: BLE001 - this thread must never end
+                process.pass_on_kill(error)
                 log.error("following %s failed\n%s", self._prefixes, trace(error))  # noqa: TRY400 - the text may show a value
             if not run.is_over:
                 # The delay is random, so that the clients of a failed node don't return together.
@@ -265,7 +271,8 @@ class Follower(Generic[T]):
         try:
             if new.value is not old.value and new.value != old.value:
                 self._apply(old.value, new.value)
-        except (Exception, SystemExit) as error:  # noqa: BLE001 - the application's code
+        except BaseException as error:  # noqa: BLE001 - the application's code
+            process.pass_on_kill(error)
             self.state = old
             log.error("a callback for %s failed\n%s", self._prefixes, trace(error))  # noqa: TRY400 - the text may show a value
             problem = rejection(error, [*old.keys.values(), *new.keys.values()])
@@ -276,7 +283,7 @@ class Follower(Generic[T]):
 
     def _schedule_copy(self) -> None:
         if (state := self._verdict.state).source != "copy" and not self._run.is_over:
-            self._copy.store_after(self._timings.copy_seconds, state.snapshot)
+            self._copy.store_after(self._timings.copy_seconds, state.snapshot, state.value)
 
     def _find_unknown(self, state: State[T], before: list[str]) -> list[str]:
         found = [shortened(key) for key in self._unknown(state.keys)[: reports.UNKNOWN_KEYS_MAX]]
@@ -286,18 +293,23 @@ class Follower(Generic[T]):
         return found
 
     def _describe(self) -> dict[str, Any]:
+        who = {"Name": self.name, "Prefixes": self._prefixes.names}
+        if self._fatal is not None:
+            return {**who, "Index": 0, "Rejected": _described(self._fatal)}
         state, rejected, unknown = self._verdict
         return {
-            "Name": self.name,
-            "Prefixes": self._prefixes.names,
+            **who,
             "Cluster": state.snapshot.cluster,
             "Index": state.snapshot.revision,
             "Source": state.source,
-            "Rejected": rejected
-            and {
-                "Index": rejected.snapshot.revision,
-                "Key": shortened(rejected.problem.key),
-                "Rule": shortened(rejected.problem.rule),
-            },
+            "Rejected": rejected and _described(rejected),
             "Unknown": unknown,
         }
+
+
+def _described(rejected: Rejected) -> dict[str, Any]:
+    return {
+        "Index": rejected.snapshot.revision,
+        "Key": shortened(rejected.problem.key),
+        "Rule": shortened(rejected.problem.rule),
+    }

@@ -72,6 +72,12 @@ def after_the_fork(launch: Callable[[], None]) -> None:
     _thread.start_new_thread(run, ())
 
 
+def pass_on_kill(error: BaseException) -> None:
+    """Raise an error again if gevent ends a greenlet with it, for example after a fork."""
+    if isinstance(error, getattr(sys.modules.get("greenlet"), "GreenletExit", ())):
+        raise error
+
+
 def _wait_for_ever() -> None:
     kills = [sys.modules["greenlet"].GreenletExit] if _current_greenlet() else []
     while True:

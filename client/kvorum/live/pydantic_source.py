@@ -1,5 +1,6 @@
 """A source for pydantic-settings, which needs the extra ``pydantic``."""
 
+import os
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import closing
 from pathlib import Path
@@ -16,6 +17,9 @@ from kvorum.live.models import Model, building
 from kvorum.live.prefixes import Prefixes
 from kvorum.live.remote import Remote
 from kvorum.live.start import Start, Timings
+
+_copies: dict[tuple[int, Path], Copy] = {}
+"""One for each process and file, because a program may create its settings for each request."""
 
 
 class KvorumSource(PydanticBaseSettingsSource):
@@ -57,9 +61,10 @@ class KvorumSource(PydanticBaseSettingsSource):
         remote = Remote(self._client, self._prefixes)
         with closing(remote.node):
             copy = Copy(self._copy_dir, remote.node.urls, self._prefixes.names, model.identity)
+            copy = _copies.setdefault((os.getpid(), copy.path), copy)
             state, _ = Start(remote, copy, parse, self._timings).run()
-        if state.source != "copy":
-            copy.store_after(self._timings.copy_seconds, state.snapshot)
+        if state.source != "copy" and not copy.has(state.snapshot):
+            copy.store_after(self._timings.copy_seconds, state.snapshot, state.value)
         return state.value
 
 

@@ -82,12 +82,16 @@ def judge(
 
 
 class Start(Generic[T]):
-    """One start. Its requests run in other threads, so that no node can delay it for long."""
+    """One start. Its requests run in other threads, so that no node can delay it for long.
+
+    :ivar fatal: the invalid keys, after :meth:`run` has raised :class:`Invalid`.
+    """
 
     def __init__(
         self, remote: Remote, copy: Copy, parse: Callable[[Keys], T], timings: Timings
     ) -> None:
         self._remote, self._copy, self._parse = remote, copy, parse
+        self.fatal: Rejected | None = None
         copies = (judge(remote.prefixes, parse, one, "copy") for one in copy.load())
         self._stored = next((one for one in copies if isinstance(one, State)), None)
         self._floor = self._stored.snapshot if self._stored else None
@@ -122,6 +126,7 @@ class Start(Generic[T]):
                 rejected.problem.add_note(
                     f"To start, correct the keys in {prefixes} at {url}: {rejected.problem}"
                 )
+                self.fatal = rejected
                 raise rejected.problem
             found = earlier
             log.warning(

@@ -134,7 +134,8 @@ class Settings(Generic[T]):
         for callback in reversed(self._notified):
             try:
                 callback(rejected, old)
-            except (Exception, SystemExit) as error:  # noqa: BLE001 - the others must still run
+            except BaseException as error:  # noqa: BLE001 - the others must still run
+                process.pass_on_kill(error)
                 log.error("a callback failed to return to the old settings\n%s", trace(error))  # noqa: TRY400 - the text may show a value
 
 

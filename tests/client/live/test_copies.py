@@ -1,5 +1,6 @@
 """The copy on disk."""
 
+import os
 import random
 import subprocess
 import sys
@@ -7,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from kvorum.live import copies
 from kvorum.live.copies import Copy
 from kvorum.live.prefixes import Snapshot
 
@@ -41,6 +43,33 @@ def test_copies_do_not_collide(tmp_path: Path) -> None:
     assert copy_in(tmp_path, "2").load() == [snapshot(5)]
     copy_in(tmp_path, "2").store(snapshot(6))
     assert snapshot(5) in copy_in(tmp_path).load()
+
+
+def test_the_newest_revision_of_the_last_cluster_comes_first(tmp_path: Path) -> None:
+    """An old version that has started from the history writes an old revision late."""
+    for second, one in enumerate([snapshot(99, "replaced"), snapshot(14), snapshot(10)]):
+        copy = copy_in(tmp_path, str(second))
+        copy.store(one)
+        os.utime(copy.path, (second, second))
+    assert copy_in(tmp_path).load() == [snapshot(14), snapshot(10), snapshot(99, "replaced")]
+
+
+def test_only_another_value_puts_off_the_write(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A revision with an equal value takes over the write that waits."""
+    copy, timers = copy_in(tmp_path), []
+    monkeypatch.setattr(copies, "in_background", lambda _name, timer: timers.append(timer))
+    for index, value in [(1, "a"), (2, "b"), (4, "b"), (3, "late")]:
+        copy.store_after(0, snapshot(index), value)
+    replaced, kept = timers
+    replaced()
+    assert copy.load() == []
+    kept()
+    assert copy.load() == [snapshot(4)]
+    copy.store_after(0, snapshot(5), "b")
+    timers[2]()
+    assert copy.load() == [snapshot(5)]
 
 
 def test_a_bad_file_is_ignored(tmp_path: Path) -> None:
