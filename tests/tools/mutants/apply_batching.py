@@ -20,7 +20,7 @@ GATHERING = (
         "gather: permission ignored",
         "a batch of plain puts applies a put whose permission is outdated",
         "service/store/batches.py",
-        " if command.seen_index == acl_index else None",
+        " if command.seen_index == acl_index else command",
         "",
         ("tests/service/store/test_plain_puts.py",),
     ),
