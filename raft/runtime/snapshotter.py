@@ -136,7 +136,7 @@ class Snapshotter:
         """
         applied, config = self.host.node.applied_index, self.host.node.config
         due = (
-            applied - self._checkpointed >= max(1, config.snapshot_threshold_entries // 8)
+            applied - self._checkpointed >= max(1, config.snapshot_threshold_entries // 2)
             or self.machine.checkpoint_due()
         )
         if (

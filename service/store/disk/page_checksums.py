@@ -153,11 +153,9 @@ class PageSums:
         known = self._known(salts)
         if frames <= known:
             return
-        moved: dict[int, int] = {}
         with files.explained(f"{self._log} can't be read"):
-            for page, content in wal.newest_frames(self._log, known, frames):
-                if page not in moved:
-                    moved[page] = crc32(content)
+            newest = wal.newest_frames(self._log, known, frames)
+            moved = {page: crc32(content) for page, content in newest}
         self._resize()
         for page, found in moved.items():
             self._sums[page - 1] = found

@@ -59,23 +59,23 @@ def salts(path: Path) -> bytes:
 
 
 def newest_frames(path: Path, after: int, up_to: int) -> Iterator[Frame]:
-    """Return the frames with the numbers ``after`` + 1 to ``up_to``, the newest first. The
-    checksums of the frames are not verified.
+    """Return the newest frame of each page among the frames with the numbers ``after`` + 1 to
+    ``up_to``. The checksums of the frames are not verified.
 
     Only the process that runs the checkpoints may call this function, and only while no connection
     can overwrite the log. The content of a frame is valid only until the next step of the
     iteration.
     """
+    seen: set[int] = set()
     with path.open("rb") as file:
         while after < up_to:
             first = max(after, up_to - _FRAMES_A_READ)
             file.seek(_HEADER.size + first * _FRAME_BYTES)
             piece = memoryview(file.read((up_to - first) * _FRAME_BYTES))
             for start in range((up_to - first - 1) * _FRAME_BYTES, -1, -_FRAME_BYTES):
-                yield Frame(
-                    _PAGE.unpack_from(piece, start)[0],
-                    piece[start + _FRAME.size : start + _FRAME_BYTES],
-                )
+                if (page := _PAGE.unpack_from(piece, start)[0]) not in seen:
+                    seen.add(page)
+                    yield Frame(page, piece[start + _FRAME.size : start + _FRAME_BYTES])
             up_to = first
 
 
