@@ -18,7 +18,7 @@ from service.domain.acl.authorizer import Range
 from service.domain.plain_puts import keys_of_puts
 from service.ipc.protocol import Interest, Subscribe
 
-GATHER_SECONDS = 0.2
+GATHER_SECONDS = 0.4
 STREAM_ENTRIES = 200
 STREAM_GAP_SECONDS = 0.1
 """A stream is more than :data:`STREAM_ENTRIES` entries without a gap of this length. Gathering
