@@ -176,7 +176,7 @@ def test_a_full_disk_puts_a_snapshot_for_a_peer_off(
 
 
 def test_stopping_waits_for_what_the_machine_has_begun(run: Run) -> None:
-    """After the stop nobody is in the machine any more: a checkpoint under way has ended, so its
+    """After the stop, no thread uses the machine: a checkpoint under way has ended, so its
     files can be closed.
     """
 
@@ -184,7 +184,7 @@ def test_stopping_waits_for_what_the_machine_has_begun(run: Run) -> None:
         async with Servers("a", config=SHORT_LOG, keeps=True) as servers:
             gate = servers.machines["a"].checkpoint_gate
             gate.shut()
-            for number in range(3):
+            for number in range(SHORT_LOG.snapshot_threshold_entries):
                 await servers["a"].propose([b"%d" % number])
             await until(lambda: gate.waiting, "a checkpoint is under way")
             stopping = asyncio.create_task(servers.stop("a"))
