@@ -14,8 +14,8 @@ from collections.abc import Callable, Sequence
 
 from raft import Entry, EntryKind
 from service.domain.codec import decode
-from service.domain.commands import Command, Permitted, RestoreCommit
-from service.domain.effects import effects
+from service.domain.commands import Command, Permitted
+from service.domain.effects import NO_CHECKS, Checks, effects
 from service.domain.results import WriteResult, encode
 from service.errors import CommandInvalid, CommandUnknown
 from service.ipc.shared_memory import LeasePage
@@ -29,13 +29,21 @@ class EarlyResults:
     :param page: the shared memory in which this object records which key each entry changes.
     :param acl_seen: returns :attr:`service.store.machine.KvMachine.acl_seen`.
     :param offset_seen: returns :attr:`service.store.machine.KvMachine.offset_seen`.
+    :param checks: returns :attr:`service.store.machine.KvMachine.checks`.
     """
 
-    def __init__(self, page: LeasePage, acl_seen: Seen, offset_seen: Seen) -> None:
+    def __init__(
+        self,
+        page: LeasePage,
+        acl_seen: Seen,
+        offset_seen: Seen,
+        checks: Callable[[], Checks] = lambda: NO_CHECKS,
+    ) -> None:
+        self._checks = checks
         self._page = page
         self._acl_seen = acl_seen
         self._offset_seen = offset_seen
-        self._offset_unknown_until = 0
+        self._unknown_until = 0
         self._last = 0
         self._acl_unknown_until = 0
 
@@ -47,34 +55,37 @@ class EarlyResults:
         predicted, because a put does not change it if the key already has the same value.
 
         A result contains a data index. So nothing is predicted while a restore, which can change
-        the index offset, may be among the entries that are not applied yet.
+        the index offset, may be among the entries that are not applied yet. The same holds for a
+        change of the rules for values.
         """
         results: list[bytes | None] = []
         applied, offset = self._offset_seen()
+        checks = self._checks()
         acl_as_of, acl_index = self._acl_seen()
         for index, _, kind, data in entries:
             command = _command(data) if kind is EntryKind.COMMAND else None
             if index != self._last + 1:
                 self._acl_unknown_until = index - 1  # another node has led in the meantime
-                self._offset_unknown_until = index - 1
+                self._unknown_until = index - 1
             self._last = index
             if command is None:
                 if kind is EntryKind.COMMAND:
-                    self._acl_unknown_until = self._offset_unknown_until = index
+                    self._acl_unknown_until = self._unknown_until = index
                 self._page.note(index, None)
                 results.append(None)
                 continue
             found = effects(command.command if type(command) is Permitted else command)
             if found.changes_acl:
                 self._acl_unknown_until = index
-                if type(command) is RestoreCommit and command.last_index:
-                    self._offset_unknown_until = index
+            if found.changes_checks:
+                self._unknown_until = index
             keys = found.keys or ()
             self._page.note(index, keys[0] if len(keys) == 1 else None)
             permitted = type(command) is not Permitted or (
                 acl_as_of >= self._acl_unknown_until and acl_index == command.seen_index
             )
-            certain = found.always_succeeds and permitted and applied >= self._offset_unknown_until
+            certain = found.always_succeeds and permitted and applied >= self._unknown_until
+            certain = certain and not (checks.prefixes and checks.stops(command))
             results.append(encode(WriteResult(ok=True, index=index + offset)) if certain else None)
         return results
 

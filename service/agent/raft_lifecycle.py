@@ -167,6 +167,7 @@ class RaftLifecycle:
                 workers.lease,
                 lambda: node.machine.store.acl_seen,
                 lambda: node.machine.store.offset_seen,
+                lambda: node.machine.store.checks,
             ),
             measure=node.measure,
             on_unknown=partial(_await_upgrade, node, workers),

@@ -47,7 +47,7 @@ class Access:
         self.resolver = resolver = Resolver(state, live.now)
         self.reads = StateReads(backend, state, resolver)
         self.permissions = Permissions(resolver, self.reads, live.now)
-        self.writes = Writes(backend, live)
+        self.writes = Writes(backend, self.reads, live)
         self.blocking = Blocking(backend, state, self.reads, live)
 
     def check_datacenter(self, params: Params) -> None:

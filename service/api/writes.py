@@ -8,7 +8,8 @@ session are left out, because these values can change when the client repeats th
 client repeats the creation of a session, the response contains the session id of the first attempt.
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from functools import partial
 from hashlib import sha256
 from http import HTTPStatus
 from typing import Any, NamedTuple
@@ -22,8 +23,11 @@ from service.api.http import attribution
 from service.api.http.errors import OUTCOME, READ_METHODS, RequestRefused
 from service.api.http.responses import json
 from service.api.http.types import Answer, Headers
+from service.api.reads.consistency import Freshness
+from service.api.reads.queries import StateReads
 from service.domain.codec import encode
 from service.domain.commands import (
+    Checked,
     KeyCommand,
     KvConditional,
     KvExpiring,
@@ -31,17 +35,22 @@ from service.domain.commands import (
     Permitted,
     SessionCreate,
     SessionDestroy,
+    origin_of,
 )
+from service.domain.effects import NO_CHECKS, Checks
 from service.domain.origin import Origin
 from service.domain.quoting import quote
-from service.domain.results import OnceResult, Verdict, acl_moved, decode_once
+from service.domain.results import UNCHECKED, OnceResult, Verdict, acl_moved, decode_once
+from service.errors import RequestRejected
 from service.ipc.client import AgentClient
 from service.ipc.membership import TYPE_PREFIX
 from service.settings.reloadable import ReloadableSettings
+from service.store.rows import idempotency
 from service.worker.shared import client_of
 
 IDEMPOTENCY_KEY, SINCE = "HTTP_IDEMPOTENCY_KEY", "HTTP_X_KVORUM_SINCE"
 KEY_CHARACTERS_MAX = 255
+CHECKS_MAX = 5
 REPLAYED = ("Idempotency-Replayed", "true")
 _PROBLEM = ("Content-Type", "application/problem+json")
 
@@ -60,6 +69,25 @@ class Done(NamedTuple):
     result: bytes
     memo: bytes
     headers: Headers
+
+
+class Passed(NamedTuple):
+    """A write whose values have passed the rules of the state.
+
+    :ivar checks: those of the state in which the rules were read.
+    :ivar headers: additional headers for the response.
+    :ivar command: replaces the command, if the check has completed it.
+    """
+
+    checks: Checks
+    headers: Headers
+    command: Write | None = None
+
+
+Check = Callable[[Write, Freshness], Passed]
+"""Checks the values of a write, in a state with this freshness. It raises
+:class:`service.api.http.errors.RequestRefused` for a value that must not be written.
+"""
 
 
 class KeyRefused(RequestRefused):
@@ -94,10 +122,18 @@ class PermissionOutdated(Exception):
 
 
 class Writes:
-    """Replicates the writes of a worker."""
+    """Replicates the writes of a worker.
 
-    def __init__(self, backend: AgentClient, live: ReloadableSettings) -> None:
+    :ivar check: set by the feature that has rules for values.
+    :ivar checks: those that the last check has found. They may be outdated, because the nodes stop
+        each value that has missed its check.
+    """
+
+    def __init__(self, backend: AgentClient, reads: StateReads, live: ReloadableSettings) -> None:
+        self.check: Check = lambda _command, _freshness: Passed(NO_CHECKS, [])
+        self.checks = NO_CHECKS
         self._backend = backend
+        self._reads = reads
         self._live = live
 
     def origin(self, environ: Mapping[str, Any], actor: str) -> Origin:
@@ -115,6 +151,7 @@ class Writes:
         seen_index: int | None = None,
         *,
         requested: Write | None = None,
+        check: Check | None = None,
     ) -> Done:
         """Replicate a command. If the request has an idempotency key, the command is applied only
         once, even if the client repeats the request.
@@ -126,29 +163,68 @@ class Writes:
             None, a later change of the ACL does not matter.
         :param requested: the command as the client has requested it, if ``command`` also depends on
             the permissions or the feature level. These can change between two attempts.
+        :param check: replaces :attr:`check`, and always runs, on an up-to-date state.
         :raises PermissionOutdated: when the ACL has changed since ``seen_index``.
         :raises BackendError: when the command was not applied, or its outcome is unknown.
-        :raises RequestRefused: when the idempotency key can't be used.
+        :raises RequestRefused: when the idempotency key can't be used, or a check has failed.
         """
+        once = self._once(command, requested or command, environ, memo)
+        if check is None and not self.checks.stops(command):
+            if (result := self._send(once or command, seen_index)) != UNCHECKED:
+                return _done(once, result, memo, [])
+            check = self.check
+        for _ in range(CHECKS_MAX):
+            try:
+                passed = (check or self.check)(command, Freshness(fresh=check is not None))
+            except RequestRefused:
+                if check is None:
+                    check = self.check  # this node may not know the newest rules yet
+                    continue
+                if once is None or (earlier := self._earlier(once)) is None:
+                    raise
+                return earlier
+            self.checks, final = passed.checks, passed.command or command
+            whole = final if once is None else msgspec.structs.replace(once, command=final)
+            if (result := self._send(Checked(self.checks.version, whole), seen_index)) != UNCHECKED:
+                return _done(once, result, memo, passed.headers)
+            check = check or self.check
+        raise RequestRejected(f"the schemas have changed {CHECKS_MAX} times during this request")
+
+    def _once(
+        self, command: Write, requested: Write, environ: Mapping[str, Any], memo: bytes
+    ) -> Once | None:
         if IDEMPOTENCY_KEY not in environ:
-            return Done(self._send(command, seen_index), memo, [])
+            return None
         key, since = _key(environ[IDEMPOTENCY_KEY]), _since(environ)
         settings = self._live.now
         limits = settings.idempotency_entries, settings.idempotency_bytes
-        once = Once(key, _digest(requested or command), command, memo, since, *limits)
-        result = decode_once(self._send(once, seen_index))
-        _check(key, result)
-        return Done(
-            result.result, result.memo, [REPLAYED] if result.verdict is Verdict.AGAIN else []
-        )
+        return Once(key, _digest(requested), command, memo, since, *limits)
 
-    def _send(self, command: Write | Once, seen_index: int | None) -> bytes:
+    def _earlier(self, once: Once) -> Done | None:
+        """The result of an earlier attempt. A refusal must not hide that this one has succeeded."""
+        find = partial(idempotency.find, key=once.key, owner=origin_of(once).actor)
+        known = self._reads.in_transaction(find, Freshness(fresh=True))
+        if known is None or known.digest != once.digest:
+            return None
+        _check(once.key, OnceResult(0, Verdict.AGAIN, known.result))
+        return Done(known.result, known.memo, [REPLAYED])
+
+    def _send(self, command: Write | Once | Checked, seen_index: int | None) -> bytes:
         if seen_index is None:
             return self._backend.propose(encode(command))
         result = self._backend.propose(encode(Permitted(seen_index, command)))
         if acl_moved(result):
             raise PermissionOutdated
         return result
+
+
+def _done(once: Once | None, encoded: bytes, memo: bytes, headers: Headers) -> Done:
+    if once is None:
+        return Done(encoded, memo, headers)
+    result = decode_once(encoded)
+    _check(once.key, result)
+    is_again = result.verdict is Verdict.AGAIN
+    return Done(result.result, result.memo, [*headers, REPLAYED] if is_again else headers)
 
 
 def _check(key: str, result: OnceResult) -> None:

@@ -19,6 +19,7 @@ from service.domain.entries import Row, Session
 from service.domain.history import Purge, Revert, Rollback, SetRetention, TrimHistory
 from service.domain.origin import NOBODY, Origin
 from service.domain.redaction import Redacted
+from service.domain.rollouts import RolloutCommand, StartRollout
 from service.domain.servers import ServerRecord
 
 
@@ -365,6 +366,15 @@ class RaiseLevel(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=50)
         return self.level
 
 
+class SetSchema(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=77):
+    """Bind a JSON Schema to a prefix; None removes it. The worker has validated the schema."""
+
+    prefix: bytes
+    schema: bytes | None
+    enforce: bool = True
+    origin: Origin = NOBODY
+
+
 AclCommand = AclChange | ReapTokens | SwitchAcl
 RestoreCommand = RestoreBegin | RestorePart | RestoreCommit | RestoreAbandon
 KeyCommand = (
@@ -378,6 +388,8 @@ KeyCommand = (
     | KvExpiring
     | Revert
     | Rollback
+    | StartRollout
+    | SetSchema
 )
 SessionCommand = SessionCreate | SessionDestroy | SessionRenew | SessionExpire | EndLockDelay
 
@@ -411,6 +423,16 @@ class Once(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=41):
     bytes_max: int
 
 
+class Checked(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=78):
+    """Apply a command whose values a worker has checked, unless the rules have changed since.
+
+    :param version: see :class:`service.domain.effects.Checks`.
+    """
+
+    version: int
+    command: KeyCommand | SessionCreate | SessionDestroy | Once
+
+
 class Permitted(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=42):
     """Apply a command, unless the ACL has changed since a worker checked the client's permission.
     So the worker can use its local state for this check, even if this state is not up to date.
@@ -419,7 +441,7 @@ class Permitted(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=42):
     """
 
     seen_index: int
-    command: KeyCommand | SessionCreate | SessionDestroy | Once
+    command: KeyCommand | SessionCreate | SessionDestroy | Once | Checked
 
 
 _OTHERS = (
@@ -434,6 +456,8 @@ _OTHERS = (
     | Purge
     | SetRetention
     | TrimHistory
+    | Checked
+    | RolloutCommand
 )
 Command = KeyCommand | SessionCommand | Once | Permitted | _OTHERS | RestoreCommand | AclCommand
 
@@ -445,4 +469,4 @@ def origin_of(command: Command) -> Origin:
     return getattr(command, "origin", NOBODY)
 
 
-_WRAPPERS = (Permitted, Once, KvConditional, KvExpiring)
+_WRAPPERS = (Permitted, Checked, Once, KvConditional, KvExpiring)

@@ -7,11 +7,11 @@ state.
 """
 
 from collections.abc import Sequence
-from typing import assert_never
+from typing import NamedTuple, assert_never
 
 import msgspec
 
-from service.domain import commands, history
+from service.domain import commands, history, rollouts
 from service.domain.commands import Command, TxnOperation
 from service.domain.redaction import Redacted
 
@@ -21,6 +21,7 @@ class Effects(Redacted, msgspec.Struct, frozen=True, gc=False):
 
     :param keys: all keys that the command can change; None if they depend on the state.
     :param changes_acl: whether the command can change the index of the ACL's last change.
+    :param changes_checks: whether the command can change the :class:`Checks`.
     :param always_succeeds: whether the result is a successful ``WriteResult`` in every state.
     :param plain_put: whether the command only sets ``keys``, without any condition.
     :param compares: whether the command has a condition on the ModifyIndex of ``keys``.
@@ -29,6 +30,7 @@ class Effects(Redacted, msgspec.Struct, frozen=True, gc=False):
 
     keys: Sequence[bytes] | None
     changes_acl: bool = False
+    changes_checks: bool = False
     always_succeeds: bool = False
     plain_put: bool = False
     compares: bool = False
@@ -50,7 +52,7 @@ def effects(command: Command) -> Effects:  # noqa: C901, PLR0911, PLR0912 - a ca
             return Effects((command.key,), always_succeeds=True)
         case commands.KvPut() | commands.KvDelete():
             return Effects((command.key,), compares=True)
-        case commands.Permitted() | commands.Once() | commands.KvExpiring():
+        case commands.Permitted() | commands.Checked() | commands.Once() | commands.KvExpiring():
             inner = effects(command.command)
             return msgspec.structs.replace(inner, always_succeeds=False, plain_put=False)
         case commands.KvConditional():
@@ -68,10 +70,15 @@ def effects(command: Command) -> Effects:  # noqa: C901, PLR0911, PLR0912 - a ca
             | commands.ExpireKeys()
             | history.Revert()
             | history.Rollback()
+            | rollouts.StartRollout()
+            | rollouts.WriteRollout()
+            | rollouts.EndRollout()
         ):
             return Effects(None)
         case commands.RestoreCommit():
-            return Effects(None, changes_acl=True)
+            return Effects(None, changes_acl=True, changes_checks=True)
+        case commands.SetSchema():
+            return Effects((), changes_checks=True)
         case commands.AclChange() | commands.ReapTokens() | commands.SwitchAcl():
             return Effects((), changes_acl=True)
         case (
@@ -88,6 +95,8 @@ def effects(command: Command) -> Effects:  # noqa: C901, PLR0911, PLR0912 - a ca
             | history.Purge()
             | history.SetRetention()
             | history.TrimHistory()
+            | rollouts.AdvanceRollout()
+            | rollouts.PromoteRollout()
             | commands.RestoreBegin()
             | commands.RestorePart()
             | commands.RestoreAbandon()
@@ -104,3 +113,47 @@ def _of_operations(operations: Sequence[TxnOperation]) -> Effects:
         plain_put=verbs == {"set"},
         locks=[one.key for one in operations if one.verb == "lock"] if "lock" in verbs else (),
     )
+
+
+class Checks(NamedTuple):
+    """The prefixes whose values a worker must check before they enter the log. The nodes can't
+    check a value when they apply it, because the leader may have acknowledged it (decision 30).
+    So they apply such a value only within a :class:`service.domain.commands.Checked`.
+
+    :param version: the index at which the rules for the values have last changed.
+    """
+
+    version: int = 0
+    prefixes: tuple[bytes, ...] = ()
+
+    def stops(self, command: Command) -> bool:
+        """Whether a command has a value that needs a check, and does not say that it had one."""
+        if not self.prefixes:
+            return False
+        return any(key.startswith(self.prefixes) for key, _ in unchecked_values(command))
+
+
+NO_CHECKS = Checks()
+
+
+def unchecked_values(command: Command) -> list[tuple[bytes, bytes]]:
+    """The keys and the values that a client's command tries to write, in their order."""
+    match command:
+        case commands.KvPut():
+            return [(command.key, command.value)]
+        case (
+            commands.Permitted()
+            | commands.Once()
+            | commands.KvExpiring()
+            | commands.KvConditional()
+        ):
+            return unchecked_values(command.command)
+        case commands.KvLock():
+            return [(command.operation.key, command.operation.value)]
+        case commands.Txn():
+            return [(one.key, one.value) for one in command.operations if one.verb in _SETTING]
+        case _:
+            return []
+
+
+_SETTING = frozenset({"set", "cas", "lock", "unlock"})

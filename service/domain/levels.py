@@ -29,6 +29,16 @@ COMMANDS = {
     "SetRetention": 4,
     "TrimHistory": 4,
     "HistoryResult": 4,
+    "SetSchema": 4,
+    "Checked": 4,
+    "Unchecked": 4,
+    "NewValue": 4,
+    "Instance": 4,
+    "StartRollout": 4,
+    "AdvanceRollout": 4,
+    "WriteRollout": 4,
+    "PromoteRollout": 4,
+    "EndRollout": 4,
 }
 """Maps the name of a command's class, or of a class that is used in commands or results, to the
 level that added the class.

@@ -76,7 +76,7 @@ class TxnResult(Redacted, msgspec.Struct, array_like=True, frozen=True):
 
 
 class HistoryResult(Redacted, msgspec.Struct, array_like=True, frozen=True):
-    """The result of a command that undoes changes, purges values or changes the retention.
+    """The result of a command of the history, or of a feature that builds on the history.
 
     :param count: the number of changed keys, or of purged values.
     :param refusal: the arguments of :class:`service.features.history.errors.Refused` if the command
@@ -128,6 +128,12 @@ class AclMoved(Redacted, msgspec.Struct, array_like=True, frozen=True):
     """
 
 
+class Unchecked(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=0):
+    """The result of a command whose values were not checked against the present rules; see
+    :class:`service.domain.effects.Checks`. The command was not applied.
+    """
+
+
 class CommandFailed(msgspec.Struct, frozen=True):
     """The result of a command that fails in the same way on every node. Such a command changes
     nothing.
@@ -144,7 +150,16 @@ class CommandFailed(msgspec.Struct, frozen=True):
     reason: str
 
 
-Result = WriteResult | SessionResult | TxnResult | OnceResult | AclResult | AclMoved | HistoryResult
+Result = (
+    WriteResult
+    | SessionResult
+    | TxnResult
+    | OnceResult
+    | AclResult
+    | AclMoved
+    | Unchecked
+    | HistoryResult
+)
 
 _encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(WriteResult)
@@ -166,6 +181,7 @@ def encode(result: Result | CommandFailed) -> bytes:
 
 
 _ACL_MOVED = _encoder.encode(AclMoved())
+UNCHECKED = _encoder.encode(Unchecked())
 
 
 def acl_moved(data: bytes) -> bool:

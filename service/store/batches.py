@@ -9,7 +9,7 @@ import msgspec
 from service.domain.codec import decode
 from service.domain.commands import Command, KvPut, Permitted
 from service.domain.effects import effects
-from service.domain.results import Result, WriteResult
+from service.domain.results import Result, Unchecked, WriteResult
 from service.errors import CommandInvalid, CommandUnknown
 from service.store.registry import Entries, Registry
 from service.store.transaction import Transaction
@@ -76,10 +76,14 @@ def execute(
                     transaction.put(index, put.key, put.value, put.flags)
                 continue
             transaction.look_up(list(dict.fromkeys(group.compared)))
+            checks = transaction.checks
             for position, entry in enumerate(stamped, group.start):
-                result = registry.apply(transaction, *entry)
+                stopped = checks.prefixes and checks.stops(entry[2])
+                result = Unchecked() if stopped else registry.apply(transaction, *entry)
                 if awaited:  # the results of a long batch can be large
                     results[position] = result
+        if group.changes_checks:
+            transaction.checks = registry.checks(transaction.open())
     return results
 
 
@@ -95,6 +99,7 @@ class _Group:
     start: int
     commands: list[tuple[int, Command]] = field(default_factory=list)
     plain: bool = True
+    changes_checks: bool = False
     compared: list[bytes] = field(default_factory=list)
 
 
@@ -116,25 +121,25 @@ def _groups(commands: Sequence[tuple[int, Command | CommandInvalid] | None]) -> 
         is_open = joins
         group.commands.append((stamp_ms, command))
         if not found.plain_put or type(write) is not KvPut:
-            group.plain = False
+            group.plain, group.changes_checks = False, found.changes_checks
             if found.compares:
                 group.compared += found.keys or ()
     return groups
 
 
 def _permitted_puts(transaction: Transaction, entries: Entries) -> list[KvPut]:
-    """Return the puts of a plain group; an empty list if the permission of any put is outdated.
+    """Return the puts of a plain group; an empty list if any put may have to be refused.
 
     Such puts need no rules and no results. Without this shortcut, the state would be the same, but
     each put would need several more function calls on every node.
     """
-    puts, acl_index = [], None
+    puts, acl_index, checked = [], None, transaction.checks.prefixes
     for _, _, command in entries:
         put = command
         if type(command) is Permitted:
             acl_index = transaction.acl_index() if acl_index is None else acl_index
             put = command.command if command.seen_index == acl_index else command
-        if type(put) is not KvPut:
+        if type(put) is not KvPut or (checked and put.key.startswith(checked)):
             return []
         puts.append(put)
     return puts

@@ -51,11 +51,14 @@ class Notice(NamedTuple):
     :param index: the data index of the entry.
     :param kind: what has changed, such as ``acl`` or ``members``.
     :param summary: a short text without secrets, such as ``deleted the policy shop``.
+    :param prefix: a folder. Each client that may read all of its keys may see the notice. With
+        None, the client needs a management token.
     """
 
     index: int  # type: ignore[assignment]  # hides tuple.index, which is not needed
     kind: str
     summary: str
+    prefix: bytes | None = None
 
 
 class Changes(NamedTuple):

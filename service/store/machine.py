@@ -14,6 +14,7 @@ from sqlite3 import Connection
 
 from raft.ports.machine import StateMachine
 from service.domain.commands import Command
+from service.domain.effects import NO_CHECKS
 from service.domain.levels import FIRST
 from service.domain.results import CommandFailed, Result, encode
 from service.errors import (
@@ -64,6 +65,7 @@ class KvMachine(StateMachine):
         to this entry. Both indexes are updated when a command that depends on the ACL is applied.
     :ivar offset_seen: the applied index, and the index offset after this entry
         (:mod:`service.store.index_offset`). Any thread may read this pair.
+    :ivar checks: the values that need a check. They are at least as new as ``offset_seen``.
     :ivar restores: the number of snapshots that this object has restored.
     :ivar followed: if this is a queue, each applied entry is added to it.
     :raises StateDamaged: when any page of the state file differs from its checksum. All pages are
@@ -87,7 +89,7 @@ class KvMachine(StateMachine):
         self.followed: deque[tuple[int, int, bytes | None]] | None = None
         self.level = FIRST
         self.acl_seen = (0, 0)
-        self.offset_seen = (0, 0)
+        self.checks, self.offset_seen = NO_CHECKS, (0, 0)
         self.on_failed: Callable[[CommandFailed], None] = lambda _: None
         with files.explained(f"the state in {data_dir} can't be prepared"):
             self._generation = find_or_create(data_dir, registry.tables, generation)
@@ -195,6 +197,7 @@ class KvMachine(StateMachine):
             self.level,
             offset=self.offset_seen[1],
             answering=awaited,
+            checks=self.checks,
         )
         try:
             results = batches.execute(
@@ -218,7 +221,7 @@ class KvMachine(StateMachine):
         if transaction.timers or transaction.sessions:
             self._changes.add_sessions(transaction.sessions, transaction.timers)
         self._index, self._term, self.level = last_index, last_term, transaction.level
-        self.offset_seen = (last_index, transaction.offset)
+        self.checks, self.offset_seen = transaction.checks, (last_index, transaction.offset)
         if transaction.acl_found is not None:
             self.acl_seen = (last_index, transaction.acl_found)
         self._changed = self._connection.total_changes
@@ -457,6 +460,7 @@ class KvMachine(StateMachine):
                 self._pages.check_index(position[0])
                 self.level = engine.level(self._connection)
                 engine.complete(self._connection, self.registry.tables, self.level)
+                self.checks = self.registry.checks(self._connection)
                 self.offset_seen = (position[0], index_offset.read(self._connection))
             except engine.DATABASE_ERRORS as error:
                 raise engine.failure(f"{path} can't be read", error) from error

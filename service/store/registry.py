@@ -7,11 +7,13 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from functools import partial
+from sqlite3 import Connection
 from typing import Any
 
 from service.domain import commands
 from service.domain.commands import Command
-from service.domain.results import Result, WriteResult
+from service.domain.effects import NO_CHECKS, Checks
+from service.domain.results import Result, Unchecked, WriteResult
 from service.errors import CommandInvalid
 from service.store import tables
 from service.store.apply import acl, conditions, idempotency, kv, sessions, txn
@@ -44,12 +46,14 @@ class StatePart:
     :param clean_up: called with the leader's time, in milliseconds since 1970, whenever old
         tombstones are removed.
     :param observer: for a feature that must know about the commands of all other features.
+    :param checks: for the one feature that has rules for values. It reads them at any level.
     """
 
     tables: Sequence[StateTable] = ()
     commands: Mapping[type, Apply] = field(default_factory=dict)
     clean_up: Callable[[Transaction, int], None] | None = None
     observer: Observer | None = None
+    checks: Callable[[Connection], Checks] | None = None
 
 
 class Registry:
@@ -73,6 +77,11 @@ class Registry:
         self.commands = {kind: one for part in parts for kind, one in part.commands.items()}
         self.observers = [part.observer for part in parts if part.observer]
         self._clean_ups = [part.clean_up for part in parts if part.clean_up]
+        self._checks = next((part.checks for part in parts if part.checks), None)
+
+    def checks(self, connection: Connection) -> Checks:
+        """Read which values need a check."""
+        return NO_CHECKS if self._checks is None else self._checks(connection)
 
     def apply(
         self, transaction: Transaction, index: int, stamp_ms: int, command: Command
@@ -119,6 +128,7 @@ class Registry:
                 commands.EndLockDelay: sessions.end_lock_delay,
                 commands.Once: self._once,
                 commands.Permitted: self._permitted,
+                commands.Checked: self._checked,
                 commands.AclChange: acl.change,
                 commands.ReapTokens: acl.reap,
                 commands.SwitchAcl: acl.switch,
@@ -138,6 +148,13 @@ class Registry:
         self, transaction: Transaction, index: int, stamp_ms: int, command: commands.Permitted
     ) -> Result:
         return acl.execute(transaction, command, partial(self.apply, transaction, index, stamp_ms))
+
+    def _checked(
+        self, transaction: Transaction, index: int, stamp_ms: int, command: commands.Checked
+    ) -> Result:
+        if command.version != transaction.checks.version:
+            return Unchecked()
+        return self.apply(transaction, index, stamp_ms, command.command)
 
     def _reap(
         self, transaction: Transaction, index: int, stamp_ms: int, command: commands.ReapTombstones

@@ -20,6 +20,7 @@ from sqlite3 import Connection
 
 from service.domain.acl.authorizer import Range
 from service.domain.commands import TxnOperation
+from service.domain.effects import NO_CHECKS, Checks
 from service.domain.entries import Row, Session
 from service.domain.keys import upper_bound
 from service.store import index_offset, statements
@@ -51,6 +52,7 @@ class Transaction:
     :param offset: the index offset of the state. ``last`` and :meth:`commit` use log indexes. All
         other indexes are data indexes (:mod:`service.store.index_offset`).
     :param answering: True if a caller waits for the results.
+    :param checks: those of the state. They are read again after a command that can change them.
     :ivar touched: keys whose rows are unchanged, but that are reported as changed, because a
         feature has changed its own data about them.
     :ivar notices: a command adds a notice if it changes something else than keys that an operator
@@ -73,6 +75,7 @@ class Transaction:
         *,
         offset: int = 0,
         answering: bool = True,
+        checks: Checks = NO_CHECKS,
     ) -> None:
         self.keys: list[bytes] = []
         self.touched: list[bytes] = []
@@ -84,6 +87,7 @@ class Transaction:
         self.replaced = False
         self.level = level
         self.offset = offset
+        self.checks = checks
         self._connection = connection
         self._declared = declared
         self._term = term

@@ -27,7 +27,7 @@ from service.domain.acl.rules import WRITE
 from service.domain.codec import encode
 from service.domain.commands import KvPut, Permitted
 from service.domain.origin import Origin
-from service.domain.results import WriteResult, acl_moved, decode
+from service.domain.results import UNCHECKED, WriteResult, acl_moved, decode
 from service.errors import BackendError
 from service.worker import parser
 from service.worker.response import EncodedResponse
@@ -76,6 +76,7 @@ class PlainWrites:
         self._live = services.live
         self._permissions = services.access.permissions
         self._resolver = services.access.resolver
+        self._writes = services.access.writes
         self._count = services.requests.count
 
     def take(self, data: bytes, caller: Caller) -> object:
@@ -95,7 +96,7 @@ class PlainWrites:
     def _command(self, data: bytes, peer: str) -> KvPut | Permitted | None:
         """Return the command of a plain write; None if the request must take the normal path."""
         line = _LINE.match(data)
-        if line is None:
+        if line is None or line[1].startswith(self._writes.checks.prefixes):
             return None
         lines, end, value = data[line.end() :].partition(b"\r\n\r\n")
         headers = _headers(lines) if end and len(lines) <= parser.REMEMBERED_BYTES_MAX else None
@@ -120,8 +121,8 @@ class PlainWrites:
     def _conclude(self, caller: Caller, outcome: bytes | BackendError) -> EncodedResponse | None:
         if isinstance(outcome, BackendError):
             return self._response(caller, backend_failure(outcome, "PUT"))
-        if acl_moved(outcome):
-            return None  # nothing was written; the normal path checks the permission again
+        if acl_moved(outcome) or outcome == UNCHECKED:
+            return None  # nothing was written; the normal path checks the write again
         result = decode(outcome)
         if result.error:
             return self._response(caller, RequestRefused(500, result.error).answer("PUT"))

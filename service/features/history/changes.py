@@ -14,7 +14,9 @@ from service.features.history.past import Content, Difference
 
 PART_KEYS_MAX, PART_BYTES = 10_000, 4 * 1024 * 1024
 """A part of a change ends with the key that reaches one of these limits."""
-_CHANGE = "at, stamp_ms, kind, keys, accessor, description, author, address, reason, summary"
+_CHANGE = (
+    "at, stamp_ms, kind, keys, accessor, description, author, address, reason, summary, prefix"
+)
 
 
 class Change(NamedTuple):
@@ -23,6 +25,7 @@ class Change(NamedTuple):
     :param accessor: None if no token was used.
     :param keys: the number of keys that were changed.
     :param summary: what the change has done, if its keys don't tell.
+    :param prefix: the folder of a schema or of a rollout.
     """
 
     index: int  # type: ignore[assignment]  # hides tuple.index, which is not needed
@@ -35,6 +38,7 @@ class Change(NamedTuple):
     address: str
     reason: str
     summary: str
+    prefix: bytes | None = None
 
 
 class Part(NamedTuple):
@@ -54,13 +58,24 @@ class Selection(NamedTuple):
     """The changes that a client asks for and may see.
 
     :param ranges: the keys, in byte order.
-    :param other_kinds: whether to include changes that are not changes of keys.
+    :param other_kinds: whether to include all changes that are not changes of keys. Otherwise,
+        only those are included whose folder is within ``ranges``, or is one of ``folders``.
     :param author: only the changes of this author; empty for all.
     """
 
     ranges: Sequence[Range]
     other_kinds: bool = False
     author: str = ""
+    folders: tuple[bytes, ...] = ()
+
+    def includes(self, change: Change) -> bool:
+        """Whether a change is selected. Of a change of keys, only some keys may be."""
+        if self.author not in ("", change.author):
+            return False
+        if self.other_kinds or change.prefix is None or change.prefix in self.folders:
+            return True
+        folder = Range.below(change.prefix)
+        return any(one.shared_with(folder) == folder for one in self.ranges)
 
 
 class Revision(NamedTuple):
@@ -106,7 +121,7 @@ def parts(
     first = indexes[1] if newest_first else indexes[0]
     for index in _indexes(connection, selection, indexes, newest_first=newest_first):
         change = find(connection, index)
-        if change is None or selection.author not in ("", change.author):
+        if change is None or not selection.includes(change):
             continue
         trimmed = is_trimmed(connection, change)
         ranges = past.starting_at(selection.ranges, start) if index == first else selection.ranges
@@ -133,9 +148,10 @@ def _indexes(
         keys += " AND (SELECT author FROM changes WHERE changes.at = revisions.at) = :author"
     if not selection.other_kinds:
         keys += f" AND at NOT IN (SELECT at FROM changes WHERE kind != '{rows.KEYS}' AND keys)"
+    kinds = f"kind != '{rows.KEYS}'" + ("" if selection.other_kinds else " AND prefix IS NOT NULL")
     queries = [f"SELECT DISTINCT at FROM revisions WHERE {keys} {rest}"] if selection.ranges else []
-    if selection.other_kinds:
-        queries.append(f"SELECT at FROM changes WHERE kind != '{rows.KEYS}' {rest}")
+    if selection.ranges or selection.other_kinds:
+        queries.append(f"SELECT at FROM changes WHERE {kinds} {rest}")
     found = [connection.execute(query, parameters) for query in queries]
     return (index for (index,), _ in groupby(past.merged(found, reverse=newest_first)))
 

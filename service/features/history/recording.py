@@ -61,7 +61,8 @@ def observe(transaction: Transaction, entries: Entries) -> Iterator[None]:
         found[0] = (*found[0][:-1], _REASONS[type(command)])
     if notices := transaction.notices[known:]:
         _add_notice(connection, notices, found[0][1:])
-        transaction.changed(rows.OTHER_KINDS)  # wakes the streams that show all kinds
+        # This wakes the streams that show the change.
+        transaction.changed(rows.OTHER_KINDS if notices[0].prefix is None else rows.OF_FOLDERS)
     else:
         _add_changes(connection, found)
     if notices and notices[0].kind == "restore":
@@ -110,7 +111,7 @@ def _distrust_archive(connection: Connection) -> None:
 
 def _keys_written_twice(command: Command) -> list[bytes]:
     """The keys that a command may write more than once. Only a transaction can do so."""
-    while isinstance(command, commands.Permitted | commands.Once):
+    while isinstance(command, commands.Permitted | commands.Checked | commands.Once):
         command = command.command
     if not isinstance(command, commands.Txn) or effects(command).names_each_key_once:
         return []
@@ -144,13 +145,14 @@ def _add_notice(
     connection: Connection, notices: Sequence[Notice], origin: Sequence[object]
 ) -> None:
     """Add the change of an entry that has described its effects."""
-    index, kind, _ = notices[0]
+    index, kind, _, prefix = notices[0]
     summary = "; ".join(notice.summary for notice in notices)[:SUMMARY_CHARACTERS_MAX]
     connection.execute(
-        "INSERT INTO changes (at, stamp_ms, actor, author, address, reason, kind, summary, keys)"
-        f" VALUES (?, ?, nullif(?, {_NO_ACTOR}), ?, ?, ?, ?, ?,"
+        "INSERT INTO changes"
+        " (at, stamp_ms, actor, author, address, reason, kind, summary, prefix, keys)"
+        f" VALUES (?, ?, nullif(?, {_NO_ACTOR}), ?, ?, ?, ?, ?, ?,"
         " (SELECT count(*) FROM revisions WHERE at = ?1))",
-        (index, *origin, kind, summary),
+        (index, *origin, kind, summary, prefix),
     )
 
 

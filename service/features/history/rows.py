@@ -35,12 +35,14 @@ KEYS = "keys"
 """The kind of the changes that consist of revisions."""
 OTHER_KINDS = "changes"
 """The table that is reported to the workers after a change of another kind."""
+OF_FOLDERS = "changes-of-folders"
+"""The same for such a change with a prefix."""
 DAYS_DEFAULT, BYTES_DEFAULT = 90, 256 * 1024 * 1024
 
 REVISION_BYTES = "40 + 2 * length(key) + coalesce(length(old), 0)"
 CHANGE_BYTES = (
     "24 + octet_length(author) + octet_length(address) + octet_length(reason)"
-    " + octet_length(summary)"
+    " + octet_length(summary) + coalesce(length(prefix), 0)"
 )
 """What a row counts towards the limit of the size, as SQL."""
 
@@ -59,6 +61,7 @@ changes = Table(
     Column("address", Text, nullable=False),
     Column("reason", Text, nullable=False),
     Column("summary", Text, nullable=False),
+    Column("prefix", LargeBinary),  # see service.store.changes.Notice
     Index("changes_of_actors", "actor", sqlite_where=text("actor IS NOT NULL")),
     Index("changes_of_other_kinds", "at", sqlite_where=text(f"kind != '{KEYS}'")),
     sqlite_strict=True,

@@ -142,6 +142,9 @@ def test_the_normal_path_has_no_step_that_the_short_path_forgets(acl: Keeper) ->
     assert steps - {"<lambda>"} == checks | sending | {
         "client_of",
         "acl_moved",
+        "stops",
+        "_once",
+        "_done",
         "decode",
         "written",
     }

@@ -37,6 +37,7 @@ INDEX_MAX = 2**63 - 1
 MOMENT = "An index, or an RFC 3339 time for the last change at or before it."
 PREFIX = Parameter("prefix", "Only keys that begin with this prefix.")
 PREFIXES_MAX = 16
+FOLDER_BYTES_MAX = 1024
 PREFIXES = Parameter("prefix", f"{PREFIX.text} A request may name up to {PREFIXES_MAX} prefixes.")
 
 _EPOCH = datetime.fromtimestamp(0, UTC)
@@ -111,6 +112,19 @@ def prefixes_of(params: Params) -> tuple[bytes, ...]:
     return tuple(found)
 
 
+def folder_of(name: str, prefix: bytes) -> bytes:
+    """Make a folder of a prefix. So ``app`` means ``app/``, and does not include ``app-dev/``.
+
+    :param name: the parameter, for error messages.
+    :raises RequestRefused: when the prefix is empty or too long.
+    """
+    folder = prefix.removesuffix(b"/") + b"/"
+    if not 1 < len(folder) <= FOLDER_BYTES_MAX:
+        expected = f"expected a folder such as shop/prod/, with at most {FOLDER_BYTES_MAX} bytes"
+        raise RequestRefused(400, f"{name} is {quote_start(prefix)}; {expected}")
+    return folder
+
+
 def page(
     items: Iterable[Item], limit: int, size: Callable[[Item], int], size_max: int = PAGE_BYTES
 ) -> tuple[list[Item], Item | None]:
@@ -171,13 +185,13 @@ def show(
     return pretty(body) if params.pretty else body, OK, [JSON, *headers, *filtered]
 
 
-def body_as(kind: type[Found]) -> Found:
+def body_as(kind: type[Found], bytes_max: int = BODY_BYTES_MAX) -> Found:
     """Decode the JSON body of the current request.
 
     :raises RequestRefused: when the body does not have this type.
     """
     try:
-        return msgspec.json.decode(read_body(request.environ, BODY_BYTES_MAX), type=kind)
+        return msgspec.json.decode(read_body(request.environ, bytes_max), type=kind)
     except (ValueError, RecursionError) as error:
         raise RequestRefused(400, f"the body can't be used: {str(error)[:200]}") from None
 

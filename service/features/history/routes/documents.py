@@ -49,7 +49,8 @@ class KeyDifference(TypedDict):
 class ChangePart(Attribution):
     """A change, or a part of a large change."""
 
-    Kind: Annotated[str, one_of("keys", "acl", "members", "restore", "purge")]
+    Kind: Annotated[str, one_of("keys", "schema", "rollout", "acl", "members", "restore", "purge")]
+    Prefix: NotRequired[Annotated[str, note("The folder of a schema or of a rollout.")]]
     Keys: list[KeyDifference]
     More: NotRequired[Annotated[bool, note("Present if another part with this Index follows.")]]
     Trimmed: NotRequired[Annotated[bool, note("Present if some of its keys are no longer kept.")]]
@@ -130,6 +131,8 @@ def part(found: Part, *, exact: bool) -> ChangePart:
         "Kind": found.change.kind,
         "Keys": [difference(one, exact=exact) for one in found.differences],
     }
+    if found.change.prefix is not None:
+        made["Prefix"] = key_text(found.change.prefix, exact=exact)
     if found.next is not None:
         made["More"] = True
     if found.trimmed:

@@ -59,7 +59,8 @@ class Topic(NamedTuple):
         """The topic of a client that asks for some prefixes, which are sorted and don't overlap."""
         parts = [select(who, prefix) for prefix in prefixes]
         ranges = tuple(one for part in parts for one in part.ranges)
-        return cls(prefixes, parts[0]._replace(ranges=ranges), exact)
+        folders = tuple(one for part in parts for one in part.folders)
+        return cls(prefixes, parts[0]._replace(ranges=ranges, folders=folders), exact)
 
 
 @dataclass(slots=True, eq=False, repr=False)
@@ -151,7 +152,7 @@ class _Feed:
     def __init__(self, shared: Services, topic: Topic) -> None:
         self.streams: set[Stream] = set()
         self.ranges = topic.selection.ranges
-        self.tables = [rows.OTHER_KINDS] if topic.selection.other_kinds else []
+        self.tables = [rows.OF_FOLDERS, *[rows.OTHER_KINDS] * topic.selection.other_kinds]
         self._access = shared.access
         self._topic = topic
         self._head = Cursor(-1)

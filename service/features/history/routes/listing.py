@@ -19,7 +19,13 @@ from service.domain.quoting import quote_start
 from service.features.history import changes, past
 from service.features.history.changes import Part, Revision, Selection
 from service.features.history.routes import common, documents
-from service.features.history.routes.common import INDEX_MAX, LIMIT_MAX, MOMENT, PREFIX
+from service.features.history.routes.common import (
+    FOLDER_BYTES_MAX,
+    INDEX_MAX,
+    LIMIT_MAX,
+    MOMENT,
+    PREFIX,
+)
 
 LIMIT_DEFAULT = 100
 _START = re.compile(rb"([0-9]{1,19})(?::(.*))?", re.DOTALL)
@@ -55,7 +61,7 @@ def list_revisions(key: bytes) -> Answer:
 
 
 @blueprint.get("/v1/changes")
-@permission(view_checks("Shows only keys that the token may read; other kinds need management."))
+@permission(view_checks("Shows what the token may read. Kinds without a prefix need management."))
 @documented(
     documents.ChangePage,
     query=[
@@ -90,10 +96,12 @@ def list_changes() -> Answer:
 
 
 def select(who: Authorizer, prefix: bytes) -> Selection:
-    """The changes below a prefix that a client may see. Changes that are not changes of keys belong
-    only to the empty prefix.
+    """The changes below a prefix that a client may see. The schemas and the rollouts of the folders
+    around the prefix belong to it. Changes without keys and folder belong only to the empty prefix.
     """
-    return Selection(who.ranges(prefix), other_kinds=not prefix and who.may_manage())
+    around = (prefix[: slash.end()] for slash in re.finditer(b"/", prefix[:FOLDER_BYTES_MAX]))
+    folders = tuple(one for one in around if who.may_on_all(READ, one))
+    return Selection(who.ranges(prefix), not prefix and who.may_manage(), folders=folders)
 
 
 def _size(item: Part | Revision) -> int:
