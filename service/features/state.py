@@ -4,6 +4,7 @@ from service.features.backup import apply as backup
 from service.features.catalog import apply as catalog
 from service.features.events import apply as events
 from service.features.history import apply as history
+from service.features.schemas import apply as schemas
 from service.features.ttl import apply as ttl
 from service.store.registry import Registry
 
@@ -12,5 +13,6 @@ REGISTRY = Registry(
     catalog.STATE,
     events.STATE,
     history.STATE,
+    schemas.STATE,
     ttl.STATE,
 )

@@ -1,0 +1,42 @@
+"""Applies the command that binds or removes a schema. It never looks into the schema."""
+
+from service.domain.commands import SetSchema
+from service.domain.results import HistoryResult
+from service.errors import CommandInvalid
+from service.features.schemas import rows
+from service.features.schemas.rows import Binding
+from service.store.changes import Notice
+from service.store.registry import StatePart
+from service.store.transaction import Transaction
+
+
+def set_schema(
+    transaction: Transaction, index: int, _stamp_ms: int, command: SetSchema
+) -> HistoryResult:
+    """Bind or remove a schema. If nothing changes, the count of the result is 0, and its index is
+    that of the existing binding.
+    """
+    if transaction.level < rows.LEVEL:
+        raise CommandInvalid(f"schemas need feature level {rows.LEVEL}")
+    connection, prefix = transaction.open(), command.prefix
+    old = rows.find(connection, prefix)
+    if command.schema is None:
+        if old is None:
+            return HistoryResult(index, 0)
+        connection.execute("DELETE FROM schemas WHERE prefix = ?", (prefix,))
+        summary = "removed the schema"
+    else:
+        if old is None and len(transaction.checks.prefixes) >= rows.SCHEMAS_MAX:
+            return HistoryResult(index, refusal=(rows.TOO_MANY, [], None))
+        if old is not None and (old.schema, old.enforce) == (command.schema, command.enforce):
+            return HistoryResult(old.at, 0)
+        new = Binding(prefix, command.enforce, index, command.schema)
+        connection.execute("REPLACE INTO schemas VALUES (?, ?, ?, ?)", new)
+        mode = "enforce" if command.enforce else "warn"
+        summary = f"{'replaced the' if old else 'bound a'} schema in the mode {mode}"
+    rows.store_version(connection, index)
+    transaction.notices.append(Notice(index, "schema", summary, prefix))
+    return HistoryResult(index, 1)
+
+
+STATE = StatePart(tables=[rows.SCHEMAS], commands={SetSchema: set_schema}, checks=rows.checks)

@@ -1,0 +1,178 @@
+"""Finds the schemas of keys, and checks values against them.
+
+A check can take seconds, so it must run in a thread. The validator is imported only for the first
+check, so that a node without schemas does not need its memory.
+"""
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import closing
+from itertools import islice
+from sqlite3 import Connection
+from typing import NamedTuple
+
+from kvorum.text import escaped
+from service.domain.effects import Checks
+from service.domain.keys import upper_bound
+from service.features.schemas import rows
+from service.features.schemas.limits import Budget
+from service.features.schemas.rows import Binding
+
+WRITE_SECONDS, FOLDER_SECONDS = 2.0, 10.0
+"""The processor time for the values of one write, and for whole folders."""
+KEYS_MAX, BYTES_MAX = 50_000, 16 * 1024 * 1024
+"""How much one check reads of the stored keys."""
+VIOLATIONS_MAX = 100
+RULE_CHARACTERS_MAX = 500
+TOO_LARGE = f"can't be checked, because it has more than {KEYS_MAX} keys or {BYTES_MAX} bytes"
+
+Values = Sequence[tuple[bytes, bytes]]
+"""Whole keys and their values."""
+
+
+class Violation(NamedTuple):
+    """A broken rule.
+
+    :ivar key: the whole key. The names of the fields within a JSON value follow it after slashes.
+    :ivar rule: continues a sentence that begins with the key. It never contains the value.
+    """
+
+    key: bytes
+    rule: str
+
+    def __str__(self) -> str:
+        return escaped(f"{self.key[:1_000].decode(errors='replace')} {self.rule}")
+
+
+class Verdict(NamedTuple):
+    """The first :data:`VIOLATIONS_MAX` violations of schemas in the mode enforce, and in warn."""
+
+    refusals: list[Violation]
+    warnings: list[Violation]
+
+    def add(self, binding: Binding, found: Iterable[Violation]) -> None:
+        """Add violations of a schema. If there are enough already, ``found`` is not evaluated."""
+        known = self.refusals if binding.enforce else self.warnings
+        known += islice(found, VIOLATIONS_MAX - len(known))
+
+
+class Rules(NamedTuple):
+    """The schemas of some keys at one moment."""
+
+    checks: Checks
+    bindings: dict[bytes, Binding]
+
+    @classmethod
+    def read(cls, connection: Connection, keys: Iterable[bytes]) -> "Rules":
+        """Read the schemas that govern some keys."""
+        checks = rows.checks(connection)
+        prefixes = sorted({_longest(checks, key) for key in keys} - {b""})
+        found = (rows.find(connection, prefix) for prefix in prefixes)
+        return cls(checks, {one.prefix: one for one in found if one})
+
+    def of(self, key: bytes) -> Binding | None:
+        """The schema that governs one of the keys."""
+        return self.bindings.get(_longest(self.checks, key))
+
+    def check_each(self, values: Iterable[tuple[bytes, bytes]]) -> Verdict:
+        """Check each value against the part of the schema for its key, without any other key."""
+        verdict, budget = Verdict([], []), Budget(WRITE_SECONDS)
+        bound = [(binding, one) for one in values if (binding := self.of(one[0]))]
+        # A costly schema that only warns must not use up the time of one that refuses.
+        for binding, one in sorted(bound, key=lambda pair: not pair[0].enforce):
+            verdict.add(binding, _violations(binding, [one], None, budget))
+        return verdict
+
+
+def check_result(
+    connection: Connection, prefix: bytes, changes: Mapping[bytes, bytes | None]
+) -> Verdict:
+    """Check what a folder would contain after a change, against the schemas of the changed keys.
+
+    No key outside the folder is read. So if a schema is bound above the folder, its rules across
+    keys count only within the folder.
+
+    :param prefix: the folder.
+    :param changes: maps whole keys in the folder to their new values; None deletes a key.
+    """
+    rules, verdict, budget = (
+        Rules.read(connection, changes),
+        Verdict([], []),
+        Budget(FOLDER_SECONDS),
+    )
+    for binding in sorted(rules.bindings.values(), key=lambda one: not one.enforce):
+        folder = max(prefix, binding.prefix, key=len)
+        found = _of_folder(
+            connection, rules.checks, binding, budget, folder=folder, changes=changes
+        )
+        verdict.add(binding, found)
+    return verdict
+
+
+def check_stored(connection: Connection, binding: Binding) -> list[Violation]:
+    """Check the existing values of a schema's prefix, without the rules across keys."""
+    checks, budget = rows.checks(connection), Budget(FOLDER_SECONDS)
+    found = _of_folder(connection, checks, binding, budget, folder=binding.prefix, changes=None)
+    return list(islice(found, VIOLATIONS_MAX))
+
+
+def _longest(checks: Checks, key: bytes) -> bytes:
+    """The longest bound prefix of a key; empty if there is none."""
+    if not key.startswith(checks.prefixes):
+        return b""
+    return next(one for one in reversed(checks.prefixes) if key.startswith(one))
+
+
+def _of_folder(
+    connection: Connection,
+    checks: Checks,
+    binding: Binding,
+    budget: Budget,
+    *,
+    folder: bytes,
+    changes: Mapping[bytes, bytes | None] | None,
+) -> Iterator[Violation]:
+    """Check the keys of a folder together. With ``changes``, the rules across keys count, too."""
+    if (stored := _stored(connection, folder)) is None:
+        yield Violation(folder, TOO_LARGE)
+        return
+    result = sorted({**stored, **(changes or {})}.items())
+    values = [(key, value) for key, value in result if value is not None and key.startswith(folder)]
+    # The keys of a longer prefix count as present, but only their own schema judges them.
+    inner = tuple(one for one in checks.prefixes if one.startswith(binding.prefix))
+    inner = tuple(one for one in inner if one != binding.prefix)
+    for one in _violations(binding, values, None if changes is None else folder, budget):
+        if not one.key.startswith(inner):
+            yield one
+
+
+def _stored(connection: Connection, folder: bytes) -> dict[bytes, bytes] | None:
+    """Read the keys of a folder; None if it is too large."""
+    found, size = {}, 0
+    query = "SELECT key, value FROM kv WHERE key >= ? AND key < ?"
+    with closing(connection.execute(query, (folder, upper_bound(folder)))) as cursor:
+        for key, value in cursor:
+            found[key] = value
+            size += len(key) + len(value)
+            if len(found) > KEYS_MAX or size > BYTES_MAX:
+                return None
+    return found
+
+
+def _violations(
+    binding: Binding, values: Values, complete: bytes | None, budget: Budget
+) -> Iterator[Violation]:
+    """:param complete: the folder whose keys are all among ``values``, if there is one."""
+    from service.features.schemas import validation  # noqa: PLC0415 - see the module's docstring
+
+    keys = {relative(binding, key): value for key, value in values if not key.endswith(b"/")}
+    if not keys and complete is None:
+        return
+    scope = None if complete is None else relative(binding, complete)
+    for problem in validation.problems(binding.schema, keys, scope, budget):
+        key = binding.prefix + problem.key.encode(errors="surrogateescape")
+        yield Violation(key, problem.rule[:RULE_CHARACTERS_MAX])
+
+
+def relative(binding: Binding, key: bytes) -> str:
+    """A key without the prefix of its schema."""
+    return key.removeprefix(binding.prefix).decode(errors="surrogateescape")

@@ -1,0 +1,1 @@
+"""The routes of schemas. Errors are problem+json (RFC 9457)."""
