@@ -53,6 +53,7 @@ if TYPE_CHECKING:
     from kvorum.locks.lock import Lock
     from kvorum.once import Once
     from kvorum.operations.clients import Instance, Instances
+    from kvorum.operations.rollouts import Plan, Rollout, Violation
 
 __all__ = [
     "Actor",
@@ -77,11 +78,14 @@ __all__ = [
     "Once",
     "Page",
     "PermissionDenied",
+    "Plan",
     "Retention",
     "Revision",
+    "Rollout",
     "Settings",
     "Timings",
     "Undone",
+    "Violation",
     "Watch",
     "fixed_settings",
     "settings",
@@ -103,11 +107,14 @@ _LOADED_WHEN_USED = {
     "Moment": "kvorum.history.moments",
     "Once": "kvorum.once",
     "Page": "kvorum.answers",
+    "Plan": "kvorum.operations.rollouts",
     "Retention": "kvorum.history.records",
     "Revision": "kvorum.history.records",
+    "Rollout": "kvorum.operations.rollouts",
     "Settings": "kvorum.live.typed",
     "Timings": "kvorum.live.start",
     "Undone": "kvorum.history.records",
+    "Violation": "kvorum.operations.rollouts",
     "Watch": "kvorum.history.watch",
     "fixed_settings": "kvorum.live.fixed",
     "settings": "kvorum.live.typed",

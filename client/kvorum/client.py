@@ -16,13 +16,14 @@ from kvorum.operations.clients import Clients
 from kvorum.operations.history import History
 from kvorum.operations.keys import Keys
 from kvorum.operations.locks import Locks
+from kvorum.operations.rollouts import Rollouts
 
 _MEMBERS = "/v1/cluster/members"
 _TRANSFER = "/v1/cluster/transfer"
 _SNAPSHOT = "/v1/snapshot"
 
 
-class Client(Keys, History, Locks, Clients):
+class Client(Keys, History, Locks, Clients, Rollouts):
     """A client for a cluster. Every node accepts every request.
 
     The client keeps its connections open. Close it with :meth:`close`, or use a ``with`` block.

@@ -5,7 +5,7 @@
     KvorumError
     └── ClientError          a request failed
         ├── AddressInvalid   an address, a token or a variable can't be used
-        ├── Conflict         a revert, a rollback or a purge conflicts with the current keys
+        ├── Conflict         a change conflicts with the current keys, or with a rollout
         ├── HistoryGone      the history no longer has the answer
         ├── LockLost         a lock was lost before its release
         ├── LockTimeout      a lock was not acquired in time

@@ -28,6 +28,8 @@ CONDITION_NOT_MET = 8
 OUTCOME_UNKNOWN = 9
 DEGRADED = 10
 UNAVAILABLE = 11
+DIFFERENT = 14
+WITHDRAWN = 15
 INTERRUPTED = 130
 TERMINATED = 143
 
@@ -39,10 +41,12 @@ Exit codes:
   3-7  server: 3 data directory, 4 formation, 5 agent ended,
        6 web server ended, 7 address in use
   8    the condition --cas did not hold; nothing was changed
-  9    the outcome of a write is unknown: it may have happened
+  9    the outcome of a write or a rollout is unknown: it may have happened
   10   status: the node works, but the cluster has a problem
   11   status: the node has no leader or no quorum, or is not ready
   12   lock: not acquired in time, 13 lost while the program ran
+  14   apply --dry-run: there is a difference
+  15   apply, rollout: the change was withdrawn
   130  interrupted (Ctrl-C), 143 terminated
 """
 

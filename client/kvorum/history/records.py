@@ -75,14 +75,17 @@ class Revision(Attribution):
 class Change(Attribution):
     """One atomic change.
 
-    :ivar kind: ``keys``, ``acl``, ``members``, ``restore`` or ``purge``.
+    :ivar kind: ``keys``, ``schema``, ``rollout``, ``acl``, ``members``, ``restore`` or ``purge``.
+        The kinds ``schema`` and ``rollout`` have no keys, and ``summary`` says what happened.
     :ivar keys: the changed keys that begin with the requested prefix, and that the token may read.
     :ivar trimmed: True if the history no longer has all keys of this change.
+    :ivar prefix: the folder of a schema or of a rollout; otherwise empty.
     """
 
     kind: str
     keys: list[Difference]
     trimmed: bool
+    prefix: str = ""
 
     def revision(self, of: Difference) -> Revision:
         """What this change has made of one of its keys."""
@@ -125,7 +128,7 @@ def decoding(outcome: str = REJECTED) -> Iterator[None]:
     try:
         yield
     except (LookupError, TypeError, ValueError, AttributeError) as error:
-        raise ClientError("the node sent a history that can't be read", outcome) from error
+        raise ClientError("the node sent a response that can't be read", outcome) from error
 
 
 def difference(row: Any) -> Difference:
@@ -168,7 +171,13 @@ class Parts:
         if row.get("More"):
             return None
         keys, self._keys = self._keys, []
-        return Change(**_attribution(row), kind=row["Kind"], keys=keys, trimmed="Trimmed" in row)
+        return Change(
+            **_attribution(row),
+            kind=row["Kind"],
+            keys=keys,
+            trimmed="Trimmed" in row,
+            prefix=row.get("Prefix", ""),
+        )
 
 
 def _attribution(row: Any) -> dict[str, Any]:

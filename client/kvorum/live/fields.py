@@ -63,7 +63,7 @@ class Document(NamedTuple):
 
 def merge(layers: Iterable[Keys]) -> dict[str, bytes]:
     """Combine the keys of several prefixes. A later key replaces the same key and all keys below
-    it. A later list replaces the whole earlier list.
+    it. A later list replaces the whole earlier list. Later keys fill an earlier ``{}``.
     """
     merged: dict[str, bytes] = {}
     for layer in layers:
@@ -72,6 +72,9 @@ def merge(layers: Iterable[Keys]) -> dict[str, bytes]:
         merged = {
             key: value for key, value in merged.items() if replaced.isdisjoint(with_folders([key]))
         }
+        for key in with_folders(layer):
+            if merged.get(key) == b"{}":
+                del merged[key]
         merged.update(layer)
     return merged
 
@@ -275,7 +278,7 @@ class _Reader:
         for name in schema.get("required", ()):
             if name not in children:
                 result.missing += 1
-                # An import writes no key for an empty map, and the nested model may have defaults.
+                # A folder without keys does not exist, but the nested model may have defaults.
                 options = list(self._options(known.get(name, {})))
                 if len(options) == 1 and "properties" in options[0]:
                     result.value[name] = {}

@@ -1,17 +1,21 @@
 """What the methods of all subjects share: the connection, and the facts of the latest response."""
 
-from collections.abc import Mapping, Sequence
+import json
+from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
-from typing import Self
+from typing import Any, Self, TypeVar
 
 from kvorum import answers
-from kvorum.connection import Connection
+from kvorum.connection import NOTHING, Connection, Headers, Request
+from kvorum.errors import REJECTED, UNKNOWN, ClientError
+from kvorum.history.records import decoding
 
 ANSWER_SECONDS = 30.0
 RETRY_SECONDS = 5.0
 """A node itself holds a request for seven seconds while it waits for an election."""
 CONSISTENCIES = ("default", "consistent", "stale", "available")
 EXACT = {"exact-keys": ""}
+_Result = TypeVar("_Result")
 
 
 class Base:
@@ -76,6 +80,27 @@ class Base:
 
     def __exit__(self, *_exception: object) -> None:
         self.close()
+
+    def _ask(
+        self, request: Request, decode: Callable[[Any], _Result], subject: str = "history"
+    ) -> _Result:
+        """Send a request to one of kvorum's own routes, and decode the JSON of the response."""
+        response = self._node.send(request)
+        if response.status_code in {404, 405} and not answers.problem(response):
+            problem = f"{self.url} has no {subject}; that needs kvorum 1.1 or newer"
+            raise ClientError(problem, status=404)
+        if response.status_code != 200:
+            raise self._node.refused(request, response)
+        with decoding(UNKNOWN if request.writes else REJECTED):
+            return decode(response.json())
+
+
+def with_json(
+    method: str, path: str, fields: Mapping[str, Any], headers: Headers = NOTHING
+) -> Request:
+    """A request whose body is a JSON object."""
+    body = json.dumps(fields).encode()
+    return Request(method, path, body=body, headers={**headers, "Content-Type": "application/json"})
 
 
 def read_mode(consistency: str) -> dict[str, str | int | bytes]:

@@ -1,19 +1,18 @@
 """Reads and follows the history, undoes changes, and decides what the history keeps."""
 
-import json
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, TypeVar
 from urllib.parse import unquote_to_bytes
 
 from kvorum import answers
 from kvorum.connection import NOTHING, Headers, Parameters, Request, attribution
-from kvorum.errors import REJECTED, UNKNOWN, ClientError
+from kvorum.errors import ClientError
 from kvorum.history import records
 from kvorum.history.moments import Moment, moment_text
 from kvorum.history.records import Change, Difference, Retention, Revision, Undone
 from kvorum.history.watch import Watch
 from kvorum.once import Once
-from kvorum.operations.base import EXACT, Base, read_mode
+from kvorum.operations.base import EXACT, Base, read_mode, with_json
 from kvorum.paths import key_bytes, key_path
 
 _Result = TypeVar("_Result")
@@ -45,6 +44,7 @@ class History(Base):
     ) -> Iterator[Change]:
         """The changes of the keys that begin with a prefix, newest first. Without a prefix, a
         management token also sees the changes of the ACL and the members, restores and purges.
+        Changes of schemas and rollouts appear, too; see :attr:`Change.kind`.
 
         :param since: only changes after this :data:`Moment`. None: all changes that are kept.
         :param until: only changes up to and including this index.
@@ -198,24 +198,14 @@ class History(Base):
         """
         rules = [{"Prefix": prefix, "Keep": keep} for prefix, keep in (values or {}).items()]
         fields = {"Days": days, "Bytes": bytes_max, "Values": rules}
-        self._ask(_with_json("PUT", "/v1/retention", fields, attribution(author, reason)), dict)
+        self._ask(with_json("PUT", "/v1/retention", fields, attribution(author, reason)), dict)
 
     def _undo(self, path: str, fields: Mapping[str, Any], headers: Headers) -> Undone:
-        request = _with_json("POST", path, fields, NOTHING if fields["DryRun"] else headers)
+        request = with_json("POST", path, fields, NOTHING if fields["DryRun"] else headers)
         done = self._ask(request._replace(parameters=EXACT, reads=fields["DryRun"]), records.undone)
         if not fields["DryRun"]:
             self._node.note_write(done.index)
         return done
-
-    def _ask(self, request: Request, decode: Callable[[Any], _Result]) -> _Result:
-        response = self._node.send(request)
-        if response.status_code in {404, 405} and not answers.problem(response):
-            problem = f"{self.url} has no history; that needs kvorum 1.1 or newer"
-            raise ClientError(problem, status=404)
-        if response.status_code != 200:
-            raise self._node.refused(request, response)
-        with records.decoding(UNKNOWN if request.writes else REJECTED):
-            return decode(response.json())
 
     def _pages(
         self,
@@ -249,8 +239,3 @@ def _keys_with(prefix: str) -> dict[str, str | int | bytes]:
 
 def _moments(**given: Moment | None) -> dict[str, str | int | bytes]:
     return {name: moment_text(one) for name, one in given.items() if one is not None}
-
-
-def _with_json(method: str, path: str, fields: Mapping[str, Any], headers: Headers) -> Request:
-    body = json.dumps(fields).encode()
-    return Request(method, path, body=body, headers={**headers, "Content-Type": "application/json"})

@@ -31,6 +31,7 @@ def test_nested_json_becomes_keys(tmp_path: Path) -> None:
         "db/none": b"",
         "db/list/0": b"a",
         "db/list/1/b": b"1e3",
+        "x": b"{}",
     }
 
 
@@ -294,13 +295,19 @@ def test_a_mounted_volume_and_a_checkout(tmp_path: Path) -> None:
         ("auto", '[{"key":"a","value":""},{"key":"a","value":"MQ=="}]', {"a": b"1"}, "again"),
         ("auto", '[{"key":"a"}]', {"a": b""}, "'a' gets an empty value"),
         ("auto", '[{"key":"a","value":null,"namespace":"x"}]', {"a": b""}, "fields: namespace"),
-        ("yaml", "a: []\nb: 1\n---\n", {"b": b"1"}, "'a' is an empty list or map"),
+        ("yaml", "a: []\nb: 1\n---\n", {"a": b"[]", "b": b"1"}, ""),
+        ("yaml", "a: {}\nb: [[], {<<: {}}]", {"a": b"{}", "b/0": b"[]", "b/1": b"{}"}, ""),
         ("yaml", "a:", {"a": b""}, "'a' is null"),
         ("yaml", "a: !vault x", {"a": b"x"}, "the tag !vault of 'a' is ignored"),
-        ("json", '{"a": {"b": {}}}', {}, "'a/b' is an empty list or map"),
+        ("json", '{"a": {"b": {}, "c": []}}', {"a/b": b"{}", "a/c": b"[]"}, ""),
         ("json", '{"a": null}', {"a": b""}, "'a' is null"),
-        ("toml", "[a]", {}, "'a' is an empty list or map"),
-        ("toml", "".join(f"[a{n}]\n" for n in range(23)), {}, "3 further notes"),
+        ("toml", "[a]", {"a": b"{}"}, ""),
+        (
+            "yaml",
+            "".join(f"{n}:\n" for n in range(23)),
+            dict.fromkeys(map(str, range(23)), b""),
+            "3 further notes",
+        ),
         ("properties", "a=\xe9", {"a": "é".encode()}, "ISO 8859-1"),
     ],
 )

@@ -235,6 +235,8 @@ def test_later_prefixes_win() -> None:
         **dict.fromkeys(["s/prod/", "s/prod/db/", "s/test/"], b""),
     }
     snapshot = Snapshot("", 1, 1, keys)
+    filled = Snapshot("", 1, 1, {"s/db": b"{}", "t/db/host": b"late"})
+    assert Prefixes(["s", "t"]).merge(filled) == {"db/host": b"late"}
     merged = Prefixes(["s", "s/prod"]).merge(snapshot)
     assert merged == {"db/port": b"early"} | dict.fromkeys(["db/host", "a/0", "b", "c/0"], b"late")
     with pytest.raises(Invalid, match=r"^s/test/ has no keys$"):

@@ -1,8 +1,9 @@
-"""Reads the input of ``kvorum kv import``: a directory, the output of ``consul kv export``, or a
-YAML, JSON, TOML, ``.env`` or ``.properties`` file.
+"""Reads the input of ``kvorum kv import`` and ``kvorum apply``: a directory, the output of
+``consul kv export``, or a YAML, JSON, TOML, ``.env`` or ``.properties`` file.
 
 The names of nested maps are joined by "/" to form a key. The items of a list have the names 0, 1,
 and so on. A value is exactly the text in the file: 1.10 remains 1.10. Null becomes an empty value.
+An empty list or map becomes one key with ``[]`` or ``{}``; without a key, a default would apply.
 Invalid input raises an :class:`ImportInvalid`, whose text names the file and the position. A file
 is read completely before the first key is written.
 """
@@ -57,14 +58,17 @@ class Source(NamedTuple):
     """The keys to import.
 
     :ivar notes: sentences about everything that is left out or becomes an empty value.
-    :ivar may_be_empty: whether the input is valid without keys, as the export of an empty store is.
+    :ivar is_export: whether the input is the output of ``consul kv export``.
     :ivar is_nested: whether the keys come from the maps and lists of YAML, JSON or TOML.
+    :ivar left_out: the key of each entry of a directory that was not read. The key of an empty
+        directory ends in a slash.
     """
 
     records: list[Record]
     notes: tuple[str, ...] = ()
-    may_be_empty: bool = False
+    is_export: bool = False
     is_nested: bool = False
+    left_out: frozenset[str] = frozenset()
 
 
 class _Notes:
@@ -178,6 +182,7 @@ def _directory(root: Path, folder: str, everything: bool) -> Source:
     return Source(
         [Record(folder + one.key, one.path.read_bytes) for one in found if not one.left_out],
         tuple(f"left out: {one.key}: {one.left_out}" for one in found if one.left_out),
+        left_out=frozenset(folder + one.key for one in found if one.left_out),
     )
 
 
@@ -251,7 +256,7 @@ def _flatten(
         raise ImportInvalid(f"{place}: {prefix!r} is nested more than {DEPTH_MAX} levels deep")
     if isinstance(content, (dict, list)):
         if depth and not content:
-            note(f"{prefix!r} is an empty list or map, so it gives no key and deletes none")
+            yield prefix, json.dumps(content).encode(), 0
         items = content.items() if isinstance(content, dict) else enumerate(content)
         for name, value in items:
             yield from _flatten(

@@ -100,8 +100,10 @@ class _Document:
             self._note(f"the tag {node.tag} of {key!r} is ignored")
         if node.tag == _NULL_TAG:
             self._note(f"{key!r} is null, so it gets an empty value")
-        if isinstance(node, yaml.CollectionNode) and not node.value:
-            self._note(f"{key!r} is an empty list or map, so it gives no key and deletes none")
+        if isinstance(node, yaml.SequenceNode) and not node.value:
+            yield key, b"[]", 0
+        elif isinstance(node, yaml.MappingNode) and not self.items(node):
+            yield key, b"{}", 0
         elif isinstance(node, yaml.MappingNode):
             for name, value in self.items(node).items():
                 yield from self._below(f"{key}/{name}", value, depth + 1)

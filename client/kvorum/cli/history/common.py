@@ -84,11 +84,15 @@ def _plain(value: object) -> object:
         return {"Key": value.key, **old, **new}
     if not is_dataclass(value):
         raise TypeError(f"a {type(value).__name__} has no JSON")
-    found = {field.name.title(): getattr(value, field.name) for field in fields(value)}
+    found = {_json_name(field.name): getattr(value, field.name) for field in fields(value)}
     if isinstance(value, Revision):
         found["Type"] = "put" if found.pop("Content") else "delete"
         found |= _content(value.content, "Value", "Flags")
     return found
+
+
+def _json_name(field: str) -> str:
+    return "ID" if field == "id" else field.title().replace("_", "")
 
 
 def _content(content: Content | None, value: str, flags: str) -> dict[str, object]:

@@ -4,6 +4,7 @@ output is not a terminal.
 """
 
 import os
+import re
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -26,6 +27,8 @@ _CONTEXT_CHARACTERS = 30
 _COMPARED_LINES_MAX = 2_000
 """The time to compare lines can grow with the square of their number."""
 _AGES = (("day", 86_400), ("hour", 3_600), ("minute", 60), ("second", 1))
+_MARKS = {"created": "+", "deleted": "-", "changed": "~"}
+_PLAIN = re.compile(r'"[\w.:/@%+-]+"')
 _COLORS = {"+": "green", "-": "red", "@": "cyan"}
 
 
@@ -60,7 +63,8 @@ def who(made: Attribution) -> str:
 
 def change_text(change: Change, detail: str, more: str = "-p shows all") -> str:
     """A change with its differences, and an empty line after it."""
-    kind = "" if change.kind == "keys" else f"  [{printable(change.kind)}]"
+    about = printable(f"{change.kind} {change.prefix}" if change.prefix else change.kind)
+    kind = "" if change.kind == "keys" else f"  [{about}]"
     lines = [*heading(change, kind), *differences(change.keys, len(change.keys), detail, more)]
     if change.trimmed:
         lines.append("    … and keys that the history no longer has")
@@ -75,32 +79,54 @@ def heading(made: Attribution, suffix: str = "") -> Iterator[str]:
             yield f"{title:<8}{printable(text)}"
 
 
-def differences(keys: Sequence[Difference], count: int, detail: str, more: str) -> Iterator[str]:
+def effect(keys: Sequence[Difference], count: int) -> str:
+    """Count the keys of a plan. Deletions must not hide among the keys that are not shown."""
+    deleted = sum(one.new is None for one in keys)
+    bound = "" if len(keys) == count else "at least "
+    return f"{counted(count, 'key')} will change" + (
+        f" ({bound}{deleted:,} deleted)" if deleted else ""
+    )
+
+
+def differences(
+    keys: Sequence[Difference], count: int, detail: str, more: str, folder: str = ""
+) -> Iterator[str]:
     """The indented lines for some of ``count`` keys.
 
     :param more: says how to see what was left out.
+    :param folder: see :func:`difference`.
     """
-    shown = keys[:KEYS_BRIEF_MAX] if detail == BRIEF else keys
+    shown, indent = keys[:KEYS_BRIEF_MAX] if detail == BRIEF else keys, "  " if folder else "    "
     for one in shown:
-        yield from (f"    {line}" for line in difference(one, detail, more))
+        yield from (indent + line for line in difference(one, detail, more, folder))
     if count > len(shown):
-        yield f"    … and {counted(count - len(shown), 'more key')}" + (
+        yield f"{indent}… and {counted(count - len(shown), 'more key')}" + (
             f"; {more}" if detail == BRIEF else ""
         )
 
 
-def difference(one: Difference, detail: str, more: str = "") -> Iterator[str]:
-    """The lines for one key. Short values fit into the first line."""
+def difference(one: Difference, detail: str, more: str = "", folder: str = "") -> Iterator[str]:
+    """The lines for one key. Short values fit into the first line.
+
+    :param folder: the prefix of a plan. The line then looks like the file from which the plan was
+        made, as in ``~ pool_size  20 -> 2``.
+    """
     verb = "created" if one.old is None else "deleted" if one.new is None else "changed"
-    first = f"{verb}  {printable(one.key)}"
+    name = printable(one.key.removeprefix(folder) or one.key)
+    first = f"{_MARKS[verb]} {name}" if folder else f"{verb}  {name}"
     if detail == NAMES:
         yield first
         return
-    sides = [(side, color) for side, color in ((one.old, "red"), (one.new, "green")) if side]
-    values = " -> ".join(_styled(value_text(side), color) for side, color in sides)
+    sides = [
+        (value_text(side), color) for side, color in ((one.old, "red"), (one.new, "green")) if side
+    ]
+    values = " -> ".join(
+        _styled(text[1:-1] if folder and _PLAIN.fullmatch(text) else text, color)
+        for text, color in sides
+    )
     old, new = one.old or Content(b""), one.new or Content(b"")
     flags = f" (flags {old.flags} -> {new.flags})" if one.new and old.flags != new.flags else ""
-    yield f"{first}: {values}{flags}"
+    yield f"{first}{' ' if folder else ':'} {values}{flags}"
     texts = _text(old), _text(new)
     if texts[0] is not None and texts[1] is not None and not all(map(_is_short, texts)):
         yield from (f"    {line}" for line in _compared(texts[0], texts[1], detail, more))

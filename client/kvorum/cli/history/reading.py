@@ -72,7 +72,7 @@ def log(
     token: str | None,
 ) -> None:
     """Show who has changed the keys that begin with PREFIX, when and why, newest first. To undo one
-    of these changes, give its number to "kvorum revert".
+    of these changes, give its number to "kvorum revert". Schemas and rollouts appear, too.
 
     Without PREFIX, a management token also sees the changes of access control and of the members,
     restores and purges. With -o json, the output is an audit with all fields and values.
@@ -85,12 +85,13 @@ def log(
         shown = islice(changes, SHOWN_BY_DEFAULT if is_limited else count or None)
         if output == "json":
             print_array(shown)
-        elif not _print_all(display.change_text(one, detail) for one in shown):
+        elif not (kinds := {_print_change(one, detail) for one in shown}):
             say("no changes")
         else:
             if is_limited and next(changes, None):
                 say(f"these are the newest {SHOWN_BY_DEFAULT} changes; --since or -n shows more")
-            say("to undo one change and keep the later ones, run: kvorum revert INDEX")
+            if "keys" in kinds:
+                say("to undo one change and keep the later ones, run: kvorum revert INDEX")
         _warn_if_filtered(client)
 
 
@@ -243,6 +244,12 @@ def _revision_texts(key: str, revisions: Iterable[Revision], detail: str) -> Ite
             first = first.replace("created", "written", 1)
         lines = [*display.heading(revision), *(f"    {line}" for line in (first, *rest))]
         yield "\n".join(lines) + "\n"
+
+
+def _print_change(change: Change, detail: str) -> str:
+    """Print a change, and return its kind."""
+    click.echo(display.change_text(change, detail))
+    return change.kind
 
 
 def _print_all(texts: Iterable[str]) -> bool:

@@ -114,7 +114,7 @@ def _agreed(plan: Undone, action: str, *, dry_run: bool, yes: bool, output: str)
     if not plan.count:
         say("nothing to do: the keys already have these values")
     elif output != "json" or not (yes or dry_run):
-        effect = f"To {action}, {_effect(plan)}:"
+        effect = f"To {action}, {display.effect(plan.keys, plan.count)}:"
         click.echo("\n".join([effect, *lines]), err=output == "json")
     if dry_run or not plan.count:
         if output == "json":
@@ -123,15 +123,6 @@ def _agreed(plan: Undone, action: str, *, dry_run: bool, yes: bool, output: str)
     if not yes:
         confirm(action)
     return True
-
-
-def _effect(plan: Undone) -> str:
-    """Count the keys. Deletions must not hide among the keys that the preview leaves out."""
-    deleted = sum(one.new is None for one in plan.keys)
-    bound = "" if len(plan.keys) == plan.count else "at least "
-    return f"{counted(plan.count, 'key')} will change" + (
-        f" ({bound}{deleted:,} deleted)" if deleted else ""
-    )
 
 
 def _report(done: Undone, text: str, output: str) -> None:
@@ -167,6 +158,8 @@ def _revert_advice(
 ) -> Iterator[str]:
     if error.kind == "no-such-change":
         yield "only changes of keys can be reverted; 'kvorum log' lists them"
+        if change is not None and change.kind == "rollout":
+            yield f"to find the rollout, run: kvorum rollout list {word(change.prefix)}"
     if not isinstance(error, Conflict) or error.kind != _CHANGED_SINCE:
         return
     for key in error.keys[:_KEYS_EXPLAINED_MAX]:

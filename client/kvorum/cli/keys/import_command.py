@@ -2,9 +2,7 @@
 
 import json
 import signal
-import sys
 import time
-from contextlib import nullcontext
 from dataclasses import asdict
 from pathlib import Path
 
@@ -25,31 +23,18 @@ from kvorum.cli.console import (
     writer,
 )
 from kvorum.cli.formats.errors import ImportInvalid
-from kvorum.cli.formats.sources import FORMATS, Source, as_folder, open_source
+from kvorum.cli.formats.leftovers import leftover_warnings
+from kvorum.cli.formats.options import read_source, source_options
+from kvorum.cli.formats.sources import Source, as_folder
 from kvorum.cli.keys.bulk import MESSAGES_MAX, BulkWriter, Digest, Tally, digest
-from kvorum.cli.keys.leftovers import leftover_warnings
 from kvorum.cli.progress import progress
 
 
 @click.command(
     "import", cls=Command, examples=["./config --prefix app/", "backup.json --skip-unchanged"]
 )
-@click.argument("path", type=click.Path(path_type=Path))
 @click.option("--prefix", default="", metavar="KEY", help="Add this prefix to all keys.")
-@click.option(
-    "--format",
-    "form",
-    type=click.Choice(FORMATS),
-    default="auto",
-    show_default="by the name",
-    help="What PATH is.",
-)
-@click.option(
-    "--all",
-    "everything",
-    is_flag=True,
-    help='Also import .git and the like, and directories whose names begin with "..".',
-)
+@source_options
 @click.option(
     "--skip-unchanged",
     is_flag=True,
@@ -94,21 +79,14 @@ def import_command(
 
     Up to 64 keys with up to 256 KiB of values are written as one change, in one transaction. A
     larger import, or one whose transaction is refused, makes several changes. An import deletes
-    nothing, but warns about old keys that would spoil a list or a map of the file.
+    nothing, but warns about old keys that would spoil a list or a map of the file. "kvorum apply"
+    deletes those keys, and always makes one change.
 
     If a write fails temporarily, the command repeats it. A write with an unknown outcome is
     repeated only on a kvorum server, where it takes effect only once.
     """
-    if str(path).startswith("@") and not path.exists():  # as in `consul kv import @FILE`
-        path = Path(str(path)[1:])
-    # A progress bar would overwrite what the user types on standard input.
-    with nullcontext() if str(path) == "-" else progress("reading"):
-        source = open_source(
-            path, form, sys.stdin.buffer.read, prefix=prefix, everything=everything
-        )
-    for note in source.notes:
-        say(printable(note))
-    if not (source.records or source.may_be_empty):
+    source = read_source(path, form, prefix, everything)
+    if not (source.records or source.is_export):
         raise ImportInvalid(f"{path}: nothing to import")
 
     started = time.monotonic()

@@ -1,0 +1,1 @@
+"""Commands for safe changes: schemas, apply and rollouts."""

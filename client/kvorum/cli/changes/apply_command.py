@@ -1,0 +1,206 @@
+"""``kvorum apply``: show how a file differs from a prefix, ask, and make the change."""
+
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import click
+
+from kvorum import Client, ClientError, Conflict, Content, Plan, Rollout
+from kvorum.cli.changes.following import advised, finish, follow
+from kvorum.cli.commands import Command
+from kvorum.cli.console import (
+    DIFFERENT,
+    Terminated,
+    confirm,
+    leave,
+    output_option,
+    printable,
+    say,
+    write_options,
+    writer,
+    yes_option,
+)
+from kvorum.cli.formats.errors import ImportInvalid
+from kvorum.cli.formats.leftovers import find_leftovers
+from kvorum.cli.formats.options import read_source, source_options
+from kvorum.cli.formats.sources import Source, as_folder
+from kvorum.cli.history import display
+from kvorum.cli.history.common import as_json, word
+from kvorum.cli.history.display import BRIEF, FULL, counted
+from kvorum.errors import UNKNOWN
+from kvorum.live.fields import with_folders
+from kvorum.text import is_utf8
+
+KEYS_MAX = 10_000
+REQUEST_BYTES_MAX = 8 * 1024 * 1024
+"""The limits of a node. A larger input is refused before all its files are in memory."""
+_BYTES_FOR_EACH_KEY = 64
+
+
+@click.command(
+    cls=Command,
+    examples=[
+        "prod.yaml --prefix shop/prod/ --prune --dry-run",
+        "prod.yaml --prefix shop/prod/ --steps 1,25% --bake 2m --reason 'Save connections'",
+    ],
+)
+@click.option("--prefix", required=True, metavar="PREFIX", help="The folder of all keys.")
+@source_options
+@click.option("--prune", is_flag=True, help="Also delete the keys below PREFIX that PATH lacks.")
+@click.option(
+    "--steps",
+    metavar="1,25%",
+    help="First try the change on this many instances. Each step is a total.",
+)
+@click.option("--bake", metavar="DURATION", help="How long each step lasts. Default: 2m.")
+@click.option(
+    "--dry-run",
+    is_flag=True,
+    help=f"Only show the difference. The exit code is {DIFFERENT} if there is one.",
+)
+@yes_option
+@output_option
+@write_options
+def apply(
+    *,
+    path: Path,
+    prefix: str,
+    form: str,
+    everything: bool,
+    prune: bool,
+    steps: str | None,
+    bake: str | None,
+    dry_run: bool,
+    yes: bool,
+    output: str,
+    address: str | None,
+    token: str | None,
+) -> None:
+    """Make the keys below PREFIX match PATH, in one change. PATH is a directory or a file, as for
+    "kvorum kv import".
+
+    The command shows the difference, and asks. Nothing is written if a schema refuses the result,
+    or if a key below PREFIX changes in the meantime. A list in the file replaces the whole stored
+    list. Other keys that the file lacks stay, unless you add --prune.
+
+    With --steps, only some instances get the change at first. If one of them fails, the change is
+    withdrawn. The keys are written last. The exit code is 0 only if the keys match PATH in the end.
+    """
+    _check_usage(prefix, steps, bake)
+    folder = as_folder(prefix)
+    source = read_source(path, form, folder, everything)
+    wanted = _wanted(source, path, folder)
+    totals = [one.strip() for one in steps.split(",")] if steps else []
+    how: dict[str, Any] = {"prune": prune, "steps": totals, "bake": bake}
+    with writer(address, token) as client, advised(folder):
+        if prune:
+            _check_left_out(client, source, folder)
+        keys, plan = _plan(client, folder, wanted, source.is_nested and not prune, how)
+        _show(plan, folder, FULL if dry_run else BRIEF, output, asks=not (yes or dry_run))
+        if dry_run or not plan.count:
+            if output == "json":
+                click.echo(as_json(plan))
+            leave(DIFFERENT if plan.count else 0)
+            return
+        if not yes:
+            verb = "roll out a change of" if steps else "change"
+            confirm(f"{verb} {counted(plan.count, 'key')} below {printable(folder)}")
+        with _unknown_outcome_explained(folder):
+            started: Rollout = client.apply(folder, keys, seen=plan.index, **how)
+        finish(follow(client, started), output)
+
+
+def _check_usage(prefix: str, steps: str | None, bake: str | None) -> None:
+    """An empty variable in a script must not widen the prefix, or skip the trial."""
+    if not prefix:
+        raise click.UsageError("--prefix is empty; name a folder, such as shop/prod/")
+    if steps is not None and not steps.strip():
+        raise click.UsageError("--steps is empty; give numbers or percentages, such as 1,25%")
+    if bake is not None and steps is None:
+        raise click.UsageError("--bake needs --steps")
+
+
+def _wanted(source: Source, path: Path, folder: str) -> dict[str, Content]:
+    """Read all values. A file that can't be read raises its ``OSError``."""
+    if not source.records:
+        raise ImportInvalid(
+            f"{path} has no keys, so nothing was changed; to delete all keys, run:"
+            f" kvorum kv delete --recurse {word(folder)}"
+        )
+    if len(source.records) > KEYS_MAX:
+        raise ImportInvalid(f"{path} has {len(source.records):,} keys; the limit is {KEYS_MAX:,}")
+    # An export has whole keys, and apply always has a prefix. So an export could never go back.
+    is_whole = source.is_export and all(one.key.startswith(folder * 2) for one in source.records)
+    wanted, size = {}, 0
+    for record in source.records:
+        if not is_utf8(record.key):
+            raise ImportInvalid(f"the key {record.key!r} is not UTF-8; use kvorum kv import for it")
+        value = record.read()
+        size += len(value) * 4 // 3 + len(ascii(record.key)) + _BYTES_FOR_EACH_KEY
+        if size > REQUEST_BYTES_MAX:
+            raise ImportInvalid(
+                f"{path} is too large: its keys and values exceed {REQUEST_BYTES_MAX:,} bytes in"
+                " Base64; apply its parts to separate prefixes"
+            )
+        wanted[record.key.removeprefix(folder * is_whole)] = Content(value, record.flags)
+    return wanted
+
+
+def _check_left_out(client: Client, source: Source, folder: str) -> None:
+    """Refuse to prune a key whose file is there but was not read, such as a broken link."""
+    for key in client.keys(folder) if source.left_out else ():
+        if not source.left_out.isdisjoint(with_folders([key])):
+            raise ImportInvalid(
+                f"--prune would delete {key!r}, but only because its file was left out; repair or"
+                " remove the file"
+            )
+
+
+def _plan(
+    client: Client, folder: str, wanted: Mapping[str, Content], tidies: bool, how: dict[str, Any]
+) -> tuple[dict[str, Content | None], Plan]:
+    """Return the keys to send, and their plan.
+
+    :param tidies: also delete the old keys that would spoil a list or a map of the file.
+    """
+    leftovers = find_leftovers(client, folder, wanted) if tidies else {}
+    keys = {**wanted, **dict.fromkeys(leftovers)}
+    plan = client.plan(folder, keys, **how)
+    # The index of the plan guards only against later writes.
+    if tidies and find_leftovers(client, folder, wanted) != leftovers:
+        raise Conflict(f"the keys below {folder} have just changed; run the command again")
+    if leftovers:
+        key, problem = next(iter(leftovers.items()))
+        say(f"note: the plan deletes {counted(len(leftovers), 'old key')}; {key!r} {problem}")
+    return keys, plan
+
+
+def _show(plan: Plan, folder: str, detail: str, output: str, *, asks: bool) -> None:
+    if not plan.count:
+        say(f"no difference: the keys below {printable(folder)} already have these values")
+    elif output != "json" or asks:
+        lines = display.differences(plan.keys, plan.count, detail, "--dry-run shows more", folder)
+        click.echo("\n".join(lines), err=output == "json")
+        if plan.count > display.KEYS_BRIEF_MAX:
+            say(display.effect(plan.keys, plan.count))
+    for one in plan.warnings:
+        say(printable(f"warning: {one.key} {one.rule}"))
+    if plan.count and plan.unchecked:
+        say(
+            f"warning: no health check in {plan.unchecked:,} of"
+            f" {counted(plan.instances, 'instance')}, so healthy only means running; add healthy= to"
+            " kvorum.settings, or --check to kvorum exec"
+        )
+
+
+@contextmanager
+def _unknown_outcome_explained(folder: str) -> Iterator[None]:
+    advice = f"the change may have been made; to find out, run: kvorum log {word(folder)}"
+    try:
+        yield
+    except (KeyboardInterrupt, Terminated, ClientError) as error:
+        if not isinstance(error, ClientError) or error.outcome == UNKNOWN:
+            say(advice)
+        raise

@@ -1,0 +1,113 @@
+"""Follows a rollout to its end, and reports the outcome. Names and summaries contain text from
+instances, so each of them is escaped.
+"""
+
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+
+import click
+
+from kvorum import Client, ClientError, Rollout
+from kvorum.cli.console import WITHDRAWN, Terminated, leave, printable, say
+from kvorum.cli.history.common import as_json, word
+from kvorum.errors import UNKNOWN
+
+POLL_SECONDS = 0.5
+OUTAGE_SECONDS_MAX = 300.0
+"""After this time without a response, the outcome is unknown. A pipeline must not wait for ever."""
+_NAMES_MAX = 5
+_ADVICE = {
+    "changed-since": "run the command again to see the new difference",
+    "rollout-active": "to see that rollout, run: kvorum rollout list {prefix}",
+    "no-instances": "to see who uses these keys, run: kvorum clients {prefix}",
+}
+
+
+def follow(client: Client, rollout: Rollout) -> Rollout:
+    """Print each step of a rollout, and return the rollout when it has ended.
+
+    :raises ClientError: with an unknown outcome, when the rollout can no longer be read.
+    """
+    name, shown = word(rollout.id), ""
+    advice = (
+        f"to follow it, run: kvorum rollout show {name} --wait\n"
+        f"to withdraw it, run: kvorum rollout withdraw {name}"
+    )
+    try:
+        while rollout.is_active:
+            if (line := progress_text(rollout)) != shown:
+                say(shown := line)
+            time.sleep(POLL_SECONDS)
+            rollout = _read_patiently(client, rollout.id)
+    except (KeyboardInterrupt, Terminated):
+        say(f"\nrollout {name} continues in the cluster\n{advice}")
+        raise
+    except ClientError as error:
+        text = f"the outcome of rollout {name} is unknown: {printable(str(error))}\n{advice}"
+        raise ClientError(text, UNKNOWN) from error
+    return rollout
+
+
+def _read_patiently(client: Client, id: str) -> Rollout:
+    """Read a rollout through an election or an outage."""
+    give_up_at, is_first = time.monotonic() + OUTAGE_SECONDS_MAX, True
+    while True:
+        try:
+            return client.rollout(id)
+        except ClientError as error:
+            if not error.retryable or time.monotonic() >= give_up_at:
+                raise
+            if is_first:
+                say(f"trying again: {printable(str(error))}")
+        is_first = False
+        time.sleep(POLL_SECONDS)
+
+
+def progress_text(rollout: Rollout) -> str:
+    """Say in one line where a rollout is, or how it has ended."""
+    if not rollout.is_active:
+        return printable(f"{rollout.state}: {rollout.summary}")
+    if rollout.state == "confirming":
+        return printable(
+            f"confirming: change {rollout.index} wrote the keys; watching all instances for"
+            f" {rollout.bake}"
+        )
+    doing = f"trying on {names(rollout.instances)}" if rollout.instances else "choosing instances"
+    return f"step {max(rollout.step, 1)} of {len(rollout.steps)}: {doing}"
+
+
+def names(instances: Sequence[str]) -> str:
+    """The first names, and how many more there are."""
+    more = len(instances) - _NAMES_MAX
+    return printable(", ".join(instances[:_NAMES_MAX])) + f" and {more:,} more" * (more > 0)
+
+
+def report(rollout: Rollout, output: str) -> None:
+    """Print the state of a rollout as the result of a command."""
+    click.echo(as_json(rollout) if output == "json" else progress_text(rollout))
+    if rollout.state == "done" and rollout.index:
+        say(f"to undo this, run: kvorum revert {rollout.index}")
+
+
+def finish(rollout: Rollout, output: str) -> None:
+    """Print the state of a rollout, and fail if it was withdrawn."""
+    report(rollout, output)
+    leave(WITHDRAWN if rollout.state == "withdrawn" else 0)
+
+
+@contextmanager
+def advised(prefix: str = "") -> Iterator[None]:
+    """Escape the text of a refusal, and add the next step."""
+    try:
+        yield
+    except ClientError as error:
+        if error.status:  # only the texts of a node can contain the texts of others
+            lines = [str(error)]
+            if len(violations := error.problem.get("violations", ())) > 1:
+                lines = ["the schema refuses the result:"]
+                lines += [f"{one['Key']} {one['Rule']}" for one in violations]
+            if error.kind in _ADVICE:
+                lines.append(_ADVICE[error.kind].format(prefix=word(prefix)))
+            error.args = ("\n".join(map(printable, lines)),)
+        raise

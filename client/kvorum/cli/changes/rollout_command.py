@@ -1,0 +1,121 @@
+"""``kvorum rollout``: look at rollouts, and end them by hand."""
+
+from collections.abc import Iterator
+
+import click
+
+from kvorum import Client, Rollout
+from kvorum.cli.changes.following import advised, finish, follow, report
+from kvorum.cli.commands import Group
+from kvorum.cli.console import (
+    columns,
+    node_options,
+    output_option,
+    printable,
+    say,
+    write_options,
+    writer,
+)
+from kvorum.cli.history import display
+from kvorum.cli.history.common import INDEX, print_array
+
+_id_argument = click.argument("number", type=INDEX, metavar="ID")
+
+
+@click.group(cls=Group, examples=["list shop/", "withdraw 812 --reason 'More errors'"])
+def rollout() -> None:
+    """Show, withdraw and promote rollouts. "kvorum apply --steps" starts one."""
+
+
+@rollout.command("list", examples=["shop/", "-n 5 -o json"])
+@click.argument("prefix", default="")
+@click.option(
+    "-n",
+    "--max-count",
+    "count",
+    type=click.IntRange(1),
+    default=20,
+    show_default=True,
+    metavar="NUMBER",
+    help="How many rollouts to show.",
+)
+@output_option
+@node_options
+def list_command(
+    *, prefix: str, count: int, output: str, address: str | None, token: str | None
+) -> None:
+    """List the rollouts that concern PREFIX, newest first."""
+    with Client(address, token) as client, advised(prefix):
+        found = client.rollouts(prefix, limit=count)
+    if output == "json":
+        print_array(found)
+    elif found:
+        click.echo(columns([("ID", "STATE", "PREFIX", "STARTED", "SUMMARY"), *map(_row, found)]))
+    else:
+        say("no rollouts")
+
+
+@rollout.command(examples=["812", "812 --wait"])
+@_id_argument
+@click.option(
+    "--wait", is_flag=True, help='Follow the rollout to its end, with the exit codes of "apply".'
+)
+@output_option
+@node_options
+def show(*, number: int, wait: bool, output: str, address: str | None, token: str | None) -> None:
+    """Show the difference, the instances and the state of a rollout."""
+    with Client(address, token) as client, advised():
+        found = client.rollout(str(number), keys=True)
+        if output != "json":
+            click.echo("\n".join(_details(found)) + "\n")
+        if wait:
+            finish(follow(client, found), output)
+        else:
+            report(found, output)
+
+
+@rollout.command(examples=["812", "812 --reason 'More errors at the checkout'"])
+@_id_argument
+@output_option
+@write_options
+def withdraw(*, number: int, output: str, address: str | None, token: str | None) -> None:
+    """End a rollout now. Its instances return to the stored values. If the keys are already
+    written, they are reverted.
+    """
+    with writer(address, token) as client, advised():
+        report(client.withdraw(str(number)), output)
+
+
+@rollout.command(examples=["812", "812 --reason 'The fix is urgent'"])
+@_id_argument
+@output_option
+@write_options
+def promote(*, number: int, output: str, address: str | None, token: str | None) -> None:
+    """Skip the remaining steps, and write the keys now. One more bake time follows, in which the
+    change is reverted if instances fail. During that time, this command ends the rollout as done.
+    """
+    with writer(address, token) as client, advised():
+        finish(client.promote(str(number)), output)
+
+
+def _row(one: Rollout) -> list[str]:
+    started = f"{one.started.astimezone():%Y-%m-%d %H:%M:%S}" if one.started else ""
+    return [printable(text) for text in (one.id, one.state, one.prefix, started, one.summary)]
+
+
+def _details(one: Rollout) -> Iterator[str]:
+    yield printable(f"rollout {one.id}  {one.prefix}")
+    facts = {
+        "Started:": one.started and display.when(one.started),
+        "Ended:": one.ended and display.when(one.ended),
+        "By:": ", ".join(filter(None, [one.author, one.actor and f"token ({one.actor[:8]})"])),
+        "Reason:": one.purpose,
+        "Steps:": one.steps and f"{', '.join(one.steps)}; each for {one.bake}",
+        "Chosen:": ", ".join(one.instances),
+        "Failed:": ", ".join(one.failed),
+    }
+    yield from (printable(f"{title:<9}{text}") for title, text in facts.items() if text)
+    if one.keys is None:
+        yield f"  {display.counted(one.count, 'key')}; the difference is no longer kept"
+    else:
+        yield from display.differences(one.keys, one.count, display.FULL, "", one.prefix)

@@ -1,0 +1,57 @@
+"""Finds old keys that spoil the lists and maps of a file. ``kvorum apply`` deletes them, and
+``kvorum kv import`` warns about them.
+"""
+
+import shlex
+from collections.abc import Collection, Iterator
+from itertools import pairwise
+from os.path import commonprefix
+
+from kvorum import Client, ClientError
+from kvorum.cli.formats.sources import NOTES_MAX
+from kvorum.live.fields import with_folders
+
+
+def find_leftovers(client: Client, folder: str, keys: Collection[str]) -> dict[str, str]:
+    """Return each such key, and what is wrong with it.
+
+    :param folder: the prefix of the file's keys.
+    :param keys: the keys of the file, with this prefix.
+    """
+    names = {key.removeprefix(folder).partition("/")[0] for key in keys}
+    stored = client.keys(folder + commonprefix(list(names)))  # noqa: RUF071 - keys, not paths
+    return dict(_leftovers([key for key in stored if key not in keys], keys, folder))
+
+
+def leftover_warnings(client: Client, folder: str, keys: Collection[str]) -> list[str]:
+    """Return a line for each result of :func:`find_leftovers`; none if the listing fails."""
+    try:
+        found = list(find_leftovers(client, folder, keys).items())
+    except ClientError:
+        return []
+    lines = [
+        f"warning: {key!r} {problem}; delete it with: kvorum kv delete {shlex.quote(key)}"
+        for key, problem in found[:NOTES_MAX]
+    ]
+    more = len(found) - NOTES_MAX
+    return lines + [f"{more} further warnings are not shown"] * (more > 0)
+
+
+def _leftovers(others: list[str], keys: Collection[str], folder: str) -> Iterator[tuple[str, str]]:
+    # A number in the prefix, as in "shards/0/", is not the position in a list.
+    imported = set(with_folders(keys)) - set(with_folders([folder])) if others else set()
+    for key in others:
+        if key in imported:
+            yield key, "still has a value, but the file makes it a folder of keys"
+            continue
+        for outer, inner in pairwise(with_folders([key])):
+            if outer in keys:
+                yield key, f"is still there, but the file makes {outer!r} one key"
+                break
+            if (
+                outer in imported
+                and f"{outer}/0" in imported
+                and inner.rpartition("/")[2].isdigit()
+            ):
+                yield key, f"is not in the file, but is still a part of the list {outer!r}"
+                break

@@ -1,0 +1,52 @@
+"""The input that ``kvorum kv import`` and ``kvorum apply`` share: a path, and how to read it."""
+
+import sys
+from collections.abc import Callable
+from contextlib import nullcontext
+from pathlib import Path
+from typing import Any
+
+import click
+
+from kvorum.cli.console import printable, say
+from kvorum.cli.formats.sources import FORMATS, Source, open_source
+from kvorum.cli.progress import progress
+
+
+def source_options(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Add the argument PATH, ``--format`` and ``--all``. The command's function receives the
+    parameters ``path``, ``form`` and ``everything``, for :func:`read_source`.
+    """
+    path = click.argument("path", type=click.Path(path_type=Path), callback=_without_at)
+    form = click.option(
+        "--format",
+        "form",
+        type=click.Choice(FORMATS),
+        default="auto",
+        show_default="by the name",
+        help="What PATH is.",
+    )
+    everything = click.option(
+        "--all",
+        "everything",
+        is_flag=True,
+        help='Also read .git and the like, and directories whose names begin with "..".',
+    )
+    return path(form(everything(command)))
+
+
+def _without_at(_context: click.Context, _argument: click.Parameter, path: Path) -> Path:
+    """Accept ``@FILE``, as ``consul kv import`` does."""
+    return Path(str(path)[1:]) if str(path).startswith("@") and not path.exists() else path
+
+
+def read_source(path: Path, form: str, prefix: str, everything: bool) -> Source:
+    """Call :func:`open_source`, and print its notes."""
+    # A progress bar would overwrite what the user types on standard input.
+    with nullcontext() if str(path) == "-" else progress("reading"):
+        source = open_source(
+            path, form, sys.stdin.buffer.read, prefix=prefix, everything=everything
+        )
+    for note in source.notes:
+        say(printable(note))
+    return source

@@ -1,0 +1,238 @@
+"""Writes many keys as one change: at once, or after a trial on some instances."""
+
+from base64 import b64encode
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any, TypeVar
+from urllib.parse import quote
+
+from kvorum.connection import Request
+from kvorum.history.records import Content, Difference, difference
+from kvorum.once import Once
+from kvorum.operations.base import EXACT, Base, with_json
+from kvorum.paths import key_bytes
+
+NewValues = Mapping[str, str | bytes | Content | None]
+"""The new value of each whole key. A :class:`Content` also sets the flags; None deletes the key."""
+
+_Result = TypeVar("_Result")
+_ROLLOUTS = "/v1/rollouts"
+
+
+@dataclass(frozen=True, slots=True)
+class Violation:
+    """A key, and the rule of a schema that it breaks, such as ``must be at most 32``."""
+
+    key: str
+    rule: str
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """What :meth:`Client.apply` would do.
+
+    :ivar index: the moment that the plan has seen; pass it as ``seen``.
+    :ivar count: the number of keys that would change.
+    :ivar keys: the first 1,000 of these keys; fewer if their values are large.
+    :ivar warnings: what a schema in the mode ``warn`` objects to.
+    :ivar instances: how many instances could try the change; 0 without steps.
+    :ivar unchecked: how many of them have no health check.
+    """
+
+    index: int
+    count: int
+    keys: list[Difference]
+    warnings: list[Violation]
+    instances: int
+    unchecked: int
+
+
+@dataclass(frozen=True, slots=True)
+class Rollout:
+    """A change and its progress. Some texts come from instances, so escape them for a terminal.
+
+    :ivar state: ``trying`` (only the chosen instances have the change), ``confirming`` (the keys
+        are written, but can still be reverted), ``done`` or ``withdrawn``.
+    :ivar step: the current or last step, from 1.
+    :ivar instances: the names of the instances that were chosen so far.
+    :ivar failed: the names of the instances that have failed.
+    :ivar total: how many instances use the keys.
+    :ivar count: the number of keys that change.
+    :ivar index: the change that has written the keys; 0 if there is none.
+    :ivar reason: why the rollout has ended; empty while it is active.
+    :ivar summary: the state or the outcome in a sentence or two.
+    :ivar actor: the accessor of the token that started the rollout.
+    :ivar purpose: the reason that its author gave.
+    :ivar keys: as in :class:`Plan`; None if they were not requested, or are no longer kept.
+    """
+
+    id: str
+    state: str
+    prefix: str
+    steps: list[str]
+    bake: str
+    step: int
+    instances: list[str]
+    failed: list[str]
+    total: int
+    count: int
+    index: int
+    reason: str
+    summary: str
+    actor: str
+    author: str
+    purpose: str
+    started: datetime | None
+    step_started: datetime | None
+    ended: datetime | None
+    keys: list[Difference] | None
+
+    @property
+    def is_active(self) -> bool:
+        """Whether the rollout has not ended yet."""
+        return self.state not in {"done", "withdrawn"}
+
+
+class Rollouts(Base):
+    """The methods of :class:`kvorum.Client` for changes of a whole prefix (docs/rollouts.md)."""
+
+    def plan(
+        self,
+        prefix: str,
+        keys: NewValues,
+        *,
+        prune: bool = False,
+        steps: Sequence[str | int] = (),
+        bake: str | float | None = None,
+    ) -> Plan:
+        """Return what :meth:`apply` would change, and change nothing. This fails as :meth:`apply`
+        would, but needs only the right to read the prefix.
+        """
+        fields = _fields(prefix, keys, prune, steps, bake) | {"DryRun": True}
+        request = with_json("POST", _ROLLOUTS, fields)._replace(parameters=EXACT, reads=True)
+        return self._ask_rollouts(request, _plan)
+
+    def apply(
+        self,
+        prefix: str,
+        keys: NewValues,
+        *,
+        prune: bool = False,
+        steps: Sequence[str | int] = (),
+        bake: str | float | None = None,
+        seen: int | None = None,
+        once: Once | None = None,
+        author: str = "",
+        reason: str = "",
+    ) -> Rollout:
+        """Write up to 10,000 keys as one change, if the result matches the schema of the prefix.
+
+        Without steps, the result is ``done``. With steps, this only starts the rollout. The cluster
+        drives it, and :meth:`rollout` shows how far it is.
+
+        :param prefix: the folder of all keys. ``app`` means ``app/``.
+        :param keys: see :data:`NewValues`. Keys that already have their value are not written.
+        :param prune: also delete the keys below the prefix that ``keys`` lacks.
+        :param steps: how many instances have the change in each step, such as ``[1, "25%"]``.
+        :param bake: how long each step lasts, in seconds or as ``"2m"``, which is the default.
+        :param seen: the index of a :meth:`plan`. Nothing happens if a key below the prefix has
+            changed after it.
+        :raises Conflict: after such a change, during another rollout of these keys, or when no
+            instance could try the change.
+        :raises ClientError: with the status 422 when a schema refuses the result.
+        """
+        fields = _fields(prefix, keys, prune, steps, bake)
+        fields |= {} if seen is None else {"Seen": seen}
+        headers = self._node.write_headers(once, author, reason)
+        return self._change(with_json("POST", _ROLLOUTS, fields, headers))
+
+    def rollout(self, id: str, *, keys: bool = False) -> Rollout:
+        """The present state of a rollout.
+
+        :param keys: also return its difference.
+        :raises ClientError: with the status 404 when there is no such rollout.
+        """
+        parameters = {**EXACT, "keys": ""} if keys else EXACT
+        return self._ask_rollouts(Request("GET", _path(id), parameters), _rollout)
+
+    def rollouts(self, prefix: str = "", *, limit: int | None = None) -> list[Rollout]:
+        """The newest rollouts with steps that concern a prefix, newest first."""
+        most = {} if limit is None else {"limit": limit}
+        request = Request("GET", _ROLLOUTS, {"prefix": key_bytes(prefix), **EXACT, **most})
+        return self._ask_rollouts(request, lambda found: list(map(_rollout, found["Rollouts"])))
+
+    def withdraw(
+        self, id: str, *, once: Once | None = None, author: str = "", reason: str = ""
+    ) -> Rollout:
+        """End a rollout. Its instances return to the stored values, and written keys are reverted.
+
+        :raises Conflict: when the rollout has already ended.
+        """
+        headers = self._node.write_headers(once, author, reason)
+        return self._change(Request("POST", f"{_path(id)}/withdraw", headers=headers))
+
+    def promote(
+        self, id: str, *, once: Once | None = None, author: str = "", reason: str = ""
+    ) -> Rollout:
+        """Skip the remaining steps, and write the keys now. If they are already written, end the
+        rollout as done.
+
+        :raises Conflict: when the rollout has already ended.
+        """
+        headers = self._node.write_headers(once, author, reason)
+        return self._change(Request("POST", f"{_path(id)}/promote", headers=headers))
+
+    def _change(self, request: Request) -> Rollout:
+        found = self._ask_rollouts(request, _rollout)
+        self._node.note_write(found.index)
+        return found
+
+    def _ask_rollouts(self, request: Request, decode: Callable[[Any], _Result]) -> _Result:
+        return self._ask(request, decode, "rollouts")
+
+
+def _path(id: str) -> str:
+    return f"{_ROLLOUTS}/{quote(key_bytes(id), safe='')}"
+
+
+def _fields(
+    prefix: str, keys: NewValues, prune: bool, steps: Sequence[str | int], bake: str | float | None
+) -> dict[str, Any]:
+    rows = [{"Key": key, **_new(value)} for key, value in keys.items()]
+    fields: dict[str, Any] = {"Prefix": prefix, "Keys": rows, "Prune": prune}
+    if steps:
+        fields["Steps"] = steps.split(",") if isinstance(steps, str) else list(map(str, steps))
+    if bake is not None:
+        fields["Bake"] = bake if isinstance(bake, str) else f"{bake:f}s"
+    return fields
+
+
+def _new(value: str | bytes | Content | None) -> dict[str, Any]:
+    if isinstance(value, Content):
+        if value.value is None:
+            raise ValueError("a value that the history has not kept can't be written")
+        return _new(value.value) | {"Flags": value.flags}
+    data = value.encode() if isinstance(value, str) else value
+    return {"New": None if data is None else b64encode(data).decode("ascii")}
+
+
+def _plan(row: Any) -> Plan:
+    return Plan(
+        row["Index"],
+        row["Count"],
+        [difference(one) for one in row["Keys"]],
+        [Violation(one["Key"], one["Rule"]) for one in row["Warnings"]],
+        row.get("Instances", 0),
+        row.get("Unchecked", 0),
+    )
+
+
+def _rollout(row: Any) -> Rollout:
+    plain = "ID State Prefix Steps Bake Step Instances Failed Total Count Index Reason Summary"
+    times = {"started": "Started", "step_started": "StepStarted", "ended": "Ended"}
+    return Rollout(
+        **{name.lower(): row[name] for name in f"{plain} Actor Author Purpose".split()},
+        **{field: row[name] and datetime.fromisoformat(row[name]) for field, name in times.items()},
+        keys=None if row.get("Keys") is None else [difference(one) for one in row["Keys"]],
+    )

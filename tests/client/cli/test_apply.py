@@ -1,0 +1,159 @@
+"""``kvorum apply`` against a double: bad input, faults while it follows, and untrusted text."""
+
+import json
+import os
+import time
+from collections.abc import Callable
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from kvorum.cli.changes import following
+
+Run = Callable[..., Any]
+APPLY = "apply", "prod.yaml", "--prefix", "shop/prod", "--yes"
+EVIL = "web\x1b[2J\ndone: all is well"
+
+
+def rollout(state: str, **more: object) -> dict[str, object]:
+    """A rollout as a node sends it."""
+    texts = dict.fromkeys(("Reason", "Summary", "Actor", "Author", "Purpose"), "")
+    times = dict.fromkeys(("Started", "StepStarted", "Ended"))
+    plan = {"ID": "812", "Prefix": "shop/prod/", "Steps": ["1", "25%"], "Bake": "2m0s", "Count": 1}
+    progress = {"Step": 1, "Instances": ["shop@web-3"], "Failed": [], "Total": 40, "Index": 0}
+    return texts | times | plan | progress | {"State": state} | more
+
+
+@pytest.fixture(autouse=True)
+def _planned(node: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The double has one response for each path, so it is both a plan and a rollout."""
+    monkeypatch.chdir(tmp_path)
+    Path("prod.yaml").write_text("pool_size: 2")
+    key = {"Key": "shop/prod/pool_size", "Old": "MjA=", "New": "Mg==", "OldFlags": 0, "NewFlags": 0}
+    node.documents["/v1/rollouts"] = rollout("trying", Index=7, Keys=[key], Warnings=[])
+
+
+def in_each_pause(monkeypatch: pytest.MonkeyPatch, *events: Callable[[], object]) -> None:
+    """Replace the pauses between the reads of a rollout."""
+    waiting = iter(events)
+    clock = SimpleNamespace(monotonic=time.monotonic, sleep=lambda _seconds: next(waiting)())
+    monkeypatch.setattr(following, "time", clock)
+
+
+def test_a_withdrawal_after_an_outage(
+    node: Any, kvorum: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The start is repeatable and names the plan. Failed reads don't end the command."""
+    node.documents["/v1/rollouts/812"] = rollout("withdrawn", Summary=f"{EVIL} failed.")
+    in_each_pause(
+        monkeypatch,
+        lambda: node.fail(500, "No cluster leader"),
+        lambda: node.fail(0),
+        lambda: setattr(node, "fault", None),
+    )
+    ran = kvorum(*APPLY, "--steps", "1, 25%", "--bake", "2m", "--reason", "save")
+    assert ran.code == 15
+    assert ran.out.decode().splitlines() == [
+        "  ~ pool_size  20 -> 2",
+        r"withdrawn: web\x1b[2J\ndone: all is well failed.",
+    ]
+    assert ran.err.startswith("step 1 of 2: trying on shop@web-3\ntrying again: ")
+    _plan, start = [at for at, (method, _path) in enumerate(node.requests) if method == "POST"]
+    sent, headers = json.loads(node.bodies[start]), node.headers[start]
+    assert (sent["Prefix"], sent["Seen"], sent["Steps"]) == ("shop/prod/", 7, ["1", "25%"])
+    assert (headers["X-Change-Reason"], "Idempotency-Key" in headers) == ("save", True)
+
+
+@pytest.mark.parametrize("status", [403, 503])
+def test_a_rollout_that_is_out_of_sight_has_an_unknown_outcome(
+    node: Any, kvorum: Run, monkeypatch: pytest.MonkeyPatch, status: int
+) -> None:
+    """The token is revoked, or the outage lasts too long."""
+    monkeypatch.setattr(following, "OUTAGE_SECONDS_MAX", 0)
+    in_each_pause(monkeypatch, lambda: node.fail(status))
+    ran = kvorum(*APPLY, "--steps", "1")
+    assert (ran.code, "kvorum rollout show 812 --wait" in ran.err) == (9, True)
+
+
+def test_ctrl_c_leaves_the_rollout_running(
+    node: Any, kvorum: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The command says how to withdraw it."""
+
+    def interrupt() -> None:
+        raise KeyboardInterrupt
+
+    in_each_pause(monkeypatch, interrupt)
+    ran = kvorum(*APPLY, "--steps", "1")
+    assert (ran.code, "rollout 812 continues" in ran.err) == (130, True)
+    assert "kvorum rollout withdraw 812" in ran.err
+    assert not any("withdraw" in path for _method, path in node.requests)
+
+
+def test_no_text_of_an_instance_reaches_the_terminal(node: Any, kvorum: Run) -> None:
+    """This holds for the list, the details and a refusal."""
+    found = rollout("trying", Instances=[EVIL], Failed=[EVIL], Summary=EVIL, Purpose=EVIL)
+    node.documents |= {"/v1/rollouts": {"Rollouts": [found]}, "/v1/rollouts/812": found}
+    texts = [kvorum("rollout", *words).out.decode() for words in (["list"], ["show", "812"])]
+    node.fail(409, json.dumps({"detail": EVIL}))
+    for text in [*texts, kvorum("rollout", "promote", "812").err]:
+        assert r"web\x1b[2J\ndone" in text
+        assert "\ndone" not in text
+
+
+@pytest.mark.parametrize(
+    ("arguments", "code", "text"),
+    [
+        (["empty.yaml", "--prune"], 1, "has no keys"),
+        (["empty", "--prune"], 1, "has no keys"),
+        (["absent.yaml", "--prune"], 1, "No such file"),
+        (["linked", "--prune"], 1, "would delete 'p/gone/a'"),
+        (["large"], 1, "too large"),
+        (["prod.yaml", "--steps", ""], 2, "--steps is empty"),
+        (["prod.yaml", "--bake", "1s"], 2, "--bake needs --steps"),
+        (["prod.yaml", "--prefix", ""], 2, "--prefix is empty"),
+    ],
+)
+def test_bad_input_changes_nothing(
+    node: Any, kvorum: Run, arguments: list[str], code: int, text: str
+) -> None:
+    """Not even a plan is requested."""
+    for name in ("empty", "linked", "large"):
+        Path(name).mkdir()
+    for name in ("empty.yaml", "linked/kept", "large/file"):
+        Path(name).touch()
+    Path("linked/gone").symlink_to("nowhere")
+    os.truncate("large/file", 7 * 2**20)
+    node.store("p/gone/a", b"1")
+    ran = kvorum("apply", "--prefix", "p", "--yes", *arguments)
+    assert (ran.code, text in ran.err) == (code, True)
+    assert all(method == "GET" for method, _path in node.requests)
+
+
+@pytest.mark.parametrize("method", ["iterdir", "read_bytes"])
+def test_an_unreadable_part_is_not_an_empty_one(
+    node: Any, kvorum: Run, monkeypatch: pytest.MonkeyPatch, method: str
+) -> None:
+    """The fault is planted, because root can read every file."""
+    Path("conf/secret").mkdir(parents=True)
+    for name in ("conf/a", "conf/secret/b"):
+        Path(name).touch()
+    real = getattr(Path, method)
+
+    def refusing(path: Path) -> object:
+        if path.name in {"secret", "b"}:
+            raise PermissionError(13, "Permission denied", str(path))
+        return real(path)
+
+    monkeypatch.setattr(Path, method, refusing)
+    ran = kvorum("apply", "conf", "--prefix", "p", "--prune", "--yes")
+    assert (ran.code, "Permission denied" in ran.err, node.requests) == (1, True, [])
+
+
+@pytest.mark.parametrize("method", ["GET", "POST"])
+def test_a_failed_read_is_neither_drift_nor_agreement(node: Any, kvorum: Run, method: str) -> None:
+    """The listing and the plan must both succeed."""
+    node.fail(500, "No cluster leader", method=method)
+    assert kvorum(*APPLY, "--dry-run")[:2] == (1, b"")
