@@ -2,7 +2,7 @@
 
 from base64 import b64encode
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
 from datetime import datetime
 from typing import Any, TypeVar
 from urllib.parse import quote
@@ -34,7 +34,7 @@ class Plan:
 
     :ivar index: the moment that the plan has seen; pass it as ``seen``.
     :ivar count: the number of keys that would change.
-    :ivar keys: the first 1,000 of these keys; fewer if their values are large.
+    :ivar keys: these keys; only the first ones if their values are large.
     :ivar warnings: what a schema in the mode ``warn`` objects to.
     :ivar instances: how many instances could try the change; 0 without steps.
     :ivar unchecked: how many of them have no health check.
@@ -109,8 +109,8 @@ class Rollouts(Base):
         """Return what :meth:`apply` would change, and change nothing. This fails as :meth:`apply`
         would, but needs only the right to read the prefix.
         """
-        fields = _fields(prefix, keys, prune, steps, bake) | {"DryRun": True}
-        request = with_json("POST", _ROLLOUTS, fields)._replace(parameters=EXACT, reads=True)
+        body = _body(prefix, keys, prune, steps, bake) | {"DryRun": True}
+        request = with_json("POST", _ROLLOUTS, body)._replace(parameters=EXACT, reads=True)
         return self._ask_rollouts(request, _plan)
 
     def apply(
@@ -142,10 +142,10 @@ class Rollouts(Base):
             instance could try the change.
         :raises ClientError: with the status 422 when a schema refuses the result.
         """
-        fields = _fields(prefix, keys, prune, steps, bake)
-        fields |= {} if seen is None else {"Seen": seen}
+        body = _body(prefix, keys, prune, steps, bake)
+        body |= {} if seen is None else {"Seen": seen}
         headers = self._node.write_headers(once, author, reason)
-        return self._change(with_json("POST", _ROLLOUTS, fields, headers))
+        return self._change(with_json("POST", _ROLLOUTS, body, headers))
 
     def rollout(self, id: str, *, keys: bool = False) -> Rollout:
         """The present state of a rollout.
@@ -196,16 +196,16 @@ def _path(id: str) -> str:
     return f"{_ROLLOUTS}/{quote(key_bytes(id), safe='')}"
 
 
-def _fields(
+def _body(
     prefix: str, keys: NewValues, prune: bool, steps: Sequence[str | int], bake: str | float | None
 ) -> dict[str, Any]:
     rows = [{"Key": key, **_new(value)} for key, value in keys.items()]
-    fields: dict[str, Any] = {"Prefix": prefix, "Keys": rows, "Prune": prune}
+    body: dict[str, Any] = {"Prefix": prefix, "Keys": rows, "Prune": prune}
     if steps:
-        fields["Steps"] = steps.split(",") if isinstance(steps, str) else list(map(str, steps))
+        body["Steps"] = steps.split(",") if isinstance(steps, str) else list(map(str, steps))
     if bake is not None:
-        fields["Bake"] = bake if isinstance(bake, str) else f"{bake:f}s"
-    return fields
+        body["Bake"] = bake if isinstance(bake, str) else f"{bake:f}s"
+    return body
 
 
 def _new(value: str | bytes | Content | None) -> dict[str, Any]:
@@ -229,10 +229,9 @@ def _plan(row: Any) -> Plan:
 
 
 def _rollout(row: Any) -> Rollout:
-    plain = "ID State Prefix Steps Bake Step Instances Failed Total Count Index Reason Summary"
-    times = {"started": "Started", "step_started": "StepStarted", "ended": "Ended"}
-    return Rollout(
-        **{name.lower(): row[name] for name in f"{plain} Actor Author Purpose".split()},
-        **{field: row[name] and datetime.fromisoformat(row[name]) for field, name in times.items()},
-        keys=None if row.get("Keys") is None else [difference(one) for one in row["Keys"]],
-    )
+    names = {one.name: one.name.title().replace("_", "") for one in fields(Rollout)} | {"id": "ID"}
+    found = {field: row[name] for field, name in names.items() if field != "keys"}
+    for field in ("started", "step_started", "ended"):
+        found[field] = found[field] and datetime.fromisoformat(found[field])
+    keys = None if row.get("Keys") is None else [difference(one) for one in row["Keys"]]
+    return Rollout(**found, keys=keys)

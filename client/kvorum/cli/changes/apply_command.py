@@ -1,6 +1,6 @@
 """``kvorum apply``: show how a file differs from a prefix, ask, and make the change."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -31,6 +31,7 @@ from kvorum.cli.history.common import as_json, word
 from kvorum.cli.history.display import BRIEF, FULL, counted
 from kvorum.errors import UNKNOWN
 from kvorum.live.fields import with_folders
+from kvorum.operations.rollouts import NewValues
 from kvorum.text import is_utf8
 
 KEYS_MAX = 10_000
@@ -122,7 +123,7 @@ def _check_usage(prefix: str, steps: str | None, bake: str | None) -> None:
         raise click.UsageError("--bake needs --steps")
 
 
-def _wanted(source: Source, path: Path, folder: str) -> dict[str, Content]:
+def _wanted(source: Source, path: Path, folder: str) -> NewValues:
     """Read all values. A file that can't be read raises its ``OSError``."""
     if not source.records:
         raise ImportInvalid(
@@ -131,9 +132,9 @@ def _wanted(source: Source, path: Path, folder: str) -> dict[str, Content]:
         )
     if len(source.records) > KEYS_MAX:
         raise ImportInvalid(f"{path} has {len(source.records):,} keys; the limit is {KEYS_MAX:,}")
-    # An export has whole keys, and apply always has a prefix. So an export could never go back.
+    # An export has whole keys. With the prefix added again, it could never return to its place.
     is_whole = source.is_export and all(one.key.startswith(folder * 2) for one in source.records)
-    wanted, size = {}, 0
+    wanted, size = dict[str, bytes | Content](), 0
     for record in source.records:
         if not is_utf8(record.key):
             raise ImportInvalid(f"the key {record.key!r} is not UTF-8; use kvorum kv import for it")
@@ -144,7 +145,8 @@ def _wanted(source: Source, path: Path, folder: str) -> dict[str, Content]:
                 f"{path} is too large: its keys and values exceed {REQUEST_BYTES_MAX:,} bytes in"
                 " Base64; apply its parts to separate prefixes"
             )
-        wanted[record.key.removeprefix(folder * is_whole)] = Content(value, record.flags)
+        key = record.key.removeprefix(folder) if is_whole else record.key
+        wanted[key] = Content(value, record.flags) if source.is_export else value
     return wanted
 
 
@@ -159,8 +161,8 @@ def _check_left_out(client: Client, source: Source, folder: str) -> None:
 
 
 def _plan(
-    client: Client, folder: str, wanted: Mapping[str, Content], tidies: bool, how: dict[str, Any]
-) -> tuple[dict[str, Content | None], Plan]:
+    client: Client, folder: str, wanted: NewValues, tidies: bool, how: dict[str, Any]
+) -> tuple[NewValues, Plan]:
     """Return the keys to send, and their plan.
 
     :param tidies: also delete the old keys that would spoil a list or a map of the file.
@@ -190,8 +192,8 @@ def _show(plan: Plan, folder: str, detail: str, output: str, *, asks: bool) -> N
     if plan.count and plan.unchecked:
         say(
             f"warning: no health check in {plan.unchecked:,} of"
-            f" {counted(plan.instances, 'instance')}, so healthy only means running; add healthy= to"
-            " kvorum.settings, or --check to kvorum exec"
+            f" {counted(plan.instances, 'instance')}, so healthy only means running;"
+            " add healthy= to kvorum.settings, or --check to kvorum exec"
         )
 
 
