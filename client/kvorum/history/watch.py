@@ -147,7 +147,8 @@ class Watch:
                 with self._interruptible(response):
                     yield from self._decode(url, _pieces(response))
             except (requests.RequestException, TransportError, OSError) as error:
-                self._node.avoid(url)
+                if not self._closed.is_set():
+                    self._node.avoid(url)
                 raise self._node.unanswered(error, request, url) from error
             except ClientError:
                 if not self._closed.is_set():

@@ -31,15 +31,24 @@ class Invalid(KvorumError, ValueError):  # pydantic notes the place only of a Va
 def rejection(error: BaseException, values: Iterable[bytes], key: str = "") -> Invalid:
     """Describe an error of the application's code. The result does not refer to the error.
 
-    A message can contain a value in any form. So the message is shown only if it stands literally
-    in the function that raised the error. Otherwise the result names this function and the line.
-
     :param values: the values of the keys.
     :param key: the key that the code has checked; empty if it has checked all settings.
     """
     if isinstance(error, Invalid):
         own = error.key.removeprefix(f"{key}/") if key else error.key
         return Invalid("/".join(filter(None, (key, own))), error.rule)
+    text = description(error, values)
+    if key and text.startswith(("must ", f"{key} ")):
+        return Invalid(key, text.removeprefix(f"{key} "))
+    return Invalid(key, f"was refused: {text}" if key else f"the application refused it: {text}")
+
+
+def description(error: BaseException, values: Iterable[bytes]) -> str:
+    """Say what the application's code has raised, without showing one of these values.
+
+    A message can contain a value in any form. So the message is shown only if it stands literally
+    in the function that raised the error. Otherwise the result names this function and the line.
+    """
     text = type(error).__name__
     if frames := list(traceback.walk_tb(error.__traceback__)):
         code, line = frames[-1][0].f_code, frames[-1][1]
@@ -49,9 +58,7 @@ def rejection(error: BaseException, values: Iterable[bytes], key: str = "") -> I
             encoded = message.encode(errors="replace")
             if not any(len(one) >= _TELLING_BYTES_MIN and one in encoded for one in values):
                 text = message
-    if key and text.startswith(("must ", f"{key} ")):
-        return Invalid(key, text.removeprefix(f"{key} "))
-    return Invalid(key, f"was refused: {text}" if key else f"the application refused it: {text}")
+    return text
 
 
 def trace(error: BaseException) -> str:

@@ -7,54 +7,57 @@ import os
 import random
 import threading
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from contextlib import closing
+from contextlib import closing, nullcontext
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, Generic, TypeVar
 
 from kvorum.client import Client
 from kvorum.errors import ClientError
 from kvorum.history.watch import Watch
 from kvorum.live import process, reports
 from kvorum.live.copies import Copy
-from kvorum.live.errors import rejection, trace
+from kvorum.live.errors import Invalid, trace
 from kvorum.live.fields import Keys
+from kvorum.live.health import Health
 from kvorum.live.prefixes import Prefixes, Snapshot
 from kvorum.live.remote import Remote
 from kvorum.live.reports import Reporter, shortened
-from kvorum.live.start import Rejected, Source, Start, State, Timings, judge
+from kvorum.live.start import Rejected, Source, Start, State, Timings
+from kvorum.live.switch import Application, Switch
+from kvorum.live.trials import Candidate, Receipts
 
 T = TypeVar("T")
 
 log = logging.getLogger("kvorum")
 
 
-class _Verdict(NamedTuple):
-    """The outcome of the last change whose callbacks have ended. Reports describe it."""
-
-    state: State[Any]
-    rejected: Rejected | None
-    unknown: list[str]
-
-    @property
-    def newest(self) -> Snapshot:
-        return (self.rejected or self.state).snapshot
-
-
 class _Run:
-    """The part of a follower that belongs to one process."""
+    """The part of a follower that belongs to one process.
 
-    def __init__(self, reporter: Reporter) -> None:
-        self.reporter = reporter
+    :ivar news: set when the follower's thread shall stop waiting, and begin with a new read.
+    """
+
+    receipts: Receipts
+    reporter: Reporter
+
+    def __init__(self) -> None:
         self.pid = os.getpid()
-        self.closed = threading.Event()
+        self.is_closed = False
+        self.news = threading.Event()
         self.thread_id = 0
         self.watch: Watch | None = None
+        self.health: Health | None = None
 
     @property
     def is_over(self) -> bool:
-        return self.closed.is_set() or self.pid != os.getpid()
+        return self.is_closed or self.pid != os.getpid()
+
+    def interrupt(self) -> None:
+        self.news.set()
+        if (watch := self.watch) is not None:
+            watch.close()
 
 
 class Follower(Generic[T]):
@@ -68,6 +71,9 @@ class Follower(Generic[T]):
         the new one. An exception rejects the change.
     :param undo: called after ``apply`` has raised, with the rejected value and the old one.
         :attr:`current` is the old one again.
+    :param restore: called in place of ``apply`` for the return from a candidate, which can't be
+        rejected. By default, ``apply`` is used.
+    :param healthy: the health check; see :class:`Health`.
     :param settle: returns pauses in seconds, to turn a burst of changes into one call of ``apply``.
         The keys are read again after each pause, until a pause has passed without a change.
     :param unknown: returns those of some valid keys that ``parse`` ignores.
@@ -76,11 +82,9 @@ class Follower(Generic[T]):
     :param copy_dir: replaces ``KVORUM_COPY_DIR``.
     :param model: the name and the version of what ``parse`` accepts; see :class:`Copy`.
     :raises ValueError: when the prefixes or the name can't be used.
-    :ivar state: the settings in force, after :meth:`start`.
     """
 
-    state: State[T]
-    _verdict: _Verdict
+    _switch: Switch[T]
 
     def __init__(
         self,
@@ -91,6 +95,8 @@ class Follower(Generic[T]):
         parse: Callable[[Keys], T],
         apply: Callable[[T, T], object],
         undo: Callable[[T, T], object] = lambda _rejected, _old: None,
+        restore: Callable[[T, T], object] | None = None,
+        healthy: Callable[[], object] | None = None,
         settle: Callable[[], Iterable[float]] | None = None,
         unknown: Callable[[Keys], list[str]] = lambda _keys: [],
         hint: Callable[[str], str] = lambda _key: "",
@@ -101,13 +107,19 @@ class Follower(Generic[T]):
     ) -> None:
         self.name = reports.instance_name(name)
         self._prefixes = Prefixes(prefixes, allow_empty)
-        self._parse, self._apply, self._undo, self._unknown = parse, apply, undo, unknown
-        self._settle, self._hint = settle, hint
+        apply, undo, restore = (partial(self._change, f) for f in (apply, undo, restore or apply))
+        self._code = Application(parse, apply, undo, restore, unknown, hint)
+        self._settle, self._healthy = settle, healthy
         self._timings = timings or Timings()
         self._remote = Remote(client, self._prefixes)
         self._copy = Copy(copy_dir, self._remote.node.urls, self._prefixes.names, model)
         self._fatal: Rejected | None = None
-        self._run = self._new_run()
+        self._run = self._new_run(None)
+
+    @property
+    def state(self) -> State[T]:
+        """The settings in force, after :meth:`start`."""
+        return self._switch.state
 
     @property
     def current(self) -> T:
@@ -116,13 +128,21 @@ class Follower(Generic[T]):
 
     @property
     def source(self) -> Source:
-        """Where the value comes from: ``cluster``, ``history`` or ``copy``."""
+        """Where the value comes from: ``cluster``, ``history``, ``copy`` or ``trial``."""
         return self.state.source
 
     @property
     def index(self) -> int:
         """The revision of the value: the index of the last change that it includes."""
         return self.state.snapshot.revision
+
+    @property
+    def rollout(self) -> str:
+        """The id of the rollout whose candidate is in force, or else an empty text. The time in
+        which callbacks begin or end the trial counts, too.
+        """
+        switch = self._switch
+        return switch.candidate.rollout if switch.is_trying and switch.candidate else ""
 
     def start(self) -> T:
         """Return the first value, and begin to follow. ``apply`` is not called for this value.
@@ -132,18 +152,24 @@ class Follower(Generic[T]):
         """
         start = None
         try:
-            start = Start(self._remote, self._copy, self._parse, self._timings)
-            self.state, rejected = start.run()
+            start = Start(self._remote, self._copy, self._code.parse, self._timings)
+            first, rejected = start.run()
         except BaseException:
             # One report of the invalid keys, so that a program that can't start is listed.
             self._fatal = start.fatal if start else None
             self.close(goodbye=self._fatal is None)
             raise
-        self._verdict = _Verdict(self.state, rejected, self._find_unknown(self.state, []))
+        self._switch = Switch(self._prefixes, self._code, first, rejected)
         process.add(self)
-        first = self.current
         self._launch(self._run, 0)
-        return first
+        return first.value
+
+    def reject_trial(self, problem: Invalid) -> None:
+        """Give up the candidate in force, and tell the cluster. Any thread may call this."""
+        if self._switch.is_trying and (candidate := self._switch.candidate) is not None:
+            candidate.problem = problem
+            self._run.reporter.wake(urgent=True)
+            self._run.interrupt()
 
     def close(self, *, goodbye: bool = True) -> None:
         """Stop following. The value stays, and a call of ``apply`` that has begun continues.
@@ -152,51 +178,68 @@ class Follower(Generic[T]):
         """
         if (run := self._run).is_over:
             return
-        run.closed.set()
+        run.is_closed = True
         process.members.discard(self)
         self._copy.cancel()
-        if (watch := run.watch) is not None:
-            watch.close()
+        run.interrupt()
+        if run.health is not None:
+            run.health.close()
         run.reporter.close(goodbye=goodbye)
         self._remote.node.close()
 
     def after_fork(self) -> None:
         """Continue in the child as a new process, without the parent's sockets and locks."""
-        parent, self._run = self._run, self._new_run()
+        parent, self._run = self._run, self._new_run(self._run.receipts.candidate)
         if parent.watch is not None:
             parent.watch.leave_to_parent()
         self._copy.after_fork()
         # If callbacks were under way, they run again in the child. But a callback that has itself
         # made this fork would then fork without end.
-        if parent.thread_id == threading.get_ident() and self.state is not self._verdict.state:
-            self._verdict = _Verdict(self.state, None, [])
+        if parent.thread_id == threading.get_ident():
+            self._switch.skip_callbacks()
         process.after_the_fork(partial(self._launch, self._run, self._timings.fork_seconds))
 
-    def _new_run(self) -> _Run:
-        return _Run(Reporter(self._remote.node, self._describe, self._timings))
+    def _new_run(self, candidate: Candidate | None) -> _Run:
+        run = _Run()
+        run.receipts = Receipts(candidate, self._timings.trial_seconds, run.interrupt)
+        run.reporter = Reporter(self._remote.node, self._describe, run.receipts, self._timings)
+        if self._healthy is not None:
+            run.health = Health(
+                self._healthy,
+                self._timings,
+                values=lambda: self.state.keys.values(),  # noqa: PLW0108 - the state changes
+                rollout=lambda: self._switch.verdict.rollout,
+                changed=run.reporter.wake,
+            )
+        return run
 
     def _launch(self, run: _Run, report_after_seconds: float) -> None:
         if not run.is_over:
             self._schedule_copy()
+            if run.health is not None:
+                run.health.start()
             run.reporter.start(report_after_seconds)
             process.in_background("kvorum-settings", self._follow, run)
 
     def _follow(self, run: _Run) -> None:
         """Read all keys for each new connection. This covers a restore, a replaced cluster,
-        a changed permission and a history that no longer reaches back.
+        a changed permission and a history that no longer reaches back. A trial begins and ends with
+        a new connection, too. So keys that the rollout has just written are never missed.
         """
         run.thread_id = threading.get_ident()
         pause, failure = self._timings.pause_seconds, None
         while not run.is_over:
-            snapshot = None
+            run.news.clear()
+            snapshot, candidate = None, run.receipts.candidate
             try:
-                snapshot = self._read()
+                self._end_failed_trial(run)
+                snapshot = self._read(candidate.base if candidate else 0)
                 if failure is not None:
                     log.info("the settings in %s follow the cluster again", self._prefixes)
                 failure = None
-                self._offer(run, snapshot)
+                self._offer(run, snapshot, candidate)
                 run.reporter.wake()  # a node that has restarted has lost the reports
-                for number, _ in enumerate(self._stream(run, snapshot)):
+                for number, _ in enumerate(self._stream(run, snapshot, candidate)):
                     pause = self._timings.pause_seconds if number else pause
             except ClientError as error:
                 if snapshot is None and failure != (error.status == 403) and not run.is_over:
@@ -207,109 +250,92 @@ class Follower(Generic[T]):
                 log.error("following %s failed\n%s", self._prefixes, trace(error))  # noqa: TRY400 - the text may show a value
             if not run.is_over:
                 # The delay is random, so that the clients of a failed node don't return together.
-                run.closed.wait(random.uniform(0, pause))  # noqa: S311 - no secret
+                run.news.wait(random.uniform(0, pause))  # noqa: S311 - no secret
             pause = min(2 * pause, 5 * self._timings.pause_seconds)
 
-    def _read(self) -> Snapshot:
-        snapshot, node, known = self._remote.read(), self._remote.node, self._verdict.newest
-        if snapshot.is_behind(known) or snapshot.is_behind(self.state.snapshot):
+    def _end_failed_trial(self, run: _Run) -> None:
+        """Return to the stored settings without a read, because the cluster may be gone."""
+        tried = self._switch.candidate
+        if tried is not None and self._switch.is_trying and (tried.problem or tried.has_lapsed):
+            self._offer(run, self._switch.verdict.newest, tried if tried.problem else None)
+
+    def _read(self, index_min: int = 0) -> Snapshot:
+        # Nodes that hang must not keep this thread from ending a trial.
+        snapshot = self._remote.read(hurry=self._switch.is_trying)
+        node, known = self._remote.node, self._switch.verdict.newest
+        is_behind = snapshot.is_behind(known) or snapshot.is_behind(self.state.snapshot)
+        if is_behind or snapshot.index < index_min:
             node.avoid(node.url)
             raise ClientError(f"{node.url} has older keys than this process")
         if snapshot.cluster == known.cluster and snapshot.revision < known.revision:
             return replace(snapshot, revision=known.revision)  # the history has dropped a deletion
         return snapshot
 
-    def _stream(self, run: _Run, start: Snapshot) -> Iterator[None]:
+    def _stream(self, run: _Run, start: Snapshot, candidate: Candidate | None) -> Iterator[None]:
         """Offer the changes of one connection, and yield after each event."""
         if run.is_over:
             return
         watch = run.watch = self._remote.watch(start, run.reporter.id)
-        with closing(self._remote.follow(watch, start)) as snapshots:
-            while not run.is_over and (snapshot := next(snapshots, None)):
-                self._offer(run, snapshot)
+        with closing(self._remote.follow(watch, start, run.reporter.wake)) as snapshots:
+            while not (run.is_over or run.news.is_set()) and (snapshot := next(snapshots, None)):
+                self._offer(run, snapshot, candidate)
                 yield
 
-    def _offer(self, run: _Run, snapshot: Snapshot) -> None:
+    def _offer(self, run: _Run, snapshot: Snapshot, candidate: Candidate | None) -> None:
         """Put keys into force if they are new and valid, and report the outcome."""
-        before, known = self._verdict, self._verdict.newest
-        is_known = (known.cluster, known.revision) == (snapshot.cluster, snapshot.revision)
-        is_judged = before.rejected or before.state.source == "cluster"
-        if snapshot.is_behind(known) or (is_known and is_judged and known.keys == snapshot.keys):
+        switch = self._switch
+        if snapshot.is_behind(switch.verdict.newest):
             return
-        found = judge(self._prefixes, self._parse, snapshot, "cluster")
-        if self._settle and isinstance(found, State) and found.value != before.state.value:
+        if candidate is not None and candidate.has_lapsed:
+            candidate = None
+        if self._settle and not (candidate or switch.is_trying) and switch.would_change(snapshot):
             snapshot = self._settled(run, snapshot, self._settle())
-            found = judge(self._prefixes, self._parse, snapshot, "cluster")
-        if run.is_over:
-            return
-        if isinstance(found, State):
-            found = self._switch(before.state, found)
-        if isinstance(found, Rejected):
-            self.state, self._verdict = before.state, before._replace(rejected=found)
-            log.warning(
-                "revision %d of the settings in %s was rejected: %s; revision %d stays in force",
-                *(snapshot.revision, self._prefixes, found.problem, self.index),
-            )
-        else:
-            self._verdict = _Verdict(found, None, self._find_unknown(found, before.unknown))
-            log.info("revision %d of the settings in %s is in force", self.index, self._prefixes)
+        if not run.is_over and switch.offer(snapshot, candidate):
             self._schedule_copy()
-        run.reporter.wake(urgent=isinstance(found, Rejected))
+            run.reporter.wake(urgent=switch.verdict.rejected is not None)
 
     def _settled(self, run: _Run, snapshot: Snapshot, pauses: Iterable[float]) -> Snapshot:
         """Read ahead of the stream. :meth:`_offer` later skips the events that this includes."""
         for seconds in pauses:
-            if run.closed.wait(seconds) or (newer := self._read()).revision == snapshot.revision:
+            if run.news.wait(seconds) or (newer := self._read()).revision == snapshot.revision:
                 break
             snapshot = newer
         return snapshot
 
-    def _switch(self, old: State[T], new: State[T]) -> State[T] | Rejected:
-        if new.keys == old.keys:
-            new = replace(new, value=old.value)
-        self.state = new
-        try:
-            if new.value is not old.value and new.value != old.value:
-                self._apply(old.value, new.value)
-        except BaseException as error:  # noqa: BLE001 - the application's code
-            process.pass_on_kill(error)
-            self.state = old
-            log.error("a callback for %s failed\n%s", self._prefixes, trace(error))  # noqa: TRY400 - the text may show a value
-            problem = rejection(error, [*old.keys.values(), *new.keys.values()])
-        else:
-            return new
-        self._undo(new.value, old.value)
-        return Rejected(new.snapshot, problem)
+    def _change(self, callback: Callable[[T, T], object], old: T, new: T) -> None:
+        with health.changing() if (health := self._run.health) else nullcontext():
+            callback(old, new)
 
     def _schedule_copy(self) -> None:
-        if (state := self._verdict.state).source != "copy" and not self._run.is_over:
+        """The stored settings don't run during a trial, so they can't prove themselves."""
+        verdict = self._switch.verdict
+        if (state := verdict.stored).source != "copy" and not (verdict.trial or self._run.is_over):
             self._copy.store_after(self._timings.copy_seconds, state.snapshot, state.value)
 
-    def _find_unknown(self, state: State[T], before: list[str]) -> list[str]:
-        found = [shortened(key) for key in self._unknown(state.keys)[: reports.UNKNOWN_KEYS_MAX]]
-        if found and found != before:
-            named = ", ".join(key + self._hint(key) for key in found)
-            log.warning("no field reads these keys in %s: %s", self._prefixes, named)
-        return found
-
     def _describe(self) -> dict[str, Any]:
-        who = {"Name": self.name, "Prefixes": self._prefixes.names}
+        report: dict[str, Any] = {"Name": self.name, "Prefixes": self._prefixes.names}
         if self._fatal is not None:
-            return {**who, "Index": 0, "Rejected": _described(self._fatal)}
-        state, rejected, unknown = self._verdict
+            return {**report, "Index": 0, "Rejected": _rejection(self._fatal)}
+        # The verdict is read first, so that no success of earlier settings speaks for it.
+        verdict = self._switch.verdict
+        if (health := self._run.health) is not None:
+            report["Check"] = health.describe(verdict.rollout)
+        if (candidate := verdict.candidate) is not None:
+            problem = candidate.problem
+            report["Trial"] = {"Rollout": verdict.rollout, "Rejected": problem and _rule(problem)}
         return {
-            **who,
-            "Cluster": state.snapshot.cluster,
-            "Index": state.snapshot.revision,
-            "Source": state.source,
-            "Rejected": rejected and _described(rejected),
-            "Unknown": unknown,
+            **report,
+            "Cluster": verdict.stored.snapshot.cluster,
+            "Index": verdict.stored.snapshot.revision,
+            "Source": verdict.stored.source,
+            "Rejected": verdict.rejected and _rejection(verdict.rejected),
+            "Unknown": verdict.unknown,
         }
 
 
-def _described(rejected: Rejected) -> dict[str, Any]:
-    return {
-        "Index": rejected.snapshot.revision,
-        "Key": shortened(rejected.problem.key),
-        "Rule": shortened(rejected.problem.rule),
-    }
+def _rejection(rejected: Rejected) -> dict[str, Any]:
+    return {"Index": rejected.snapshot.revision, **_rule(rejected.problem)}
+
+
+def _rule(problem: Invalid) -> dict[str, str]:
+    return {"Key": shortened(problem.key), "Rule": shortened(problem.rule)}

@@ -1,7 +1,7 @@
 """The requests with which live settings read and follow their keys."""
 
 from base64 import b64decode
-from collections.abc import Generator, Iterator
+from collections.abc import Callable, Generator, Iterator
 from contextlib import closing
 from typing import Any
 
@@ -18,6 +18,7 @@ from kvorum.paths import key_bytes
 
 ANSWER_SECONDS = 10.0
 """Longer than a node waits for a leader, so that the node can say what is wrong."""
+HURRIED_SECONDS = 3.0
 REVISIONS_MAX = 100
 """How many changes a start looks back for valid settings."""
 _AVAILABLE = {"consistency": "available"}
@@ -35,9 +36,13 @@ class Remote:
         self.prefixes = prefixes
         self._selection: Parameters = {"prefix": list(map(key_bytes, prefixes.names)), **EXACT}
 
-    def read(self) -> Snapshot:
-        """Read the current keys, from any node that has a leader."""
-        request = Request("GET", "/v1/settings", self._selection, answer_seconds=ANSWER_SECONDS)
+    def read(self, *, hurry: bool = False) -> Snapshot:
+        """Read the current keys, from any node that has a leader.
+
+        :param hurry: True to give each node only a short time.
+        """
+        seconds = HURRIED_SECONDS if hurry else ANSWER_SECONDS
+        request = Request("GET", "/v1/settings", self._selection, answer_seconds=seconds)
         return _snapshot(self._document(request, self.node.send(request, patient=False)))
 
     def read_from(self, url: str, at: int | None = None) -> Snapshot:
@@ -64,8 +69,13 @@ class Remote:
         """Prepare a watch that begins after a snapshot, for a process that reports."""
         return Watch(self.node, self._selection, str(start.index), {"X-Kvorum-Process": process})
 
-    def follow(self, watch: Watch, start: Snapshot) -> Generator[Snapshot]:
-        """The keys after each event of one connection. If this ends, read the keys again."""
+    def follow(
+        self, watch: Watch, start: Snapshot, on_rollout: Callable[[], None]
+    ) -> Generator[Snapshot]:
+        """The keys after each event of one connection. If this ends, read the keys again.
+
+        :param on_rollout: called when a rollout on these keys begins or ends.
+        """
         snapshot = start
         with closing(watch.connect()) as events:
             for number, event in enumerate(events):
@@ -74,6 +84,8 @@ class Remote:
                 ):
                     return
                 if isinstance(event, Change):
+                    if event.kind == "rollout":
+                        on_rollout()
                     if (changed := _after(snapshot, event)) is None:
                         return
                     snapshot = changed

@@ -1,4 +1,4 @@
-"""Tells the cluster which settings this process uses, for "who runs what"."""
+"""Tells the cluster which settings this process uses, for "who runs what" and for rollouts."""
 
 import itertools
 import json
@@ -16,13 +16,14 @@ from typing import Any
 from kvorum.connection import Connection, Request
 from kvorum.errors import ClientError
 from kvorum.live import process
+from kvorum.live.remote import HURRIED_SECONDS
 from kvorum.live.start import Timings
+from kvorum.live.trials import Receipts
 from kvorum.text import escaped
 
 NAME_BYTES_MAX = 256
 TEXT_BYTES_MAX = 256
 UNKNOWN_KEYS_MAX = 20
-_ANSWER_SECONDS = 3.0
 
 log = logging.getLogger("kvorum")
 
@@ -53,14 +54,20 @@ class Reporter:
     """The reports of one process. It has its own thread, so that a slow callback can't stop them.
 
     :param describe: returns the fields of a report.
+    :param receipts: gets the responses.
     :ivar id: identifies this start of the process.
     """
 
     def __init__(
-        self, node: Connection, describe: Callable[[], dict[str, Any]], timings: Timings
+        self,
+        node: Connection,
+        describe: Callable[[], dict[str, Any]],
+        receipts: Receipts,
+        timings: Timings,
     ) -> None:
         self.id = secrets.token_urlsafe(12)
         self._node, self._describe, self._timings = node, describe, timings
+        self._receipts = receipts
         self._sequence = itertools.count(1)
         self._news, self._may_begin = threading.Event(), threading.Event()
         self._has_begun = self._is_closed = False
@@ -99,14 +106,16 @@ class Reporter:
         while (sequence := next(self._sequence)) and not self._is_closed:
             share = random.uniform(0.9, 1.0)  # noqa: S311 - no secret
             try:
-                self._send(self._node, sequence, _ANSWER_SECONDS)
+                self._receipts.take(*self._send(self._node, sequence, HURRIED_SECONDS))
             except ClientError as error:
+                self._receipts.miss()
                 if not 400 <= error.status < 500:
                     share = random.uniform(0.1, 0.5)  # noqa: S311 - no secret
                 elif error.status != refusal:
                     log.warning("the cluster refuses the reports of this process: %s", error)
                 refusal = error.status
-            self._news.wait(share * self._timings.report_seconds)
+            self._receipts.expire()
+            self._news.wait(min(share * self._timings.report_seconds, self._receipts.next_seconds))
             self._news.clear()
 
     def _send_last(self, goodbye: bool) -> None:
@@ -117,16 +126,18 @@ class Reporter:
 
     def _send(
         self, node: Connection, sequence: int, seconds: float, *, goodbye: bool = False
-    ) -> None:
+    ) -> tuple[dict[str, Any], str]:
+        """Send one report. Return the receipt, and the id of the cluster."""
+        report = {**self._describe(), "Sequence": sequence, "Goodbye": goodbye}
         request = Request(
             "PUT",
             f"/v1/clients/{self.id}",
-            body=json.dumps(
-                {**self._describe(), "Sequence": sequence, "Goodbye": goodbye}
-            ).encode(),
+            body=json.dumps(report).encode(),
             headers={"Content-Type": "application/json"},
             reads=True,  # so any node may get it again
             answer_seconds=seconds,
         )
         if (response := node.send(request, patient=False)).status_code >= 300:
             raise node.refused(request, response)
+        cluster = response.headers.get("X-Kvorum-Cluster") or report.get("Cluster", "")
+        return node.json(response, dict), cluster

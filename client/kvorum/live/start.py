@@ -19,7 +19,7 @@ from kvorum.live.process import in_background
 from kvorum.live.remote import Remote
 
 T = TypeVar("T")
-Source = Literal["cluster", "history", "copy", "fixed"]
+Source = Literal["cluster", "history", "copy", "trial", "fixed"]
 
 _NEXT_NODE_SECONDS = 0.5
 """How long a start waits for one node before it also asks the next one."""
@@ -39,6 +39,11 @@ class Timings:
     :ivar goodbye_seconds: for the cluster to take the goodbye.
     :ivar pause_seconds: at most, before the first attempt to connect again. This limit doubles with
         each failure, up to five times its value.
+    :ivar check_seconds: between two health checks. A check fails once for each such period that it
+        takes.
+    :ivar start_period_seconds: for the first successful health check after the start, and after
+        each change. Failures don't count meanwhile.
+    :ivar trial_seconds: for the cluster to confirm a trial. Then the stored settings return.
     """
 
     start_seconds: float = 4.0
@@ -48,6 +53,9 @@ class Timings:
     fork_seconds: float = 3.0
     goodbye_seconds: float = 2.0
     pause_seconds: float = 1.0
+    check_seconds: float = 2.0
+    start_period_seconds: float = 0.0
+    trial_seconds: float = 30.0
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,7 +2,7 @@
 
 import inspect
 import logging
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Generic, Self, TypeVar
@@ -37,7 +37,7 @@ class Settings(Generic[T]):
         if (keys := fixed_keys()) is not None:
             self._fixed = State(model.parse(keys), keys, "fixed", _NOWHERE)
         else:
-            self._follower = follow(apply=self._changed, undo=self._undo)
+            self._follower = follow(apply=self._changed, undo=self._undo, restore=self._restore)
             self._follower.start()
 
     @property
@@ -52,7 +52,8 @@ class Settings(Generic[T]):
     @property
     def source(self) -> Source:
         """Where the settings in force come from: ``cluster``, ``history`` (an earlier revision,
-        because the newest one was invalid at the start), ``copy`` (the disk), or ``fixed``.
+        because the newest one was invalid at the start), ``copy`` (the disk), ``trial`` (a
+        rollout tries them on this instance), or ``fixed``.
         """
         return self._state().source
 
@@ -131,12 +132,19 @@ class Settings(Generic[T]):
             self._notified.append(callback)
 
     def _undo(self, rejected: T, old: T) -> None:
-        for callback in reversed(self._notified):
-            try:
-                callback(rejected, old)
-            except BaseException as error:  # noqa: BLE001 - the others must still run
-                process.pass_on_kill(error)
-                log.error("a callback failed to return to the old settings\n%s", trace(error))  # noqa: TRY400 - the text may show a value
+        _call_all(reversed(self._notified), rejected, old)
+
+    def _restore(self, candidate: T, stored: T) -> None:
+        _call_all(list(self._callbacks) if self._fixed is None else [], candidate, stored)
+
+
+def _call_all(callbacks: Iterable[Callable[[T, T], object]], left: T, earlier: T) -> None:
+    for callback in callbacks:
+        try:
+            callback(left, earlier)
+        except BaseException as error:  # noqa: BLE001 - the others must still run
+            process.pass_on_kill(error)
+            log.error("a callback failed to return to the old settings\n%s", trace(error))  # noqa: TRY400 - the text may show a value
 
 
 def settings(
@@ -144,6 +152,7 @@ def settings(
     prefix: str | Sequence[str],
     *,
     name: str | None = None,
+    healthy: Callable[[], object] | None = None,
     client: Client | None = None,
     allow_empty: bool | Collection[str] = False,
     copy_dir: Path | str | None = None,
@@ -162,14 +171,19 @@ def settings(
     :param prefix: a folder of keys, or up to 16 folders of which later ones win.
     :param name: the name under which ``kvorum clients`` lists this process; ``program@host`` by
         default. Processes with the same name count as one instance.
+    :param healthy: tells rollouts whether this process works. It is called without arguments every
+        two seconds, in a background thread. It fails if it raises, hangs, or returns something
+        false other than None. Three failures in a row make the process unhealthy.
     :param client: by default, a new client that reads ``KVORUM_HTTP_ADDR`` and the other variables.
     :param allow_empty: True if each prefix may lack keys, or else those prefixes that may.
     :param copy_dir: by default ``KVORUM_COPY_DIR`` or ``~/.cache/kvorum``.
     :param timings: replaces the time limits.
     :raises Invalid: when the keys are invalid, and no earlier settings are known.
     :raises ClientError: when no node answers or the token is refused, and there is no copy.
-    :raises TypeError: when the model can't be used.
+    :raises TypeError: when the model can't be used, or ``healthy`` is no plain function.
     """
+    if healthy is not None and (not callable(healthy) or inspect.iscoroutinefunction(healthy)):
+        raise TypeError("healthy must be a plain function, such as lambda: pool.ping()")
     described = Model(model)
 
     def follow(**callbacks: Any) -> Follower[T]:
@@ -177,6 +191,7 @@ def settings(
             client,
             prefix,
             name=name,
+            healthy=healthy,
             parse=described.parse,
             unknown=described.unknown,
             hint=described.hint,

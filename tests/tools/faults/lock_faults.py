@@ -100,7 +100,7 @@ class Candidate:
 class Tenure:
     """One holder's time, by the monotonic clock that all processes share.
 
-    :ivar believed: the last moment at which the holder was told that its lock is not lost.
+    :ivar believed: the last moment at which the lock still reported that it was held.
     :ivar called: when its callback ran.
     """
 

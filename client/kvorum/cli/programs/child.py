@@ -3,15 +3,18 @@
 The program gets its own process group, so that stopping it also stops what it has started.
 """
 
+import errno
 import os
 import select
 import signal
 import subprocess
 import sys
+import threading
 import time
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, suppress
+from queue import Empty, SimpleQueue
 from typing import Any, Self
 
 import click
@@ -27,6 +30,7 @@ _INTERRUPTS = ("SIGINT", "SIGQUIT")
 _INTERRUPT_SECONDS_MIN = 1.0
 _GUARD = 'while read -r line; do group=$line; done; [ -z "$group" ] || kill -s KILL -- "-$group"'
 """Kills the last process group that was named, when the pipe from this process closes."""
+_IGNORED_BY_PYTHON = (signal.SIGPIPE, signal.SIGXFSZ)
 _PR_SET_CHILD_SUBREAPER = 36
 _GLANCE_SECONDS = 0.1
 
@@ -79,12 +83,15 @@ class Child:
         self.code: int | None = None
         self._arguments, self._stop_seconds = arguments, stop_seconds
         self._pid = 0
+        self._environ: Mapping[bytes, bytes] = {}
         self._is_ending = False
         self._interrupted_until = self._ended_at = float("-inf")
         self._fatal_codes: set[int] = set()
         self._signals: deque[int] = deque()
         self._guard: subprocess.Popen[bytes] | None = None
         self._terminal: int | None = None
+        self._helpers: dict[int, SimpleQueue[int]] = {}
+        self._helpers_lock = threading.Lock()
         self._exit = ExitStack()
         # The pipe is never closed, because other threads may call wake at any time.
         self._wakeups, self._waker = os.pipe()
@@ -118,6 +125,9 @@ class Child:
     def __exit__(self, *_exception: object) -> None:
         with self._exit:
             self.stop()
+            with self._helpers_lock:
+                for pid in self._helpers:
+                    _send(-pid, signal.SIGKILL)
 
     @property
     def was_told_to_end(self) -> bool:
@@ -139,12 +149,39 @@ class Child:
                 list(self._arguments),
                 environ,
                 setpgroup=0,
-                setsigdef=(signal.SIGPIPE, signal.SIGXFSZ),  # Python ignores these
+                setsigdef=_IGNORED_BY_PYTHON,
             )
         except OSError as error:
             raise NotStarted(self._arguments[0], error) from error
-        self.code = None
+        self.code, self._environ = None, environ
         self._tell_guard(str(self._pid))
+
+    def run_beside(self, command: str, seconds: float) -> int | None:
+        """Run a shell command with the program's variables, and without input and output. Call this
+        from another thread, because the main thread reaps the command.
+
+        :return: the exit code; None if the command was killed because the time was over.
+        :raises OSError: when the program does not run, or the system refuses.
+        """
+        codes: SimpleQueue[int] = SimpleQueue()
+        with self._helpers_lock:  # the command may end before its pid is noted
+            if not self._pid:
+                raise ProcessLookupError(errno.ESRCH, "the program does not run")
+            pid = os.posix_spawn(
+                "/bin/sh",
+                ["sh", "-c", command],
+                self._environ,
+                file_actions=[(os.POSIX_SPAWN_OPEN, n, os.devnull, os.O_RDWR, 0) for n in range(3)],
+                setpgroup=0,
+                setsigdef=_IGNORED_BY_PYTHON,
+            )
+            self._helpers[pid] = codes
+        try:
+            return codes.get(timeout=seconds)
+        except Empty:
+            return None
+        finally:
+            _send(-pid, signal.SIGKILL)  # also what it has left in the background
 
     def wake(self) -> None:
         """Make :meth:`wait` check its condition. Any thread may call this."""
@@ -159,6 +196,11 @@ class Child:
             if until():
                 return
             self._step(seconds)
+
+    def idle(self, until: Callable[[], bool]) -> None:
+        """Between two starts, wait until the condition is true or this process is told to end."""
+        while not (until() or self.was_told_to_end):
+            self._step(_GLANCE_SECONDS)
 
     def stop(self) -> int:
         """End the program, and then the rest of its process group: with SIGTERM, and with SIGKILL
@@ -205,18 +247,22 @@ class Child:
         elif self._signals:
             number = self._signals.popleft()
             is_for_program = self.code is None and signal.Signals(number).name in _TO_PROGRAM
-            _send(self._pid if is_for_program else -self._pid, number)
+            if self._pid:
+                _send(self._pid if is_for_program else -self._pid, number)
         with suppress(ChildProcessError):
             while (found := os.waitpid(-1, os.WNOHANG | os.WUNTRACED))[0]:
                 if found[0] == self._pid:
                     self._judge(found[1])
+                elif not os.WIFSTOPPED(found[1]):
+                    with self._helpers_lock:
+                        if (codes := self._helpers.pop(found[0], None)) is not None:
+                            codes.put(_exit_code(found[1]))
 
     def _judge(self, status: int) -> None:
         if os.WIFSTOPPED(status):
             self._follow_stop(os.WSTOPSIG(status))
             return
-        code = os.waitstatus_to_exitcode(status)
-        self.code, self._ended_at = code if code >= 0 else 128 - code, time.monotonic()
+        self.code, self._ended_at = _exit_code(status), time.monotonic()
         # While the program has the terminal, Ctrl-C does not reach this process.
         had_terminal = self._move_terminal(self._pid, os.getpgrp())
         is_interrupted = had_terminal and self.code == 128 + signal.SIGINT
@@ -256,6 +302,11 @@ class Child:
         if self._guard is not None and self._guard.stdin is not None:
             with suppress(BrokenPipeError):
                 self._guard.stdin.write(f"{group}\n".encode())
+
+
+def _exit_code(status: int) -> int:
+    code = os.waitstatus_to_exitcode(status)
+    return code if code >= 0 else 128 - code
 
 
 def _send(target: int, number: int) -> bool:

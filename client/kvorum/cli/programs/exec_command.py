@@ -4,17 +4,20 @@ import os
 import random
 import socket
 import threading
+from functools import partial
 from pathlib import PurePath
 from queue import SimpleQueue
 
 import click
 
-from kvorum import Client
+from kvorum import Client, Timings
 from kvorum.cli.commands import Command
 from kvorum.cli.console import leave, node_options, say, show_warnings
 from kvorum.cli.programs.child import Child, seconds_option, stop_option
 from kvorum.cli.programs.environment import Environment
+from kvorum.live.errors import Invalid
 from kvorum.live.follower import Follower
+from kvorum.live.health import FAILURES_MIN
 from kvorum.live.reports import NAME_BYTES_MAX, shortened
 
 QUIET_SECONDS = 1.0
@@ -48,15 +51,30 @@ class Restarts:
         child.start(first)
         while True:
             child.wait(until=lambda: not (self._wanted.empty() or child.was_told_to_end))
-            if child.code is not None:
+            if child.code is not None and not self._outlives_trial(follower):
                 return child.stop()
             variables, done = self._wanted.get()
-            say(f"kvorum: restarting the program with revision {follower.index}")
+            is_trial = follower.source == "trial"
+            what = f"rollout {follower.rollout}" if is_trial else f"revision {follower.index}"
+            say(f"kvorum: restarting the program with {what}")
             code = child.stop()
             if child.was_told_to_end:
                 return code
             child.start(variables)
             done.set()
+
+    def _outlives_trial(self, follower: Follower[Variables]) -> bool:
+        """Reject a candidate on which the program has ended. Return True if a restart waits."""
+        child = self._child
+        if child.was_told_to_end or not (rollout := follower.rollout):
+            return False
+        if self._wanted.empty():
+            problem = Invalid("", f"the program exited with code {child.code}")
+            say(f"kvorum: rollout {rollout} was rejected: {problem}")
+            follower.reject_trial(problem)
+        child.stop()
+        child.idle(until=lambda: not (self._wanted.empty() and follower.rollout))
+        return not (self._wanted.empty() or child.was_told_to_end)
 
 
 @click.command(
@@ -92,6 +110,17 @@ class Restarts:
     default=5,
     about="The longest random delay of a restart, so that instances don't restart together.",
 )
+@click.option(
+    "--check",
+    metavar="COMMAND",
+    help="A shell command that exits with 0 while the program is healthy. Rollouts depend on it.",
+)
+@seconds_option(
+    "--start-period",
+    (0, _DAY_SECONDS),
+    default=30,
+    about="How long --check may fail after each start, until its first success.",
+)
 @stop_option(_DAY_SECONDS)
 @node_options
 def exec(  # noqa: A001 - the name of the command
@@ -102,6 +131,8 @@ def exec(  # noqa: A001 - the name of the command
     allow_empty: tuple[str, ...],
     name: str | None,
     restart_delay: float,
+    check: str | None,
+    start_period: float,
     stop_timeout: float,
     address: str | None,
     token: str | None,
@@ -110,11 +141,15 @@ def exec(  # noqa: A001 - the name of the command
 
     The key db-pool.size becomes DB_POOL_SIZE. An invalid change, a lost permission or an outage
     leaves the program running. The program gets the signals of this command. When it ends, its exit
-    code becomes that of this command.
+    code becomes that of this command. But if it ends while a rollout tries a change on it, it is
+    started again with the stored keys.
     """
+    if check is not None and not check.strip():
+        raise click.UsageError("--check is empty; give a command, or leave the option out")
     show_warnings()
     child = Child(program, stop_timeout)
     restarts = Restarts(child)
+    timings = Timings(start_period_seconds=start_period)
     own_name = shortened(f"{PurePath(program[0]).name}@{socket.gethostname()}", NAME_BYTES_MAX)
     try:
         follower = Follower(
@@ -123,9 +158,11 @@ def exec(  # noqa: A001 - the name of the command
             name=name or own_name,
             parse=Environment(env_prefix, program, os.environb).build,
             apply=restarts.apply,
+            healthy=partial(_check, child, check, timings) if check else None,
             settle=lambda: _pauses(restart_delay),
             allow_empty=allow_empty,
             model=("kvorum exec", env_prefix),
+            timings=timings,
         )
     except ValueError as error:
         raise click.UsageError(str(error)) from error
@@ -136,6 +173,17 @@ def exec(  # noqa: A001 - the name of the command
         finally:
             follower.close(goodbye=code == 0 or child.was_told_to_end)
     leave(code)
+
+
+def _check(child: Child, command: str, timings: Timings) -> None:
+    """Run the health check. It may take as long as a function may before it counts as unhealthy."""
+    try:
+        code = child.run_beside(command, FAILURES_MIN * timings.check_seconds)
+    except OSError as error:
+        raise Invalid("", f"the health check can't be started: {error.strerror}") from error
+    if code != 0:
+        outcome = "hangs" if code is None else f"exited with code {code}"
+        raise Invalid("", f"the health check {outcome}")
 
 
 def _pauses(delay_seconds: float) -> list[float]:

@@ -1,0 +1,202 @@
+"""Decides which settings are in force: the newest valid keys, or the candidate of a rollout."""
+
+import logging
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from typing import Any, Generic, NamedTuple, TypeVar
+
+from kvorum.live import process
+from kvorum.live.errors import rejection, trace
+from kvorum.live.fields import Keys
+from kvorum.live.prefixes import Prefixes, Snapshot
+from kvorum.live.reports import UNKNOWN_KEYS_MAX, shortened
+from kvorum.live.start import Rejected, State, judge
+from kvorum.live.trials import Candidate
+
+T = TypeVar("T")
+
+log = logging.getLogger("kvorum")
+
+
+@dataclass(frozen=True)
+class Application(Generic[T]):
+    """The application's code; see :class:`kvorum.live.follower.Follower`."""
+
+    parse: Callable[[Keys], T]
+    apply: Callable[[T, T], object]
+    undo: Callable[[T, T], object]
+    restore: Callable[[T, T], object]
+    unknown: Callable[[Keys], list[str]]
+    hint: Callable[[str], str]
+
+
+class Trial(NamedTuple):
+    """A candidate that is in force.
+
+    :ivar fallback: the last stored settings that have run. Newer ones were only validated.
+    """
+
+    state: State[Any]
+    fallback: State[Any]
+
+
+class Verdict(NamedTuple):
+    """The outcome of the last change whose callbacks have ended. Reports describe it.
+
+    :ivar stored: the newest stored settings that were accepted.
+    :ivar candidate: in force, or rejected.
+    """
+
+    stored: State[Any]
+    rejected: Rejected | None
+    unknown: list[str]
+    candidate: Candidate | None = None
+    trial: Trial | None = None
+
+    @property
+    def newest(self) -> Snapshot:
+        """The newest stored keys, even if they were rejected."""
+        return (self.rejected or self.stored).snapshot
+
+    @property
+    def in_force(self) -> State[Any]:
+        """The settings that the callbacks have applied."""
+        return self.trial.state if self.trial else self.stored
+
+    @property
+    def rollout(self) -> str:
+        """The id of the candidate's rollout, or an empty text."""
+        return self.candidate.rollout if self.candidate else ""
+
+    def lacks(self, snapshot: Snapshot) -> bool:
+        """Whether these stored keys still need a verdict."""
+        known = self.newest
+        is_known = (known.cluster, known.revision) == (snapshot.cluster, snapshot.revision)
+        is_judged = self.rejected or self.stored.source == "cluster"
+        return not (is_known and is_judged and known.keys == snapshot.keys)
+
+
+class Switch(Generic[T]):
+    """Validates changes, and runs the callbacks. Only one thread may offer changes.
+
+    :ivar state: the settings in force. They are ahead of the verdict while callbacks run.
+    :ivar candidate: the last one that was put into force, even for a moment.
+    """
+
+    def __init__(
+        self, prefixes: Prefixes, code: Application[T], first: State[T], rejected: Rejected | None
+    ) -> None:
+        self._prefixes, self._code = prefixes, code
+        self.state = first
+        self.verdict = Verdict(first, rejected, self._find_unknown(first, []))
+        self.candidate: Candidate | None = None
+
+    @property
+    def is_trying(self) -> bool:
+        """True from the first callback of a trial until the last callback of its end."""
+        return self.state.source == "trial" or self.verdict.trial is not None
+
+    def would_change(self, snapshot: Snapshot) -> bool:
+        """Whether these stored keys are new and valid, and make another value."""
+        if not self.verdict.lacks(snapshot):
+            return False
+        found = judge(self._prefixes, self._code.parse, snapshot, "cluster")
+        return isinstance(found, State) and found.value != self.verdict.stored.value
+
+    def offer(self, snapshot: Snapshot, candidate: Candidate | None) -> bool:
+        """Put stored keys into force if they are valid, with a candidate laid over them.
+
+        :return: False if there was nothing new.
+        """
+        before = self.verdict
+        is_new = before.lacks(snapshot)
+        is_wanted = candidate is not None and candidate.problem is None
+        if not is_new and candidate is before.candidate and is_wanted == self.is_trying:
+            return False
+        found = before.rejected or before.stored
+        if is_new:
+            found = judge(self._prefixes, self._code.parse, snapshot, "cluster")
+        trial = self._try(snapshot, candidate) if candidate and is_wanted else None
+        stored, rejected = (before.stored, found) if isinstance(found, Rejected) else (found, None)
+        if trial is None:
+            stored, refusal = self._use_stored(stored)
+            rejected = rejected or refusal
+        unknown = self._find_unknown(stored, before.unknown)
+        self.verdict = Verdict(stored, rejected, unknown, candidate, trial)
+        self._log(before, self.verdict)
+        return True
+
+    def skip_callbacks(self) -> None:
+        """Take the callbacks that are under way as finished."""
+        if self.state is (before := self.verdict).in_force:
+            return
+        if self.state.source == "trial":
+            self.verdict = before._replace(candidate=self.candidate, trial=self._trial(self.state))
+        else:
+            self.verdict = Verdict(self.state, None, [])
+
+    def _try(self, snapshot: Snapshot, candidate: Candidate) -> Trial | None:
+        found = judge(self._prefixes, self._code.parse, candidate.over(snapshot), "trial")
+        if isinstance(found, State):
+            self.candidate = candidate
+            found = self._switch(found)
+        if isinstance(found, State):
+            return self._trial(found)
+        candidate.problem = found.problem
+        log.warning("rollout %s was rejected: %s", candidate.rollout, found.problem)
+        return None
+
+    def _trial(self, state: State[T]) -> Trial:
+        before = self.verdict
+        return Trial(state, before.trial.fallback if before.trial else before.stored)
+
+    def _use_stored(self, stored: State[T]) -> tuple[State[T], Rejected | None]:
+        """Callbacks can refuse new settings. They can't refuse the return to those that ran before
+        a trial, because the candidate would then stay for ever.
+        """
+        trial, refusal = self.verdict.trial, None
+        if trial is None or stored.value != trial.fallback.value:
+            if isinstance(found := self._switch(stored), State):
+                return found, None
+            stored, refusal = trial.fallback if trial else self.verdict.stored, found
+        self.state = stored
+        if trial is not None and stored.value != trial.state.value:
+            self._code.restore(trial.state.value, stored.value)
+        return stored, refusal
+
+    def _switch(self, new: State[T]) -> State[T] | Rejected:
+        old = self.verdict.in_force
+        if new.keys == old.keys and new.value is not old.value:
+            new = replace(new, value=old.value)
+        self.state = new
+        try:
+            if new.value is not old.value and new.value != old.value:
+                self._code.apply(old.value, new.value)
+        except BaseException as error:  # noqa: BLE001 - the application's code
+            process.pass_on_kill(error)
+            self.state = old
+            log.error("a callback for %s failed\n%s", self._prefixes, trace(error))  # noqa: TRY400 - the text may show a value
+            problem = rejection(error, [*old.keys.values(), *new.keys.values()])
+        else:
+            return new
+        self._code.undo(new.value, old.value)
+        return Rejected(new.snapshot, problem)
+
+    def _find_unknown(self, state: State[T], before: list[str]) -> list[str]:
+        found = [shortened(key) for key in self._code.unknown(state.keys)[:UNKNOWN_KEYS_MAX]]
+        if found and found != before:
+            named = ", ".join(key + self._code.hint(key) for key in found)
+            log.warning("no field reads these keys in %s: %s", self._prefixes, named)
+        return found
+
+    def _log(self, before: Verdict, after: Verdict) -> None:
+        revision = after.stored.snapshot.revision
+        if after.rejected is not None and after.rejected is not before.rejected:
+            log.warning(
+                "revision %d of the settings in %s was rejected: %s; revision %d stays in force",
+                *(after.newest.revision, self._prefixes, after.rejected.problem, revision),
+            )
+        elif after.trial is not None:
+            log.info("rollout %s of the settings in %s is on trial", after.rollout, self._prefixes)
+        elif after.in_force is not before.in_force:
+            log.info("revision %d of the settings in %s is in force", revision, self._prefixes)

@@ -1,0 +1,101 @@
+"""Learns from the responses to reports which candidate of a rollout this process shall run."""
+
+import math
+import time
+from base64 import b64decode
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field, replace
+from typing import Any
+
+from kvorum.history.records import decoding
+from kvorum.live.errors import Invalid
+from kvorum.live.prefixes import Snapshot
+
+_NEXT_SECONDS_MIN = 0.05
+
+
+@dataclass(eq=False)
+class Candidate:
+    """The change that a rollout tries before it writes the keys.
+
+    :ivar base: the stored keys below the candidate must be at least as new as this index.
+    :ivar keys: the new values by their whole keys; None deletes a key.
+    :ivar until: the monotonic time at which the trial ends, unless a receipt prolongs it.
+    :ivar problem: why this process has rejected the candidate.
+    """
+
+    rollout: str
+    base: int
+    keys: Mapping[str, bytes | None] = field(repr=False)
+    until: float = 0.0
+    problem: Invalid | None = None
+
+    @property
+    def has_lapsed(self) -> bool:
+        """Whether the cluster has not confirmed the trial for too long."""
+        return time.monotonic() >= self.until
+
+    def over(self, stored: Snapshot) -> Snapshot:
+        """The keys as they would be after the rollout."""
+        keys = {**stored.keys, **self.keys}
+        return replace(stored, keys={key: one for key, one in keys.items() if one is not None})
+
+
+class Receipts:
+    """What the cluster asks of one process. Only the thread of the reports changes it.
+
+    :param trial_seconds: how long one receipt keeps a candidate in force.
+    :param changed: called when :attr:`candidate` has changed.
+    :ivar candidate: what the process shall run; None for the stored keys.
+    :ivar next_seconds: the longest time until the next report.
+    """
+
+    def __init__(
+        self, candidate: Candidate | None, trial_seconds: float, changed: Callable[[], None]
+    ) -> None:
+        self.candidate, self.next_seconds = candidate, math.inf
+        self._trial_seconds, self._changed = trial_seconds, changed
+        self._cluster, self._index = "", 0
+
+    def take(self, receipt: Mapping[str, Any], cluster: str) -> None:
+        """Follow a receipt, unless it comes from a node that lags.
+
+        :raises ClientError: when the receipt can't be read.
+        """
+        with decoding():
+            if (index := receipt.get("Index")) is not None:
+                if cluster == self._cluster and int(index) < self._index:
+                    return
+                self._cluster, self._index = cluster, int(index)
+            self.next_seconds = max(_NEXT_SECONDS_MIN, float(receipt.get("Next") or math.inf))
+            candidate = self._named(trial) if (trial := receipt.get("Trial")) else None
+        if candidate is not None:
+            candidate.until = time.monotonic() + self._trial_seconds
+        self._choose(candidate)
+
+    def miss(self) -> None:
+        """Note that a report got no receipt. Only a process in a trial stays in a hurry."""
+        if self.candidate is None:
+            self.next_seconds = math.inf
+
+    def expire(self) -> None:
+        """Give up a candidate that has lapsed."""
+        if self.candidate is not None and self.candidate.has_lapsed:
+            self._choose(None)
+
+    def _named(self, trial: Mapping[str, Any]) -> Candidate | None:
+        rollout = str(trial["Rollout"])
+        if self.candidate is not None and self.candidate.rollout == rollout:
+            return self.candidate
+        if trial.get("Keys") is None:  # it has just lapsed; a later receipt has the keys again
+            return None
+        keys = {
+            str(one["Key"]): None if one["New"] is None else b64decode(one["New"], validate=True)
+            for one in trial["Keys"]
+        }
+        return Candidate(rollout, int(trial.get("Base", 0)), keys)
+
+    def _choose(self, candidate: Candidate | None) -> None:
+        if candidate is not self.candidate:
+            self.candidate = candidate
+            self._changed()

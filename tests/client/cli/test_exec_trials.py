@@ -1,0 +1,103 @@
+"""``kvorum exec`` in a rollout, against a stand-in for a node."""
+
+import signal
+import sys
+from collections.abc import Iterator
+from contextlib import AbstractContextManager
+from pathlib import Path
+
+import pytest
+
+from tests.support.cluster import alive, wait_until
+from tests.support.programs import Run, started
+from tests.support.trial_node import PREFIX, TrialNode
+
+pytestmark = pytest.mark.processes
+SHOW = 'echo "size $SIZE"; [ "$SIZE" != 0 ] || exit 7; exec sleep 600'
+QUICK = """
+import functools, runpy, sys, kvorum
+kvorum.Timings = functools.partial(kvorum.Timings, check_seconds=0.1, trial_seconds=3600)
+sys.argv[:4] = ["kvorum"]
+runpy.run_module("kvorum", run_name="__main__")
+"""
+"""Runs the command line that follows it, with more frequent health checks."""
+
+
+@pytest.fixture
+def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[TrialNode]:
+    """A stand-in with ``size`` 1."""
+    monkeypatch.setenv("KVORUM_COPY_DIR", str(tmp_path))
+    with TrialNode(size=1) as made:
+        yield made
+
+
+def running(node: TrialNode, *options: str) -> AbstractContextManager[Run]:
+    """Start the program. The delay is so long that no test could wait for it."""
+    arguments = ["exec", "--prefix", PREFIX, "--restart-delay=86400", *options]
+    return started(node.url, *arguments, script=SHOW, before=[sys.executable, "-c", QUICK])
+
+
+def test_a_candidate_restarts_at_once(node: TrialNode) -> None:
+    """A withdrawal restarts the program again, and the write of the keys does not."""
+    with running(node) as run:
+        assert run.line() == "size 1"
+        node.begin("7", size=2)
+        assert run.line() == "size 2"
+        node.end()
+        assert run.line() == "size 1"
+        node.begin("8", size=3)
+        assert run.line() == "size 3"
+        index = node.write(size=3)
+        node.end()
+        node.reported(lambda one: one["Index"] == index and "Trial" not in one)
+        run.process.terminate()
+        assert run.end() == (128 + signal.SIGTERM, "")
+    assert "restarting the program with rollout 8" in run.errors
+
+
+def test_a_crash_on_a_candidate(node: TrialNode) -> None:
+    """The cluster learns of it, and the program starts again without waiting for the cluster."""
+    with running(node) as run:
+        assert run.line() == "size 1"
+        node.begin(size=0)
+        assert [run.line(), run.line()] == ["size 0", "size 1"]
+        rejected = node.pass_reports()["Trial"]["Rejected"]
+        assert rejected == {"Key": "", "Rule": "the program exited with code 7"}
+        run.process.terminate()
+        assert run.end() == (128 + signal.SIGTERM, "")
+
+
+def test_a_crash_on_a_candidate_that_equals_the_keys(node: TrialNode) -> None:
+    """There is nothing to return to, so the command ends."""
+    with running(node) as run:
+        assert run.line() == "size 1"
+        node.begin(size=1)
+        node.reported(lambda one: "Trial" in one)
+        run.process.send_signal(signal.SIGUSR1)
+        assert run.end() == (128 + signal.SIGUSR1, "")
+
+
+def test_the_check_gets_the_present_variables(node: TrialNode) -> None:
+    """Its output goes nowhere, because it may show a value."""
+    check = "--check=echo hunter2; echo hunter2 >&2; exit $((SIZE - 1))"
+    with running(node, check, "--start-period=0") as run:
+        node.reported(lambda one: one["Check"]["Passed"] is not None)
+        node.begin(size=4)
+        node.reported(lambda one: one["Check"]["Problem"] == "the health check exited with code 3")
+        node.end()
+        node.reported(lambda one: not one["Check"]["Failing"])
+        run.process.terminate()
+        assert "hunter2" not in run.end()[1] + run.errors
+
+
+def test_a_check_that_hangs_is_killed(node: TrialNode, tmp_path: Path) -> None:
+    """Its children are killed, too. Within the start period, the instance is not failing."""
+    pids = tmp_path / "pids"
+    pids.touch()
+    with running(node, f"--check=sleep 600 & echo $! >> {pids}; wait", "--start-period=600") as run:
+        wait_until(lambda: len(pids.read_text().split()) > 1, "a second check has begun")
+        assert node.reported()["Check"] == {"Failing": False, "Passed": None, "Problem": ""}
+        wait_until(lambda: not alive(int(pids.read_text().split()[0])), "the first check is gone")
+        run.process.terminate()
+        run.end()
+    wait_until(lambda: not any(alive(int(one)) for one in pids.read_text().split()), "all are gone")

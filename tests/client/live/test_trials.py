@@ -1,0 +1,357 @@
+"""Health checks and the candidates of rollouts, against a stand-in for a node."""
+
+import asyncio
+import json
+import logging
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from dataclasses import replace
+from pathlib import Path
+from queue import SimpleQueue
+from typing import Any
+
+import pytest
+
+import kvorum
+from kvorum import Client, Invalid, Settings
+from kvorum.live.health import Health
+from tests.support.cluster import PATIENCE_SECONDS, wait_until
+from tests.support.live_shop import QUICK, App, kill_group
+from tests.support.trial_node import PREFIX, Report, TrialNode
+
+SECRET = "hunter2"
+PATIENT = replace(QUICK, check_seconds=0.02, trial_seconds=3600)
+
+
+class Shop:
+    """Settings at a stand-in. ``calls`` has the changes of ``pool_size``."""
+
+    def __init__(self, directory: Path, stack: ExitStack) -> None:
+        self.node = stack.enter_context(TrialNode(pool_size=1, label=SECRET))
+        self.directory, self.stack = directory, stack
+        self.calls: list[tuple[int, int]] = []
+
+    def start(self, healthy: Callable[[], object] | None = None, **times: float) -> Settings[App]:
+        """Create the settings."""
+        client = self.stack.enter_context(Client(self.node.url, environ={}))
+        given: Any = {"copy_dir": self.directory, "timings": replace(PATIENT, **times)}
+        made = kvorum.settings(App, PREFIX, client=client, healthy=healthy, **given)
+        made.on_change(lambda old, new: self.calls.append((old.pool_size, new.pool_size)))
+        return self.stack.enter_context(made)
+
+    def try_out(self, rollout: str = "7", **values: object) -> Report:
+        """Begin a trial, and return the first report that names it."""
+        self.node.begin(rollout, **values)
+        return self.node.reported(lambda one: one.get("Trial", {}).get("Rollout") == rollout)
+
+    def end(self) -> Report:
+        """End the trial, and return the first report without it."""
+        self.node.end()
+        return self.node.reported(lambda one: "Trial" not in one)
+
+    def check(self, **expected: object) -> dict[str, Any]:
+        """Wait for a report whose health check has these fields."""
+        return self.node.reported(lambda one: expected.items() <= one["Check"].items())["Check"]
+
+    def passed(self) -> dict[str, Any]:
+        """Wait for a report of a successful check."""
+        return self.node.reported(lambda one: one["Check"]["Passed"] is not None)["Check"]
+
+
+@pytest.fixture
+def shop(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> Iterator[Shop]:
+    """A stand-in with ``pool_size`` 1. No log line and no report may show the secret."""
+    caplog.set_level(logging.DEBUG, "kvorum")
+    with ExitStack() as stack:
+        made = Shop(tmp_path, stack)
+        yield made
+    assert not any(SECRET in one.getMessage() for one in caplog.get_records("call"))
+    assert SECRET not in json.dumps(made.node.reports)
+
+
+def test_a_withdrawn_candidate(shop: Shop) -> None:
+    """Callbacks run in one thread, and reports keep describing the stored keys."""
+    settings, threads = shop.start(), set()
+    settings.on_change(lambda _old, _new: threads.add(threading.get_ident()))
+    report = shop.try_out(pool_size=2, label=None)
+    assert report["Trial"] == {"Rollout": "7", "Rejected": None}
+    assert (report["Index"], report["Source"], "Check" in report) == (1, "cluster", False)
+    assert (settings.current, settings.source) == (App(pool_size=2), "trial")
+    shop.node.pass_reports()
+    shop.end()
+    assert (settings.current, settings.source) == (App(pool_size=1, label=SECRET), "cluster")
+    index = shop.node.write(pool_size=3)
+    shop.node.reported(lambda one: one["Index"] == index)
+    assert (shop.calls, len(threads)) == ([(1, 2), (2, 1), (1, 3)], 1)
+
+
+@pytest.mark.parametrize("is_stream_late", [False, True])
+def test_a_successful_rollout_is_one_change(shop: Shop, is_stream_late: bool) -> None:
+    """The old values never return, even if the receipt is faster than the event of the write."""
+    settings = shop.start()
+    shop.try_out(pool_size=2)
+    index = shop.node.write(pool_size=2, silently=is_stream_late)
+    assert shop.end()["Index"] == index
+    assert (shop.calls, settings.source) == ([(1, 2)], "cluster")
+
+
+def test_the_notice_of_a_rollout_causes_a_report(shop: Shop) -> None:
+    """An idle process does not wait for its next regular report."""
+    shop.node.receipt = {"Next": None}
+    settings = shop.start(report_seconds=3600)
+    index = shop.node.write(pool_size=2)
+    wait_until(lambda: any(one["Index"] == index for one in shop.node.reports), "it follows")
+    shop.node.begin(pool_size=3)
+    wait_until(lambda: settings.current.pool_size == 3, "the candidate is in force")
+
+
+def test_rejected_candidates(shop: Shop) -> None:
+    """The model or a callback can reject a candidate. It is tried only once."""
+    settings = shop.start()
+    settings.on_change(lambda _old, new: new.pool_size == 2 and int(new.label))
+    rejected = shop.try_out("7", pool_size=33)["Trial"]["Rejected"]
+    assert rejected == {"Key": "pool_size", "Rule": "must be at most 32"}
+    assert "ValueError in <lambda>" in shop.try_out("8", pool_size=2)["Trial"]["Rejected"]["Rule"]
+    index = shop.node.write(pool_size=3)
+    report = shop.node.reported(lambda one: one["Index"] == index)
+    assert (report["Trial"]["Rollout"], report["Rejected"]) == ("8", None)
+    assert (shop.calls, settings.source) == ([(1, 2), (2, 1), (1, 3)], "cluster")
+
+
+def test_stored_changes_lie_under_the_candidate(shop: Shop) -> None:
+    """A candidate can also repair stored keys. Their rejection is still reported."""
+    settings = shop.start()
+    shop.try_out(pool_size=2)
+    good = shop.node.write(pool_size=3, label="new")
+    shop.node.reported(lambda one: one["Index"] == good)
+    assert settings.current == App(pool_size=2, label="new")
+    shop.node.write(pool_size=33)
+    report = shop.node.reported(lambda one: one["Rejected"])
+    assert (report["Index"], report["Trial"]["Rejected"], settings.source) == (good, None, "trial")
+    assert shop.end()["Rejected"]["Key"] == "pool_size"
+    assert settings.current == App(pool_size=3, label="new")
+
+
+def test_no_callback_can_keep_a_candidate(shop: Shop) -> None:
+    """All callbacks learn of the return, even if one of them raises."""
+    settings, later = shop.start(), []
+    settings.on_change(lambda old, new: old.pool_size == 2 and int(new.label))
+    settings.on_change(lambda _old, new: later.append(new.pool_size))
+    shop.try_out(pool_size=2)
+    assert shop.end()["Rejected"] is None
+    assert (settings.current.pool_size, later) == (1, [2, 1])
+
+
+def test_a_bad_write_that_the_candidate_has_hidden(shop: Shop) -> None:
+    """A callback can still reject it when the trial ends."""
+    settings = shop.start()
+    settings.on_change(lambda _old, new: new.pool_size == 3 and int(new.label))
+    shop.try_out(pool_size=2)
+    index = shop.node.write(pool_size=3)
+    shop.node.reported(lambda one: one["Index"] == index)
+    report = shop.end()
+    assert (report["Index"], report["Rejected"]["Index"]) == (1, index)
+    assert (settings.current.pool_size, shop.calls[-1]) == (1, (2, 1))
+
+
+@pytest.mark.parametrize("receipt", [{"Index": 1, "Trial": None}, {"Trial": {"Keys": 5}}])
+def test_old_and_broken_receipts_change_nothing(shop: Shop, receipt: dict[str, Any]) -> None:
+    """A node that lags does not end a trial."""
+    shop.start()
+    shop.try_out(pool_size=2)
+    shop.node.receipt = receipt
+    assert "Trial" in shop.node.pass_reports()
+    assert shop.calls == [(1, 2)]
+
+
+@pytest.mark.parametrize("refused", ["/", "/v1/clients", "/v1/settings"])
+def test_a_process_returns_by_itself(shop: Shop, refused: str) -> None:
+    """It needs neither a receipt nor a read."""
+    settings = shop.start(trial_seconds=0.5)
+
+    @settings.on_change
+    def cut_off(_old: App, _new: App) -> None:
+        shop.node.refused = (refused,)
+        shop.node.end()
+
+    shop.node.begin(pool_size=2)
+    wait_until(lambda: shop.calls[:2] == [(1, 2), (2, 1)], "the stored keys have returned")
+
+
+def test_a_candidate_never_enters_the_copy(shop: Shop) -> None:
+    """Nor do stored keys that have not run, because a candidate hides them."""
+
+    def copied() -> str:
+        return json.loads(next(shop.directory.glob("*.json")).read_text())["Keys"]["shop/pool_size"]
+
+    shop.start(copy_seconds=0)
+    shop.try_out(pool_size=2)
+    index = shop.node.write(pool_size=3)
+    shop.node.reported(lambda one: one["Index"] == index)
+    shop.node.pass_reports()
+    assert copied() == "MQ=="
+    shop.end()
+    wait_until(lambda: copied() == "Mw==", "the stored keys are copied")
+
+
+def refuse() -> None:
+    """Fail with a plain message."""
+    raise RuntimeError("the pool is empty")
+
+
+def explain() -> None:
+    """Fail with words that the application has chosen."""
+    raise Invalid("pool_size", f"is too small for {3} workers")
+
+
+@pytest.mark.parametrize(
+    ("check", "problem"),
+    [
+        (lambda: False, "the health check returned false"),
+        (lambda: 0, "the health check returned false"),
+        (refuse, "the health check failed: the pool is empty"),
+        (explain, "pool_size is too small for 3 workers"),
+        (lambda: int(SECRET), "the health check failed: ValueError in <lambda>, test_trials.py"),
+        (sys.exit, "the health check failed: SystemExit"),
+        (lambda: asyncio.sleep(0), "the health check returned an awaitable"),
+    ],
+)
+def test_what_fails(shop: Shop, check: Callable[[], object], problem: str) -> None:
+    """The report says why, without a value."""
+    shop.start(check)
+    found = shop.node.reported(lambda one: one["Check"]["Problem"].startswith(problem))["Check"]
+    assert (found["Failing"], found["Passed"]) == (True, None)
+
+
+def test_a_check_must_be_a_plain_function(shop: Shop) -> None:
+    """The result of an ``async`` function would always look true."""
+
+    async def check() -> None:
+        pass
+
+    for wrong in (check, True):
+        with pytest.raises(TypeError, match="plain function"):
+            shop.start(wrong)  # type: ignore[arg-type]
+
+
+def test_three_failures_in_a_row_count(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A success begins the count again. An undefined variable does not count at the start."""
+    results = [None, False, False, True, False, *[NameError] * 4, False, False]
+    monkeypatch.setattr("kvorum.live.health._UNDEFINED_SECONDS", 3600)
+    assert _verdicts(results) == [False] * 10 + [True]
+
+
+def _verdicts(results: list[Any]) -> list[bool]:
+    """Whether the process is failing after each result. No thread is used, so none can be late."""
+
+    def check() -> object:
+        if (result := results.pop(0)) is NameError:
+            raise NameError
+        return result
+
+    timings = replace(PATIENT, check_seconds=3600)
+    health = Health(check, timings, values=list, rollout=str, changed=lambda: None)
+    health.start()
+    verdicts = []
+    while results:
+        if (problem := health._call()) is not None:
+            health._note(time.monotonic(), problem)
+        verdicts.append(health.describe("")["Failing"])
+    health.close()
+    return verdicts
+
+
+def test_a_check_that_hangs(shop: Shop) -> None:
+    """It counts as failing, and is not called again until it returns."""
+    release, calls = threading.Event(), []
+    shop.start(lambda: calls.append(threading.get_ident()) or release.wait(PATIENCE_SECONDS))
+    shop.check(Failing=True, Problem="the health check hangs")
+    wait_until(lambda: calls, "the check has begun")
+    shop.node.pass_reports()
+    assert len(calls) == 1
+    release.set()
+    shop.check(Failing=False, Problem="")
+    wait_until(lambda: len(calls) > 1, "the checks go on")
+    assert len(set(calls)) == 1
+
+
+def test_a_failure_lasts_until_the_trial_ends(shop: Shop) -> None:
+    """The cluster may have missed the report of the failure."""
+    works = threading.Event()
+    shop.start(works.is_set)
+    works.set()
+    shop.try_out(pool_size=2)
+    shop.passed()
+    works.clear()
+    shop.check(Failing=True, Passed=None, Problem="the health check returned false")
+    works.set()
+    assert shop.passed()["Failing"]
+    shop.end()
+    shop.check(Failing=False)
+
+
+def test_only_a_later_check_speaks_for_a_candidate(shop: Shop) -> None:
+    """A check that began with the old settings proves nothing."""
+    begun, results = [], SimpleQueue[bool]()
+    shop.start(lambda: begun.append(1) or results.get(timeout=PATIENCE_SECONDS))
+    wait_until(lambda: begun, "a check has begun")
+    shop.try_out(pool_size=2)
+    results.put(True)
+    wait_until(lambda: len(begun) == 2, "the next check has begun")
+    assert not any(one["Check"]["Passed"] for one in [shop.node.reported(), *shop.node.reports])
+    for _ in range(10_000):
+        results.put(True)
+    shop.passed()
+
+
+def test_the_start_period(shop: Shop) -> None:
+    """Within it, failures count only after the first success."""
+    works, calls = threading.Event(), []
+    shop.start(lambda: calls.append(1) or works.is_set(), start_period_seconds=3600)
+    wait_until(lambda: len(calls) > 4, "several checks have failed")
+    assert not shop.node.pass_reports()["Check"]["Failing"]
+    works.set()
+    shop.passed()
+    works.clear()
+    shop.check(Failing=True)
+
+
+FORK = """
+import dataclasses, os, sys, time, kvorum
+App = dataclasses.make_dataclass("App", [("pool_size", int)])
+timings = kvorum.Timings(60, 60, fork_seconds=0, check_seconds=0.02, trial_seconds=3600)
+check = lambda: settings.current.pool_size == 1
+settings = kvorum.settings(App, "shop/", healthy=check, timings=timings)
+while settings.source != "trial":
+    time.sleep(0.01)
+pid = os.fork()
+while settings.current.pool_size != 3:
+    time.sleep(0.01)
+sys.exit(pid and os.waitpid(pid, 0)[1])
+"""
+
+
+@pytest.mark.parametrize("prelude", ["", "from gevent import monkey; monkey.patch_all()"])
+def test_the_child_of_a_fork(shop: Shop, prelude: str) -> None:
+    """It inherits the candidate, checks its own health, and leaves the trial like its parent."""
+
+    def both(matches: Callable[[Report], object]) -> None:
+        first = shop.node.reported(matches)["ID"]
+        shop.node.reported(lambda one: one["ID"] != first and matches(one))
+
+    shop.node.begin(pool_size=2)
+    environ = {"KVORUM_HTTP_ADDR": shop.node.url, "KVORUM_COPY_DIR": str(shop.directory)}
+    command = [sys.executable, "-c", prelude + FORK]
+    program = subprocess.Popen(command, env=environ, stderr=subprocess.PIPE, process_group=0)
+    shop.stack.enter_context(program)
+    shop.stack.callback(kill_group, program.pid)
+    both(lambda one: "Trial" in one and one["Check"]["Failing"])
+    shop.node.end()
+    both(lambda one: "Trial" not in one and one["Check"]["Passed"] is not None)
+    shop.node.write(pool_size=3)
+    errors = program.communicate(timeout=PATIENCE_SECONDS)[1]
+    assert (program.returncode, b"Traceback" in errors) == (0, False), errors

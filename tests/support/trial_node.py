@@ -1,0 +1,150 @@
+"""A stand-in for a node that serves live settings. A test chooses its receipts."""
+
+import json
+import threading
+from base64 import b64encode
+from collections.abc import Callable
+from contextlib import suppress
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from typing import Any, Self
+
+from tests.support.cluster import wait_until
+
+PREFIX = "shop/"
+Report = dict[str, Any]
+
+
+class TrialNode(ThreadingHTTPServer):
+    """Serves the keys below ``shop/`` while it is open.
+
+    :ivar reports: all that have arrived, with the id of their process as ``ID``.
+    :ivar receipt: replaces fields of each receipt.
+    :ivar refused: the beginnings of paths that get the status 503.
+    """
+
+    def __init__(self, **values: object) -> None:
+        super().__init__(("127.0.0.1", 0), _Handler)
+        self.url = f"http://127.0.0.1:{self.server_port}"
+        self.changed = threading.Condition()
+        self.index = self.revision = 0
+        self.keys: dict[str, str | None] = {}
+        self.events: list[dict[str, Any]] = []
+        self.trial: dict[str, Any] | None = None
+        self.reports: list[Report] = []
+        self.receipt: dict[str, Any] = {}
+        self.refused: tuple[str, ...] = ()
+        self.is_closed = False
+        self.write(**values)
+
+    def __enter__(self) -> Self:
+        threading.Thread(target=self.serve_forever, args=[0.02]).start()
+        return self
+
+    def __exit__(self, *_exception: object) -> None:
+        with self.changed:
+            self.is_closed = True
+            self.changed.notify_all()
+        self.shutdown()
+        self.server_close()
+
+    def write(self, *, silently: bool = False, **values: object) -> int:
+        """Change keys, and return the index.
+
+        :param silently: True to send no event, as if the stream lagged.
+        """
+        with self.changed:
+            self.revision = self.index = self.index + 1
+            self.keys |= {one["Key"]: one["New"] for one in _rows(values)}
+            if not silently:
+                self._publish("keys", _rows(values))
+            return self.index
+
+    def begin(self, rollout: str = "7", **values: object) -> None:
+        """Give a candidate to every process. None deletes a key."""
+        with self.changed:
+            self.index += 1
+            self.trial = {"Rollout": rollout, "Base": self.index, "Keys": _rows(values)}
+            self._publish("rollout", [])
+
+    def end(self) -> None:
+        """End the trial. Only the receipts tell this."""
+        with self.changed:
+            self.index += 1
+            self.trial = None
+
+    def reported(self, matches: Callable[[Report], object] = lambda _report: True) -> Report:
+        """Wait for a further report that matches, and return it."""
+        seen = len(self.reports)
+        return wait_until(lambda: next(filter(matches, self.reports[seen:]), None), "a report")
+
+    def pass_reports(self) -> Report:
+        """Wait until a process has had several receipts, and return its last report."""
+        return [self.reported() for _ in range(4)][-1]
+
+    def _publish(self, kind: str, keys: list[dict[str, Any]]) -> None:
+        self.events.append(
+            {"Index": self.index, "Kind": kind, "Keys": keys, "Time": None, "Actor": None}
+        )
+        self.changed.notify_all()
+
+
+class _Handler(BaseHTTPRequestHandler):
+    server: TrialNode
+
+    def handle(self) -> None:
+        with suppress(ConnectionError):
+            super().handle()
+
+    def log_message(self, *_arguments: object) -> None:
+        pass
+
+    def do_GET(self) -> None:
+        node = self.server
+        if self.path.startswith("/v1/watch") and not self.path.startswith(node.refused):
+            self._stream(int(self.path.rpartition("since=")[2]))
+            return
+        with node.changed:
+            keys = [{"Key": key, "Value": one} for key, one in node.keys.items() if one is not None]
+            found = {"Cluster": "c", "Index": node.index, "Revision": node.revision, "Keys": keys}
+        self._respond(json.dumps(found))
+
+    def do_PUT(self) -> None:
+        node = self.server
+        report = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        with node.changed:
+            receipt: dict[str, Any] = {"Index": node.index, "Next": 0.05}
+            if node.trial is not None:
+                receipt["Trial"] = dict(node.trial)
+                if report.get("Trial", {}).get("Rollout") == node.trial["Rollout"]:
+                    del receipt["Trial"]["Keys"]
+            receipt |= node.receipt
+            node.reports.append({**report, "ID": self.path.rpartition("/")[2]})
+        self._respond(json.dumps(receipt))
+
+    def _respond(self, text: str) -> None:
+        self.send_response(503 if self.path.startswith(self.server.refused) else 200)
+        self.send_header("X-Kvorum-Cluster", "c")
+        self.end_headers()
+        self.wfile.write(text.encode())
+
+    def _stream(self, position: int) -> None:
+        node = self.server
+        self._respond(f"event: heartbeat\nid: {position}\n\n")
+        with node.changed:
+            while not node.is_closed:
+                for event in node.events:
+                    if event["Index"] > position:
+                        position = event["Index"]
+                        self.wfile.write(f"event: change\ndata: {json.dumps(event)}\n\n".encode())
+                node.changed.wait()
+
+
+def _rows(values: dict[str, object]) -> list[dict[str, Any]]:
+    encoded = {
+        key: None if one is None else b64encode(str(one).encode()).decode()
+        for key, one in values.items()
+    }
+    return [
+        {"Key": PREFIX + key, "Old": None, "New": one, "OldFlags": 0, "NewFlags": 0}
+        for key, one in encoded.items()
+    ]
