@@ -108,7 +108,7 @@ class Follower(Generic[T]):
         self.name = reports.instance_name(name)
         self._prefixes = Prefixes(prefixes, allow_empty)
         apply, undo, restore = (partial(self._change, f) for f in (apply, undo, restore or apply))
-        self._code = Application(parse, apply, undo, restore, unknown, hint)
+        self._code = Application[T](parse, apply, undo, restore, unknown, hint)
         self._settle, self._healthy = settle, healthy
         self._timings = timings or Timings()
         self._remote = Remote(client, self._prefixes)
@@ -152,7 +152,7 @@ class Follower(Generic[T]):
         """
         start = None
         try:
-            start = Start(self._remote, self._copy, self._code.parse, self._timings)
+            start = Start[T](self._remote, self._copy, self._code.parse, self._timings)
             first, rejected = start.run()
         except BaseException:
             # One report of the invalid keys, so that a program that can't start is listed.
