@@ -235,7 +235,7 @@ def test_a_check_must_be_a_plain_function(shop: Shop) -> None:
 
     for wrong in (check, True):
         with pytest.raises(TypeError, match="plain function"):
-            shop.start(wrong)  # type: ignore[arg-type]
+            shop.start(wrong)  # type: ignore[arg-type]  # wrong on purpose
 
 
 def test_three_failures_in_a_row_count(monkeypatch: pytest.MonkeyPatch) -> None:
