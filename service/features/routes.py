@@ -10,6 +10,7 @@ from service.features.clients import routes as clients
 from service.features.events import routes as events
 from service.features.history import routes as history
 from service.features.redis_cache import routes as redis_cache
+from service.features.rollouts import routes as rollouts
 from service.features.ttl import routes as ttl
 from service.features.ui import routes as ui
 
@@ -19,6 +20,7 @@ BLUEPRINTS = (
     clients.blueprint,
     events.blueprint,
     history.blueprint,
+    rollouts.blueprint,
     ttl.blueprint,
     ui.blueprint,
     redis_cache.blueprint,

@@ -5,6 +5,7 @@ from service.features.catalog import tasks as catalog
 from service.features.clients import tasks as clients
 from service.features.history import tasks as history
 from service.features.redis_cache import tasks as redis_cache
+from service.features.rollouts import tasks as rollouts
 from service.features.ttl import tasks as ttl
 from service.features.ui import tasks as ui
 
@@ -13,6 +14,7 @@ FEATURES: tuple[Register, ...] = (
     clients.register,
     history.register,
     redis_cache.register,
+    rollouts.register,
     ttl.register,
     ui.register,
 )

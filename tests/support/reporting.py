@@ -124,7 +124,7 @@ class Agents:
     def report(self, process: str, sequence: int = 1, node: int = 0, **fields: Any) -> None:
         """Send a report to a node, which must accept it."""
         before, self.at = self.at, self.nodes[node]
-        assert self.send(process, sequence, **fields) == (200, {})
+        assert self.send(process, sequence, **fields)[0] == 200
         self.at = before
 
     def listed(self, query: str = "prefix=app/") -> dict[str, Any]:

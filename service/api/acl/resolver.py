@@ -10,24 +10,14 @@ from typing import NamedTuple
 from service.api.acl.policies import read_rules
 from service.api.http.errors import REASON, RequestRefused, header_text
 from service.domain.acl.authorizer import Authorizer
-from service.domain.acl.records import (
-    ANONYMOUS_SECRET,
-    TOKENS,
-    NodeIdentity,
-    Policy,
-    Role,
-    ServiceIdentity,
-    Token,
-    row_id,
-    secret_hash,
-)
-from service.domain.acl.records import POLICIES as KIND_POLICIES
-from service.domain.acl.records import ROLES as KIND_ROLES
-from service.domain.acl.rules import READ, WRITE, Rule, RulesRefused
+from service.domain.acl.records import ANONYMOUS_SECRET, Token, secret_hash
+from service.domain.acl.rules import Rule
 from service.domain.quoting import quote
 from service.settings import Settings
 from service.store.reader import Reader
 from service.store.rows import acl as acl_rows
+from service.store.rows import grants
+from service.store.rows.grants import TokenRecords
 
 FORBIDDEN = 403
 NOT_FOUND = "ACL not found"
@@ -45,17 +35,6 @@ def denied(level: str, resource: str, name: str | bytes = b"") -> RequestRefused
     place = f" on {quote(text[:_NAME_CHARACTERS_MAX])}" if text or resource == "key_prefix" else ""
     needed = f"the token needs the permission {resource}:{level}{place}"
     return RequestRefused(FORBIDDEN, DENIED, ((REASON, header_text(needed)),))
-
-
-class TokenRecords(NamedTuple):
-    """A token, its policies and its roles. When these records were read, the last change of the ACL
-    had the index ``index``.
-    """
-
-    token: Token | None
-    roles: list[Role]
-    policies: list[Policy]
-    index: int  # type: ignore[assignment]  # hides the method tuple.index, which is not needed here
 
 
 class Grants(NamedTuple):
@@ -136,10 +115,8 @@ class Resolver:
         """Return the rules of a token that apply in this datacenter."""
         if found.token is None or is_expired(found.token):
             return Grants(None, {})
-        return Grants(found.token, {one.name: _rules_of(one) for one in self._policies(found)})
-
-    def _policies(self, found: TokenRecords) -> list[Policy]:
-        return [policy for policy in found.policies if self._holds_here(policy.datacenters)]
+        policies = grants.policies_in(self._datacenter, found)
+        return Grants(found.token, {one.name: grants.rules_of(one, read_rules) for one in policies})
 
     def _resolve(self, secret: str) -> tuple[Authorizer, int]:
         if secret in _ROOTS:
@@ -152,10 +129,7 @@ class Resolver:
             return Authorizer([], default_allows=self.default_allows), 0
         if is_expired(token):
             raise RequestRefused(FORBIDDEN, NOT_FOUND)
-        rules = [rule for policy in self._policies(found) for rule in _rules_of(policy)]
-        holders: list[Token | Role] = [token, *found.roles]
-        for holder in holders:
-            rules += self._identity_rules(holder.service_identities, holder.node_identities)
+        rules = grants.all_rules(self._datacenter, found, read_rules)
         authorizer = Authorizer(rules, default_allows=self.default_allows, accessor=token.accessor)
         self._forget_unless((self._state.generation(), found.index))
         if len(self._known) >= _KNOWN_MAX:
@@ -168,30 +142,6 @@ class Resolver:
             self._known.clear()
             self._version = version
 
-    def _holds_here(self, datacenters: list[str]) -> bool:
-        return not datacenters or self._datacenter in datacenters
-
-    def _identity_rules(
-        self, services: list[ServiceIdentity], nodes: list[NodeIdentity]
-    ) -> list[Rule]:
-        """Return the rules that Consul derives from service identities and node identities."""
-        rules = []
-        for service in services:
-            if self._holds_here(service.datacenters):
-                names = (service.service_name, f"{service.service_name}-sidecar-proxy")
-                rules += [Rule("service", name, is_prefix=False, policy=WRITE) for name in names]
-                rules += [
-                    Rule(resource, "", is_prefix=True, policy=READ)
-                    for resource in ("service", "node")
-                ]
-        for node in nodes:
-            if node.datacenter == self._datacenter:
-                rules += [
-                    Rule("node", node.node_name, is_prefix=False, policy=WRITE),
-                    Rule("service", "", is_prefix=True, policy=READ),
-                ]
-        return rules
-
 
 def is_expired(token: Token) -> bool:
     """Whether a token has expired according to this node's clock. The leader removes expired tokens
@@ -200,15 +150,8 @@ def is_expired(token: Token) -> bool:
     return 0 < token.expires_ns <= time.time_ns()
 
 
-def _rules_of(policy: Policy) -> tuple[Rule, ...]:
-    try:
-        return read_rules(policy.rules)
-    except RulesRefused:  # this version never stores invalid rules; they grant nothing
-        return ()
-
-
 def _find(wanted: bytes, connection: Connection) -> TokenRecords:
-    return _with_links(acl_rows.find_token(connection, wanted), connection)
+    return grants.with_links(acl_rows.find_token(connection, wanted), connection)
 
 
 def own_records(hashed: bytes, connection: Connection) -> acl_rows.Everything:
@@ -220,27 +163,3 @@ def own_records(hashed: bytes, connection: Connection) -> acl_rows.Everything:
         own.roles.update({role.id: role for role in found.roles})
         own.policies.update({policy.id: policy for policy in found.policies})
     return own
-
-
-def find_by_accessor(accessor: str, connection: Connection) -> TokenRecords:
-    """Read the token with this accessor id, and its roles and policies."""
-    token = acl_rows.find(connection, row_id(TOKENS, accessor))
-    return _with_links(token if isinstance(token, Token) else None, connection)
-
-
-def _with_links(token: Token | None, connection: Connection) -> TokenRecords:
-    index = acl_rows.indexes(connection).get(acl_rows.TABLE, 0)
-    if token is None:
-        return TokenRecords(None, [], [], index)
-    roles = [
-        role
-        for id_ in token.roles
-        if isinstance(role := acl_rows.find(connection, row_id(KIND_ROLES, id_)), Role)
-    ]
-    ids = dict.fromkeys([*token.policies, *(id_ for role in roles for id_ in role.policies)])
-    policies = [
-        policy
-        for id_ in ids
-        if isinstance(policy := acl_rows.find(connection, row_id(KIND_POLICIES, id_)), Policy)
-    ]
-    return TokenRecords(token, roles, policies, index)

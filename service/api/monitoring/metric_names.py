@@ -136,6 +136,11 @@ METRICS = {
     "client_processes_rejected": (GAUGE, "Such processes that have rejected the last revision."),
     "client_processes_lost": (GAUGE, "Such processes that fell silent without a goodbye."),
     "client_reports_refused_total": (COUNTER, "Reports for which this node had no room."),
+    "rollouts_active": (GAUGE, "The rollouts that are trying or confirming a change."),
+    "rollout_last_withdrawn_timestamp_seconds": (
+        GAUGE,
+        "When a rollout was last withdrawn; 0 if none was.",
+    ),
     "ui_watched": (GAUGE, "1 while this node collects live data for the web UI of any node."),
     "blocking_queries": (GAUGE, "The blocking queries and watch streams of one web worker."),
 }

@@ -26,6 +26,30 @@ class Rejection(msgspec.Struct, rename="pascal", frozen=True, gc=False):
     key: str = ""
     rule: str = ""
 
+    def __str__(self) -> str:
+        return f"{self.key} {self.rule}".strip()
+
+
+class Check(msgspec.Struct, rename="pascal", frozen=True, gc=False):
+    """What the health check of a process has found.
+
+    :param failing: whether it has failed three times in a row.
+    :param passed: the seconds since the start of its last success with the settings in force; None
+        if there was none, or if it has failed since.
+    :param problem: why it fails. This text must not contain a value.
+    """
+
+    failing: bool = False
+    passed: Annotated[float, msgspec.Meta(ge=0)] | None = None
+    problem: str = ""
+
+
+class Trial(msgspec.Struct, rename="pascal", frozen=True, gc=False):
+    """Says that a process has applied the candidate of a rollout, or has rejected it."""
+
+    rollout: Annotated[str, msgspec.Meta(pattern=r"^[0-9]{1,19}\Z")]
+    rejected: Rejection | None = None
+
 
 class Report(msgspec.Struct, rename="pascal", omit_defaults=True, gc=False):
     """What a process says about itself.
@@ -36,6 +60,7 @@ class Report(msgspec.Struct, rename="pascal", omit_defaults=True, gc=False):
     :param cluster: the id of the cluster from which this revision comes.
     :param source: cluster, history or copy.
     :param unknown: the keys that the process has no use for.
+    :param check: None if the process has no health check.
     :param goodbye: whether the process ends normally.
     """
 
@@ -47,7 +72,14 @@ class Report(msgspec.Struct, rename="pascal", omit_defaults=True, gc=False):
     source: str = ""
     rejected: Rejection | None = None
     unknown: tuple[str, ...] = ()
+    check: Check | None = None
+    trial: Trial | None = None
     goodbye: bool = False
+
+    @property
+    def is_failing(self) -> bool:
+        """Whether the health check says that the process is unhealthy."""
+        return self.check is not None and self.check.failing
 
 
 class Mark(NamedTuple):
@@ -124,6 +156,10 @@ class Page(msgspec.Struct):
 
 class AskSurvey(msgspec.Struct):
     """Worker to agent: collect the entries of all members. The response is a :class:`Survey`."""
+
+
+class AskGoodbyes(msgspec.Struct):
+    """Feature to feature: list the accessor and the id of each process that has recently ended."""
 
 
 class Survey(msgspec.Struct):

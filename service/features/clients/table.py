@@ -102,6 +102,10 @@ class Table:
         if len(self._goodbyes) > GOODBYES_MAX:
             self._goodbyes.popitem(last=False)
 
+    def goodbyes(self) -> list[Key]:
+        """The processes whose goodbyes this node remembers."""
+        return list(self._goodbyes)
+
     def forget(self, mark: Mark) -> None:
         """Remove the entry of a process, unless it is newer than a report."""
         known = self._shard(mark[:2]).get(mark[:2])
@@ -174,6 +178,9 @@ def _size(entry: Entry) -> int:
     if isinstance(entry, Fetcher):
         entry = replace(entry, index=0)
     else:
-        rejected = entry.report.rejected and replace(entry.report.rejected, index=0)
-        entry = replace(entry, report=replace(entry.report, sequence=0, index=0, rejected=rejected))
+        report = entry.report
+        rejected = report.rejected and replace(report.rejected, index=0)
+        check = report.check and replace(report.check, passed=None)
+        report = replace(report, sequence=0, index=0, rejected=rejected, check=check)
+        entry = replace(entry, report=report)
     return ENTRY_BYTES + len(msgspec.msgpack.encode(entry))

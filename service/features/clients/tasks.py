@@ -12,9 +12,17 @@ from raft.errors import NotLeader
 from service.agent.feature_context import FeatureContext
 from service.errors import StateUnreadable
 from service.features.clients import peers
-from service.features.clients.model import AskSurvey, Mark, Process, Store, Survey
+from service.features.clients.model import (
+    AskGoodbyes,
+    AskSurvey,
+    Entry,
+    Mark,
+    Process,
+    Store,
+    Survey,
+)
 from service.features.clients.states import STATES, Revisions, View, ranges_of
-from service.features.clients.table import GOODBYES_MAX, SHARDS, Table
+from service.features.clients.table import GOODBYES_MAX, SHARDS, Key, Table
 from service.features.history import rows
 from service.store.disk import engine
 
@@ -33,6 +41,7 @@ def register(context: FeatureContext) -> None:
     clients = Clients(context)
     context.answer_workers(Store, clients.store)
     context.answer_workers(AskSurvey, lambda _: clients.peers.survey())
+    context.answer_workers(AskGoodbyes, clients.goodbyes)
     context.answer_peers(peers.PATH, clients.peers.answer)
     for task in (clients.keep_time, clients.keep_sweeping, clients.pass_goodbyes_on):
         context.add_task(task, permanent=True)
@@ -77,16 +86,23 @@ class Clients:
         :raises NotLeader: when this node knows no leader. Its clients must move to another node,
             because the other nodes may be unable to ask this one.
         """
-        if not self._listens():
-            raise NotLeader(None)
-        stored = [self._table.store(entry) for entry in request.entries]
-        for entry, is_stored in zip(request.entries, stored, strict=True):
+        listens = self._listens()
+        # A process does not wait for an election to say goodbye, and would then look lost.
+        entries = [one for one in request.entries if listens or _is_goodbye(one)]
+        stored = [self._table.store(entry) for entry in entries]
+        for entry, is_stored in zip(entries, stored, strict=True):
             if isinstance(entry, Process):
                 self._refused += not is_stored
                 if entry.report.goodbye and len(self._goodbyes) < GOODBYES_MAX:
                     self._goodbyes.append(entry.mark)
                     self._has_goodbyes.set()
+        if not listens:
+            raise NotLeader(None)
         return stored
+
+    async def goodbyes(self, _request: AskGoodbyes) -> list[Key]:
+        """The processes that have ended, at whichever node."""
+        return self._table.goodbyes()
 
     async def keep_time(self) -> None:
         """Call :meth:`tick` regularly."""
@@ -144,6 +160,10 @@ class Clients:
     def _listens(self) -> bool:
         server = self._context.node.running
         return server is not None and server.leader is not None
+
+
+def _is_goodbye(entry: Entry) -> bool:
+    return isinstance(entry, Process) and entry.report.goodbye
 
 
 def _count(

@@ -14,7 +14,7 @@ from service.store.registry import Apply, StatePart
 from service.store.transaction import Transaction
 
 
-def _command(execute: Callable[[Transaction, int, int, Any], int]) -> Apply:
+def refusable(execute: Callable[[Transaction, int, int, Any], int]) -> Apply:
     """Decorate a function that returns a count, or raises ``Refused`` and changes nothing."""
 
     @wraps(execute)
@@ -29,11 +29,10 @@ def _command(execute: Callable[[Transaction, int, int, Any], int]) -> Apply:
     return apply
 
 
-@_command
-def put_back(
+def write_old_values(
     transaction: Transaction, index: int, stamp_ms: int, command: Revert | Rollback
 ) -> int:
-    """Write the old contents of keys, as one new change."""
+    """Write the keys of :func:`service.features.history.undo.plan`, and return their number."""
     connection = transaction.open()
     steps = undo.plan(connection, command)
     for step in steps:
@@ -41,17 +40,25 @@ def put_back(
             transaction.delete(index, stamp_ms, step.key)
         else:
             transaction.put(index, step.key, content.value or b"", content.flags)
-    if steps:
+    return len(steps)
+
+
+@refusable
+def put_back(
+    transaction: Transaction, index: int, stamp_ms: int, command: Revert | Rollback
+) -> int:
+    """Write the old contents of keys, as one new change."""
+    if count := write_old_values(transaction, index, stamp_ms, command):
         summary = (
             f"reverted change {command.change}"
             if isinstance(command, Revert)
             else f"rolled back to index {command.to}"
         )
         transaction.notices.append(Notice(index, rows.KEYS, summary))
-    return len(steps)
+    return count
 
 
-@_command
+@refusable
 def purge(transaction: Transaction, index: int, _stamp_ms: int, command: Purge) -> int:
     """Remove old values from the history. The record of who changed the keys stays.
     Each node then erases the values from its files (:mod:`service.features.history.erasing`).
@@ -75,11 +82,11 @@ def purge(transaction: Transaction, index: int, _stamp_ms: int, command: Purge) 
         if table.purge is not None:
             table.purge(connection, command.name, command.tree)
     rows.store_last_purge(connection, index)
-    transaction.notices.append(Notice(index, "purge", f"purged {what} {_shown(command.name)}"))
+    transaction.notices.append(Notice(index, "purge", f"purged {what} {shown(command.name)}"))
     return count
 
 
-@_command
+@refusable
 def set_retention(
     transaction: Transaction, index: int, _stamp_ms: int, command: SetRetention
 ) -> int:
@@ -99,19 +106,19 @@ def set_retention(
         if keep is not None:
             connection.execute("INSERT INTO value_rules VALUES (?, ?)", (prefix, keep))
         verb = {True: "turned on", False: "turned off", None: "removed the rule for"}[keep]
-        done.append(f"{verb} old values below {_shown(prefix)}")
+        done.append(f"{verb} old values below {shown(prefix)}")
     transaction.notices += [Notice(index, "purge", summary) for summary in done]
     return 0
 
 
-@_command
+@refusable
 def trim(transaction: Transaction, _index: int, stamp_ms: int, command: TrimHistory) -> int:
     """Remove a part of what is over the limits."""
     retention.trim(transaction.open(), min(command.now_ms, stamp_ms))
     return 0
 
 
-def _shown(name: bytes) -> str:
+def shown(name: bytes) -> str:
     """Quote a key. The text becomes part of the state, so it can't depend on Unicode's version."""
     return f'"{name[:200].decode("utf-8", "backslashreplace")}"'
 

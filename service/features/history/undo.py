@@ -44,9 +44,7 @@ def plan(connection: Connection, command: Revert | Rollback) -> list[Step]:
         raise Refused(errors.TRIMMED)
     condition, parameters = past.within(ranges)
     if command.seen is not None:
-        if command.seen < past.last_restore(connection):
-            raise Refused(errors.CHANGED_SINCE, [command.name])
-        _refuse_later_changes(connection, ranges, command.seen)
+        refuse_later_changes(connection, command.name, ranges[0], command.seen)
     found = connection.execute(_ROLLED_BACK.format(condition), parameters | {"at": command.to})
     return _steps(found, None)
 
@@ -138,11 +136,22 @@ def _steps(
     return steps
 
 
-def _refuse_later_changes(connection: Connection, ranges: Sequence[Range], seen: int) -> None:
+def changed_since(connection: Connection, ranges: Sequence[Range], seen: int) -> list[bytes]:
+    """The first of some keys that have changed after an index."""
     condition, parameters = past.within(ranges)
     changed = connection.execute(
         f"SELECT key FROM heads WHERE {condition} AND at > :seen ORDER BY key LIMIT :limit",
         parameters | {"seen": seen, "limit": KEYS_NAMED_MAX},
-    ).fetchall()
-    if changed:
-        raise Refused(errors.CHANGED_SINCE, [key for (key,) in changed])
+    )
+    return [key for (key,) in changed]
+
+
+def refuse_later_changes(connection: Connection, name: bytes, keys: Range, seen: int) -> None:
+    """Refuse an index if some keys have changed after it.
+
+    :param name: stands for the keys if a restore has changed them.
+    """
+    if seen < past.last_restore(connection):
+        raise Refused(errors.CHANGED_SINCE, [name])
+    if changed := changed_since(connection, [keys], seen):
+        raise Refused(errors.CHANGED_SINCE, changed)

@@ -11,7 +11,7 @@ from typing import Any
 from flask import Blueprint, request
 
 from service.api.acl.guard import permission, view_checks
-from service.api.acl.resolver import Grants, denied, find_by_accessor
+from service.api.acl.resolver import Grants, denied
 from service.api.http.errors import RequestRefused
 from service.api.http.problem_json import bytes_of, errors_as_problems, text_of
 from service.api.openapi.annotations import (
@@ -24,6 +24,7 @@ from service.domain.acl.authorizer import Authorizer
 from service.domain.acl.records import ANONYMOUS_ID
 from service.domain.acl.rules import LEVELS, READ, WRITE, Rule
 from service.features.ui import documents
+from service.store.rows.grants import find_by_accessor
 
 _VERDICTS = {
     (True, True): "The token may read and change this key.",

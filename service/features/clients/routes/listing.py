@@ -43,6 +43,8 @@ from service.ipc.client import AgentClient
 PAUSE_SECONDS = 0.1
 """The pause between two surveys. It limits the work that requests can cause in the agents."""
 
+_UNHEALTHY = "unhealthy"
+
 blueprint = Blueprint("listing", __name__)
 
 
@@ -52,10 +54,14 @@ class Instance(msgspec.Struct, rename="pascal"):
     :param name: text from the client. For the state fetched: the address and the token's accessor.
     :param state: the worst state among the processes.
     :param index: the revision that the worst process uses; 0 if it has none, or if it is hidden.
-    :param reason: the key and the rule of a rejection; text from the client.
+    :param reason: the key and the rule of a rejection, or why the health check fails; text from
+        the client.
     :param source: from where the worst process has its settings.
     :param unknown: keys that a process has no use for.
     :param note: what the processes do, if their states differ. It can contain text from a client.
+    :param healthy: False if a process is lost, or if its health check fails.
+    :param checked: whether a process has a health check.
+    :param rollout: the id of the rollout whose candidate a process runs; empty for none.
     """
 
     name: str
@@ -66,6 +72,9 @@ class Instance(msgspec.Struct, rename="pascal"):
     source: str = ""
     unknown: tuple[str, ...] = ()
     note: str = ""
+    healthy: bool = True
+    checked: bool = False
+    rollout: str = ""
 
 
 class Instances(TypedDict):
@@ -81,6 +90,12 @@ class Instances(TypedDict):
 def _set_up(setup: BlueprintSetupState) -> None:
     survey = partial(_survey, services(setup.app).backend)
     setup.app.extensions[__name__] = Batches(survey, PAUSE_SECONDS)
+
+
+def current_view() -> View:
+    """Ask all members for their clients. The requests of a worker share their surveys."""
+    view: View = current_app.extensions[__name__].submit(None)
+    return view
 
 
 def _survey(backend: AgentClient, requests: list[None]) -> list[View]:
@@ -120,7 +135,7 @@ def list_clients() -> Answer:
         return json(listing.document(view)), [FILTERED] if listing.is_filtered else []
 
     check(shared.permissions.local(environ))  # a refused client must not cause a survey
-    view: View = current_app.extensions[__name__].submit(None)
+    view = current_view()
     # The keys are read after the reports, so they are at least as new.
     mode = replace(params, available=not (params.consistent or params.stale))
     (body, filtered), headers = common.read(shared, environ, mode, query)
@@ -181,13 +196,23 @@ class _Listing:
     def _process(self, seen: Seen, scope: _Scope) -> Instance:
         report = seen.process.report
         state = self._revisions.state(report, seen.silent_seconds, scope.revision)
+        shown = partial(
+            Instance,
+            report.name,
+            healthy=state != LOST and not report.is_failing,
+            checked=report.check is not None,
+        )
         if not scope.is_whole:
             if not self._revisions.is_reached(report, scope.revision):
-                return Instance(report.name, state, 0)
-            return Instance(report.name, LOST if state == LOST else CURRENT, scope.revision)
-        rejected = None if state in (CURRENT, BEHIND) else report.rejected
-        reason = f"{rejected.key} {rejected.rule}".strip() if rejected else ""
-        return Instance(report.name, state, report.index, reason, 1, report.source, report.unknown)
+                return shown(state, 0)
+            return shown(LOST if state == LOST else CURRENT, scope.revision)
+        is_explained = report.check and report.check.failing and state != LOST
+        reason = report.check.problem if report.check and is_explained else ""
+        if report.rejected and state not in (CURRENT, BEHIND):
+            reason = str(report.rejected)
+        trial = report.trial if state != LOST else None
+        rollout = trial.rollout if trial and not trial.rejected else ""
+        return shown(state, report.index, reason, 1, report.source, report.unknown, rollout=rollout)
 
     def _fetchers(self, fetchers: list[Fetcher]) -> Iterator[Instance]:
         indexes: dict[str, int] = {}
@@ -215,6 +240,9 @@ def _joined(processes: list[Instance]) -> Instance:
         processes=len(processes),
         unknown=tuple(sorted({key for one in processes for key in one.unknown})[:UNKNOWN_MAX]),
         note=_note(processes),
+        healthy=all(one.healthy for one in processes),
+        checked=any(one.checked for one in processes),
+        rollout=max(one.rollout for one in processes),
     )
 
 
@@ -247,7 +275,7 @@ def _note(processes: list[Instance]) -> str:
         reason = next((one.reason for one in processes if one.state == state and one.reason), "")
         what = "rejected it" if state == REJECTED else verb + state
         why = f": {reason}" if state == REJECTED else f" (had rejected it: {reason})"
-        parts.append(f"{who} {what}{why if reason else ''}")
+        parts.append(f"{who} {what}{why if reason and state in (REJECTED, LOST) else ''}")
     return "; ".join(parts)
 
 
@@ -262,7 +290,9 @@ def _summary(instances: list[Instance], index: int, unreachable: list[str]) -> s
         why = "".join(f": {reason}" for reason, _ in reasons.most_common(1))
         more = " (and other reasons)" if len(reasons) > 1 else ""
         parts.append(f"{states[REJECTED]} rejected it{why}{more}")
+    states[_UNHEALTHY] = sum(not one.healthy and one.state != LOST for one in instances)
     for state, one, several in (
+        (_UNHEALTHY, "is unhealthy", "are unhealthy"),
         (BEHIND, "is behind", "are behind"),
         (LOST, "is lost", "are lost"),
         (FETCHED, "client fetches without reporting", "clients fetch without reporting"),

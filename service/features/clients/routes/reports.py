@@ -1,20 +1,23 @@
 """``PUT /v1/clients/ID``: a process reports the revision that it uses."""
 
 import re
-from typing import TypedDict, cast
+from collections.abc import Callable
+from typing import Annotated, TypedDict, cast
 
 import msgspec
 from flask import Blueprint, request
 from flask.blueprints import BlueprintSetupState
+from flask.sansio.app import App
+from msgspec.structs import replace
 
 from service.api.access import read_body
 from service.api.acl.guard import permission, view_checks
 from service.api.acl.resolver import denied
 from service.api.http.errors import RequestRefused
-from service.api.http.responses import JSON, OK
+from service.api.http.responses import JSON, OK, json
 from service.api.http.types import Answer, Environ
 from service.api.monitoring.security_log import AS_PROBLEM
-from service.api.openapi.annotations import documented
+from service.api.openapi.annotations import documented, note
 from service.api.services import Services, local_params, services
 from service.domain.acl.authorizer import EVERYTHING, Authorizer
 from service.domain.acl.rules import READ
@@ -40,14 +43,42 @@ _REPORT = msgspec.json.Decoder(Report)
 blueprint = Blueprint("reports", __name__)
 
 
-class Receipt(TypedDict):
-    """The response to a report. It has no fields yet."""
+class NewKey(TypedDict):
+    """A key of a candidate."""
+
+    Key: str
+    New: Annotated[bytes | None, note("Null deletes the key.")]
+
+
+class Candidate(TypedDict, total=False):
+    """The change that a process shall try."""
+
+    Rollout: str
+    Base: Annotated[int, note("The stored keys must be from this index or a later one.")]
+    Keys: Annotated[list[NewKey], note("Left out if the report already names this rollout.")]
+
+
+class Receipt(TypedDict, total=False):
+    """The response to a report."""
+
+    Index: Annotated[int, note("A receipt with a lower index than an earlier one is outdated.")]
+    Next: Annotated[float, note("Report again after at most this number of seconds.")]
+    Trial: Candidate
+
+
+Receipts = Callable[[Report], Receipt]
+
+
+def answer_with(app: App, prepare: Callable[[], Receipts]) -> None:
+    """Let another feature fill the receipts. ``prepare`` is called for each batch of reports."""
+    app.extensions[__name__].prepare = prepare
 
 
 @blueprint.record
 def _set_up(setup: BlueprintSetupState) -> None:
     shared = services(setup.app)
-    shared.fast_puts[_PATH] = _Reports(shared).put
+    reports = setup.app.extensions[__name__] = _Reports(shared)
+    shared.fast_puts[_PATH] = reports.put
 
 
 @blueprint.put(_PATH + "<text:process>")
@@ -67,25 +98,29 @@ class _Reports:
 
     def __init__(self, shared: Services) -> None:
         self._shared = shared
-        self._batches: Batches[Entry, bool] = Batches(
-            lambda entries: shared.backend.ask_feature(Store(entries), list[bool]), PAUSE_SECONDS
-        )
+        self.prepare: Callable[[], Receipts] = lambda: lambda _: {}
+        self._batches = Batches(self._pass_on, PAUSE_SECONDS)
 
     def put(self, id_: str, environ: Environ) -> Answer:
         try:
-            self._store(id_, environ)
+            receipt = self._store(id_, environ)
         except (RequestRefused, BackendError) as error:
             cast("dict[str, object]", environ)[AS_PROBLEM] = True  # a PUT has its own dictionary
             return problems.answer({"REQUEST_METHOD": "PUT"}, error)
-        return b"{}", OK, [JSON]
+        return json(receipt), OK, [JSON]
 
-    def _store(self, id_: str, environ: Environ) -> None:
+    def _pass_on(self, entries: list[Entry]) -> list[Receipts | None]:
+        stored = self._shared.backend.ask_feature(Store(entries), list[bool])
+        receipts = self.prepare()
+        return [receipts if has_room else None for has_room in stored]
+
+    def _store(self, id_: str, environ: Environ) -> Receipt:
         shared = self._shared
         if not _ID.fullmatch(id_):
             expected = "expected 8 to 64 letters, digits, hyphens or underscores"
             raise RequestRefused(400, f"the id is {quote_start(id_)}; {expected}")
         report = _parse(read_body(environ, BODY_BYTES_MAX))
-        if not shared.backend.node_state.leader_known:
+        if not (shared.backend.node_state.leader_known or report.goodbye):
             raise NoLeader(shared.backend.node_state.reason)
         who = shared.permissions.local(environ)
         if _hidden(who, report) is not None:
@@ -93,9 +128,11 @@ class _Reports:
             if (prefix := _hidden(who, report)) is not None:
                 raise denied(READ, "key_prefix", prefix)
         address = shared.access.writes.origin(environ, who.accessor).address
-        if not self._batches.submit(Process(who.accessor, id_, address, 0.0, 0.0, report)):
+        receipts = self._batches.submit(Process(who.accessor, id_, address, 0.0, 0.0, report))
+        if receipts is None:
             text = "this node has no room for more reports from this token and this address"
             raise RequestRefused(429, text, (("Retry-After", "10"),))
+        return receipts(report)
 
 
 def _hidden(who: Authorizer, report: Report) -> str | None:
@@ -118,9 +155,16 @@ def _parse(body: bytes) -> Report:
     report.name, report.source = _plain(report.name), _plain(report.source)
     report.cluster = _plain(report.cluster)
     report.unknown = tuple(map(_plain, report.unknown[:UNKNOWN_MAX]))
-    if rejected := report.rejected:
-        report.rejected = Rejection(rejected.index, _plain(rejected.key), _plain(rejected.rule))
+    report.rejected = _plain_rejection(report.rejected)
+    if trial := report.trial:
+        report.trial = replace(trial, rejected=_plain_rejection(trial.rejected))
+    if check := report.check:
+        report.check = replace(check, problem=_plain(check.problem))
     return report
+
+
+def _plain_rejection(found: Rejection | None) -> Rejection | None:
+    return found and Rejection(found.index, _plain(found.key), _plain(found.rule))
 
 
 def _check_size(what: str, size: int, unit: str, minimum: int, maximum: int) -> None:

@@ -67,7 +67,7 @@ def answer(environ: Environ, error: Refused | RequestRefused | BackendError) -> 
     if isinstance(error, Refused):
         status, title, detail = _KINDS[error.kind]
         detail = detail.format(keys=", ".join(map(quote_start, error.keys)), oldest=error.oldest)
-        problem = _problem(error.kind, title, status, detail)
+        problem = problem_of(error.kind, title, status, detail)
         if error.keys:
             problem["keys"] = [key.decode("utf-8", "replace") for key in error.keys]
         if error.oldest is not None:
@@ -79,12 +79,13 @@ def answer(environ: Environ, error: Refused | RequestRefused | BackendError) -> 
     kind = MALFORMED if error.status == HTTPStatus.BAD_REQUEST else title.lower().replace(" ", "-")
     detail = error.text.encode("utf-8", "replace").decode()
     body, status, headers = problem_answer(
-        plain, error.status, _problem(kind, title, error.status, detail)
+        plain, error.status, problem_of(kind, title, error.status, detail)
     )
     return body, status, [*headers, *error.headers]
 
 
-def _problem(kind: str, title: str, status: int, detail: str) -> dict[str, object]:
+def problem_of(kind: str, title: str, status: int, detail: str) -> dict[str, object]:
+    """The document for a request that has changed nothing."""
     return {
         "type": TYPE_PREFIX + kind,
         "title": title,

@@ -30,7 +30,7 @@ def test_an_instance_has_the_worst_state_of_its_processes(agents: Agents) -> Non
         "",
         "",
     ]
-    assert [tuple(one.values()) for one in found["Clients"]] == [
+    assert [tuple(one.values())[:8] for one in found["Clients"]] == [
         ("b", "rejected", old, "pool_size must be at most 32", 2, "copy", ["pool_szie"]),
         ("c", "behind", 0, "", 1, "", []),
         ("a", "current", new, "", 1, "cluster", []),
@@ -91,7 +91,7 @@ def test_a_token_learns_nothing_of_hidden_prefixes(guarded: Agents, acl: Keeper)
     assert before.headers["X-Consul-Results-Filtered-By-ACLs"] == "true"
     guarded.token = reader
     (one,) = guarded.listed()["Clients"]
-    assert tuple(one.values()) == ("a", "current", index, "", 1, "", [], "")
+    assert tuple(one.values()) == ("a", "current", index, "", 1, "", [], "", True, False, "")
     for query in ("prefix=", "prefix=secret/", "key=secret/a"):
         assert guarded.call("GET", f"/v1/clients?{query}")[0] == 403
     status, problem = guarded.send("b", **both)

@@ -1,0 +1,172 @@
+"""Applies the commands that begin, advance and end a rollout.
+
+The leader decides from the reports, which are not in the log. Its commands name the step that it
+has seen, so a late or repeated command changes nothing.
+"""
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from service.domain.history import Revert
+from service.domain.rollouts import (
+    AdvanceRollout,
+    EndRollout,
+    NewValue,
+    PromoteRollout,
+    StartRollout,
+    WriteRollout,
+)
+from service.features.history import rows as history_rows
+from service.features.history.apply import refusable, shown, write_old_values
+from service.features.history.errors import LOCKED, Refused
+from service.features.rollouts import plan, rows
+from service.features.rollouts.rows import CONFIRMING, DONE, TRYING, WITHDRAWN, Rollout
+from service.store.changes import Notice
+from service.store.registry import StatePart
+from service.store.transaction import Transaction
+
+
+@refusable
+def start(transaction: Transaction, index: int, stamp_ms: int, command: StartRollout) -> int:
+    """Store the candidate, or write it if there are no steps. Return the number of its keys."""
+    connection = transaction.open()
+    keys = plan.changing(connection, command.prefix, command.keys)
+    plan.check_start(connection, command, keys)
+    rollout = plan.started(command, index, stamp_ms, len(keys))
+    if rollout.is_active:
+        rows.store_candidate(connection, index, keys)
+        _store(transaction, index, rollout, f"began, with the steps {', '.join(rollout.steps)}")
+    else:
+        _write(transaction, index, stamp_ms, rollout.prefix, keys)
+        rows.store(connection, index, rollout)
+    return len(keys)
+
+
+@refusable
+def advance(transaction: Transaction, index: int, stamp_ms: int, command: AdvanceRollout) -> int:
+    """Begin the next step."""
+    rollout = _active(transaction, command.id, (TRYING, command.step))
+    if rollout.step < len(rollout.steps) and not _gives_way(transaction, index, stamp_ms, rollout):
+        others = (one for one in rows.active(transaction.open()) if one.id != rollout.id)
+        busy = plan.busy(others)
+        chosen = [one for one in command.chosen if one.name not in busy]
+        step = rollout.step + 1
+        rollout = replace(rollout, step=step, step_ms=stamp_ms, chosen=chosen, total=command.total)
+        _store(transaction, index, rollout)
+    return 0
+
+
+@refusable
+def write(transaction: Transaction, index: int, stamp_ms: int, command: WriteRollout) -> int:
+    """Write the keys, and begin to confirm them."""
+    rollout = _active(transaction, command.id, (TRYING, command.step))
+    seen = command.acl_index, command.checks_version
+    if seen != (transaction.acl_index(), transaction.checks.version):
+        return 0  # the leader checks again
+    if _gives_way(transaction, index, stamp_ms, rollout):
+        return 0
+    keys = rows.candidate(transaction.open(), rollout.id) or []
+    if (key := plan.without_old_value(transaction.open(), rollout.prefix, keys)) is not None:
+        reason = f"the history no longer keeps old values of {shown(key)}"
+        _end(transaction, index, rollout.ended(WITHDRAWN, reason, stamp_ms))
+        return 0
+    _write(transaction, index, stamp_ms, rollout.prefix, keys)
+    rollout = replace(
+        rollout, state=CONFIRMING, step_ms=stamp_ms, watched=command.watched, written=index
+    )
+    _store(transaction, index, rollout, "wrote its keys", history_rows.KEYS)
+    return len(keys)
+
+
+@refusable
+def promote(transaction: Transaction, index: int, stamp_ms: int, command: PromoteRollout) -> int:
+    """Skip what is left of the steps, or of the time for confirming."""
+    rollout = _active(transaction, command.id)
+    if rollout.state == CONFIRMING:
+        _end(transaction, index, rollout.ended(DONE, "it was promoted by hand", stamp_ms))
+    elif not rollout.promoted:
+        _store(transaction, index, replace(rollout, promoted=True), "was promoted")
+    return 0
+
+
+@refusable
+def end(transaction: Transaction, index: int, stamp_ms: int, command: EndRollout) -> int:
+    """End a rollout, and revert its change if this is asked for and possible."""
+    rollout = _active(transaction, command.id, command.expected)
+    if _gives_way(transaction, index, stamp_ms, rollout):
+        return 0
+    state = DONE if rollout.written and not command.withdraws else WITHDRAWN
+    ended = replace(rollout, failed=command.failed).ended(state, command.reason, stamp_ms)
+    if state == DONE or not rollout.written:
+        _end(transaction, index, ended)
+        return 0
+    try:
+        count = write_old_values(transaction, index, stamp_ms, Revert(rollout.written))
+    except Refused as refused:
+        why = "a key is locked" if refused.kind == LOCKED else "the old values are no longer kept"
+        reason = f"{command.reason}, but the change could not be reverted: {why}"
+        _end(transaction, index, replace(ended, state=DONE, reason=reason))
+        return 0
+    text = f"was withdrawn, and reverted change {rollout.written}"
+    _store(transaction, index, ended, text, history_rows.KEYS)
+    return count
+
+
+def _active(transaction: Transaction, id_: int, expected: tuple[str, int] | None = None) -> Rollout:
+    rollout = rows.find(transaction.open(), id_)
+    if rollout is None:
+        raise Refused(plan.NO_SUCH_ROLLOUT, oldest=id_)
+    if not rollout.is_active or expected not in (None, (rollout.state, rollout.step)):
+        raise Refused(plan.ROLLOUT_ENDED, oldest=id_)
+    return rollout
+
+
+def _gives_way(transaction: Transaction, index: int, stamp_ms: int, rollout: Rollout) -> bool:
+    """End a rollout if someone has written below its prefix. That write wins."""
+    if (key := plan.overwritten(transaction.open(), rollout)) is None:
+        return False
+    state = DONE if rollout.written else WITHDRAWN
+    _end(transaction, index, rollout.ended(state, f"someone changed {shown(key)}", stamp_ms))
+    return True
+
+
+def _end(transaction: Transaction, index: int, rollout: Rollout) -> None:
+    outcome = "is done" if rollout.state == DONE else "was withdrawn"
+    _store(transaction, index, rollout, ": ".join(filter(None, (outcome, rollout.reason))))
+
+
+def _store(
+    transaction: Transaction, index: int, rollout: Rollout, news: str = "", kind: str = "rollout"
+) -> None:
+    """Store a rollout.
+
+    :param news: continues "rollout 812" in the list of changes; empty to add nothing there.
+    """
+    rows.store(transaction.open(), index, rollout)
+    transaction.changed(rows.ROLLOUTS.name)
+    if news:
+        prefix = None if kind == history_rows.KEYS else rollout.prefix
+        transaction.notices.append(Notice(index, kind, f"rollout {rollout.id} {news}", prefix))
+
+
+def _write(
+    transaction: Transaction, index: int, stamp_ms: int, prefix: bytes, keys: Sequence[NewValue]
+) -> None:
+    for one in keys:
+        if one.value is None:
+            transaction.delete(index, stamp_ms, prefix + one.name)
+        else:
+            transaction.put(index, prefix + one.name, one.value, one.flags or 0)
+
+
+STATE = StatePart(
+    tables=[rows.ROLLOUTS, rows.CANDIDATES],
+    commands={
+        StartRollout: start,
+        AdvanceRollout: advance,
+        WriteRollout: write,
+        PromoteRollout: promote,
+        EndRollout: end,
+    },
+)

@@ -1,0 +1,108 @@
+"""Works out what a change does to the keys, and whether it may begin.
+
+A worker uses these functions to refuse a request early. The nodes use them again when they apply
+the entry, because another write may have come in between.
+"""
+
+from collections.abc import Iterable, Iterator, Sequence
+from sqlite3 import Connection
+
+from service.domain.acl.authorizer import Range
+from service.domain.rollouts import NewValue, StartRollout
+from service.features.history import past, undo
+from service.features.history import rows as history_rows
+from service.features.history.errors import Refused
+from service.features.history.past import Content, Difference
+from service.features.rollouts import rows
+from service.features.rollouts.rows import Rollout
+
+ACTIVE_MAX = 100
+
+# The kinds of refusals. Their number is the id of a rollout.
+ROLLOUT_ACTIVE = "rollout-active"
+TOO_MANY_ROLLOUTS = "too-many-rollouts"
+NO_INSTANCES = "no-instances"
+VALUES_NOT_KEPT = "values-not-kept"
+NO_SUCH_ROLLOUT = "no-such-rollout"
+ROLLOUT_ENDED = "rollout-ended"
+
+
+def differences(
+    connection: Connection, prefix: bytes, keys: Iterable[NewValue]
+) -> Iterator[Difference]:
+    """Compare new values with the stored ones. Keys that would stay as they are are left out."""
+    for one in keys:
+        key = prefix + one.name
+        row = connection.execute("SELECT value, flags FROM kv WHERE key = ?", (key,)).fetchone()
+        old = past.content(*row) if row else None
+        flags = (old.flags if old else 0) if one.flags is None else one.flags
+        if (new := None if one.value is None else Content(one.value, flags)) != old:
+            yield Difference(key, old, new)
+
+
+def changing(connection: Connection, prefix: bytes, keys: Iterable[NewValue]) -> list[NewValue]:
+    """Those new values that differ from the stored ones, each with its flags."""
+    return [
+        NewValue(key[len(prefix) :], *(new or (None,)))
+        for key, _, new in differences(connection, prefix, keys)
+    ]
+
+
+def check_start(connection: Connection, command: StartRollout, keys: Sequence[NewValue]) -> None:
+    """Raise :class:`service.features.history.errors.Refused` unless a rollout may begin.
+
+    :param keys: the result of :func:`changing`.
+    """
+    prefix = command.prefix
+    if command.seen is not None:
+        undo.refuse_later_changes(connection, prefix, Range.below(prefix), command.seen)
+    if not (command.steps and keys):
+        return
+    others = rows.active(connection)
+    for other in others:
+        if rows.overlap(other.prefix, prefix):
+            raise Refused(ROLLOUT_ACTIVE, oldest=other.id)
+    if len(others) >= ACTIVE_MAX:
+        raise Refused(TOO_MANY_ROLLOUTS)
+    if (key := without_old_value(connection, prefix, keys)) is not None:
+        raise Refused(VALUES_NOT_KEPT, [key])
+    if not command.chosen or not busy(others).isdisjoint(one.name for one in command.chosen):
+        raise Refused(NO_INSTANCES)
+
+
+def busy(rollouts: Iterable[Rollout]) -> set[str]:
+    """The names of the instances that try a candidate. Each can try only one at a time."""
+    return {one.name for other in rollouts if other.state == rows.TRYING for one in other.chosen}
+
+
+def without_old_value(
+    connection: Connection, prefix: bytes, keys: Iterable[NewValue]
+) -> bytes | None:
+    """The first key whose replaced value the history would not keep, so that no revert is sure."""
+    rules = history_rows.read_rules(connection)
+    longest_first = sorted((one for one in rules if rows.overlap(one, prefix)), reverse=True)
+    for key in (prefix + one.name for one in keys):
+        if not next((rules[one] for one in longest_first if key.startswith(one)), True):
+            return key
+    return None
+
+
+def overwritten(connection: Connection, rollout: Rollout) -> bytes | None:
+    """A key below the prefix of a rollout that someone else has changed in the meantime."""
+    since = rollout.written or rollout.id
+    return next(iter(undo.changed_since(connection, [Range.below(rollout.prefix)], since)), None)
+
+
+def started(command: StartRollout, index: int, stamp_ms: int, count: int) -> Rollout:
+    """The record of a new rollout that changes ``count`` keys."""
+    steps, chosen = (command.steps, command.chosen) if count else ([], [])
+    rollout = Rollout(
+        *(index, command.prefix, steps, command.bake_ms, count, command.origin, stamp_ms),
+        state=rows.TRYING,
+        step=1 if steps else 0,
+        step_ms=stamp_ms,
+        chosen=chosen,
+        total=command.total,
+        written=index if count and not steps else 0,
+    )
+    return rollout if steps else rollout.ended(rows.DONE, "", stamp_ms)

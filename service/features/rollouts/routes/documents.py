@@ -1,0 +1,128 @@
+"""The JSON of a rollout."""
+
+from collections.abc import Iterable
+from contextlib import suppress
+from sqlite3 import Connection
+from typing import Annotated, NotRequired, TypedDict
+
+from service.api.go.numbers import format_duration
+from service.api.openapi.annotations import note, one_of
+from service.domain.acl.authorizer import Range
+from service.features.history import changes, past
+from service.features.history.errors import Refused
+from service.features.history.past import Content, Difference
+from service.features.history.routes import common
+from service.features.history.routes.documents import (
+    KeyDifference,
+    difference,
+    key_text,
+    time_text,
+)
+from service.features.rollouts import rows
+from service.features.rollouts.rows import CONFIRMING, DONE, STATES, TRYING, Rollout
+
+KEYS_MAX = 10_000
+
+
+class RolloutDocument(TypedDict):
+    """A rollout. Its names and sentences can contain text from instances."""
+
+    ID: str
+    State: Annotated[str, one_of(*STATES)]
+    Step: Annotated[int, note("Counts from 1; 0 without steps.")]
+    Instances: Annotated[list[str], note("The names of the instances that were chosen so far.")]
+    Reason: Annotated[str, note("Why the rollout has ended early.")]
+    Index: Annotated[int, note("The change that has written the keys; 0 if there is none.")]
+    Prefix: str
+    Steps: list[str]
+    Bake: str
+    Total: Annotated[int, note("The number of instances that use the keys.")]
+    Failed: Annotated[list[str], note("The instances that have caused the withdrawal.")]
+    Count: Annotated[int, note("The number of changed keys.")]
+    Summary: Annotated[str, note("The state or the outcome, for people.")]
+    Started: str
+    StepStarted: Annotated[str, note("When the step, or the state confirming, began.")]
+    Ended: str | None
+    Actor: Annotated[str, note("The accessor of the token that has begun the rollout.")]
+    Author: str
+    Purpose: Annotated[str, note("The header X-Change-Reason.")]
+    Keys: NotRequired[Annotated[list[KeyDifference] | None, note("Null if no longer kept.")]]
+
+
+def describe(rollout: Rollout) -> RolloutDocument:
+    """Describe a rollout without its keys."""
+    return RolloutDocument(
+        ID=str(rollout.id),
+        State=rollout.state,
+        Step=rollout.step,
+        Instances=[one.name for one in rollout.chosen],
+        Reason=rollout.reason,
+        Index=rollout.written,
+        Prefix=key_text(rollout.prefix, exact=False),
+        Steps=rollout.steps,
+        Bake=format_duration(rollout.bake_ms * 1_000_000),
+        Total=rollout.total,
+        Failed=rollout.failed,
+        Count=rollout.count,
+        Summary=summary(rollout),
+        Started=time_text(rollout.started_ms),
+        StepStarted=time_text(rollout.step_ms),
+        Ended=None if rollout.is_active else time_text(rollout.ended_ms),
+        Actor=rollout.origin.actor,
+        Author=rollout.origin.author,
+        Purpose=rollout.origin.reason,
+    )
+
+
+def summary(rollout: Rollout) -> str:
+    """The state or the outcome of a rollout in a sentence or two."""
+    names, reason = [one.name for one in rollout.chosen], rollout.reason.removesuffix(".")
+    if reason.startswith(("a ", "it ", "its ", "someone ", "the ")):  # a name stays as it is
+        reason = reason[:1].upper() + reason[1:]
+    if rollout.state == TRYING:
+        who = names[0] if len(names) == 1 else f"{len(names)} of {rollout.total} instances"
+        return f"Step {rollout.step} of {len(rollout.steps)}: trying on {who}."
+    if rollout.state == CONFIRMING:
+        return "The keys are written. They are reverted if a tenth of the instances fails."
+    if rollout.state == DONE:
+        written = f"{_counted(rollout.count, 'key was', 'keys were')} written."
+        return (
+            f"{reason}. {written}" if reason else written if rollout.count else "No key differed."
+        )
+    if rollout.written:
+        return f"{reason}. The change was reverted."
+    if others := rollout.total - len(names):
+        who = "instance" if others == 1 else f"{others} instances"
+        return f"{reason}. The other {who} never saw the change."
+    return f"{reason}. No key was written."
+
+
+def _counted(count: int, one: str, several: str) -> str:
+    return f"{count} {one if count == 1 else several}"
+
+
+def keys_of(connection: Connection, rollout: Rollout) -> list[KeyDifference] | None:
+    """What a rollout does to its keys; None if this is no longer known."""
+    ranges = [Range.below(rollout.prefix)]
+    if rollout.id < past.last_restore(connection):
+        return None
+    if rollout.written:
+        return shown(changes.differences(connection, rollout.written, ranges)) or None
+    if (candidate := rows.candidate(connection, rollout.id)) is None:
+        return None if rollout.count else []
+
+    def compared(key: bytes, value: bytes | None, flags: int | None) -> Difference:
+        past.check_readable(connection, one := [Range.only(key)], rollout.id)
+        found = (Content(row.value, row.flags) for row in past.keys_at(connection, one, rollout.id))
+        new = None if value is None else Content(value, flags or 0)
+        return Difference(key, next(found, None), new)
+
+    with suppress(Refused):
+        return shown(compared(rollout.prefix + one.name, one.value, one.flags) for one in candidate)
+    return None
+
+
+def shown(found: Iterable[Difference]) -> list[KeyDifference]:
+    """Describe as many differences as fit into a response."""
+    page, _ = common.page(found, KEYS_MAX, lambda one: one.size, changes.PART_BYTES)
+    return [difference(one, exact=False) for one in page]

@@ -1,0 +1,96 @@
+"""Gives the candidates to the chosen instances, in the responses to their reports."""
+
+from functools import partial
+from sqlite3 import Connection
+from typing import NamedTuple
+
+from flask import Blueprint
+from flask.blueprints import BlueprintSetupState
+
+from service.api.services import services
+from service.errors import RequestRejected, StateUnreadable
+from service.features.clients.model import Report
+from service.features.clients.routes import reports
+from service.features.clients.routes.reports import Candidate, NewKey, Receipt, Receipts
+from service.features.history import past
+from service.features.rollouts import rows
+from service.features.rollouts.rows import TRYING, Rollout
+from service.store.reader import Reader
+
+NEXT_SECONDS_MIN, NEXT_SECONDS_MAX = 1.0, 10.0
+INSTANCES_PER_SECOND = 500
+"""While a rollout is active, its instances report as often as this rate allows."""
+
+blueprint = Blueprint("receipts", __name__)
+
+
+@blueprint.record
+def _set_up(setup: BlueprintSetupState) -> None:
+    reports.answer_with(setup.app, _Active(services(setup.app).state).prepare)
+
+
+class _Offer(NamedTuple):
+    """An active rollout.
+
+    :param chosen: the names of the instances that shall run its candidate.
+    """
+
+    id: str
+    prefix: str
+    next_seconds: float
+    chosen: frozenset[str]
+    keys: list[NewKey]
+
+
+class _Active:
+    """A worker's copy of the active rollouts."""
+
+    def __init__(self, state: Reader) -> None:
+        self._state = state
+        self._version: tuple[int, int] | None = None
+        self._offers: dict[str, _Offer] = {}
+
+    def prepare(self) -> Receipts:
+        try:
+            index, _ = self._state.tables(partial(self._refresh, self._state.generation()))
+        except (StateUnreadable, TimeoutError) as error:
+            raise RequestRejected(str(error)) from error
+        return partial(_receipt, index, self._offers)
+
+    def _refresh(self, generation: int, connection: Connection) -> int:
+        if (version := (generation, rows.version(connection))) != self._version:
+            found = (self._offer(connection, one) for one in rows.active(connection))
+            self._offers, self._version = {one.id: one for one in found}, version
+        return past.now(connection)
+
+    def _offer(self, connection: Connection, rollout: Rollout) -> _Offer:
+        id_, prefix = str(rollout.id), rollout.prefix.decode()
+        seconds = min(max(NEXT_SECONDS_MIN, rollout.total / INSTANCES_PER_SECOND), NEXT_SECONDS_MAX)
+        if rollout.state != TRYING:
+            return _Offer(id_, prefix, seconds, frozenset(), [])
+        keys = (
+            self._offers[id_].keys
+            if id_ in self._offers
+            else [
+                NewKey(Key=prefix + one.name.decode(errors="replace"), New=one.value)
+                for one in rows.candidate(connection, rollout.id) or []
+            ]
+        )
+        return _Offer(id_, prefix, seconds, frozenset(one.name for one in rollout.chosen), keys)
+
+
+def _receipt(index: int, offers: dict[str, _Offer], report: Report) -> Receipt:
+    """The report has shown that the process may read all keys below its prefixes."""
+    receipt = Receipt(Index=index)
+    for offer in offers.values():
+        if not any(rows.overlap(offer.prefix, one) for one in report.prefixes):
+            continue
+        receipt["Next"] = min(offer.next_seconds, receipt.get("Next", NEXT_SECONDS_MAX))
+        if report.name not in offer.chosen or report.goodbye:
+            continue
+        trial = Candidate(Rollout=offer.id, Base=int(offer.id))
+        if report.trial is None or report.trial.rollout != offer.id:
+            trial["Keys"] = [one for one in offer.keys if one["Key"].startswith(report.prefixes)]
+        if trial.get("Keys") != []:
+            receipt["Trial"] = trial
+    return receipt

@@ -1,0 +1,229 @@
+"""``POST /v1/rollouts``: plan a change, write it at once, or begin its first step."""
+
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from sqlite3 import Connection
+from typing import Annotated, NamedTuple, NotRequired, TypedDict, TypeVar
+
+from flask import Blueprint, request
+from msgspec.structs import replace
+
+from service.api.acl.guard import permission, view_checks
+from service.api.acl.resolver import denied
+from service.api.http.errors import RequestRefused
+from service.api.http.params import NO_PARAMS, parse_for_write
+from service.api.http.responses import JSON, OK, json
+from service.api.http.types import Answer
+from service.api.openapi.annotations import documented, note
+from service.api.reads.consistency import Freshness
+from service.api.services import local_params, request_origin, services
+from service.api.writes import Passed, Write
+from service.domain.acl.authorizer import Authorizer, Range
+from service.domain.acl.rules import READ, WRITE
+from service.domain.codec import encode
+from service.domain.effects import Checks
+from service.domain.rollouts import NewValue, StartRollout
+from service.errors import BackendError
+from service.features.clients.routes.listing import current_view
+from service.features.clients.states import View
+from service.features.history import past
+from service.features.history.routes import common
+from service.features.history.routes.documents import KeyDifference
+from service.features.rollouts import choosing, plan, rows
+from service.features.rollouts.choosing import Member
+from service.features.rollouts.routes import body, documents, refusals
+from service.features.rollouts.routes.body import RolloutRequest
+from service.features.rollouts.routes.documents import KEYS_MAX, RolloutDocument
+from service.features.schemas import checking
+from service.features.schemas import rows as schema_rows
+from service.features.schemas.checking import Violation
+from service.features.schemas.routes.refusals import refused, warning_headers
+
+WRAPPERS_BYTES = 1024
+"""The room in a log entry for the idempotency key and the guards."""
+
+Found = TypeVar("Found")
+
+blueprint = Blueprint("starting", __name__)
+
+
+class Warned(TypedDict):
+    """A value that a schema in the mode warn does not allow."""
+
+    Key: str
+    Rule: str
+
+
+class Plan(TypedDict):
+    """What a request would do."""
+
+    Index: Annotated[int, note("The value for Seen.")]
+    Count: int
+    Keys: Annotated[list[KeyDifference], note("Fewer than Count if the values are large.")]
+    Warnings: list[Warned]
+    Instances: NotRequired[Annotated[int, note("With steps: how many use the changed keys.")]]
+    Unchecked: NotRequired[Annotated[int, note("How many of these have no health check.")]]
+
+
+@blueprint.post("/v1/rollouts")
+@permission(view_checks("Needs the right to read the whole prefix, and to write the keys."))
+@documented(RolloutDocument, Plan, body=RolloutRequest)
+def start_rollout() -> Answer:
+    """Write many keys as one change. With steps, chosen instances try the change first."""
+    shared, environ = services(), request.environ
+    local_params(parse_for_write)
+    if not shared.permissions.fresh(environ).may_on_any(READ, "key"):
+        raise denied(WRITE, "key")  # before the body costs anything
+    asked = common.body_as(RolloutRequest, body.BYTES_MAX)
+    requested = body.command_of(asked, shared.settings.kv_value_bytes_max)
+    planner = _Planner(requested, prune=asked.prune, dry_run=asked.dry_run)
+    if asked.dry_run:
+        planner.check_permission(shared.permissions.local(environ))
+        return json(planner.read(planner.describe)), OK, [JSON]
+    return shared.permissions.execute(environ, planner.is_permitted, partial(_execute, planner))
+
+
+def _execute(planner: "_Planner", who: Authorizer, seen_index: int | None) -> Answer:
+    shared, environ = services(), request.environ
+    planner.check_permission(who)
+    command = planner.command = replace(planner.command, origin=request_origin(who.accessor))
+    # The digest of a repeated request must include everything that the client has asked for.
+    requested = replace(command, total=int(planner.prune))
+    done = shared.access.writes.propose(
+        command, environ, seen_index=seen_index, requested=requested, check=planner.check
+    )
+    with refusals.converted():
+        result = common.outcome(done.result)
+    # The change has been made, so the request must not fail even if the state can't be read.
+    rollout = plan.started(planner.last, result.index, time.time_ns() // 10**6, result.count)
+    with suppress(BackendError):
+        find = partial(rows.find, id_=result.index)
+        rollout = shared.access.reads.in_transaction(find, Freshness(fresh=True)) or rollout
+    return json(documents.describe(rollout)), OK, [JSON, *done.headers]
+
+
+class _Planned(NamedTuple):
+    """A complete command, and what was found out on the way.
+
+    :param keys: the values that differ from the stored ones.
+    """
+
+    command: StartRollout
+    keys: list[NewValue]
+    checks: Checks
+    warnings: list[Violation]
+    members: list[Member]
+
+
+class _Planner:
+    """Completes the command of a request from the state and the reports.
+
+    :ivar last: the command after the last check.
+    """
+
+    def __init__(self, command: StartRollout, *, prune: bool, dry_run: bool) -> None:
+        self.command = self.last = command
+        self.prune, self._dry_run = prune, dry_run
+        self._entry_bytes_max = services().settings.raft_proposal_bytes_max
+        self._view = View([])
+
+    def is_permitted(self, who: Authorizer) -> bool:
+        with suppress(RequestRefused):
+            self.check_permission(who)
+            return True
+        return False
+
+    def check_permission(self, who: Authorizer) -> None:
+        prefix = self.command.prefix
+        if not who.may_on_all(READ, prefix):  # conflicts and schemas tell of all keys
+            raise denied(READ, "key_prefix", prefix)
+        if self._dry_run or who.may_on_all(WRITE, prefix):
+            return
+        if self.prune or not self.command.keys:
+            raise denied(WRITE, "key_prefix", prefix)
+        for one in self.command.keys:
+            if not who.may(WRITE, "key", prefix + one.name):
+                raise denied(WRITE, "key", prefix + one.name)
+
+    def check(self, _command: Write, _freshness: Freshness) -> Passed:
+        """See :data:`service.api.writes.Check`."""
+        planned = self.read(self._plan)
+        self.last = planned.command
+        return Passed(planned.checks, warning_headers(planned.warnings), planned.command)
+
+    def read(self, query: Callable[[Connection], Found]) -> Found:
+        """Collect the reports if they are needed, and run a query on an up-to-date state."""
+
+        def permitted(who: Authorizer, connection: Connection) -> Found:
+            self.check_permission(who)
+            with refusals.converted():
+                return query(connection)
+
+        if self.command.steps:
+            self._view = current_view()
+        return common.read(services(), request.environ, NO_PARAMS, permitted)[0]
+
+    def describe(self, connection: Connection) -> Plan:
+        command, keys, _, warnings, members = self._plan(connection)
+        found = Plan(
+            Index=past.now(connection),
+            Count=len(keys),
+            Keys=documents.shown(plan.differences(connection, command.prefix, keys)),
+            Warnings=[
+                {"Key": one.key.decode(errors="replace"), "Rule": one.rule} for one in warnings
+            ],
+        )
+        if command.steps:
+            found["Instances"] = len(members)
+            found["Unchecked"] = sum(not one.is_checked for one in members)
+        return found
+
+    def _plan(self, connection: Connection) -> _Planned:
+        command, checks, now = self.command, schema_rows.checks(connection), past.now(connection)
+        prefix, members = command.prefix, []
+        if command.seen is not None:
+            common.Moment("Seen", command.seen).resolve(connection)
+        wanted = [*command.keys, *self._pruned(connection)]
+        keys = plan.changing(connection, prefix, sorted(wanted, key=lambda one: one.name))
+        body.check_count(len(keys), "the change has")
+        # What was decided from the stored keys holds only while they stay as they are.
+        has_schema = any(rows.overlap(one, prefix) for one in checks.prefixes)
+        if command.seen is not None or self.prune or has_schema or command.steps:
+            command = replace(
+                command, keys=keys, seen=now if command.seen is None else command.seen
+            )
+        room = self._room_beside(command)
+        changes = {prefix + one.name: one.value for one in keys}
+        verdict = checking.check_result(connection, prefix, changes)
+        if verdict.refusals:
+            raise refused(verdict.refusals)
+        if command.steps and keys:
+            members = choosing.audience(connection, self._view, prefix, keys)
+            busy = plan.busy(rows.active(connection))
+            chosen, total = choosing.choose(command.steps[0], members, [], busy, room)
+            command = replace(command, chosen=chosen, total=total)
+        plan.check_start(connection, command, keys)
+        return _Planned(command, keys, checks, verdict.warnings, members)
+
+    def _pruned(self, connection: Connection) -> list[NewValue]:
+        if not self.prune:
+            return []
+        prefix, kept = self.command.prefix, {one.name for one in self.command.keys}
+        condition, parameters = past.within([Range.below(prefix)])
+        query = f"SELECT key FROM kv WHERE {condition} LIMIT {2 * KEYS_MAX + 1}"
+        names = (key[len(prefix) :] for (key,) in connection.execute(query, parameters))
+        pruned = [NewValue(name, None) for name in names if name not in kept]
+        if len(pruned) > KEYS_MAX:
+            raise RequestRefused(413, f"Prune would delete more than {KEYS_MAX} keys")
+        return pruned
+
+    def _room_beside(self, command: StartRollout) -> int:
+        """The bytes that are left in the log entry of a command."""
+        size, limit = len(encode(command)) + WRAPPERS_BYTES, self._entry_bytes_max
+        if size > limit:
+            problem = f"the change needs {size} bytes, but must fit into a log entry of {limit}"
+            advice = "split it, or increase KVORUM_RAFT_PROPOSAL_BYTES_MAX"
+            raise RequestRefused(413, f"{problem}; {advice}")
+        return min(limit - size, limit // 2)

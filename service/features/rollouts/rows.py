@@ -1,0 +1,203 @@
+"""The tables of the rollouts, and their queries.
+
+The *candidate* of a rollout is its change, which lies beside the keys until it is written.
+"""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from sqlite3 import Connection
+from typing import AnyStr
+
+import msgspec
+from msgspec.structs import replace
+from sqlalchemy import Column, Index, Integer, LargeBinary, MetaData, Table, Text
+
+from service.domain.origin import Origin
+from service.domain.redaction import Redacted
+from service.domain.rollouts import Instance, NewValue
+from service.features.history.rows import LEVEL
+from service.store.disk import engine
+from service.store.tables import OnRestore, Restore, StateTable
+
+STATES = TRYING, CONFIRMING, DONE, WITHDRAWN = "trying", "confirming", "done", "withdrawn"
+ENDED_MAX = 1_000
+"""The number of ended rollouts that are kept. As many again are kept of those without steps."""
+CANDIDATES_MAX = 32
+"""The number of ended rollouts whose candidates are kept, because their keys were never written."""
+
+
+class Rollout(Redacted, msgspec.Struct, array_like=True, frozen=True):
+    """A rollout. All times are the leader's, in milliseconds since 1970.
+
+    :param count: the number of keys that it changes.
+    :param step: counts from 1; 0 without steps.
+    :param step_ms: when the step, or the state ``confirming``, began.
+    :param chosen: the instances that try the candidate, or have tried it.
+    :param total: the number of instances that use the keys.
+    :param watched: while ``confirming``, the instances that were healthy before.
+    :param promoted: whether the remaining steps shall be skipped.
+    :param written: the index of the change that has written the keys; 0 if there is none.
+    :param failed: the names of the instances that have caused the withdrawal.
+    """
+
+    id: int
+    prefix: bytes
+    steps: list[str]
+    bake_ms: int
+    count: int
+    origin: Origin
+    started_ms: int
+    state: str
+    step: int
+    step_ms: int
+    chosen: list[Instance]
+    total: int
+    watched: list[Instance] = []
+    promoted: bool = False
+    written: int = 0
+    reason: str = ""
+    failed: list[str] = []
+    ended_ms: int = 0
+
+    @property
+    def is_active(self) -> bool:
+        """Whether the rollout has not ended."""
+        return self.state in (TRYING, CONFIRMING)
+
+    def ended(self, state: str, reason: str, stamp_ms: int) -> "Rollout":
+        """The rollout after its end, without what only the leader has needed."""
+        chosen = [Instance(one.name, []) for one in self.chosen]
+        return replace(
+            self, state=state, reason=reason, ended_ms=stamp_ms, chosen=chosen, watched=[]
+        )
+
+
+def overlap(one: AnyStr, other: AnyStr) -> bool:
+    """Whether two prefixes have keys in common."""
+    return one.startswith(other) or other.startswith(one)
+
+
+def _purge(connection: Connection, name: bytes, _tree: bool) -> None:
+    """Remove the candidates of ended rollouts that may contain a value of some keys."""
+    found = connection.execute(
+        f"SELECT id, prefix FROM candidates CROSS JOIN rollouts USING (id) WHERE NOT {_ACTIVE}"
+    )
+    purged = [(id_,) for id_, prefix in found if overlap(prefix, name)]
+    connection.executemany("DELETE FROM candidates WHERE id = ?", purged)
+
+
+@contextmanager
+def _around_restore(connection: Connection, restore: Restore) -> Iterator[None]:
+    for rollout in active(connection):
+        state = DONE if rollout.written else WITHDRAWN
+        ended = rollout.ended(state, "a restore has replaced the keys", restore.stamp_ms)
+        store(connection, restore.index, ended)
+    yield
+
+
+_tables = MetaData()
+ROLLOUTS = StateTable(
+    Table(
+        "rollouts",
+        _tables,
+        Column("id", Integer, primary_key=True),
+        Column("prefix", LargeBinary, nullable=False),
+        Column("state", Text, nullable=False),
+        Column("has_steps", Integer, nullable=False),
+        Column("ended_ms", Integer, nullable=False),
+        Column("record", LargeBinary, nullable=False),  # a Rollout
+        Index("rollouts_by_state", "state", "ended_ms"),
+        sqlite_strict=True,
+    ),
+    level=LEVEL,
+    on_restore=OnRestore.KEEP,
+    around_restore=_around_restore,
+)
+CANDIDATES = StateTable(
+    Table(
+        "candidates",
+        _tables,
+        Column("id", Integer, primary_key=True),
+        Column("keys", LargeBinary, nullable=False),  # a list of NewValue
+        sqlite_strict=True,
+    ),
+    level=LEVEL,
+    on_restore=OnRestore.EMPTY,
+    purge=_purge,
+)
+
+_ACTIVE = f"state IN ('{TRYING}', '{CONFIRMING}')"
+_RECORD = msgspec.msgpack.Decoder(Rollout)
+_KEYS = msgspec.msgpack.Decoder(list[NewValue])
+
+
+def version(connection: Connection) -> int:
+    """The index of the last change of any rollout; 0 if there was none. This works at any level."""
+    query = "SELECT coalesce(max(modify_index), 0) FROM table_indexes WHERE name = 'rollouts'"
+    return int(connection.execute(query).fetchone()[0])
+
+
+def find(connection: Connection, id_: int) -> Rollout | None:
+    """Read a rollout."""
+    row = connection.execute("SELECT record FROM rollouts WHERE id = ?", (id_,)).fetchone()
+    return _RECORD.decode(row[0]) if row else None
+
+
+def active(connection: Connection) -> list[Rollout]:
+    """The rollouts that have not ended, oldest first. This works at any level."""
+    if not engine.has(connection, ROLLOUTS):
+        return []
+    found = connection.execute(f"SELECT record FROM rollouts WHERE {_ACTIVE} ORDER BY +id")
+    return [_RECORD.decode(record) for (record,) in found]
+
+
+def with_steps(connection: Connection) -> list[tuple[int, bytes]]:
+    """The id and the prefix of each rollout that has steps, newest first."""
+    query = "SELECT id, prefix FROM rollouts WHERE has_steps ORDER BY id DESC"
+    return connection.execute(query).fetchall()
+
+
+def numbers(connection: Connection) -> tuple[int, int]:
+    """The number of active rollouts, and the time of the last withdrawal."""
+    if not engine.has(connection, ROLLOUTS):
+        return 0, 0
+    count, withdrawn_ms = connection.execute(
+        f"SELECT (SELECT count(*) FROM rollouts WHERE {_ACTIVE}),"
+        f" (SELECT coalesce(max(ended_ms), 0) FROM rollouts WHERE state = '{WITHDRAWN}')"
+    ).fetchone()
+    return count, withdrawn_ms
+
+
+def candidate(connection: Connection, id_: int) -> list[NewValue] | None:
+    """The change of a rollout; None if it is no longer kept."""
+    row = connection.execute("SELECT keys FROM candidates WHERE id = ?", (id_,)).fetchone()
+    return _KEYS.decode(row[0]) if row else None
+
+
+def store_candidate(connection: Connection, id_: int, keys: list[NewValue]) -> None:
+    """Store the change of a new rollout."""
+    connection.execute("INSERT INTO candidates VALUES (?, ?)", (id_, msgspec.msgpack.encode(keys)))
+
+
+def store(connection: Connection, index: int, rollout: Rollout) -> None:
+    """Add or replace a rollout. If it has ended, remove what is no longer kept."""
+    has_steps, record = bool(rollout.steps), msgspec.msgpack.encode(rollout)
+    connection.execute(
+        "REPLACE INTO rollouts VALUES (?, ?, ?, ?, ?, ?)",
+        (rollout.id, rollout.prefix, rollout.state, has_steps, rollout.ended_ms, record),
+    )
+    connection.execute("REPLACE INTO table_indexes VALUES ('rollouts', ?)", (index,))
+    if rollout.is_active:
+        return
+    if rollout.written:  # the history has the values, and its rules apply to them
+        connection.execute("DELETE FROM candidates WHERE id = ?", (rollout.id,))
+    connection.execute(
+        "DELETE FROM candidates WHERE id IN (SELECT id FROM candidates CROSS JOIN rollouts"
+        f" USING (id) WHERE NOT {_ACTIVE} ORDER BY id DESC LIMIT -1 OFFSET {CANDIDATES_MAX})"
+    )
+    for (id_,) in connection.execute(
+        f"DELETE FROM rollouts WHERE id IN (SELECT id FROM rollouts WHERE NOT {_ACTIVE}"
+        f" AND has_steps = ? ORDER BY id DESC LIMIT -1 OFFSET {ENDED_MAX}) RETURNING id",
+        (has_steps,),
+    ).fetchall():
+        connection.execute("DELETE FROM candidates WHERE id = ?", (id_,))

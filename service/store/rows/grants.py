@@ -1,0 +1,83 @@
+"""Finds the rules that a token gets from its policies, its roles and its identities."""
+
+from collections.abc import Callable, Iterator
+from sqlite3 import Connection
+from typing import NamedTuple
+
+from service.domain.acl.records import POLICIES, ROLES, TOKENS, Policy, Role, Token, row_id
+from service.domain.acl.rules import READ, WRITE, Rule, RulesRefused, read
+from service.store.rows import acl as acl_rows
+
+Parse = Callable[[str], tuple[Rule, ...]]
+
+
+class TokenRecords(NamedTuple):
+    """A token, its policies and its roles. When these records were read, the last change of the ACL
+    had the index ``index``.
+    """
+
+    token: Token | None
+    roles: list[Role]
+    policies: list[Policy]
+    index: int  # type: ignore[assignment]  # hides the method tuple.index, which is not needed here
+
+
+def find_by_accessor(accessor: str, connection: Connection) -> TokenRecords:
+    """Read the token with this accessor id, and its roles and policies."""
+    token = acl_rows.find(connection, row_id(TOKENS, accessor))
+    return with_links(token if isinstance(token, Token) else None, connection)
+
+
+def with_links(token: Token | None, connection: Connection) -> TokenRecords:
+    """Read the roles and the policies of a token."""
+    index = acl_rows.indexes(connection).get(acl_rows.TABLE, 0)
+    if token is None:
+        return TokenRecords(None, [], [], index)
+    roles = [
+        role
+        for id_ in token.roles
+        if isinstance(role := acl_rows.find(connection, row_id(ROLES, id_)), Role)
+    ]
+    ids = dict.fromkeys([*token.policies, *(id_ for role in roles for id_ in role.policies)])
+    policies = [
+        policy
+        for id_ in ids
+        if isinstance(policy := acl_rows.find(connection, row_id(POLICIES, id_)), Policy)
+    ]
+    return TokenRecords(token, roles, policies, index)
+
+
+def policies_in(datacenter: str, found: TokenRecords) -> list[Policy]:
+    """The policies of a token that apply in a datacenter."""
+    return [one for one in found.policies if datacenter in (one.datacenters or [datacenter])]
+
+
+def rules_of(policy: Policy, parse: Parse = read) -> tuple[Rule, ...]:
+    """The rules of a policy."""
+    try:
+        return parse(policy.rules)
+    except RulesRefused:  # this version never stores invalid rules; they grant nothing
+        return ()
+
+
+def all_rules(datacenter: str, found: TokenRecords, parse: Parse = read) -> list[Rule]:
+    """All rules of a token that apply in a datacenter."""
+    rules = [rule for one in policies_in(datacenter, found) for rule in rules_of(one, parse)]
+    holders: list[Token | Role] = [found.token, *found.roles] if found.token else []
+    for holder in holders:
+        rules += _identity_rules(datacenter, holder)
+    return rules
+
+
+def _identity_rules(datacenter: str, holder: Token | Role) -> Iterator[Rule]:
+    """The rules that Consul derives from service identities and node identities."""
+    for service in holder.service_identities:
+        if datacenter in (service.datacenters or [datacenter]):
+            for name in (service.service_name, f"{service.service_name}-sidecar-proxy"):
+                yield Rule("service", name, is_prefix=False, policy=WRITE)
+            for resource in ("service", "node"):
+                yield Rule(resource, "", is_prefix=True, policy=READ)
+    for node in holder.node_identities:
+        if node.datacenter == datacenter:
+            yield Rule("node", node.node_name, is_prefix=False, policy=WRITE)
+            yield Rule("service", "", is_prefix=True, policy=READ)

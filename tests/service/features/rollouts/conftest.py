@@ -1,0 +1,26 @@
+"""A worker, a leader's driver and simulated instances."""
+
+import pytest
+
+from service.features.clients.routes import listing, reports
+from tests.support.acl_keeper import Keeper
+from tests.support.api_worker import Worker
+from tests.support.simulated_fleet import Fleet
+
+
+@pytest.fixture(autouse=True)
+def _no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(listing, "PAUSE_SECONDS", 0)
+    monkeypatch.setattr(reports, "PAUSE_SECONDS", 0)
+
+
+@pytest.fixture
+def fleet(worker: Worker) -> Fleet:
+    """Without access control."""
+    return Fleet(worker)
+
+
+@pytest.fixture
+def guarded(acl: Keeper) -> Fleet:
+    """With access control, and at first with the management token."""
+    return Fleet(acl.worker, acl.secret)

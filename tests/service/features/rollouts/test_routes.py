@@ -1,0 +1,210 @@
+"""The requests that plan, write, show, withdraw and promote a change."""
+
+from typing import Any
+
+import gevent
+import pytest
+
+from service.domain.commands import KvDelete
+from service.domain.history import SetRetention
+from service.features.rollouts import rows
+from tests.support.acl_keeper import Keeper
+from tests.support.simulated_fleet import Fleet
+
+
+def kind(response: tuple[int, Any]) -> tuple[int, str]:
+    """The status and the last part of the type of a problem."""
+    return response[0], response[1].get("type", "").rpartition(":")[2]
+
+
+def test_without_steps_the_keys_are_written_as_one_change(fleet: Fleet) -> None:
+    """Equal keys are left out, flags stay, and a similar prefix is not touched."""
+    for key in ("app/same", "app/stale", "app-dev/a"):
+        fleet.put(key)
+    assert fleet.call("PUT", "/v1/kv/app/size?flags=7", b"20") == (200, True)
+    keys: dict[str, bytes | None] = {"app/size": b"2", "app/same": b"v", "app/none": None}
+    _, plan = fleet.request(keys, Prefix="app", Prune=True, DryRun=True)
+    assert (plan["Count"], fleet.value()) == (2, b"20")
+    _, done = fleet.request(keys, Prefix="app", Prune=True, Seen=plan["Index"])
+    assert (done["State"], done["Step"], done["Instances"]) == ("done", 0, [])
+    change = fleet.call("GET", "/v1/changes")[1]["changes"][0]
+    assert (change["Index"], change["Keys"]) == (done["Index"], plan["Keys"])
+    assert [(one["Key"], one["NewFlags"]) for one in plan["Keys"]] == [
+        ("app/size", 7),
+        ("app/stale", 0),
+    ]
+    assert fleet.shown(done["ID"]) == done
+    _, again = fleet.request(keys, Steps=["1"])
+    assert (again["State"], again["Index"], again["Summary"]) == ("done", 0, "No key differed.")
+
+
+def test_a_write_since_the_plan_refuses_the_change(fleet: Fleet) -> None:
+    """Also if it comes between the worker's check and the entry."""
+    seen = fleet.request(DryRun=True)[1]["Index"]
+    fleet.put("app/other")
+    assert kind(fleet.request(Seen=seen)) == (409, "changed-since")
+    seen, agent = fleet.request(DryRun=True)[1]["Index"], fleet.worker.agent
+
+    def write_first(_: object) -> None:
+        fleet.apply(KvDelete(b"app/other"))
+
+    agent.on_command = write_first
+    assert (kind(fleet.request(Seen=seen)), fleet.value()) == ((409, "changed-since"), b"20")
+
+
+@pytest.mark.parametrize("steps", [[], ["1"]])
+def test_a_repeated_request_gets_the_first_rollout(fleet: Fleet, steps: list[str]) -> None:
+    """Its own first attempt must not refuse it."""
+    fleet.start("web-1")
+    seen = fleet.request(DryRun=True)[1]["Index"]
+    first = fleet.request(Steps=steps, Seen=seen, Idempotency_Key="k")
+    assert first[0] == 200
+    assert fleet.request(Steps=steps, Seen=seen, Idempotency_Key="k") == first
+
+
+@pytest.mark.parametrize(
+    ("body", "status", "text"),
+    [
+        ({"Prefix": ""}, 400, "expected a folder"),
+        ({"Prefix": "ap"}, 400, '"app/size" is not below "ap/"'),
+        ({"Keys": [], "Prune": True}, 400, "Keys is empty"),
+        ({"Keys": [{"Key": "app/a", "New": ""}] * 2}, 400, "twice"),
+        ({"Keys": [{"Key": "app/a"}]}, 400, "New"),
+        ({"Keys": [{"Key": "app/a", "New": "", "Flags": -1}]}, 400, "flags"),
+        ({"Keys": [{"Key": f"app/{n}", "New": ""} for n in range(10_001)]}, 413, "10001 keys"),
+        ({"Keys": [{"Key": f"app/{n}", "New": "A" * 600_000} for n in range(3)]}, 413, "1048576"),
+        ({"Keys": [{"Key": "app/a", "New": "A" * 800_000}]}, 413, "600000 bytes"),
+        ({"Steps": ["0"]}, 400, "a step is"),
+        ({"Steps": ["101%"]}, 400, "a step is"),
+        ({"Steps": ["1"] * 11}, 400, "11 steps"),
+        ({"Steps": ["1"]}, 409, "no instance"),
+        ({"Bake": "25h"}, 400, "from 1s to 24h"),
+        ({"Seen": 2**40}, 400, "in the future"),
+    ],
+)
+def test_bad_requests_change_nothing(fleet: Fleet, body: Any, status: int, text: str) -> None:
+    """The error names the value and the limit."""
+    index = fleet.worker.agent.machine.data_index
+    found, problem = fleet.request(**body)
+    assert (found, text in problem["detail"]) == (status, True), problem
+    assert fleet.worker.agent.machine.data_index == index
+
+
+def test_active_rollouts_do_not_overlap(fleet: Fleet) -> None:
+    """Folders that only begin with the same letters are independent."""
+    fleet.start("web-1", "web-2", "web-3", prefixes=("app/", "app-dev/"))
+    fleet.begin(keys={"app/db/a": b"1"}, Prefix="app/db/")
+    assert kind(fleet.request(Steps=["1"])) == (409, "rollout-active")
+    assert fleet.shown(fleet.begin(keys={"app-dev/b": b"1"}, Prefix="app-dev"))["Instances"] == [
+        "web-2"
+    ]
+
+
+def test_steps_need_old_values(fleet: Fleet) -> None:
+    """The rule is checked again before the keys are written."""
+    fleet.start("web-1")
+    id_ = fleet.begin()
+    fleet.apply(SetRetention(rules={b"": True, b"app/s": False}))
+    assert "no longer keeps old values" in fleet.until(id_)["Reason"]
+    assert kind(fleet.request(Steps=["1"])) == (409, "values-not-kept")
+    assert fleet.request()[1]["State"] == "done"
+
+
+def test_withdrawing_by_hand(fleet: Fleet) -> None:
+    """It reverts written keys, can be repeated, and comes too late for a finished rollout."""
+    fleet.start("web-1")
+    id_ = fleet.begin()
+    for _ in range(2):
+        _, rollout = fleet.call("POST", f"/v1/rollouts/{id_}/withdraw", X_Change_Author="ada")
+        assert (rollout["State"], rollout["Reason"]) == ("withdrawn", "ada asked for it")
+    fleet.until(id_ := fleet.begin(), "confirming")
+    _, rollout = fleet.call("POST", "/v1/rollouts/withdraw?prefix=app", b"an alert")
+    assert (rollout["ID"], rollout["State"], fleet.value()) == (id_, "withdrawn", b"20")
+    assert fleet.call("POST", "/v1/rollouts/withdraw?prefix=app")[0] == 404
+    fleet.until(id_ := fleet.begin())
+    assert kind(fleet.call("POST", f"/v1/rollouts/{id_}/withdraw")) == (409, "rollout-ended")
+    listed = fleet.call("GET", "/v1/rollouts?prefix=app/size&limit=2")[1]["Rollouts"]
+    assert [one["State"] for one in listed] == ["done", "withdrawn"]
+
+
+def test_promoting_writes_the_keys_now(fleet: Fleet) -> None:
+    """The instances are still watched, until the next promotion."""
+    fleet.start("web-1")
+    id_ = fleet.begin("1", "50%")
+    promoting = gevent.spawn(fleet.call, "POST", f"/v1/rollouts/{id_}/promote")
+    fleet.worker.until(lambda: fleet.read(rows.active)[0].promoted)
+    fleet.look()
+    assert promoting.get()[0] == 200
+    assert (fleet.shown(id_)["State"], fleet.value()) == ("confirming", b"2")
+    assert fleet.call("POST", f"/v1/rollouts/{id_}/promote")[1]["State"] == "done"
+
+
+def test_a_purge_removes_the_values_of_a_withdrawn_candidate(fleet: Fleet) -> None:
+    """A secret may have been in it."""
+    fleet.start("web-1")
+    id_ = fleet.begin()
+    fleet.call("POST", f"/v1/rollouts/{id_}/withdraw")
+    assert fleet.shown(id_, "?keys")["Keys"]
+    assert fleet.call("DELETE", "/v1/history/app/size")[0] == 200
+    assert fleet.shown(id_, "?keys")["Keys"] is None
+
+
+def test_only_so_many_ended_rollouts_are_kept(
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Changes without steps don't push out those with steps."""
+    monkeypatch.setattr(rows, "ENDED_MAX", 2)
+    monkeypatch.setattr(rows, "CANDIDATES_MAX", 1)
+    fleet.start("web-1")
+    ids = []
+    for _ in range(3):
+        ids.append(fleet.begin())
+        fleet.call("POST", f"/v1/rollouts/{ids[-1]}/withdraw")
+    for number in range(3):
+        fleet.request({"app/other": b"%d" % number})
+    assert fleet.call("GET", f"/v1/rollouts/{ids[0]}")[0] == 404
+    assert [bool(fleet.shown(one, "?keys")["Keys"]) for one in ids[1:]] == [False, True]
+
+
+@pytest.mark.parametrize(
+    ("rules", "reads", "writes"),
+    [
+        ('key_prefix "app/" { policy = "write" }', True, True),
+        ('key_prefix "app/" { policy = "read" } key "app/size" { policy = "write" }', True, True),
+        ('key_prefix "app/" { policy = "read" }', True, False),
+        ('key_prefix "app/" { policy = "write" } key "app/x" { policy = "deny" }', False, False),
+        ('key_prefix "app/db/" { policy = "write" }', False, False),
+    ],
+)
+def test_permissions(guarded: Fleet, acl: Keeper, rules: str, reads: bool, writes: bool) -> None:
+    """A client that may not read the whole prefix learns nothing of its rollouts."""
+    guarded.start("web-1")
+    id_ = guarded.begin()
+    guarded.token = acl.token(rules)["SecretID"]
+    assert guarded.call("GET", f"/v1/rollouts/{id_}")[0] == (200 if reads else 404)
+    assert len(guarded.call("GET", "/v1/rollouts")[1]["Rollouts"]) == reads
+    for prefix in ("", "ap", "app/", "app/db/"):
+        found = guarded.call("GET", f"/v1/changes?prefix={prefix}")[1]["changes"]
+        assert [one["Prefix"] for one in found if one["Kind"] == "rollout"] == ["app/"] * reads
+    assert guarded.request(DryRun=True)[0] == (200 if reads else 403)
+    refused = 403 if reads else 404
+    assert guarded.call("POST", f"/v1/rollouts/{id_}/withdraw")[0] == (200 if writes else refused)
+    assert guarded.request()[0] == (200 if writes else 403)
+    guarded.token = ""
+    assert guarded.request()[0] == guarded.call("GET", f"/v1/rollouts/{id_}")[0] == 403
+
+
+def test_the_list_of_clients_shows_health_and_rollout(fleet: Fleet) -> None:
+    """All instances report more often while a rollout is active."""
+    fleet.start("web-1", fields={"Check": {"Passed": 0}})
+    other = fleet.start("web-2", fields={"Check": {"Failing": True, "Problem": "no pool"}})
+    assert "Next" not in fleet.report_of(other)
+    id_ = fleet.begin()
+    fleet.live(2)
+    listed = fleet.listed()
+    assert [(one["Healthy"], one["Rollout"], one["Reason"]) for one in listed["Clients"]] == [
+        (True, id_, ""),
+        (False, "", "no pool"),
+    ]
+    assert listed["Summary"].endswith("; 1 is unhealthy")
+    assert fleet.report_of(other)["Next"] == 1

@@ -1,0 +1,181 @@
+"""Rollouts with a real worker, state and driver. The processes and the clock are the test's."""
+
+import time
+from base64 import b64decode, b64encode
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from types import SimpleNamespace
+from typing import Any
+
+from service.domain import codec
+from service.domain.commands import Command
+from service.features.clients.model import AskSurvey
+from service.features.rollouts.tasks import Driver
+from tests.support.api_worker import Worker
+from tests.support.reporting import Agents, run
+
+BAKE_SECONDS = 10
+
+
+@dataclass
+class Process:
+    """A process that reports once a second. The test changes its fields.
+
+    :ivar fields: replace those of its reports.
+    :ivar on_candidate: the same, while it runs a candidate.
+    :ivar on_written: the same, after the keys have changed.
+    :ivar tried: the keys of each candidate that it has got.
+    """
+
+    name: str
+    id: str
+    prefixes: list[str]
+    node: int = 0
+    token: str = ""
+    is_silent: bool = False
+    takes_candidates: bool = True
+    fields: dict[str, Any] = field(default_factory=dict)
+    on_candidate: dict[str, Any] = field(default_factory=dict)
+    on_written: dict[str, Any] = field(default_factory=dict)
+    trial: str = ""
+    tried: list[dict[str, bytes | None]] = field(default_factory=list)
+    sequence: int = 0
+
+
+class Fleet(Agents):
+    """The key ``app/size`` is 20. This object also stands for the leader's ``FeatureContext``.
+
+    :ivar term: raise it to let another node lead.
+    :ivar proposed: the commands of the leader.
+    """
+
+    def __init__(self, worker: Worker, token: str = "") -> None:
+        super().__init__(worker)
+        self.token, self.term = token, 1
+        self.processes: list[Process] = []
+        self.proposed: list[Command] = []
+        self.node, self.settings = self.nodes[0], worker.settings
+        self.server = SimpleNamespace(status=lambda: self)
+        self._driver = Driver(self, lambda: self.now)  # type: ignore[arg-type]  # a double
+        self.put("app/size", b"20")
+
+    # --- for the driver
+
+    def read(self, query: Any) -> Any:
+        """Read the state."""
+        return self.worker.reader.tables(query)[0]
+
+    async def ask(self, request: object) -> Any:
+        """Ask the feature ``clients``."""
+        clients = self.node.clients
+        is_survey = isinstance(request, AskSurvey)
+        return await (clients.peers.survey() if is_survey else clients.goodbyes(request))  # type: ignore[arg-type]  # the other kind
+
+    async def propose(self, command: Command) -> None:
+        """Note a command. :meth:`look` applies it, on the test's thread."""
+        self.proposed.append(command)
+
+    # --- for the test
+
+    def start(self, *names: str, prefixes: tuple[str, ...] = ("app/",), **more: Any) -> Process:
+        """Start a process for each name, and return the last one."""
+        for name in names:
+            id_ = f"process-{len(self.processes):04}"
+            self.processes.append(
+                Process(name, id_, list(prefixes), **{"token": self.token} | more)
+            )
+            self.report_of(self.processes[-1])
+        return self.processes[-1]
+
+    def stop(self, process: Process) -> None:
+        """End a process with a goodbye."""
+        process.fields["Goodbye"] = True
+        self.report_of(process)
+        process.is_silent = True
+
+    def report_of(self, process: Process) -> Any:
+        """Send one report, follow the receipt, and return it."""
+        process.sequence += 1
+        index = self.worker.agent.machine.data_index
+        report = {"Name": process.name, "Prefixes": process.prefixes, "Index": index}
+        report |= {"Sequence": process.sequence, "Cluster": "c1", **process.fields}
+        if process.trial:
+            report |= {"Trial": {"Rollout": process.trial}, **process.on_candidate}
+            if rejected := report.pop("Rejects", None):
+                report["Trial"] = {"Rollout": process.trial, "Rejected": rejected}
+        if process.on_written and self.value() != b"20":
+            report |= process.on_written
+        before, self.at = self.at, self.nodes[process.node]
+        path = f"/v1/clients/{process.id}"
+        status, receipt = self.call("PUT", path, report, X_Consul_Token=process.token)
+        self.at = before
+        assert status == 200, receipt
+        trial = receipt.get("Trial", {}) if process.takes_candidates else {}
+        process.trial = trial.get("Rollout", "")
+        if "Keys" in trial:
+            keys = {one["Key"]: one["New"] and b64decode(one["New"]) for one in trial["Keys"]}
+            process.tried.append(keys)
+        return receipt
+
+    def value(self, key: str = "app/size") -> bytes | None:
+        """The stored value of a key."""
+        query = "SELECT value FROM kv WHERE key = ?"
+        row = self.read(lambda connection: connection.execute(query, (key.encode(),)).fetchone())
+        return row[0] if row else None
+
+    def request(self, keys: dict[str, bytes | None] | None = None, **more: Any) -> tuple[int, Any]:
+        """Send ``POST /v1/rollouts``. Arguments that begin with ``X_`` or ``Idem`` are headers."""
+        headers = {name: more.pop(name) for name in list(more) if name.startswith(("X_", "Idem"))}
+        listed = [
+            {"Key": key, "New": None if value is None else b64encode(value).decode()}
+            for key, value in ({"app/size": b"2"} if keys is None else keys).items()
+        ]
+        body = {"Prefix": "app/", "Keys": listed, "Bake": f"{BAKE_SECONDS}s", **more}
+        return self.call("POST", "/v1/rollouts", body, **headers)
+
+    def begin(self, *steps: str, keys: dict[str, bytes | None] | None = None, **more: Any) -> str:
+        """Begin a rollout, and return its id."""
+        status, found = self.request(keys, Steps=steps or ["1"], **more)
+        assert (status, found.get("State")) == (200, "trying"), found
+        return str(found["ID"])
+
+    def shown(self, id_: str, query: str = "") -> Any:
+        """The document of a rollout."""
+        status, found = self.call("GET", f"/v1/rollouts/{id_}{query}")
+        assert status == 200, found
+        return found
+
+    def apply(self, command: Command) -> bytes:
+        """Apply a command."""
+        return self.worker.agent.apply(codec.stamp(codec.encode(command), int(time.time() * 1000)))
+
+    def look(self, *, applies: bool = True) -> None:
+        """Let the leader take one look."""
+        known = len(self.proposed)
+        run(self._driver.step())
+        for command in self.proposed[known:] if applies else ():
+            self.apply(command)
+
+    def live(self, seconds: int, until: Callable[[], bool] = lambda: False) -> int:
+        """Let time pass with reports and looks. Return the seconds until a condition held."""
+        for second in range(1, seconds + 1):
+            self.wait(1)
+            for process in self.processes:
+                if not process.is_silent:
+                    self.report_of(process)
+            self.look()
+            if until():
+                return second
+        return seconds
+
+    def until(self, id_: str, *states: str) -> Any:
+        """Let time pass until a rollout has one of some states, or has ended. Return the document
+        with the field ``Seconds``.
+        """
+        states += ("done", "withdrawn")
+        seconds = self.live(1_000, lambda: self.shown(id_)["State"] in states)
+        return self.shown(id_) | {"Seconds": seconds}
+
+    def testers(self) -> set[str]:
+        """The names of the instances that have ever got a candidate."""
+        return {one.name for one in self.processes if one.tried}
