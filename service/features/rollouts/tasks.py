@@ -151,4 +151,6 @@ def _permissions(connection: Connection, accessor: str, settings: Settings) -> A
     found = grants.find_by_accessor(accessor or ANONYMOUS_ID, connection)
     if found.token is None or 0 < found.token.expires_ns <= time.time_ns():
         return None
-    return Authorizer(grants.all_rules(settings.datacenter, found), default_allows=not switch.denies)
+    return Authorizer(
+        grants.all_rules(settings.datacenter, found), default_allows=not switch.denies
+    )

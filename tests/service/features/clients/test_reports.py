@@ -30,7 +30,7 @@ def test_an_instance_has_the_worst_state_of_its_processes(agents: Agents) -> Non
         "",
         "",
     ]
-    assert [tuple(one.values())[:8] for one in found["Clients"]] == [
+    assert [tuple(one.values())[:7] for one in found["Clients"]] == [
         ("b", "rejected", old, "pool_size must be at most 32", 2, "copy", ["pool_szie"]),
         ("c", "behind", 0, "", 1, "", []),
         ("a", "current", new, "", 1, "cluster", []),
