@@ -19,7 +19,7 @@ from service.domain.entries import Row, Session
 from service.domain.history import Purge, Revert, Rollback, SetRetention, TrimHistory
 from service.domain.origin import NOBODY, Origin
 from service.domain.redaction import Redacted
-from service.domain.rollouts import RolloutCommand, StartRollout
+from service.domain.rollouts import PromoteRollout, RolloutCommand, StartRollout
 from service.domain.servers import ServerRecord
 
 
@@ -389,6 +389,7 @@ KeyCommand = (
     | Revert
     | Rollback
     | StartRollout
+    | PromoteRollout
     | SetSchema
 )
 SessionCommand = SessionCreate | SessionDestroy | SessionRenew | SessionExpire | EndLockDelay

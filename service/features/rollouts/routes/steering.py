@@ -172,7 +172,11 @@ def _propose(id_: int, command: Callable[[str], EndRollout | PromoteRollout]) ->
     found, actor = _read(partial(_check_writer, id_))
     if not found.is_active:
         return found
-    services().backend.propose(encode(command(actor)))
+    if isinstance(made := command(actor), PromoteRollout):
+        # Without its idempotency key, a repeated promotion would also skip the time for confirming.
+        services().access.writes.propose(made, request.environ)
+    else:
+        services().backend.propose(encode(made))
     return _afterwards(id_)
 
 
