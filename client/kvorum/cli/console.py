@@ -46,7 +46,7 @@ Exit codes:
   11   status: the node has no leader or no quorum, or is not ready
   12   lock: not acquired in time, 13 lost while the program ran
   14   apply --dry-run: there is a difference
-  15   apply, rollout: the change was withdrawn
+  15   apply, rollout show --wait: the change was withdrawn
   130  interrupted (Ctrl-C), 143 terminated
 """
 

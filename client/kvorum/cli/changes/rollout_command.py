@@ -95,7 +95,7 @@ def promote(*, number: int, output: str, address: str | None, token: str | None)
     change is reverted if instances fail. During that time, this command ends the rollout as done.
     """
     with writer(address, token) as client, advised():
-        finish(client.promote(str(number)), output)
+        report(client.promote(str(number)), output)
 
 
 def _row(one: Rollout) -> list[str]:

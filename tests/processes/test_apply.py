@@ -1,0 +1,185 @@
+"""``kvorum apply`` and ``kvorum rollout`` against a real node."""
+
+import json
+import signal
+from collections.abc import Callable, Iterator
+from itertools import islice
+from pathlib import Path
+from typing import NamedTuple
+
+import pytest
+
+import kvorum as library
+from kvorum import Client, Once
+from kvorum.cli.changes import apply_command
+from kvorum.cli.main import run
+from tests.support.cluster import free_ports, running, wait_until
+from tests.support.live_shop import QUICK, App
+
+pytestmark = pytest.mark.processes
+ROOT = Path(__file__).parents[2]
+
+
+class Ran(NamedTuple):
+    """What a command did."""
+
+    code: int
+    out: str
+    err: str
+
+
+Run = Callable[..., Ran]
+
+
+@pytest.fixture(scope="module")
+def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    """The address of a cluster with one node. Each test has its own prefix."""
+    with running(tmp_path_factory.mktemp("apply"), 1) as cluster:
+        yield cluster.nodes[0].url
+
+
+@pytest.fixture
+def client(url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Client]:
+    """A client whose first address is dead. The command line has the same addresses."""
+    monkeypatch.setenv("KVORUM_HTTP_ADDR", f"127.0.0.1:{free_ports(1)[0]},{url}")
+    monkeypatch.chdir(tmp_path)
+    with Client() as made:
+        yield made
+
+
+@pytest.fixture
+def kvorum(capsys: pytest.CaptureFixture[str], client: Client) -> Iterator[Run]:
+    """Run the command line in this process."""
+    del client
+    previous = signal.getsignal(signal.SIGTERM)
+    yield lambda *arguments: Ran(run(list(map(str, arguments))), *capsys.readouterr())
+    signal.signal(signal.SIGTERM, previous)
+
+
+@pytest.fixture
+def apply(kvorum: Run) -> Run:
+    """Apply a text of YAML to a prefix."""
+
+    def call(text: str, prefix: str, *options: str) -> Ran:
+        Path("file.yaml").write_text(text)
+        return kvorum("apply", "file.yaml", "--prefix", prefix, "--yes", *options)
+
+    return call
+
+
+def values(client: Client, prefix: str) -> dict[str, bytes]:
+    """The values below a prefix, by their relative keys."""
+    return {one.key.removeprefix(prefix): one.value for one in client.entries(prefix)}
+
+
+def test_real_configuration_is_one_event_and_leaves_no_difference(
+    client: Client, kvorum: Run
+) -> None:
+    """Each input replaces the one before it. A neighbor of the prefix stays."""
+    client.put("real-dev/kept", "1")
+    paths = [ROOT / name for name in ("docker", "pyproject.toml", "examples", "docker-compose.yml")]
+    with client.watch("real") as watch:
+        indexes = []
+        for path in paths:
+            command = "apply", path, "--prefix", "real", "--prune"
+            assert kvorum(*command, "--dry-run").code == 14
+            done = kvorum(*command, "--yes", "-o", "json")
+            assert (done.code, json.loads(done.out)["State"]) == (0, "done")
+            indexes.append(json.loads(done.out)["Index"])
+            assert kvorum(*command, "--dry-run")[:2] == kvorum(*command)[:2] == (0, "")
+            stored = values(client, "real/")
+            assert path.is_file() or all((path / key).read_bytes() == stored[key] for key in stored)
+        client.put("real/end", "")
+        assert [one.index for one in islice(watch, len(paths) + 1)] == [*indexes, client.index]
+    assert values(client, "real-dev/") == {"kept": b"1"}
+
+
+def test_the_limits(client: Client, kvorum: Run) -> None:
+    """10,000 keys are one change. One more key, or more than 1 MiB, changes nothing."""
+
+    def applied(count: int, value: str) -> Ran:
+        Path("many.env").write_text("".join(f"key{n}={value}\n" for n in range(count)))
+        return kvorum("apply", "many.env", "--prefix", "many/", "--yes")
+
+    assert applied(10_000, "v").code == 0
+    for refused, limit in ((applied(10_001, "w"), "10,000"), (applied(11, "w" * 10**5), "1048576")):
+        assert (refused.code, limit in refused.err) == (1, True), refused.err
+    assert [len(one.keys) for one in client.changes("many/")] == [10_000]
+
+
+def test_lists_and_maps_mean_what_the_file_says(client: Client, apply: Run) -> None:
+    """Without --prune, only the keys that would spoil them are deleted."""
+    client.put("lists/0/other", "1")
+    for text, expected in [
+        ("{hosts: [a, b], db: {}}", {"hosts/0": b"a", "hosts/1": b"b", "db": b"{}"}),
+        ("{hosts: [b], db: {port: 1}}", {"hosts/0": b"b", "db/port": b"1"}),
+        ("{hosts: [], db: {}}", {"hosts": b"[]", "db": b"{}"}),
+        ("{hosts: [c], db: {}}", {"hosts/0": b"c", "db": b"{}"}),
+    ]:
+        assert apply(text, "lists/0").code == apply(text, "lists/0", "--dry-run").code == 0
+        assert values(client, "lists/0/") == expected | {"other": b"1"}
+
+
+@pytest.mark.parametrize("form", ["consul", "yaml", "json", "dir"])
+def test_an_export_has_no_difference(kvorum: Run, apply: Run, form: str) -> None:
+    """This includes empty lists, maps and values."""
+    assert apply("{a: [], b: {}, c: [[], 1.10], d: }", form).code == 0
+    assert kvorum("kv", "export", f"{form}/", "--format", form, "--to", "out").code == 0
+    again = kvorum("apply", "out", "--format", form, "--prefix", form, "--prune", "--dry-run")
+    assert again.code == 0
+
+
+def test_a_write_after_the_plan_wins(
+    client: Client, kvorum: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Someone creates another key while the command asks."""
+    Path("file.yaml").write_text("a: 1")
+    monkeypatch.setattr(apply_command, "confirm", lambda _action: client.put("race/b", "2"))
+    ran = kvorum("apply", "file.yaml", "--prefix", "race", "--prune")
+    assert (ran.code, "run the command again" in ran.err) == (1, True)
+    assert values(client, "race/") == {"b": b"2"}
+
+
+def test_a_repeated_apply_takes_effect_once(client: Client) -> None:
+    """The repetition gets the first result, although the key has changed again."""
+    once, keys = Once.new(), {"once/a": "1"}
+    seen = client.plan("once/", keys).index
+    first = client.apply("once/", keys, seen=seen, once=once)
+    client.put("once/a", "2")
+    assert client.apply("once/", keys, seen=seen, once=once).index == first.index
+    assert values(client, "once/") == {"a": b"2"}
+
+
+def test_rollouts_from_the_command_line(client: Client, kvorum: Run, apply: Run) -> None:
+    """A rejected change is withdrawn. Others are withdrawn and promoted by hand."""
+    client.put("shop/pool_size", "20")
+    refused = apply("pool_size: 2", "shop", "--steps", "1")
+    assert (refused.code, "kvorum clients shop/" in refused.err) == (1, True)
+    with library.settings(App, "shop/", name="web-3", copy_dir=Path.cwd(), timings=QUICK):
+        wait_until(lambda: client.clients("shop/").summary.startswith("1 of 1"), "it reports")
+        bad = apply("pool_size: 99", "shop", "--steps", "1", "--bake", "10m")
+        assert (bad.code, "no health check in 1 of 1" in bad.err) == (15, True)
+        assert bad.out.startswith("  ~ pool_size  20 -> 99\nwithdrawn: web-3 ")
+        log = kvorum("log", "shop/", "-n", 2)
+        assert (log.out.count("[rollout shop/]"), "revert" in log.err) == (2, False)
+
+        def start() -> str:
+            wait_until(lambda: client.plan("shop/", keys, steps=[1]).instances, "it is free")
+            return client.apply("shop/", keys, steps=[1], bake=600).id
+
+        keys = {"shop/pool_size": "8"}
+        first = start()
+        assert kvorum("rollout", "withdraw", first).code == 0
+        shown = kvorum("rollout", "show", first, "--wait")
+        assert (shown.code, "~ pool_size  20 -> 8" in shown.out) == (15, True)
+        assert kvorum("rollout", "promote", first).code == 1
+        second = start()
+        once = Once.new()
+        client.promote(second, once=once)
+        wait_until(lambda: client.rollout(second).state == "confirming", "the keys are written")
+        assert client.promote(second, once=once).state == "confirming"
+        assert kvorum("rollout", "promote", second).out.startswith("done: ")
+    assert values(client, "shop/") == {"pool_size": b"8"}
+    listed = json.loads(kvorum("rollout", "list", "shop/", "-o", "json").out)
+    assert [one["State"] for one in listed] == ["done", "withdrawn", "withdrawn"]
+    assert listed[0]["ID"] == second
