@@ -1,0 +1,98 @@
+"""Live settings and ``kvorum exec`` in the rollouts of a real node."""
+
+from base64 import b64encode
+from collections.abc import Iterator
+from contextlib import ExitStack
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+import requests
+
+from tests.support.cluster import Node, running, wait_until
+from tests.support.live_shop import ACL, QUICK, Shop
+from tests.support.programs import started
+
+pytestmark = pytest.mark.processes
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
+    """One node, at which a request without a token may use all keys."""
+    with running(tmp_path_factory.mktemp("trials"), 1, ACL) as cluster:
+        url = f"{cluster.nodes[0].url}/v1/settings?prefix=a"
+        wait_until(lambda: requests.get(url, timeout=30), "settings are served")
+        yield cluster.nodes[0]
+
+
+@pytest.fixture
+def shop(node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Shop]:
+    """A new prefix with ``pool_size`` 1."""
+    monkeypatch.setenv("KVORUM_COPY_DIR", str(tmp_path))
+    with ExitStack() as stack:
+        made = Shop(node, tmp_path, stack)
+        made.write(pool_size=1)
+        yield made
+
+
+def roll_out(shop: Shop, pool_size: int, bake: str) -> dict[str, Any]:
+    """Try a value on the only instance, and return the rollout when it has ended."""
+    shop.listed(State="current", Healthy=True, Rollout="")
+    keys = [{"Key": f"{shop.prefix}pool_size", "New": b64encode(b"%d" % pool_size).decode()}]
+    request = {"Prefix": shop.prefix, "Keys": keys, "Steps": ["1"], "Bake": bake}
+    path = f"/v1/rollouts/{shop.admin.call('POST', '/v1/rollouts', request)['ID']}"
+    wait_until(lambda: shop.admin.call("GET", path)["Ended"], "the rollout has ended")
+    return dict(shop.admin.call("GET", path))
+
+
+def test_a_good_change_is_one_callback(shop: Shop) -> None:
+    """The process keeps the value while the trial ends and the keys are written."""
+    settings = shop.start(healthy=lambda: True)
+    rollout = roll_out(shop, 2, "1s")
+    assert rollout["State"] == "done"
+    shop.listed(Index=rollout["Index"], Checked=True, Rollout="")
+    assert (shop.calls, settings.source) == ([(1, 2)], "cluster")
+
+
+def test_bad_changes_are_withdrawn(shop: Shop) -> None:
+    """The outcome has the words of the model or of the health check."""
+    settings = shop.start(
+        healthy=lambda: settings.current.pool_size != 2, timings=replace(QUICK, check_seconds=0.5)
+    )
+    assert "pool_size must be at most 32" in roll_out(shop, 33, "1h")["Reason"]
+    assert "turned unhealthy" in roll_out(shop, 2, "1h")["Reason"]
+    shop.listed(Healthy=True, Rollout="")
+    assert shop.calls == [(1, 2), (2, 1)]
+
+
+def test_a_program_that_crashes_on_the_candidate(shop: Shop) -> None:
+    """It runs again with the stored keys, and the outcome names the exit code."""
+    script = 'echo "size $POOL_SIZE"; [ "$POOL_SIZE" = 1 ] || exit 3; exec sleep 600'
+    with started(shop.node.url, "exec", "--prefix", shop.prefix, script=script) as run:
+        assert run.line() == "size 1"
+        assert "the program exited with code 3" in roll_out(shop, 2, "1h")["Reason"]
+        assert [run.line(), run.line()] == ["size 2", "size 1"]
+        shop.listed(State="current", Healthy=True, Rollout="")
+
+
+GUNICORN = """
+from gunicorn.app.wsgiapp import run
+settings.close()
+timings = dataclasses.replace(timings, check_seconds=0.5)
+master = os.getpid()
+check = lambda: os.getpid() == master or settings.current.pool_size != 3
+settings = kvorum.settings(App, sys.argv[1], name="shop", healthy=check, timings=timings)
+os.environ["HOME"] = home = os.environ["KVORUM_COPY_DIR"]
+sys.argv[1:] = ["--preload", "-w2", "-k", "gevent", "-b", f"unix:{home}/s", "__main__:until"]
+run()
+"""
+
+
+def test_workers_of_gunicorn(shop: Shop) -> None:
+    """The master and its workers all take part, and each worker checks its own health."""
+    shop.run(GUNICORN)
+    shop.listed(Processes=3, Checked=True)
+    assert roll_out(shop, 2, "1s")["State"] == "done"
+    assert "turned unhealthy" in roll_out(shop, 3, "1h")["Reason"]
+    shop.listed(Processes=3, Healthy=True, Rollout="")
