@@ -7,56 +7,19 @@ declarations. The name of the environment variable is ``KVORUM_`` followed by th
 capitals. A secret can also be read from a file that ``KVORUM_…_FILE`` names.
 """
 
-from dataclasses import MISSING, dataclass, field, fields
+from dataclasses import MISSING, dataclass, fields
 from pathlib import Path
-from typing import Any
 
 from kvorum.addresses import parse_address
 from service.settings.addresses import Member, parse_members, parse_targets
+from service.settings.declaring import KIB, MIB
+from service.settings.declaring import declare as _row
+from service.settings.raft_table import RaftSettings
 from service.settings.values import Setting
-
-KIB = 1024
-MIB = 1024 * KIB
-
-
-def _row(  # one line for each setting keeps the table readable
-    default: Any,
-    help: str,
-    *,
-    unit: str = "",
-    range: tuple[float, float] = (0, 0),
-    form: str = "text",
-    choices: tuple[str, ...] = (),
-    cluster: bool = False,
-    secret: bool = False,
-    derived: str = "",
-    live: bool = False,
-) -> Any:
-    keys = {
-        "unit": unit,
-        "minimum": range[0],
-        "maximum": range[1],
-        "form": form,
-        "choices": choices,
-        "secret": secret,
-    }
-    rest = {
-        "scope": "cluster" if cluster else "node",
-        "reloadable": live,
-        "derived": derived,
-        "help": help,
-    }
-    return field(default=default, repr=not secret, metadata=keys | rest)
-
-
-def _raft(
-    default: int, unit: str, minimum: int, maximum: int, help: str, *, live: bool = False
-) -> Any:
-    return _row(default, help, unit=unit, range=(minimum, maximum), cluster=True, live=live)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Settings:
+class Settings(RaftSettings):
     """The settings of a node. :func:`service.settings.load` creates this object and computes the
     defaults that depend on other settings.
     """
@@ -322,121 +285,6 @@ class Settings:
     time_scale: float = _row(
         1.0, "A factor for tick, heartbeat and election timeout.", range=(0.1, 100.0), cluster=True
     )
-    raft_tick_ms: int = _raft(
-        20,
-        "ms",
-        1,
-        1_000,
-        "The interval between checks of the timers. The heartbeat interval and the"
-        " election timeout must be multiples of it.",
-    )
-    raft_heartbeat_ms: int = _raft(
-        100,
-        "ms",
-        5,
-        10_000,
-        "The interval between heartbeats of the leader; at most a third of the election timeout.",
-        live=True,
-    )
-    raft_election_timeout_ms: int = _raft(
-        500,
-        "ms",
-        20,
-        60_000,
-        "If there is no leader, a follower starts an election after one to two times this timeout.",
-    )
-    raft_lease_drift_percent: int = _raft(
-        10,
-        "percent",
-        1,
-        100,
-        "How much the speed of clocks may differ. If they differ more, a default read at the leader"
-        " could return an old value. 100 turns the lease off.",
-    )
-    raft_append_bytes_max: int = _raft(
-        MIB,
-        "bytes",
-        1,
-        64 * MIB,
-        "The largest append message. A single entry is sent even if it is larger.",
-        live=True,
-    )
-    raft_inflight_appends_max: int = _raft(
-        64, "count", 1, 4_096, "The most unanswered appends for each follower.", live=True
-    )
-    raft_inflight_bytes_max: int = _raft(
-        8 * MIB,
-        "bytes",
-        1,
-        1_024 * MIB,
-        "The largest size of all unanswered appends for each follower; at least"
-        " `raft_append_bytes_max`.",
-        live=True,
-    )
-    raft_proposal_bytes_max: int = _raft(MIB, "bytes", 1, 64 * MIB, "The largest proposal.")
-    raft_uncommitted_bytes_max: int = _raft(
-        64 * MIB,
-        "bytes",
-        1,
-        4_096 * MIB,
-        "The largest size of all uncommitted proposals of a leader. The leader rejects"
-        " further ones.",
-    )
-    raft_apply_bytes_max: int = _raft(
-        4 * MIB, "bytes", 1, 256 * MIB, "The largest batch for the state machine.", live=True
-    )
-    raft_snapshot_threshold_entries: int = _raft(
-        16_384,
-        "count",
-        1,
-        100_000_000,
-        "The node compacts its log when it has this many entries.",
-        live=True,
-    )
-    raft_snapshot_threshold_bytes: int = _raft(
-        8 * MIB,
-        "bytes",
-        1,
-        16_384 * MIB,
-        "The node compacts its log when its entries have this size.",
-        live=True,
-    )
-    raft_trailing_entries: int = _raft(
-        4_096,
-        "count",
-        0,
-        100_000_000,
-        "The entries that remain in the log after a compaction; less than"
-        " `raft_snapshot_threshold_entries`.",
-        live=True,
-    )
-    raft_proposal_timeout_ms: int = _raft(
-        7_000,
-        "ms",
-        10,
-        600_000,
-        "How long a write or a read waits for its result, including elections.",
-        live=True,
-    )
-    raft_disk_stall_ms: int = _raft(
-        5_000,
-        "ms",
-        100,
-        600_000,
-        "If the leader can't commit for this time, or its own disk delays writes for this time,"
-        " another node becomes the leader.",
-        live=True,
-    )
-    raft_forwarding: bool = _row(
-        True,
-        "Whether followers forward writes and consistent reads to the leader. Otherwise they reject"
-        " them.",
-        cluster=True,
-        live=True,
-    )
-    raft_snapshot_chunk_bytes: int = _raft(
-        MIB, "bytes", KIB, 16 * MIB, "The size of the pieces in which a snapshot is sent."
-    )
 
     @property
     def members(self) -> tuple[Member, ...]:
@@ -474,7 +322,7 @@ class Settings:
 
 def _rows() -> tuple[Setting, ...]:
     rows = []
-    for entry in fields(Settings):
+    for entry in sorted(fields(Settings), key=lambda one: one.name.startswith("raft_")):
         if entry.default is MISSING or not isinstance(entry.type, type):
             raise TypeError(f"{entry.name} is declared without a default or a plain type")
         rows.append(
