@@ -30,6 +30,7 @@ from kvorum.errors import (
     LockLost,
     LockTimeout,
     PermissionDenied,
+    SchemaViolated,
 )
 
 if TYPE_CHECKING:
@@ -44,6 +45,7 @@ if TYPE_CHECKING:
         Retention,
         Revision,
         Undone,
+        Violation,
     )
     from kvorum.history.watch import Disconnected, Heartbeat, Watch
     from kvorum.live.errors import Invalid
@@ -53,11 +55,13 @@ if TYPE_CHECKING:
     from kvorum.locks.lock import Lock
     from kvorum.once import Once
     from kvorum.operations.clients import Instance, Instances
-    from kvorum.operations.rollouts import Plan, Rollout, Violation
+    from kvorum.operations.rollouts import Plan, Rollout
+    from kvorum.operations.schemas import Binding
 
 __all__ = [
     "Actor",
     "AddressInvalid",
+    "Binding",
     "Change",
     "Client",
     "ClientError",
@@ -82,6 +86,7 @@ __all__ = [
     "Retention",
     "Revision",
     "Rollout",
+    "SchemaViolated",
     "Settings",
     "Timings",
     "Undone",
@@ -93,6 +98,7 @@ __all__ = [
 
 _LOADED_WHEN_USED = {
     "Actor": "kvorum.history.records",
+    "Binding": "kvorum.operations.schemas",
     "Change": "kvorum.history.records",
     "Client": "kvorum.client",
     "Content": "kvorum.history.records",
@@ -114,7 +120,7 @@ _LOADED_WHEN_USED = {
     "Settings": "kvorum.live.typed",
     "Timings": "kvorum.live.start",
     "Undone": "kvorum.history.records",
-    "Violation": "kvorum.operations.rollouts",
+    "Violation": "kvorum.history.records",
     "Watch": "kvorum.history.watch",
     "fixed_settings": "kvorum.live.fixed",
     "settings": "kvorum.live.typed",

@@ -1,6 +1,7 @@
 """Decodes the responses of a node."""
 
 import json
+import logging
 from base64 import b64decode
 from binascii import Error as Base64Error
 from collections.abc import Iterator, Mapping
@@ -10,13 +11,16 @@ from urllib.parse import unquote_to_bytes
 
 import requests
 
+from kvorum import errors
 from kvorum.errors import UNKNOWN, ClientError
+from kvorum.text import escaped
 
 REASON_HEADER = "X-Kvorum-Reason"
 OUTCOME_HEADER = "X-Kvorum-Outcome"
 INDEX_HEADER = "X-Kvorum-Index"
 DENIED_HEADER = "X-Kvorum-Denied"
 SKIPPED_HEADER = "X-Kvorum-Skipped"
+WARNING_HEADER = "X-Kvorum-Warning"
 EXPIRES_HEADER = "X-Kvorum-Expires"
 AT_HEADER = "X-Kvorum-At"
 READ_INDEX_HEADER = "X-Consul-Index"
@@ -27,6 +31,7 @@ CHUNK_BYTES = 64 * 1024
 # is for other texts, such as the error page of a proxy.
 _MESSAGE_CHARACTERS_MAX = 20_000
 _STRANGE_CHARACTERS_MAX = 500
+_ERRORS = {403: errors.PermissionDenied, 409: errors.Conflict, 410: errors.HistoryGone}
 
 
 class Entry(NamedTuple):
@@ -126,6 +131,19 @@ def problem(response: requests.Response) -> dict[str, Any]:
     except ValueError:
         return {}
     return content if isinstance(content, dict) else {}
+
+
+def error_class(status: int, details: Mapping[str, Any]) -> type[ClientError]:
+    """The class of the error for a request that had no effect; ``details`` is its problem."""
+    if status == 422 and (not details or "violations" in details):
+        return errors.SchemaViolated
+    return _ERRORS.get(status, ClientError)
+
+
+def log_warning(response: requests.Response) -> None:
+    """Log the warning of a schema about a written value. For an apply, the plan has it."""
+    if response.request.method == "PUT" and (warning := response.headers.get(WARNING_HEADER)):
+        logging.getLogger("kvorum").warning("warning: %s", escaped(warning))
 
 
 def text_chunks(response: requests.Response) -> Iterator[str]:

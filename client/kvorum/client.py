@@ -17,13 +17,14 @@ from kvorum.operations.history import History
 from kvorum.operations.keys import Keys
 from kvorum.operations.locks import Locks
 from kvorum.operations.rollouts import Rollouts
+from kvorum.operations.schemas import Schemas
 
 _MEMBERS = "/v1/cluster/members"
 _TRANSFER = "/v1/cluster/transfer"
 _SNAPSHOT = "/v1/snapshot"
 
 
-class Client(Keys, History, Locks, Clients, Rollouts):
+class Client(Keys, History, Locks, Clients, Rollouts, Schemas):
     """A client for a cluster. Every node accepts every request.
 
     The client keeps its connections open. Close it with :meth:`close`, or use a ``with`` block.

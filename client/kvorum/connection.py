@@ -18,7 +18,7 @@ from requests.adapters import HTTPAdapter
 from urllib3.exceptions import HTTPError as TransportError
 from urllib3.exceptions import MaxRetryError, NewConnectionError
 
-from kvorum import answers, errors, tls
+from kvorum import answers, tls
 from kvorum.endpoint import checked, find_token, find_urls
 from kvorum.errors import REJECTED, UNKNOWN, ClientError, TlsFailed, Unreachable, causes
 from kvorum.once import KEY_HEADER, SINCE_HEADER, Once
@@ -33,7 +33,6 @@ accepts connections.
 IDLE_CONNECTIONS_MAX = 64
 """How many connections to one node stay open. More threads can send requests at the same time."""
 _PAUSE_SECONDS_MIN, _PAUSE_SECONDS_MAX = 0.1, 1.0
-_ERRORS = {403: errors.PermissionDenied, 409: errors.Conflict, 410: errors.HistoryGone}
 
 Body = bytes | Iterator[bytes]
 """The body of a request. An iterator is sent in pieces, and only once."""
@@ -329,6 +328,7 @@ class Connection:
         if index or answers.OUTCOME_HEADER in response.headers:
             self._is_kvorum = True
         self._latest.headers = response.headers
+        answers.log_warning(response)
         return response
 
     def unanswered(
@@ -374,7 +374,7 @@ class Connection:
             text = details if rewords else f"{text} ({details})"
         if response.headers.get(answers.DENIED_HEADER) == "missing-token" and not problem:
             text += "; the request has no token, so set one, for example in KVORUM_HTTP_TOKEN"
-        kind = _ERRORS.get(status, ClientError) if told == REJECTED else ClientError
+        kind = answers.error_class(status, problem) if told == REJECTED else ClientError
         return kind(f"{self.url} answered {status}: {text}", told, status, problem)
 
     def verdict(self, response: requests.Response) -> bool:

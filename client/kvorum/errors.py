@@ -10,6 +10,7 @@
         ├── LockLost         a lock was lost before its release
         ├── LockTimeout      a lock was not acquired in time
         ├── PermissionDenied the token lacks a permission
+        ├── SchemaViolated   a value does not match the schema of its key
         ├── TlsFailed        there was no TLS connection
         └── Unreachable      there was no connection
 """
@@ -97,6 +98,12 @@ class HistoryGone(ClientError):
     def oldest(self) -> int | None:
         """The oldest index that works; None if the node has named none."""
         return self.problem.get("oldest")
+
+
+class SchemaViolated(ClientError):
+    """Nothing was written, because a value does not match its schema (status 422). The text names
+    the key and the rule.
+    """
 
 
 class LockLost(ClientError):

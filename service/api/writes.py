@@ -8,10 +8,11 @@ session are left out, because these values can change when the client repeats th
 client repeats the creation of a session, the response contains the session id of the first attempt.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from hashlib import sha256
 from http import HTTPStatus
+from sqlite3 import Connection
 from typing import Any, NamedTuple
 
 import gevent
@@ -88,6 +89,10 @@ Check = Callable[[Write, Freshness], Passed]
 """Checks the values of a write, in a state with this freshness. It raises
 :class:`service.api.http.errors.RequestRefused` for a value that must not be written.
 """
+Review = Callable[[Connection, Sequence[tuple[bytes, bytes]]], Sequence[tuple[bytes, str]]]
+"""Gets keys with values, and returns the keys that break a rule, each with the rule. It must run in
+a thread.
+"""
 
 
 class KeyRefused(RequestRefused):
@@ -125,12 +130,14 @@ class Writes:
     """Replicates the writes of a worker.
 
     :ivar check: set by the feature that has rules for values.
+    :ivar review: set by the same feature, for dry runs of the writes that are never refused.
     :ivar checks: those that the last check has found. They may be outdated, because the nodes stop
         each value that has missed its check.
     """
 
     def __init__(self, backend: AgentClient, reads: StateReads, live: ReloadableSettings) -> None:
         self.check: Check = lambda _command, _freshness: Passed(NO_CHECKS, [])
+        self.review: Review = lambda _connection, _values: []
         self.checks = NO_CHECKS
         self._backend = backend
         self._reads = reads

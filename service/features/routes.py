@@ -11,6 +11,7 @@ from service.features.events import routes as events
 from service.features.history import routes as history
 from service.features.redis_cache import routes as redis_cache
 from service.features.rollouts import routes as rollouts
+from service.features.schemas import routes as schemas
 from service.features.ttl import routes as ttl
 from service.features.ui import routes as ui
 
@@ -21,6 +22,7 @@ BLUEPRINTS = (
     events.blueprint,
     history.blueprint,
     rollouts.blueprint,
+    schemas.blueprint,
     ttl.blueprint,
     ui.blueprint,
     redis_cache.blueprint,

@@ -57,7 +57,7 @@ INHERITED_UMASK = os.umask(0o077)
 """The umask with which this process was started, for the programs that it runs."""
 os.umask(INHERITED_UMASK)
 
-_REASON = "kvorum.reason"
+_REASON, _WARNINGS = "kvorum.reason", "kvorum.warnings"
 _Command = TypeVar("_Command", bound=Callable[..., Any])
 
 
@@ -125,7 +125,7 @@ def write_options(command: _Command) -> _Command:
 
 def writer(address: str | None, token: str | None, **options: Any) -> "kvorum.Client":
     """Create a client whose writes name ``user@host`` as their author, and have the ``--reason`` of
-    the running command.
+    the running command. Warnings of schemas appear on standard error.
     """
     import getpass  # noqa: PLC0415 - the health check does not need it
 
@@ -133,6 +133,7 @@ def writer(address: str | None, token: str | None, **options: Any) -> "kvorum.Cl
         user = getpass.getuser()
     except (KeyError, OSError):  # the user of a container may have no name
         user = str(os.getuid())
+    show_warnings()
     reason = click.get_current_context().meta.get(_REASON) or ""
     author = f"{user}@{socket.gethostname()}"
     return kvorum.Client(address, token, author=author, reason=reason, **options)
@@ -219,10 +220,14 @@ def show_warnings() -> None:
     """Print the warnings of the client library on standard error, until the command ends."""
     import logging  # noqa: PLC0415 - the health check does not need it
 
+    context = click.get_current_context()
+    if _WARNINGS in context.meta:
+        return
+    context.meta[_WARNINGS] = True
     log, handler = logging.getLogger("kvorum"), logging.StreamHandler()
     handler.setFormatter(logging.Formatter("kvorum: %(message)s"))
     log.addHandler(handler)
-    click.get_current_context().call_on_close(lambda: log.removeHandler(handler))
+    context.call_on_close(lambda: log.removeHandler(handler))
 
 
 def complain(text: str) -> None:

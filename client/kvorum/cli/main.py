@@ -29,6 +29,7 @@ _COMMANDS = {
     "server": ("", "Run a node in the foreground."),
     "dev": ("", "Run a whole cluster on this machine."),
     "kv": ("keys.kv", "Read and write keys."),
+    "schema": ("changes.schema_command", "Let the cluster refuse bad values."),
     "apply": ("changes.apply_command", "Make a prefix match a file, at once or in steps."),
     "rollout": ("changes.rollout_command", "Show, withdraw and promote rollouts."),
     "log": ("history.reading", "Show who changed which keys, when and why."),

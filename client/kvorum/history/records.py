@@ -3,7 +3,7 @@
 from base64 import b64decode
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, field, fields
 from datetime import datetime
 from typing import Any
 
@@ -94,17 +94,28 @@ class Change(Attribution):
 
 
 @dataclass(frozen=True, slots=True)
+class Violation:
+    """A key, and the rule of a schema that it breaks, such as ``must be at most 32``."""
+
+    key: str
+    rule: str
+
+
+@dataclass(frozen=True, slots=True)
 class Undone:
     """The result of a revert or a rollback.
 
     :ivar index: the index of the new change. After a dry run, the moment that the dry run has seen.
     :ivar count: the number of keys that were changed, or would be changed.
     :ivar keys: the first 1,000 of these keys; fewer if their values are large.
+    :ivar warnings: after a dry run, those of ``keys`` whose old values don't match today's schema.
+        They are put back all the same.
     """
 
     index: int
     count: int
     keys: list[Difference]
+    warnings: list[Violation] = field(default_factory=list)
 
 
 @dataclass(frozen=True, slots=True)
@@ -145,7 +156,13 @@ def revision(row: Any) -> Revision:
 
 def undone(row: Any) -> Undone:
     """Decode the response to a revert or a rollback."""
-    return Undone(row["Index"], row["Count"], [difference(one) for one in row["Keys"]])
+    keys = [difference(one) for one in row["Keys"]]
+    return Undone(row["Index"], row["Count"], keys, violations(row.get("Warnings", ())))
+
+
+def violations(rows: Any) -> list[Violation]:
+    """Decode a list of broken rules."""
+    return [Violation(one["Key"], one["Rule"]) for one in rows]
 
 
 def retention(row: Any) -> Retention:

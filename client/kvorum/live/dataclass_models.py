@@ -48,7 +48,7 @@ _SCALARS: dict[object, tuple[Schema, Callable[[Any], Any]]] = {
     float: ({"type": "number"}, float),
     bool: ({"type": "boolean"}, bool),
     bytes: (_text("binary"), lambda value: value.encode() if isinstance(value, str) else value),
-    Decimal: ({"type": ["string", "number"]}, _decimal),
+    Decimal: ({"type": ["string", "number"], "format": "decimal"}, _decimal),
     date: (_text("date"), date.fromisoformat),
     datetime: (_text("date-time"), datetime.fromisoformat),
     time: (_text("time"), time.fromisoformat),
@@ -60,6 +60,8 @@ _SCALARS: dict[object, tuple[Schema, Callable[[Any], Any]]] = {
     IPv6Network: (_text("ipv6network"), IPv6Network),
     **{one: (_text("path"), one) for one in (Path, PurePath, PurePosixPath)},
 }
+CONVERSIONS = {one["format"]: convert for one, convert in _SCALARS.values() if "format" in one}
+"""For each format, the function that reads it. It raises a ValueError or an ArithmeticError."""
 _COLLECTIONS: dict[object, type] = {
     **{one: one for one in (list, tuple, set, frozenset)},
     abc.Sequence: list,

@@ -6,7 +6,6 @@ needs only the standard library.
 """
 
 import json
-import math
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
@@ -14,8 +13,9 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from kvorum.live.errors import Invalid
+from kvorum.live.options import CONDITIONAL, TYPES, Options, has_type
+from kvorum.live.options import Schema as Schema  # noqa: PLC0414 - exported from here
 
-Schema = Mapping[str, Any]
 Keys = Mapping[str, bytes]
 """Values by their keys, which are relative to a prefix."""
 
@@ -28,6 +28,7 @@ FORMATS = {
     "date-time": "a time such as 2026-01-31T14:30:00Z",
     "time": "a time of day such as 14:30",
     "duration": "a duration such as 90, 1m30s or PT90S",
+    "decimal": "a number",
     "uuid": "a UUID",
     "uri": "a URL",
     "ipv4": "an IPv4 address",
@@ -35,19 +36,28 @@ FORMATS = {
     "ipv4network": "an IPv4 network",
     "ipv6network": "an IPv6 network",
 }
-_TYPES: dict[str, tuple[tuple[type, ...], str]] = {
-    "string": ((str, bytes), "text"),
-    "integer": ((int,), "a whole number"),
-    "number": ((int, float), "a number"),
-    "boolean": ((bool,), "true or false"),
-    "array": ((list,), "a list"),
-    "object": ((dict,), "a map"),
-    "null": ((type(None),), "empty"),
+LIMITS = {
+    "maximum": "must be at most {}",
+    "exclusiveMaximum": "must be less than {}",
+    "minimum": "must be at least {}",
+    "exclusiveMinimum": "must be greater than {}",
+    "multipleOf": "must be a multiple of {}",
+    "minLength": "must have at least {} characters",
+    "maxLength": "must have at most {} characters",
+    "minBytes": "must have at least {} bytes",
+    "maxBytes": "must have at most {} bytes",
+    **dict.fromkeys(("minItems", "minProperties"), "must have a length of at least {}"),
+    **dict.fromkeys(("maxItems", "maxProperties"), "must have a length of at most {}"),
+    "pattern": "must match the pattern {}",
 }
+"""The words for each limit, by its name in JSON Schema. Binary fields count bytes."""
 _BOOLEANS = {
     **dict.fromkeys(("true", "yes", "on", "1"), True),
     **dict.fromkeys(("false", "no", "off", "0"), False),
 }
+_OF_MAPS = frozenset(
+    {"properties", "patternProperties", "additionalProperties", "propertyNames", "required"}
+)
 _POSITION = re.compile(r"0|[1-9][0-9]{0,8}")
 _OCTAL = re.compile(r"[-+]?0[0-9_]+")
 _SECONDS = {"ms": 0.001, "s": 1, "m": 60, "h": 3_600, "d": 86_400}
@@ -84,7 +94,7 @@ def read(schema: Schema, keys: Keys) -> Document:
 
     :raises Invalid: when a value does not have the type of its field.
     """
-    found = _Reader(schema).read(schema, _Folder(None, dict(keys)), "")
+    found = Reader(schema).read_keys(keys)
     if found.problems:
         raise found.problems[0]
     return Document(found.value, sorted(found.unknown))
@@ -92,12 +102,23 @@ def read(schema: Schema, keys: Keys) -> Document:
 
 def misfit(root: Schema, schema: Schema, content: Any) -> tuple[int, int, int]:
     """Count the wrong, the missing and the unknown fields of a document, for a part of a schema."""
-    return _Reader(root).read(schema, content, "").misfit()
+    return Reader(root).read(schema, content, "").misfit()
 
 
 def field_keys(schema: Schema) -> list[str]:
     """The keys of the fields, down to the third level. A model can contain itself."""
-    return list(_Reader(schema).field_keys(schema, "", 3))
+    return list(Reader(schema).field_keys(schema, "", 3))
+
+
+def is_ignored(key: str, value: bytes) -> bool:
+    """Whether a key only stands for a folder. Consul's UI creates such keys."""
+    return not key or (key.endswith("/") and not value)
+
+
+def limit_rule(name: str, limit: object) -> str:
+    """Word one of the :data:`LIMITS`. The limits 32 and 32.0 read the same."""
+    is_whole = isinstance(limit, float) and limit.is_integer() and abs(limit) < 1e16
+    return LIMITS[name].format(f"{limit:.0f}" if is_whole else limit)
 
 
 def below(key: str, name: object) -> str:
@@ -117,17 +138,18 @@ def with_folders(keys: Iterable[str]) -> Iterator[str]:
         yield key
 
 
-class _Folder(NamedTuple):
+class Folder(NamedTuple):
     """The value of a key, if the key exists, and the keys below it."""
 
     own: bytes | None
     keys: dict[str, bytes]
 
-    def children(self) -> dict[str, "_Folder"]:
-        found: dict[str, _Folder] = {}
+    def children(self) -> dict[str, "Folder"]:
+        """What lies directly below, by name."""
+        found: dict[str, Folder] = {}
         for key, value in self.keys.items():
             name, slash, rest = key.partition("/")
-            child = found.setdefault(name, _Folder(None, {}))
+            child = found.setdefault(name, Folder(None, {}))
             if slash:
                 child.keys[rest] = value
             else:
@@ -135,11 +157,12 @@ class _Folder(NamedTuple):
         return found
 
     def names(self, key: str) -> list[str]:
+        """All keys, if the folder itself has this key."""
         return [key] * (self.own is not None) + [below(key, one) for one in self.keys]
 
 
 @dataclass
-class _Result:
+class Result:
     """A value, and how well it fits. Among the types of a union, the best fit wins."""
 
     value: Any = None
@@ -148,34 +171,68 @@ class _Result:
     unknown: list[str] = field(default_factory=list)
 
     def misfit(self) -> tuple[int, int, int]:
+        """Count the wrong, the missing and the unknown fields."""
         return len(self.problems), self.missing, len(self.unknown)
 
-    def take(self, part: "_Result") -> Any:
+    def take(self, part: "Result") -> Any:
+        """Add what does not fit in a part, and return the part's value."""
         self.problems += part.problems
         self.missing += part.missing
         self.unknown += part.unknown
         return part.value
 
 
-def _wrong(key: str, rule: str) -> _Result:
-    return _Result(problems=[Invalid(key, rule)])
+def _wrong(key: str, rule: str) -> Result:
+    return Result(problems=[Invalid(key, rule)])
 
 
-class _Reader:
-    """Reads a node, which is either a :class:`_Folder` or a part of a JSON value."""
+class Reader:
+    """Reads a node, which is either a :class:`Folder` or a part of a JSON value.
+
+    The server reads with schemas that it does not trust, and often has only some of the keys. For
+    this, it replaces the methods from :meth:`spend` to :meth:`ignore`.
+
+    :ivar options: returns the options of a part of the schema.
+    """
 
     def __init__(self, root: Schema) -> None:
-        self._root = root
+        self.root = root
+        self.options = Options(root, self.spend)
 
-    def read(self, schema: Schema | bool, node: Any, key: str) -> _Result:
-        options = list(self._options(schema))
-        if not isinstance(node, _Folder):
-            return self._best(options, node, key) or _wrong(key, _expected(options))
+    def spend(self, alternatives: int = 1) -> None:
+        """Called before each step."""
+
+    def matches(self, pattern: str, name: str) -> bool:
+        """Whether a name matches a pattern. A model checks this itself."""
+        del pattern, name
+        return True
+
+    def is_complete(self, key: str) -> bool:
+        """Whether all keys of a folder are given."""
+        del key
+        return True
+
+    def gathered(self, value: Any, key: str, names: list[str]) -> None:
+        """Called for each list or map that was made of a folder, with the names of its parts."""
+
+    def ignore(self, content: dict[str, Any], name: str, node: Any) -> None:
+        """Called for each part of a map that no field reads."""
+
+    def read_keys(self, keys: Keys) -> Result:
+        """Read keys by the whole schema."""
+        return self.read(self.root, Folder(None, dict(keys)), "")
+
+    def read(self, schema: Schema | bool, node: Any, key: str) -> Result:
+        """Read a node by a part of the schema."""
+        self.spend()
+        options = self.options(schema)
+        if not isinstance(node, Folder):
+            return self._best(options, node, key) or _wrong(key, expected(options))
         containers = [one for one in options if one["type"] in {"array", "object"}]
         if node.own is None:
-            rule = f"{_expected(options)}, not a folder of keys"
-            found = [self._container(one, node, key) for one in containers]
-            return min(found, key=_Result.misfit, default=_wrong(key, rule))
+            rule = f"{expected(options)}, not a folder of keys"
+            found = [self._container(one, node, key) for one in containers if not _is_no_list(one)]
+            return min(found, key=Result.misfit, default=_wrong(key, rule))
         if node.keys and containers:
             return _wrong(key, "must be either one key or a folder of keys, not both")
         result = self._text(options, node.own, key)
@@ -183,38 +240,17 @@ class _Reader:
         return result
 
     def field_keys(self, schema: Schema | bool, key: str, levels: int) -> Iterator[str]:
-        for option in self._options(schema) if levels else ():
+        """The keys of the fields of a part, down to some level."""
+        for option in self.options(schema) if levels else ():
             for name, part in option.get("properties", {}).items():
                 yield below(key, name)
                 yield from self.field_keys(part, below(key, name), levels - 1)
 
-    def _options(self, schema: Schema | bool) -> Iterator[Schema]:
-        """The alternatives that a schema allows, each with exactly one type."""
-        if isinstance(schema, bool):
-            schema = {}
-        if "$ref" in schema:
-            target = self._root
-            for name in schema["$ref"].split("/")[1:]:
-                target = target[name]
-            yield from self._options(target)
-        elif "type" not in schema and (
-            parts := schema.get("anyOf") or schema.get("oneOf") or schema.get("allOf")
-        ):
-            for part in parts:
-                yield from self._options(part)
-        else:
-            if "const" in schema:
-                schema = {**schema, "enum": [schema["const"]]}
-            names = schema.get("type", list(_TYPES))
-            for name in [names] if isinstance(names, str) else names:
-                if "enum" not in schema or any(_is(name, one) for one in schema["enum"]):
-                    yield {**schema, "type": name}
-
-    def _text(self, options: list[Schema], value: bytes, key: str) -> _Result:
+    def _text(self, options: list[Schema], value: bytes, key: str) -> Result:
         if not value and any(one["type"] == "null" for one in options):
-            return _Result(None)
+            return Result(None)
         if any(one.get("format") == "binary" for one in options):
-            return _Result(value)
+            return Result(value)
         try:
             text = value.decode()
         except UnicodeDecodeError:
@@ -224,69 +260,102 @@ class _Reader:
             return result
         is_json = any(one["type"] in {"array", "object"} for one in options)
         example = ', such as ["a", "b"] or [1, 2]' * any(one["type"] == "array" for one in options)
-        return _wrong(key, _expected(options) + " in JSON" * is_json + example)
+        return _wrong(key, expected(options) + " in JSON" * is_json + example)
 
-    def _best(self, options: list[Schema], value: Any, key: str) -> _Result | None:
+    def _best(self, options: list[Schema], value: Any, key: str) -> Result | None:
         """Read a JSON value. Return None if no option has its type."""
         found = []
         for option in options:
+            self.spend()
             if isinstance(value, list | dict):
-                if _is(option["type"], value):
+                if has_type(option["type"], value):
                     found.append(self._container(option, value, key))
-            elif _is(option["type"], scalar := _adapted(option, value)) and (
+            elif has_type(option["type"], scalar := _adapted(option, value)) and (
                 scalar in option.get("enum", [scalar])
             ):
-                found.append(_Result(scalar))
-        return min(found, key=_Result.misfit, default=None)
+                found.append(Result(scalar))
+        return min(found, key=Result.misfit, default=None)
 
-    def _container(self, schema: Schema, node: Any, key: str) -> _Result:
+    def _container(self, schema: Schema, node: Any, key: str) -> Result:
+        self.spend()
         if schema["type"] == "object":
             return self._map(schema, node, key)
-        if isinstance(node, _Folder):
+        is_folder = isinstance(node, Folder)
+        if is_folder:
             children = node.children()
             if not all(map(_POSITION.fullmatch, children)):
                 return _wrong(key, "must be a list, whose keys are named 0, 1, 2 and so on")
             items = sorted((int(name), child) for name, child in children.items())
         else:
             items = list(enumerate(node))
-        fixed, result = schema.get("prefixItems", []), _Result([])
+        fixed, result = schema.get("prefixItems", []), Result([])
+        is_complete = not is_folder or self.is_complete(key)
         is_tuple = fixed and schema.get("minItems") == schema.get("maxItems") == len(fixed)
-        if is_tuple and len(items) != len(fixed):
+        if is_tuple and (len(items) != len(fixed) if is_complete else items[-1][0] >= len(fixed)):
             return _wrong(key, f"must have {len(fixed)} items")
-        for place, (name, item) in enumerate(items):
-            inner = fixed[place] if place < len(fixed) else schema.get("items", {})
+        for count, (name, item) in enumerate(items):
+            place = count if is_complete else name
+            inner = fixed[place] if place < len(fixed) else schema.get("items", True)
             result.value.append(result.take(self.read(inner, item, below(key, name))))
+        if is_folder:
+            self.gathered(result.value, key, [str(name) for name, _ in items])
         return result
 
-    def _map(self, schema: Schema, node: Any, key: str) -> _Result:
-        known, result = schema.get("properties", {}), _Result({})
-        others = schema.get("additionalProperties", "properties" not in schema)
-        others = next(iter(schema.get("patternProperties", {}).values()), others)
-        is_folder = isinstance(node, _Folder)
-        if not is_folder:
-            children = node
-        elif known or any(one["type"] in {"array", "object"} for one in self._options(others)):
-            children = node.children()
-        else:  # the values have no parts, so a slash belongs to a name, as in "/api/v1"
-            children = {name: _Folder(value, {}) for name, value in node.keys.items()}
+    def _map(self, schema: Schema, node: Any, key: str) -> Result:
+        known, result = schema.get("properties", {}), Result({})
+        is_folder = isinstance(node, Folder)
+        children = self.children(schema, node) if is_folder else node
         for name, child in children.items():
             inner = below(key, name if is_folder or name in known else HIDDEN)
-            if name in known or others is not False:
-                result.value[name] = result.take(self.read(known.get(name, others), child, inner))
+            if (part := self.part_of(schema, name)) is not None:
+                result.value[name] = result.take(self.read(part, child, inner))
             else:
                 result.unknown += child.names(inner) if is_folder else [inner]
-        for name in schema.get("required", ()):
+                self.ignore(result.value, name, child)
+        if is_folder:
+            self.gathered(result.value, key, list(children))
+        for name in schema.get("required", ()) if not is_folder or self.is_complete(key) else ():
             if name not in children:
                 result.missing += 1
-                # A folder without keys does not exist, but the nested model may have defaults.
-                options = list(self._options(known.get(name, {})))
+                # An import writes no key for an empty map, and the nested model may have defaults.
+                options = self.options(known.get(name, True))
                 if len(options) == 1 and "properties" in options[0]:
                     result.value[name] = {}
         return result
 
+    def children(self, schema: Schema, folder: Folder) -> dict[str, Folder]:
+        """Divide a folder into the parts of a map."""
+        values = list(schema.get("patternProperties", {}).values())
+        if not values or schema.get("additionalProperties"):
+            values.append(schema.get("additionalProperties", True))
+        types = {one["type"] for part in values for one in self.options(part)}
+        if schema.get("properties") or types & {"array", "object"}:
+            return folder.children()
+        # The values have no parts, so a slash belongs to a name, as in "/api/v1".
+        return {name: Folder(value, {}) for name, value in folder.keys.items()}
 
-def _is(name: str, value: Any) -> bool:
-    return type(value) in _TYPES[name][0] and (type(value) is not float or math.isfinite(value))
+    def part_of(self, option: Schema, name: str) -> Schema | bool | None:
+        """The part of the schema by which a map reads a name; None if the name is unknown."""
+        self.spend()
+        patterns = option.get("patternProperties", {})
+        parts = [part for pattern, part in patterns.items() if self.matches(pattern, name)]
+        if name in option.get("properties", ()):
+            parts.insert(0, option["properties"][name])
+        if parts:
+            return parts[0] if len(parts) == 1 else {"allOf": parts}
+        others: Schema | bool | None = option.get("additionalProperties")
+        if others is not None:
+            return None if others is False else others
+        maps = (one for part in option.get(CONDITIONAL, ()) for one in self.options(part))
+        if parts := [one["properties"][name] for one in maps if name in one.get("properties", ())]:
+            return {"anyOf": parts}
+        return None if "properties" in option or patterns else True
+
+
+def _is_no_list(option: Schema) -> bool:
+    """Whether an option is a list only because a schema for a map has no ``type``."""
+    has_items = "items" in option or "prefixItems" in option
+    return option["type"] == "array" and not has_items and not _OF_MAPS.isdisjoint(option)
 
 
 def _meanings(text: str) -> Iterator[Any]:
@@ -318,12 +387,13 @@ def _adapted(schema: Schema, value: Any) -> Any:
     return value
 
 
-def _expected(options: list[Schema]) -> str:
+def expected(options: list[Schema]) -> str:
+    """The rule that names the types or the choices of some options."""
     words: list[str] = []
     for one in options:
         if "enum" in one:
             words += [json.dumps(value, ensure_ascii=False) for value in one["enum"]]
         else:
-            words.append(FORMATS.get(one.get("format", ""), _TYPES[one["type"]][1]))
+            words.append(FORMATS.get(one.get("format", ""), TYPES[one["type"]][1]))
     *others, last = dict.fromkeys(words or ["absent"])
     return f"must be {', '.join(others)} or {last}" if others else f"must be {last}"

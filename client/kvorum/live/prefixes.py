@@ -61,8 +61,7 @@ class Prefixes:
         longest_first = sorted(self.names, key=len, reverse=True)
         for key, value in snapshot.keys.items():
             prefix = next(filter(key.startswith, longest_first), None)
-            # Consul's UI creates a key that ends with a slash for each folder.
-            if prefix is not None and key != prefix and (value or not key.endswith("/")):
+            if prefix is not None and not fields.is_ignored(key.removeprefix(prefix), value):
                 layers[prefix][key.removeprefix(prefix)] = value
         for name, layer in layers.items():
             if not layer and name not in self._optional:

@@ -14,20 +14,23 @@ from kvorum.live import fields
 from kvorum.live.errors import Invalid, rejection
 from kvorum.live.fields import FORMATS, Keys, Schema, below
 
+_LIMITS = {
+    "less_than_equal": ("maximum", "le"),
+    "less_than": ("exclusiveMaximum", "lt"),
+    "greater_than_equal": ("minimum", "ge"),
+    "greater_than": ("exclusiveMinimum", "gt"),
+    "multiple_of": ("multipleOf", "multiple_of"),
+    "string_too_short": ("minLength", "min_length"),
+    "string_too_long": ("maxLength", "max_length"),
+    "bytes_too_short": ("minBytes", "min_length"),
+    "bytes_too_long": ("maxBytes", "max_length"),
+    "too_short": ("minItems", "min_length"),
+    "too_long": ("maxItems", "max_length"),
+    "string_pattern_mismatch": ("pattern", "pattern"),
+}
+"""For a kind of error: the name of its limit in JSON Schema, and in the context of the error."""
 _RULES = {
     "missing": fields.MISSING,
-    "less_than_equal": "must be at most {le}",
-    "less_than": "must be less than {lt}",
-    "greater_than_equal": "must be at least {ge}",
-    "greater_than": "must be greater than {gt}",
-    "multiple_of": "must be a multiple of {multiple_of}",
-    "string_too_short": "must have at least {min_length} characters",
-    "string_too_long": "must have at most {max_length} characters",
-    "bytes_too_short": "must have at least {min_length} bytes",
-    "bytes_too_long": "must have at most {max_length} bytes",
-    "too_short": "must have a length of at least {min_length}",
-    "too_long": "must have a length of at most {max_length}",
-    "string_pattern_mismatch": "must match the pattern {pattern}",
     "union_tag_not_found": "must have the field {discriminator}",
     "url_scheme": "must be a URL with the scheme {expected_schemes}",
     "timezone_aware": "must have a time zone",
@@ -61,6 +64,9 @@ class _Generator(GenerateJsonSchema):
 
     def handle_invalid_for_json_schema(self, schema: Any, error_info: str) -> JsonSchemaValue:  # noqa: ARG002 - as in the base class
         return {}
+
+    def decimal_schema(self, schema: core_schema.DecimalSchema) -> JsonSchemaValue:  # noqa: ARG002 - as in the base class
+        return {"type": ["string", "number"], "format": "decimal"}
 
     def model_schema(self, schema: core_schema.ModelSchema) -> JsonSchemaValue:
         found, config = super().model_schema(schema), schema["cls"].model_config
@@ -101,6 +107,9 @@ class PydanticModel:
         if isinstance(raised, Exception):
             return rejection(raised, keys.values(), key)
         try:
+            if error["type"] in _LIMITS:
+                name, limit = _LIMITS[error["type"]]
+                return Invalid(key, fields.limit_rule(name, context[limit]))
             return Invalid(key, _RULES[error["type"]].format_map(context))
         except KeyError:
             return Invalid(key, f"breaks the model's rule {error['type']}")

@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 from urllib.parse import quote
 
 from kvorum.connection import Request
-from kvorum.history.records import Content, Difference, difference
+from kvorum.history.records import Content, Difference, Violation, difference, violations
 from kvorum.once import Once
 from kvorum.operations.base import EXACT, Base, with_json
 from kvorum.paths import key_bytes
@@ -18,14 +18,6 @@ NewValues = Mapping[str, str | bytes | Content | None]
 
 _Result = TypeVar("_Result")
 _ROLLOUTS = "/v1/rollouts"
-
-
-@dataclass(frozen=True, slots=True)
-class Violation:
-    """A key, and the rule of a schema that it breaks, such as ``must be at most 32``."""
-
-    key: str
-    rule: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,7 +132,7 @@ class Rollouts(Base):
             changed after it.
         :raises Conflict: after such a change, during another rollout of these keys, or when no
             instance could try the change.
-        :raises ClientError: with the status 422 when a schema refuses the result.
+        :raises SchemaViolated: when a schema refuses the result.
         """
         body = _body(prefix, keys, prune, steps, bake)
         body |= {} if seen is None else {"Seen": seen}
@@ -222,7 +214,7 @@ def _plan(row: Any) -> Plan:
         row["Index"],
         row["Count"],
         [difference(one) for one in row["Keys"]],
-        [Violation(one["Key"], one["Rule"]) for one in row["Warnings"]],
+        violations(row["Warnings"]),
         row.get("Instances", 0),
         row.get("Unchecked", 0),
     )

@@ -32,8 +32,7 @@ def set_schema(
             return HistoryResult(old.at, 0)
         new = Binding(prefix, command.enforce, index, command.schema)
         connection.execute("REPLACE INTO schemas VALUES (?, ?, ?, ?)", new)
-        mode = "enforce" if command.enforce else "warn"
-        summary = f"{'replaced the' if old else 'bound a'} schema in the mode {mode}"
+        summary = f"{'replaced the' if old else 'bound a'} schema in the mode {new.mode}"
     rows.store_version(connection, index)
     transaction.notices.append(Notice(index, "schema", summary, prefix))
     return HistoryResult(index, 1)

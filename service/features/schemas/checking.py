@@ -10,11 +10,12 @@ from itertools import islice
 from sqlite3 import Connection
 from typing import NamedTuple
 
+from kvorum.live import fields
 from kvorum.text import escaped
 from service.domain.effects import Checks
 from service.domain.keys import upper_bound
 from service.features.schemas import rows
-from service.features.schemas.limits import Budget
+from service.features.schemas.limits import TOO_COSTLY, Budget, TooCostly
 from service.features.schemas.rows import Binding
 
 WRITE_SECONDS, FOLDER_SECONDS = 2.0, 10.0
@@ -83,6 +84,30 @@ class Rules(NamedTuple):
         return verdict
 
 
+class Stored(NamedTuple):
+    """The keys of a folder at one moment.
+
+    :ivar values: None if the folder is too large.
+    """
+
+    checks: Checks
+    folder: bytes
+    values: dict[bytes, bytes] | None
+
+    @classmethod
+    def read(cls, connection: Connection, folder: bytes) -> "Stored":
+        """Read a folder."""
+        checks, found, size = rows.checks(connection), {}, 0
+        query = "SELECT key, value FROM kv WHERE key >= ? AND key < ?"
+        with closing(connection.execute(query, (folder, upper_bound(folder)))) as cursor:
+            for key, value in cursor:
+                found[key] = value
+                size += len(key) + len(value)
+                if len(found) > KEYS_MAX or size > BYTES_MAX:
+                    return cls(checks, folder, None)
+        return cls(checks, folder, found)
+
+
 def check_result(
     connection: Connection, prefix: bytes, changes: Mapping[bytes, bytes | None]
 ) -> Verdict:
@@ -101,61 +126,65 @@ def check_result(
     )
     for binding in sorted(rules.bindings.values(), key=lambda one: not one.enforce):
         folder = max(prefix, binding.prefix, key=len)
-        found = _of_folder(
-            connection, rules.checks, binding, budget, folder=folder, changes=changes
-        )
-        verdict.add(binding, found)
+        try:
+            budget.spend()
+        except TooCostly:
+            verdict.add(binding, [Violation(folder, TOO_COSTLY)])
+        else:
+            verdict.add(
+                binding, _together(Stored.read(connection, folder), binding, changes, budget)
+            )
     return verdict
 
 
-def check_stored(connection: Connection, binding: Binding) -> list[Violation]:
+def check_stored(stored: Stored, binding: Binding) -> list[Violation]:
     """Check the existing values of a schema's prefix, without the rules across keys."""
-    checks, budget = rows.checks(connection), Budget(FOLDER_SECONDS)
-    found = _of_folder(connection, checks, binding, budget, folder=binding.prefix, changes=None)
-    return list(islice(found, VIOLATIONS_MAX))
+    return list(islice(_together(stored, binding, None, Budget(FOLDER_SECONDS)), VIOLATIONS_MAX))
+
+
+def describe(binding: Binding, key: bytes) -> tuple[str, str]:
+    """The rule for a key in one sentence, and its description. Each is empty if there is none."""
+    from service.features.schemas import validation  # noqa: PLC0415 - see the module's docstring
+
+    rule, about = validation.describe(
+        binding.schema, _relative(binding, key), Budget(WRITE_SECONDS)
+    )
+    return rule[:RULE_CHARACTERS_MAX], str(about)
+
+
+def mistake(schema: bytes) -> str:
+    """Say why a schema can't be bound; empty if it can."""
+    from service.features.schemas import parsing  # noqa: PLC0415 - see the module's docstring
+
+    try:
+        parsing.examine(schema)
+    except parsing.Unusable as error:
+        return str(error)
+    except RecursionError:
+        return "it is nested too deeply"
+    return ""
 
 
 def _longest(checks: Checks, key: bytes) -> bytes:
     """The longest bound prefix of a key; empty if there is none."""
-    if not key.startswith(checks.prefixes):
-        return b""
-    return next(one for one in reversed(checks.prefixes) if key.startswith(one))
+    return next(filter(key.startswith, reversed(checks.prefixes)), b"")
 
 
-def _of_folder(
-    connection: Connection,
-    checks: Checks,
-    binding: Binding,
-    budget: Budget,
-    *,
-    folder: bytes,
-    changes: Mapping[bytes, bytes | None] | None,
+def _together(
+    stored: Stored, binding: Binding, changes: Mapping[bytes, bytes | None] | None, budget: Budget
 ) -> Iterator[Violation]:
     """Check the keys of a folder together. With ``changes``, the rules across keys count, too."""
-    if (stored := _stored(connection, folder)) is None:
+    folder = stored.folder
+    if stored.values is None:
         yield Violation(folder, TOO_LARGE)
         return
-    result = sorted({**stored, **(changes or {})}.items())
+    result = sorted({**stored.values, **(changes or {})}.items())
     values = [(key, value) for key, value in result if value is not None and key.startswith(folder)]
     # The keys of a longer prefix count as present, but only their own schema judges them.
-    inner = tuple(one for one in checks.prefixes if one.startswith(binding.prefix))
-    inner = tuple(one for one in inner if one != binding.prefix)
+    inner = tuple(one for one in stored.checks.prefixes if len(one) > len(binding.prefix))
     for one in _violations(binding, values, None if changes is None else folder, budget):
         if not one.key.startswith(inner):
             yield one
-
-
-def _stored(connection: Connection, folder: bytes) -> dict[bytes, bytes] | None:
-    """Read the keys of a folder; None if it is too large."""
-    found, size = {}, 0
-    query = "SELECT key, value FROM kv WHERE key >= ? AND key < ?"
-    with closing(connection.execute(query, (folder, upper_bound(folder)))) as cursor:
-        for key, value in cursor:
-            found[key] = value
-            size += len(key) + len(value)
-            if len(found) > KEYS_MAX or size > BYTES_MAX:
-                return None
-    return found
 
 
 def _violations(
@@ -164,15 +193,14 @@ def _violations(
     """:param complete: the folder whose keys are all among ``values``, if there is one."""
     from service.features.schemas import validation  # noqa: PLC0415 - see the module's docstring
 
-    keys = {relative(binding, key): value for key, value in values if not key.endswith(b"/")}
-    if not keys and complete is None:
-        return
-    scope = None if complete is None else relative(binding, complete)
-    for problem in validation.problems(binding.schema, keys, scope, budget):
-        key = binding.prefix + problem.key.encode(errors="surrogateescape")
-        yield Violation(key, problem.rule[:RULE_CHARACTERS_MAX])
+    keys = {_relative(binding, key): value for key, value in values}
+    keys = {key: value for key, value in keys.items() if not fields.is_ignored(key, value)}
+    scope = None if complete is None else _relative(binding, complete)
+    if keys or scope == "":
+        for problem in validation.problems(binding.schema, keys, scope, budget):
+            key = binding.prefix + problem.key.encode(errors="surrogateescape")
+            yield Violation(key, problem.rule[:RULE_CHARACTERS_MAX])
 
 
-def relative(binding: Binding, key: bytes) -> str:
-    """A key without the prefix of its schema."""
+def _relative(binding: Binding, key: bytes) -> str:
     return key.removeprefix(binding.prefix).decode(errors="surrogateescape")

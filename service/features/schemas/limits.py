@@ -6,6 +6,8 @@ from typing import Any
 
 import re2
 
+TOO_COSTLY = "can't be checked, because the value or the schema is too complex"
+ALTERNATIVES_MAX = 256
 PATTERN_CHARACTERS_MAX = 1_000
 PATTERN_MEMORY_BYTES_MAX = 256 * 1024
 MATCH_STEPS_MAX = 50_000_000
@@ -28,11 +30,14 @@ class Budget:
         self._end = time.thread_time() + seconds
         self._next_look = 0.0
 
-    def spend(self) -> None:
+    def spend(self, alternatives: int = 1) -> None:
         """Call this before each small step.
 
-        :raises TooCostly: when the time is used up.
+        :param alternatives: how many alternatives of a schema the step makes.
+        :raises TooCostly: when the time is used up, or there are too many alternatives.
         """
+        if alternatives > ALTERNATIVES_MAX:
+            raise TooCostly
         if (now := time.monotonic()) >= self._next_look:  # this clock needs no system call
             if time.thread_time() >= self._end:
                 raise TooCostly

@@ -31,6 +31,11 @@ class Binding(NamedTuple):
     at: int
     schema: bytes
 
+    @property
+    def mode(self) -> str:
+        """``enforce`` or ``warn``."""
+        return "enforce" if self.enforce else "warn"
+
 
 @contextmanager
 def _around_restore(connection: Connection, restore: Restore) -> Iterator[None]:

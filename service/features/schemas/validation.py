@@ -1,11 +1,171 @@
-"""Checks keys against a schema."""
+"""Checks keys against a schema, and words each broken rule as live settings do."""
+
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from functools import lru_cache
+from typing import Any
+
+from jsonschema import ValidationError
 
 from kvorum.live import fields
 from kvorum.live.errors import Invalid
-from service.features.schemas.limits import Budget
+from kvorum.live.options import TYPES, Schema
+from service.features.schemas.keywords import KeyReader
+from service.features.schemas.limits import TOO_COSTLY, Budget, TooCostly
+from service.features.schemas.parsing import Parsed, parse
+
+UNUSABLE = "can't be checked against this schema"
+
+_RULES = {
+    "additionalProperties": "is not a known field",
+    "propertyNames": fields.WRONG_NAME,
+    "uniqueItems": "must not have the same item twice",
+    "contains": "must have an item that the schema asks for",
+    "minContains": "must have more of the items that the schema asks for",
+    "maxContains": "must have fewer of the items that the schema limits",
+    "not": "is not allowed",
+    "oneOf": "must match only one of the schema's alternatives",
+}
+_OF_TYPES = frozenset({"type", "enum", "const"})
+_parsed = lru_cache(maxsize=32)(parse)
 
 
 def problems(text: bytes, keys: fields.Keys, scope: str | None, budget: Budget) -> list[Invalid]:
-    """Find the broken rules. No route binds a schema yet, so there are none."""
-    del text, keys, scope, budget
-    return []
+    """Find the first broken rule of each key. What can't be checked counts as broken.
+
+    :param text: the schema.
+    :param scope: see :class:`service.features.schemas.keywords.KeyReader`.
+    """
+    try:
+        budget.spend()
+        parsed = _parsed(text)
+        reader = KeyReader(parsed.root, scope, budget)
+        read = reader.read_keys(keys)
+        found = {one.key: one for one in reversed(read.problems)}
+        if read.value is not None:
+            for one in _Wording(parsed, reader, read.value).all(reader.errors(read.value)):
+                found.setdefault(one.key, one)
+        return [found[key] for key in sorted(found)]
+    except (TooCostly, RecursionError):
+        rule = TOO_COSTLY
+    except Exception:  # noqa: BLE001 - a restored schema was never examined; the text may be secret
+        rule = UNUSABLE
+    return [Invalid(next(iter(keys)) if scope is None and len(keys) == 1 else scope or "", rule)]
+
+
+def describe(text: bytes, key: str, budget: Budget) -> tuple[str, str]:
+    """The rule for a key in one sentence, and its description. Each is empty if there is none."""
+    with suppress(Exception):  # as above
+        reader = KeyReader(_parsed(text).root, None, budget)
+        options = _options_of(reader, reader.options(reader.root), key)
+        about = next((one["description"] for one in options if "description" in one), "")
+        if options and len({one["type"] for one in options}) < len(TYPES):
+            words = [_in_words(one) for one in options]
+            return f"must be {' or '.join(dict.fromkeys(words))}", about
+        return "", about
+    return "", ""
+
+
+def _options_of(reader: KeyReader, options: list[Schema], key: str) -> list[Schema]:
+    found: list[Schema] = []
+    for option in options:
+        if option["type"] == "object":
+            name = next(iter(reader.children(option, fields.Folder(None, {key: b""}))))
+            part = reader.part_of(option, name)
+        elif option["type"] == "array" and (name := key.partition("/")[0]).isdecimal():
+            fixed = option.get("prefixItems", ())
+            part = fixed[int(name)] if int(name) < len(fixed) else option.get("items")
+        else:
+            continue
+        if part is not None:
+            inner, rest = reader.options(part), key[len(name) + 1 :]
+            found += _options_of(reader, inner, rest) if rest else inner
+            reader.spend(len(found))
+    return found
+
+
+def _in_words(option: Schema) -> str:
+    """Such as ``a whole number from 1 to 32``."""
+    kind = fields.expected([option]).removeprefix("must be ")
+    names = {
+        "string": ("minLength", "maxLength", "pattern"),
+        "array": ("minItems", "maxItems"),
+        "object": ("minProperties", "maxProperties"),
+        **dict.fromkeys(
+            ("integer", "number"),
+            ("minimum", "exclusiveMinimum", "maximum", "exclusiveMaximum", "multipleOf"),
+        ),
+    }.get(option["type"], ())
+    limits = {name: _limit(name, option) for name in names if name in option}
+    if "minimum" in limits and "maximum" in limits:
+        low, high = (limits.pop(name).split()[-1] for name in ("minimum", "maximum"))
+        kind += f" from {low} to {high}"
+    verbs = {"be": "is", "have": "has", "match": "matches"}
+    rules = [rule.split(" ", 2) for rule in limits.values()]
+    clauses = " and ".join(f"{verbs[verb]} {rest}" for _must, verb, rest in rules)
+    return f"{kind} that {clauses}" if clauses else kind
+
+
+def _limit(name: str, schema: Any) -> str:
+    counted = name.replace("Length", "Bytes") if schema.get("format") == "binary" else name
+    return fields.limit_rule(counted, schema[name])
+
+
+class _Wording:
+    """Converts the errors of the validator. Their own texts would contain the value."""
+
+    def __init__(self, parsed: Parsed, reader: KeyReader, content: Any) -> None:
+        self._names, self._reader, self._content = parsed.names, reader, content
+
+    def all(self, errors: Iterable[ValidationError]) -> Iterator[Invalid]:
+        for error in errors:
+            self._reader.spend()
+            name, key = str(error.validator), self._key(error)
+            if error.context:
+                yield from self.all(_closest(error))
+            elif name in {"required", "dependentRequired"}:
+                yield from (
+                    Invalid(fields.below(key, one), fields.MISSING) for one in _lacks(error)
+                )
+            else:
+                yield Invalid(key, self._rule(name, error.schema))
+
+    def _rule(self, name: str, schema: Any) -> str:
+        if name in fields.LIMITS:
+            return _limit(name, schema)
+        if name == "format":
+            return f"must be {fields.FORMATS[schema[name]]}"
+        if name in _OF_TYPES:
+            return fields.expected(self._reader.options(schema))
+        return _RULES.get(name, f"breaks the schema's rule {name}")
+
+    def _key(self, error: ValidationError) -> str:
+        key, value = "", self._content
+        for step in error.absolute_path:
+            folder = self._reader.folders.get(id(value))
+            if isinstance(step, int):
+                name = folder.names[step] if folder else str(step)
+            else:
+                name = step if folder or step in self._names else fields.HIDDEN
+            key, value = fields.below(key, name), value[step]
+        return key
+
+
+def _closest(error: ValidationError) -> list[ValidationError]:
+    """The errors of the alternative that the writer has most likely meant."""
+    alternatives: dict[object, list[ValidationError]] = {}
+    for one in error.context:
+        alternatives.setdefault(one.relative_schema_path[0], []).append(one)
+
+    def distance(errors: list[ValidationError]) -> tuple[bool, int, int]:
+        wrong = [one for one in errors if one.validator in _OF_TYPES]
+        return any(not one.relative_path for one in wrong), len(wrong), len(errors)
+
+    return min(alternatives.values(), key=distance)
+
+
+def _lacks(error: Any) -> list[str]:
+    names, present = error.validator_value, error.instance
+    if isinstance(names, dict):
+        names = [one for name, needed in names.items() if name in present for one in needed]
+    return [name for name in names if name not in present]

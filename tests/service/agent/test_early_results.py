@@ -160,7 +160,10 @@ class Leader:
         self.page = LeasePage()
         self.view = LeaseView(self.page.path)
         self.foresight = EarlyResults(
-            self.page, lambda: self.machine.acl_seen, lambda: self.machine.offset_seen
+            self.page,
+            lambda: self.machine.acl_seen,
+            lambda: self.machine.offset_seen,
+            lambda: self.machine.checks,
         )
 
     def commit(self, log: Sequence[Command | None]) -> list[tuple[bytes | None, bytes]]:
@@ -385,6 +388,38 @@ def test_predictions_after_a_restore(tmp_path: Path) -> None:
     ((told, answer),) = leader.commit([put])
     assert results.decode(told or b"").index == results.decode(answer).index == 503
     assert leader.foresight([written(7, codec.encode(put))]) == [None]
+    leader.close()
+
+
+bindings = st.builds(
+    commands.SetSchema, st.sampled_from([b"a/", b"b/"]), st.sampled_from([None, b"{}", b"{ }"])
+)
+checked = st.builds(commands.Checked, indexes, plain_puts)
+
+
+@settings(max_examples=60, deadline=None, derandomize=True, print_blob=True)
+@given(
+    log=st.lists(st.one_of(plain_puts, permitted, bindings, checked), min_size=8, max_size=30),
+    step=st.sampled_from([1, 3, 30]),
+)
+def test_no_success_is_told_of_a_stopped_put(log: list[Command], step: int) -> None:
+    """Schemas come and go, also in the batch of the put."""
+    with TemporaryDirectory(dir=MEMORY if MEMORY.is_dir() else None) as directory:
+        leader = Leader(Path(directory))
+        leader.commit([commands.RaiseLevel(FEATURE_LEVEL)])
+        for begin in range(0, len(log), step):
+            for told, answer in leader.commit(log[begin : begin + step]):
+                assert told is None or answer != results.UNCHECKED
+        leader.close()
+
+
+def test_predictions_beside_a_schema(tmp_path: Path) -> None:
+    """Once the schema is applied, puts outside its prefix are predicted again."""
+    leader, inside, outside = Leader(tmp_path), KvPut(b"a/b", b"1"), KvPut(b"ab", b"1")
+    leader.commit([commands.RaiseLevel(FEATURE_LEVEL)])
+    pairs = leader.commit([inside, commands.SetSchema(b"a/", b"{}"), inside, outside])
+    pairs += leader.commit([inside, outside])
+    assert [told is not None for told, _ in pairs] == [True, False, False, False, False, True]
     leader.close()
 
 

@@ -116,6 +116,8 @@ def _agreed(plan: Undone, action: str, *, dry_run: bool, yes: bool, output: str)
     elif output != "json" or not (yes or dry_run):
         effect = f"To {action}, {display.effect(plan.keys, plan.count)}:"
         click.echo("\n".join([effect, *lines]), err=output == "json")
+    for one in plan.warnings:
+        say(printable(f"warning: by today's schema, {one.key} {one.rule}"))
     if dry_run or not plan.count:
         if output == "json":
             click.echo(as_json(plan))

@@ -17,7 +17,7 @@ from hashlib import sha256
 from itertools import chain
 from types import FrameType
 
-from kvorum import Client, ClientError, Once
+from kvorum import Client, ClientError, Once, SchemaViolated
 from kvorum.cli.console import printable
 from kvorum.cli.formats.sources import Record
 from kvorum.errors import UNKNOWN
@@ -182,7 +182,7 @@ class BulkWriter:
             size += len(value)
             if len(pairs) > TOGETHER_MAX or size > TOGETHER_BYTES_MAX or not is_utf8(record.key):
                 return None
-        written = self._transact(pairs)
+        written = self._transact(pairs, whole=True)
         return None if written is None else outcomes + written
 
     def _write_some(self, records: Sequence[Record]) -> list[_Outcome]:
@@ -220,13 +220,20 @@ class BulkWriter:
     def _put_together(self, pairs: Sequence[tuple[Record, bytes]]) -> list[_Outcome]:
         return self._transact(pairs) or [self._put(record, value) for record, value in pairs]
 
-    def _transact(self, pairs: Sequence[tuple[Record, bytes]]) -> list[_Outcome] | None:
-        """Write keys with one request. Return None if the node refuses the transaction for good."""
+    def _transact(
+        self, pairs: Sequence[tuple[Record, bytes]], *, whole: bool = False
+    ) -> list[_Outcome] | None:
+        """Write keys with one request. Return None if the node refuses the transaction for good.
+
+        :param whole: these are all keys. If a schema refuses one, none shall be written.
+        """
         if len(pairs) < 2:
             return [self._put(record, value) for record, value in pairs]
         entries = [(record.key, value, record.flags) for record, value in pairs]
         once = self._once()
         counter, error = self._attempt(lambda client: client.put_all(entries, once=once), once)
+        if whole and isinstance(error, SchemaViolated) and counter != UNKNOWN:
+            return [_Outcome(counter, str(error)), *[_Outcome("not_tried")] * (len(pairs) - 1)]
         if error is not None and counter != UNKNOWN and not error.retryable:
             return None
         return [_outcome(record, value, counter, error) for record, value in pairs]

@@ -6,7 +6,7 @@ import os
 import click
 
 from kvorum.cli.commands import Command
-from kvorum.cli.console import leave, node_options, say, show_warnings, writer
+from kvorum.cli.console import leave, node_options, say, writer
 from kvorum.cli.programs.child import Child, seconds_option, stop_option
 from kvorum.locks.claim import DELAY_SECONDS_MAX, TTL_SECONDS_MAX, TTL_SECONDS_MIN
 from kvorum.operations.locks import TTL_SECONDS
@@ -54,7 +54,6 @@ def lock(
     command, and its exit code becomes that of this command. If the lock is lost, the program is
     stopped, and the exit code is 13. "consul lock jobs" uses the key jobs/.lock.
     """
-    show_warnings()
     child = Child(program, stop_timeout)
     with writer(address, token) as client:
         try:

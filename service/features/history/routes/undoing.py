@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from sqlite3 import Connection
-from typing import Annotated, TypedDict
+from typing import Annotated, NotRequired, TypedDict
 
 import msgspec
 from flask import Blueprint, request
@@ -63,12 +63,22 @@ class RollbackRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, r
     dry_run: bool = False
 
 
+class SchemaWarning(TypedDict):
+    """An old value that does not match today's schema. It is put back all the same."""
+
+    Key: str
+    Rule: str
+
+
 class Undone(TypedDict):
     """What was changed, or what would be changed."""
 
     Index: Annotated[int, note("The new change, or the moment that a dry run has seen.")]
     Count: int
     Keys: Annotated[list[documents.KeyDifference], note("The first 1,000 keys; fewer if large.")]
+    Warnings: NotRequired[
+        Annotated[list[SchemaWarning], note("Only in a dry run: the Keys that a schema rejects.")]
+    ]
 
 
 blueprint = Blueprint("undoing", __name__)
@@ -145,6 +155,8 @@ def _check_change(who: Authorizer, connection: Connection, index: int) -> None:
 
 
 def _dry_run(params: Params, prepare: Prepare) -> Answer:
+    review = services().access.writes.review
+
     def query(who: Authorizer, connection: Connection) -> bytes:
         command = prepare(who, connection)
         try:
@@ -155,7 +167,14 @@ def _dry_run(params: Params, prepare: Prepare) -> Answer:
             Difference(step.key, _current(connection, step.key), undo.wanted(connection, step))
             for step in steps
         )
-        return _document(params, past.now(connection), len(steps), found)
+        shown = _first(found)
+        document = _document(params, past.now(connection), len(steps), shown)
+        values = [(one.key, one.new.value or b"") for one in shown if one.new is not None]
+        if broken := review(connection, values):
+            document["Warnings"] = [
+                SchemaWarning(Key=key.decode(errors="replace"), Rule=rule) for key, rule in broken
+            ]
+        return json(document)
 
     return common.read(services(), request.environ, NO_PARAMS, query)[0], OK, [JSON]
 
@@ -201,15 +220,18 @@ def _report(params: Params, index: int, count: int) -> bytes:
 
     def query(who: Authorizer, connection: Connection) -> bytes:
         found = changes.differences(connection, index, who.ranges(b""))
-        return _document(params, index, count, found)
+        return json(_document(params, index, count, _first(found)))
 
     with suppress(BackendError, RequestRefused):
         return common.read(services(), request.environ, NO_PARAMS, query)[0]
-    return _document(params, index, count, [])
+    return json(_document(params, index, count, []))
 
 
-def _document(params: Params, index: int, count: int, found: Iterable[Difference]) -> bytes:
+def _first(found: Iterable[Difference]) -> list[Difference]:
     # Values of a usual size must not shorten the list, so it can be as long as a part of a change.
-    shown, _ = common.page(found, KEYS_SHOWN_MAX, lambda one: one.size, changes.PART_BYTES)
+    return common.page(found, KEYS_SHOWN_MAX, lambda one: one.size, changes.PART_BYTES)[0]
+
+
+def _document(params: Params, index: int, count: int, shown: list[Difference]) -> Undone:
     keys = [documents.difference(one, exact=params.exact_keys) for one in shown]
-    return json(Undone(Index=index, Count=count, Keys=keys))
+    return Undone(Index=index, Count=count, Keys=keys)

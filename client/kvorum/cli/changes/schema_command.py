@@ -1,0 +1,170 @@
+"""``kvorum schema``: bind a JSON Schema to a prefix, from a file or from a model."""
+
+import json
+import sys
+from functools import reduce
+from importlib import import_module
+from pathlib import Path
+from typing import Any
+
+import click
+
+from kvorum import Binding, Client, ClientError
+from kvorum.cli.commands import Group
+from kvorum.cli.console import (
+    columns,
+    node_options,
+    output_option,
+    print_result,
+    printable,
+    say,
+    write_options,
+    writer,
+)
+from kvorum.live.exported import schema_of
+
+_mode_option = click.option(
+    "--mode",
+    type=click.Choice(["enforce", "warn"]),
+    default="enforce",
+    show_default=True,
+    help="enforce refuses a bad value. warn writes it, and shows a warning.",
+)
+
+
+@click.group(
+    cls=Group, examples=["from myapp:App --prefix shop/prod/", "set shop/prod/ schema.json", "list"]
+)
+def schema() -> None:
+    """Let the cluster refuse bad values."""
+
+
+@schema.command("set", examples=["shop/prod/ schema.json", "shop/prod/ schema.json --mode warn"])
+@click.argument("prefix")
+@click.argument("file", type=click.Path(allow_dash=True))
+@_mode_option
+@output_option
+@write_options
+def set_schema(
+    *, prefix: str, file: str, mode: str, output: str, address: str | None, token: str | None
+) -> None:
+    """Bind the JSON Schema in FILE to PREFIX.
+
+    Existing values stay, and the command lists those that don't match. The FILE "-" is standard
+    input.
+    """
+    try:
+        with click.open_file(file, "rb") as stream:
+            content = json.load(stream)
+    except (ValueError, RecursionError) as error:
+        raise ClientError(f"{file} is not valid JSON: {error}") from None
+    with writer(address, token) as client:
+        _report(client.set_schema(prefix, content, mode=mode), output)
+
+
+@schema.command("from", examples=["myapp:App --prefix shop/prod/", "myapp:App --print"])
+@click.argument("model", metavar="MODULE:CLASS")
+@click.option("--prefix", metavar="PREFIX", help="Bind the schema to this prefix.")
+@click.option("--print", "only_print", is_flag=True, help="Only print the schema.")
+@click.option("--required", is_flag=True, help="Let apply demand the fields that have no default.")
+@_mode_option
+@output_option
+@write_options
+def from_model(
+    *,
+    model: str,
+    prefix: str | None,
+    only_print: bool,
+    required: bool,
+    mode: str,
+    output: str,
+    address: str | None,
+    token: str | None,
+) -> None:
+    """Make a schema from a dataclass or a model of pydantic, and bind it.
+
+    The command imports MODULE from the current directory or from the installed packages. The schema
+    has the types and the limits of the fields, but not the model's own validators.
+    """
+    if prefix is None and not only_print:
+        raise click.UsageError("give --prefix, or --print to only show the schema")
+    try:
+        content = schema_of(_imported(model), required=required)
+    except TypeError as error:
+        raise click.UsageError(str(error)) from None
+    if only_print or prefix is None:
+        click.echo(json.dumps(content, indent=2))
+        return
+    with writer(address, token) as client:
+        _report(client.set_schema(prefix, content, mode=mode), output)
+
+
+@schema.command("get", examples=["shop/prod/", "shop/prod/ -o json"])
+@click.argument("prefix")
+@output_option
+@node_options
+def get_schema(*, prefix: str, output: str, address: str | None, token: str | None) -> None:
+    """Print the schema that is bound to PREFIX."""
+    with Client(address, token) as client:
+        if (found := client.schema(prefix)) is None:
+            raise _missing(prefix)
+    print_result(output, _fields(found, Schema=found.schema), json.dumps(found.schema, indent=2))
+
+
+@schema.command("list", examples=["", "shop/"])
+@click.argument("prefix", default="")
+@output_option
+@node_options
+def list_schemas(*, prefix: str, output: str, address: str | None, token: str | None) -> None:
+    """List the prefixes that have a schema."""
+    with Client(address, token) as client:
+        found = client.schemas(prefix)
+    rows = [(printable(one.prefix), one.mode, one.index) for one in found]
+    table = columns([("PREFIX", "MODE", "CHANGE"), *rows]) if rows else None
+    print_result(output, [_fields(one) for one in found], table)
+    if not found:
+        say("no schema is bound")
+
+
+@schema.command("delete", examples=["shop/prod/", "shop/prod/ --reason 'The shop has moved'"])
+@click.argument("prefix")
+@output_option
+@write_options
+def delete_schema(*, prefix: str, output: str, address: str | None, token: str | None) -> None:
+    """Remove the schema of PREFIX. The keys stay."""
+    with writer(address, token) as client:
+        if not client.delete_schema(prefix):
+            raise _missing(prefix)
+    print_result(output, {"Prefix": prefix.removesuffix("/") + "/"})
+    say(f"removed the schema of {printable(prefix)}")
+
+
+def _imported(name: str) -> Any:
+    module, _, attribute = name.partition(":")
+    if not (module and attribute):
+        raise click.UsageError(f"the model is {name!r}; expected MODULE:CLASS, such as myapp:App")
+    sys.path.insert(0, here := str(Path.cwd()))
+    try:
+        return reduce(getattr, attribute.split("."), import_module(module))
+    except Exception as error:  # noqa: BLE001 - the module is the application's code
+        raise ClientError(f"{name} can't be imported: {type(error).__name__}: {error}") from None
+    finally:
+        sys.path.remove(here)
+
+
+def _report(bound: Binding, output: str) -> None:
+    violations = [{"Key": one.key, "Rule": one.rule} for one in bound.violations]
+    print_result(output, _fields(bound, Violations=violations))
+    say(f"{printable(bound.prefix)} has this schema in the mode {bound.mode}")
+    if violations:
+        say("these existing values don't match:")
+    for one in bound.violations:
+        say(printable(f"  {one.key} {one.rule}"))
+
+
+def _fields(bound: Binding, **more: object) -> dict[str, object]:
+    return {"Prefix": bound.prefix, "Mode": bound.mode, "Index": bound.index, **more}
+
+
+def _missing(prefix: str) -> ClientError:
+    return ClientError(f"no schema is bound to {printable(prefix)}; see 'kvorum schema list'")

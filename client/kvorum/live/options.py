@@ -1,0 +1,109 @@
+"""Finds the types that a part of a JSON Schema allows, through references and combinations."""
+
+import math
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any
+from urllib.parse import unquote
+
+Schema = Mapping[str, Any]
+
+TYPES: dict[str, tuple[tuple[type, ...], str]] = {
+    "string": ((str, bytes), "text"),
+    "integer": ((int,), "a whole number"),
+    "number": ((int, float), "a number"),
+    "boolean": ((bool,), "true or false"),
+    "array": ((list,), "a list"),
+    "object": ((dict,), "a map"),
+    "null": ((type(None),), "empty"),
+}
+CONDITIONAL = "$conditional"
+"""In an option, the parts of its schema that count only under a condition, such as ``then``."""
+_REPLACED = frozenset({"$ref", "allOf", "anyOf", "oneOf", "const", CONDITIONAL})
+
+
+def has_type(name: str, value: Any) -> bool:
+    """Whether a value has one of the :data:`TYPES`."""
+    return type(value) in TYPES[name][0] and (type(value) is not float or math.isfinite(value))
+
+
+def resolve(root: Schema, reference: str) -> Any:
+    """The part of a schema that a reference such as ``#/$defs/Database`` names.
+
+    :raises LookupError: when there is no such part.
+    """
+    target: Any = root
+    for part in unquote(reference).split("/")[1:]:
+        name = part.replace("~1", "/").replace("~0", "~")
+        if not (isinstance(target, Mapping) or (isinstance(target, list) and name.isdecimal())):
+            raise LookupError(reference)
+        target = target[int(name)] if isinstance(target, list) else target[name]
+    return target
+
+
+class Options:
+    """Turns a part of a schema into *options*: alternatives that each have exactly one type.
+
+    :param spend: gets the number of alternatives before they are made. It may raise an error,
+        because combinations multiply their alternatives.
+    """
+
+    def __init__(self, root: Schema, spend: Callable[[int], None]) -> None:
+        self._root, self._spend = root, spend
+        self._known: dict[int, tuple[object, list[Schema]]] = {}
+
+    def __call__(self, schema: Schema | bool) -> list[Schema]:
+        """The options of a part. The part ``false`` is left to the validator."""
+        if id(schema) not in self._known:
+            found = [one for merged in self._alternatives(schema) for one in _typed(merged)]
+            self._known[id(schema)] = schema, found  # a part that is kept also keeps its id
+        return self._known[id(schema)][1]
+
+    def _alternatives(self, schema: Schema | bool) -> list[Schema]:
+        if isinstance(schema, bool):
+            return [{}]
+        own = {name: value for name, value in schema.items() if name not in _REPLACED}
+        if "const" in schema:
+            own["enum"] = [schema["const"]]
+        conditional = [schema[name] for name in ("if", "then", "else") if name in schema]
+        own[CONDITIONAL] = [*conditional, *schema.get("dependentSchemas", {}).values()]
+        choices = [[resolve(self._root, schema["$ref"])]] if "$ref" in schema else []
+        choices += [[part] for part in schema.get("allOf", ())]
+        choices += [schema[name] for name in ("anyOf", "oneOf") if name in schema]
+        found: list[Schema] = [own]
+        for parts in choices:
+            combined: list[Schema] = []
+            for other in (one for part in parts for one in self._alternatives(part)):
+                self._spend(len(combined) + len(found))
+                combined += [_both(one, other) for one in found]
+            found = combined
+        return found
+
+
+def _types(schema: Schema) -> list[str]:
+    names = schema.get("type", list(TYPES))
+    return [names] if isinstance(names, str) else names
+
+
+def _typed(schema: Schema) -> Iterator[Schema]:
+    for name in _types(schema):
+        if "enum" not in schema or any(has_type(name, one) for one in schema["enum"]):
+            yield {**schema, "type": name}
+
+
+def _both(first: Schema, second: Schema) -> Schema:
+    """Combine two schemas as far as reading needs it. For a limit, the first one counts."""
+    both = {**second, **first}
+    for name in first.keys() & second.keys():
+        one, other = first[name], second[name]
+        if name == "type":
+            pairs = [{a, b} for b in _types(second) for a in _types(first)]
+            fitting = (min(two) for two in pairs if len(two) == 1 or two == {"integer", "number"})
+            both[name] = list(dict.fromkeys(fitting))
+        elif name in {"properties", "patternProperties"}:
+            shared = {key: {"allOf": [one[key], other[key]]} for key in one.keys() & other.keys()}
+            both[name] = {**other, **one, **shared}
+        elif name in {"items", "additionalProperties"}:
+            both[name] = False if one is False or other is False else {"allOf": [one, other]}
+        elif name in {"required", CONDITIONAL}:
+            both[name] = [*one, *other]
+    return both

@@ -1,0 +1,106 @@
+"""Binds JSON Schemas to prefixes, so that the cluster refuses bad values."""
+
+import json
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from typing import Any, TypeVar
+
+from kvorum import answers
+from kvorum.connection import Request
+from kvorum.errors import REJECTED, UNKNOWN, ClientError
+from kvorum.history import records
+from kvorum.history.records import Violation
+from kvorum.operations.base import Base
+from kvorum.paths import key_bytes, key_path
+
+_Result = TypeVar("_Result")
+
+
+@dataclass(frozen=True, slots=True)
+class Binding:
+    """A prefix that has a schema.
+
+    :ivar mode: ``enforce`` refuses a bad value. ``warn`` writes it, and returns a warning.
+    :ivar index: the change that has bound the schema.
+    :ivar schema: only from :meth:`Client.schema`; otherwise None.
+    :ivar violations: only from :meth:`Client.set_schema`: the first 100 existing values that don't
+        match.
+    """
+
+    prefix: str
+    mode: str
+    index: int
+    schema: dict[str, Any] | None = None
+    violations: list[Violation] = field(default_factory=list)
+
+
+class Schemas(Base):
+    """The methods of :class:`kvorum.Client` for schemas. Each prefix is a folder, so ``shop`` means
+    ``shop/``.
+    """
+
+    def set_schema(
+        self,
+        prefix: str,
+        schema: Mapping[str, Any],
+        *,
+        mode: str = "enforce",
+        author: str = "",
+        reason: str = "",
+    ) -> Binding:
+        """Bind a JSON Schema to a prefix, or replace its schema. Existing values stay.
+
+        :param mode: ``enforce`` or ``warn``.
+        :raises PermissionDenied: unless the token may write every key with the prefix.
+        :raises ClientError: with the status 400 when the schema can't be used.
+        """
+        headers = self._node.write_headers(None, author, reason)
+        body = json.dumps(schema, separators=(",", ":")).encode()
+        request = Request("PUT", _path(prefix), {"mode": mode}, body, headers)
+        return self._of_schemas(request, _binding)
+
+    def schema(self, prefix: str) -> Binding | None:
+        """The schema that is bound to exactly this prefix; None if there is none.
+
+        :raises PermissionDenied: unless the token may read every key with the prefix.
+        """
+        return self._of_schemas(Request("GET", _path(prefix)), _binding, None)
+
+    def schemas(self, prefix: str = "") -> list[Binding]:
+        """List the bound prefixes that begin with a text, as far as the token may read them."""
+        request = Request("GET", "/v1/schemas", {"prefix": key_bytes(prefix)})
+        return self._of_schemas(request, lambda found: list(map(_binding, found["Schemas"])))
+
+    def delete_schema(self, prefix: str, *, author: str = "", reason: str = "") -> bool:
+        """Remove the schema of a prefix. Return False if it has none. The keys stay.
+
+        :raises PermissionDenied: unless the token may write every key with the prefix.
+        """
+        headers = self._node.write_headers(None, author, reason)
+        return self._of_schemas(Request("DELETE", _path(prefix), headers=headers), bool, False)
+
+    def _of_schemas(
+        self, request: Request, decode: Callable[[Any], _Result], *missing: _Result
+    ) -> _Result:
+        """:param missing: the result if no schema is bound, unless this is an error."""
+        response = self._node.send(request)
+        if response.status_code in {404, 405} and not answers.problem(response):
+            problem = f"{self.url} has no schemas; that needs kvorum 1.1 or newer"
+            raise ClientError(problem, status=404)
+        if response.status_code == 404 and missing:
+            return missing[0]
+        if response.status_code != 200:
+            raise self._node.refused(request, response)
+        with records.decoding(UNKNOWN if request.writes else REJECTED):
+            return decode(response.json())
+
+
+def _path(prefix: str) -> str:
+    if (path := key_path(prefix, "/v1/schema/")) is None:
+        raise ClientError(f"the prefix {prefix!r} does not fit into a URL")
+    return path
+
+
+def _binding(row: Any) -> Binding:
+    violations = records.violations(row.get("Violations", ()))
+    return Binding(row["Prefix"], row["Mode"], row["Index"], row.get("Schema"), violations)

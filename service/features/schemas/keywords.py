@@ -1,0 +1,212 @@
+"""Adapts the validator of the library jsonschema.
+
+Each keyword first spends from the budget. Patterns use RE2, and references stay in the schema. In a
+folder whose keys are not all given, the rules across keys are left out.
+"""
+
+from collections.abc import Callable, Iterator
+from contextvars import ContextVar
+from fractions import Fraction
+from typing import Any, NamedTuple
+from urllib.parse import urlsplit
+
+from jsonschema import Draft202012Validator, ValidationError, validators
+
+from kvorum.live import fields
+from kvorum.live.dataclass_models import CONVERSIONS
+from kvorum.live.options import Schema, resolve
+from service.features.schemas.limits import Budget
+
+_Errors = Iterator[ValidationError]
+_Keyword = Callable[[Any, Any, Any, Any], _Errors]
+
+_LIBRARY: dict[str, _Keyword] = dict(Draft202012Validator.VALIDATORS)
+_ACROSS_KEYS = frozenset(
+    {"required", "dependentRequired", "dependentSchemas", "minProperties", "maxProperties"}
+    | {"minItems", "maxItems", "contains", "uniqueItems", "if", "not", "enum", "const"}
+)
+_FORMATTED_CHARACTERS_MAX = 10_000
+
+
+class Gathered(NamedTuple):
+    """A list or a map that was made of a folder, and the names of its parts."""
+
+    value: Any
+    names: list[str]
+    is_complete: bool
+
+
+class KeyReader(fields.Reader):
+    """Reads keys for one check.
+
+    :param scope: the folder whose keys are all given, with its slash. It is empty for the whole
+        prefix, and None if there is no such folder.
+    :ivar folders: by the id of the list or the map.
+    """
+
+    def __init__(self, root: Schema, scope: str | None, budget: Budget) -> None:
+        self.folders: dict[int, Gathered] = {}
+        self._scope, self._budget = scope, budget
+        super().__init__(root)
+
+    def spend(self, alternatives: int = 1) -> None:
+        """End the check when it has taken too long."""
+        self._budget.spend(alternatives)
+
+    def matches(self, pattern: str, name: str | bytes) -> bool:
+        """Match with RE2."""
+        return self._budget.matches(pattern, name)
+
+    def is_complete(self, key: str) -> bool:
+        """Whether a folder is within the scope."""
+        return self._scope is not None and f"{key}/".startswith(self._scope)
+
+    def gathered(self, value: Any, key: str, names: list[str]) -> None:
+        """Remember a folder."""
+        self.folders[id(value)] = Gathered(value, names, self.is_complete(key))
+
+    def ignore(self, content: dict[str, Any], name: str, node: Any) -> None:
+        """Keep an unknown part, because the schema may forbid it."""
+        if isinstance(node, fields.Folder):
+            node = {} if node.own is None else node.own.decode(errors="replace")
+        content[name] = node
+
+    def lacks_keys(self, value: Any) -> bool:
+        """Whether a value was made of only some keys of a folder."""
+        return id(value) in self.folders and not self.folders[id(value)].is_complete
+
+    def errors(self, content: Any) -> list[ValidationError]:
+        """Validate the document that this object has read."""
+        before = _reader.set(self)
+        try:
+            return list(_Validator(self.root).iter_errors(content))
+        finally:
+            _reader.reset(before)
+
+
+_reader: ContextVar[KeyReader] = ContextVar("reader")
+
+
+def _reference(validator: Any, reference: str, value: Any, _schema: Any) -> _Errors:
+    yield from validator.descend(value, resolve(_reader.get().root, reference))
+
+
+def _pattern(_validator: Any, pattern: str, value: Any, _schema: Any) -> _Errors:
+    if isinstance(value, str | bytes) and not _reader.get().matches(pattern, value):
+        yield ValidationError("")
+
+
+def _pattern_properties(validator: Any, patterns: Any, value: Any, _schema: Any) -> _Errors:
+    for name in value if isinstance(value, dict) else ():
+        for pattern, part in patterns.items():
+            if _reader.get().matches(pattern, name):
+                yield from validator.descend(value[name], part, path=name)
+
+
+def _additional_properties(validator: Any, part: Any, value: Any, schema: Any) -> _Errors:
+    known, patterns = schema.get("properties", ()), schema.get("patternProperties", ())
+    for name in value if isinstance(value, dict) else ():
+        if name not in known and not any(_reader.get().matches(one, name) for one in patterns):
+            if part is False:
+                yield ValidationError("", path=[name])
+            else:
+                yield from validator.descend(value[name], part, path=name)
+
+
+def _property_names(validator: Any, part: Any, value: Any, _schema: Any) -> _Errors:
+    for name in value if isinstance(value, dict) else ():
+        if next(validator.descend(name, part), None):
+            yield ValidationError("", path=[name])
+
+
+def _items(validator: Any, _part: Any, value: Any, schema: Any) -> _Errors:
+    """Check ``prefixItems`` and ``items``. A single key of a list has its place in its name."""
+    reader, fixed = _reader.get(), schema.get("prefixItems", ())
+    names = reader.folders[id(value)].names if reader.lacks_keys(value) else None
+    for count, item in enumerate(value if isinstance(value, list) else ()):
+        place = count if names is None else int(names[count])
+        part = fixed[place] if place < len(fixed) else schema.get("items", True)
+        yield from validator.descend(item, part, path=count)
+
+
+def _prefix_items(validator: Any, parts: Any, value: Any, schema: Any) -> _Errors:
+    if "items" not in schema:
+        yield from _items(validator, parts, value, schema)
+
+
+def _unique_items(_validator: Any, wanted: bool, value: Any, _schema: Any) -> _Errors:
+    """The library compares all pairs of items."""
+    if wanted and isinstance(value, list) and len(set(map(_canonical, value))) < len(value):
+        yield ValidationError("")
+
+
+def _canonical(value: Any) -> str:
+    """A text that is the same for equal JSON values."""
+    _reader.get().spend()
+    if isinstance(value, dict):
+        return "{" + ",".join(f"{name!r}:{_canonical(value[name])}" for name in sorted(value)) + "}"
+    if isinstance(value, list):
+        return "[" + ",".join(map(_canonical, value)) + "]"
+    return repr(int(value) if isinstance(value, float) and value.is_integer() else value)
+
+
+def _multiple_of(validator: Any, step: float, value: Any, _schema: Any) -> _Errors:
+    """Divide the decimal numbers, so that 0.3 is a multiple of 0.1."""
+    if validator.is_type(value, "number") and Fraction(str(value)) % Fraction(str(step)):
+        yield ValidationError("")
+
+
+def _format(_validator: Any, form: str, value: Any, _schema: Any) -> _Errors:
+    if isinstance(value, str) and form in fields.FORMATS and not _has_format(form, value):
+        yield ValidationError("")
+
+
+def _has_format(form: str, text: str) -> bool:
+    if len(text) > _FORMATTED_CHARACTERS_MAX:
+        return False
+    try:
+        if form == "uri":
+            return bool(urlsplit(text).scheme)
+        CONVERSIONS[form](text)
+    except (ValueError, ArithmeticError):
+        return False
+    return True
+
+
+def _guarded(name: str, keyword: _Keyword) -> _Keyword:
+    def run(validator: Any, given: Any, value: Any, schema: Any) -> _Errors:
+        reader, check = _reader.get(), keyword
+        reader.spend()
+        if reader.lacks_keys(value):
+            if name in _ACROSS_KEYS and (name, given) != ("not", {}):
+                return
+            if name == "oneOf":  # the other keys may decide between the alternatives
+                check = _LIBRARY["anyOf"]
+        for error in check(validator, given, value, schema):
+            reader.spend()
+            error.message = ""  # it contains the value, which is secret and can be large
+            yield error
+
+    return run
+
+
+_KEYWORDS: dict[str, _Keyword] = {
+    **_LIBRARY,
+    "$ref": _reference,
+    "additionalProperties": _additional_properties,
+    "format": _format,
+    "items": _items,
+    "multipleOf": _multiple_of,
+    "pattern": _pattern,
+    "patternProperties": _pattern_properties,
+    "prefixItems": _prefix_items,
+    "propertyNames": _property_names,
+    "uniqueItems": _unique_items,
+}
+_Validator: Any = validators.extend(  # type: ignore[no-untyped-call]  # its stub has no types
+    Draft202012Validator,
+    {name: _guarded(name, keyword) for name, keyword in _KEYWORDS.items()},
+    type_checker=Draft202012Validator.TYPE_CHECKER.redefine(
+        "string", lambda _checker, value: isinstance(value, str | bytes)
+    ),
+)

@@ -1,0 +1,179 @@
+"""Reads a schema, and refuses everything that could not be checked safely."""
+
+import json
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Any, NamedTuple, NoReturn
+
+from jsonschema import Draft202012Validator, FormatChecker, SchemaError
+
+from kvorum.live.options import Options, resolve
+from service.domain.quoting import quote_start
+from service.features.schemas.limits import Budget, TooCostly, compile_pattern
+
+PARTS_MAX = 2_000
+DEPTH_MAX = 32
+BINDING_SECONDS = 5.0
+
+_NAMED = ("properties", "patternProperties", "dependentSchemas", "$defs", "definitions")
+_LISTED = ("allOf", "anyOf", "oneOf", "prefixItems")
+_SINGLE = (
+    *("additionalProperties", "propertyNames", "items", "contains", "contentSchema"),
+    *("not", "if", "then", "else"),
+)
+_SAME_VALUE = frozenset(
+    {"allOf", "anyOf", "oneOf", "not", "if", "then", "else", "dependentSchemas"}
+)
+_INSTEAD = {
+    "$dynamicRef": "$ref",
+    "$recursiveRef": "$ref",
+    "additionalItems": "prefixItems and items",
+    "dependencies": "dependentRequired or dependentSchemas",
+    "unevaluatedItems": "items",
+    "unevaluatedProperties": "additionalProperties",
+}
+
+
+class Unusable(ValueError):
+    """The schema is invalid, or is not supported. The text continues "the schema can't be used"."""
+
+
+class Parsed(NamedTuple):
+    """A schema that is safe to use.
+
+    :ivar parts: the schema and all schemas in it, each with its place, such as ``#/items``.
+    :ivar names: the names of all fields. Unlike other names in a JSON value, they are not secret.
+    """
+
+    root: dict[str, Any]
+    parts: list[tuple[str, dict[str, Any]]]
+    names: frozenset[str]
+
+
+def parse(text: bytes) -> Parsed:
+    """Read a schema. This does not look for all mistakes; :func:`examine` does.
+
+    :raises Unusable: when it is not safe to use.
+    """
+    try:
+        root = json.loads(text.decode(), parse_constant=_no_constant)
+        json.dumps(root, ensure_ascii=False, allow_nan=False).encode()
+    except (ValueError, RecursionError) as error:
+        raise Unusable(f"it is not valid JSON: {str(error)[:200]}") from None
+    if not isinstance(root, dict):
+        raise Unusable("it must be a JSON object")
+    root.pop("$id", None)
+    parts: list[tuple[str, dict[str, Any]]] = []
+    _collect(root, "#", 0, parts)
+    places = {id(part): place for place, part in parts}
+    finished: set[int] = set()
+    for _, part in parts:
+        _follow(root, part, places, [], finished)
+    names = {name for _, part in parts for name in part.get("properties", ())}
+    return Parsed(root, parts, frozenset(names))
+
+
+def examine(text: bytes) -> None:
+    """Check a schema before it is bound.
+
+    :raises Unusable: when it is invalid, or too complex.
+    """
+    budget, parsed = Budget(BINDING_SECONDS), parse(text)
+    try:
+        Draft202012Validator.check_schema(json.loads(text), FormatChecker(formats=()))
+    except SchemaError as error:
+        place = quote_start("/".join(["#", *map(str, error.absolute_path)]))
+        raise Unusable(f"{place} is invalid in draft 2020-12: {error.message[:200]}") from None
+    options = Options(parsed.root, budget.spend)
+    for place, part in parsed.parts:
+        try:
+            options(part)
+            own = [part["pattern"]] if "pattern" in part else []
+            for pattern in (*own, *part.get("patternProperties", ())):
+                budget.spend()
+                compile_pattern(pattern)
+        except (TooCostly, RecursionError):
+            raise Unusable(f"{quote_start(place)} is too complex") from None
+        except ValueError as error:
+            problem = f"a pattern of {quote_start(place)} does not work with RE2"
+            raise Unusable(f"{problem}: {str(error)[:200]}") from None
+
+
+def _no_constant(name: str) -> NoReturn:
+    raise ValueError(f"{name} is not a number")
+
+
+def _inner(part: dict[str, Any]) -> Iterator[tuple[str, Any, Any]]:
+    """Each schema directly in a part: its keyword, its container and its name in the container."""
+    for keyword, value in part.items():
+        if keyword in _SINGLE:
+            yield keyword, part, keyword
+        elif keyword in _NAMED or keyword in _LISTED:
+            if not isinstance(value, dict if keyword in _NAMED else list):
+                raise Unusable(
+                    f"{keyword} must be {'an object' if keyword in _NAMED else 'a list'}"
+                )
+            names = value if keyword in _NAMED else range(len(value))
+            yield from ((keyword, value, name) for name in names)
+
+
+def _collect(part: Any, place: str, depth: int, parts: list[tuple[str, dict[str, Any]]]) -> None:
+    if not isinstance(part, dict):
+        raise Unusable(f"{quote_start(place)} must be a schema of draft 2020-12")
+    if depth > DEPTH_MAX or len(parts) == PARTS_MAX:
+        raise Unusable(f"it has more than {DEPTH_MAX} levels or {PARTS_MAX} parts")
+    _check_keywords(part, place)
+    parts.append((place, part))
+    # With "$schema", the library would change to a validator that has none of our limits.
+    part.pop("$schema", None)
+    for keyword, container, name in _inner(part):
+        if isinstance(container[name], bool):
+            if keyword == "additionalProperties":
+                continue
+            # For the schema "false", the library does not say which key has failed.
+            container[name] = {} if container[name] else {"not": {}}
+        inner = f"{place}/{keyword}" + ("" if container is part else f"/{name}")
+        _collect(container[name], inner[:300], depth + 1, parts)
+
+
+def _check_keywords(part: dict[str, Any], place: str) -> None:
+    for keyword in part.keys() & _INSTEAD:
+        raise Unusable(f"{keyword} is not supported; use {_INSTEAD[keyword]}")
+    if "$id" in part:
+        raise Unusable(f"{quote_start(place)} has an $id, which only the whole schema may have")
+    # The library would compare other items than texts in pairs, which can take minutes.
+    needed = part.get("dependentRequired")
+    lists = [
+        part.get("required"),
+        part.get("type"),
+        *(needed.values() if type(needed) is dict else ()),
+    ]
+    if any(type(name) is not str for names in lists if type(names) is list for name in names):
+        raise Unusable(f"{quote_start(place)} has a list of names with something else than text")
+
+
+def _follow(
+    root: dict[str, Any], part: Any, places: dict[int, str], path: list[int], finished: set[int]
+) -> None:
+    """Refuse references that lead nowhere, or that apply to the same value in a circle."""
+    if id(part) in finished:
+        return
+    place = quote_start(places[id(part)])
+    if id(part) in path:
+        raise Unusable(f"{place} refers to itself in a circle")
+    if len(path) > DEPTH_MAX:
+        raise Unusable(f"{place} is behind more than {DEPTH_MAX} references and combinations")
+    following = [within[name] for keyword, within, name in _inner(part) if keyword in _SAME_VALUE]
+    if "$ref" in part:
+        reference, target = part["$ref"], None
+        if isinstance(reference, str) and (reference == "#" or reference.startswith("#/")):
+            with suppress(LookupError, ValueError):
+                target = resolve(root, reference)
+        if id(target) not in places:
+            raise Unusable(
+                f"the $ref of {place} must name a part of this schema, like #/$defs/Name"
+            )
+        following.append(target)
+    for one in following:
+        _follow(root, one, places, [*path, id(part)], finished)
+    finished.add(id(part))

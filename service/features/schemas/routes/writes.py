@@ -1,0 +1,122 @@
+"""Checks the values of writes, and of an editor that asks before it writes."""
+
+from collections.abc import Callable
+from functools import partial
+from sqlite3 import Connection
+from typing import Annotated, TypedDict, TypeVar
+
+import msgspec
+from flask import Blueprint, current_app, request
+from flask.blueprints import BlueprintSetupState
+from gevent.threadpool import ThreadPool
+
+from service.api.acl.guard import permission, view_checks
+from service.api.acl.resolver import denied
+from service.api.http.errors import RequestRefused
+from service.api.http.threads import call_in_thread
+from service.api.openapi.annotations import STALE, documented, note
+from service.api.reads.consistency import Freshness
+from service.api.reads.queries import StateReads
+from service.api.services import local_params, services
+from service.api.writes import Passed, Write
+from service.domain.acl.authorizer import Authorizer
+from service.domain.acl.rules import READ
+from service.domain.effects import unchecked_values
+from service.features.history.routes import common
+from service.features.schemas import checking
+from service.features.schemas.checking import Rules, Values, Violation
+from service.features.schemas.routes import refusals
+from service.features.schemas.routes.refusals import BrokenRule
+
+THREADS = 2
+_Result = TypeVar("_Result")
+
+blueprint = Blueprint("writes", __name__)
+
+
+class Checker:
+    """Runs checks in its own threads, so that a costly schema delays only other checks."""
+
+    def __init__(self, reads: StateReads) -> None:
+        self._reads = reads
+        self._pool: ThreadPool | None = None
+
+    def run(self, work: Callable[[], _Result]) -> _Result:
+        """Call a function in one of the threads."""
+        if self._pool is None:
+            self._pool = ThreadPool(THREADS)
+        return call_in_thread(self._pool, work)
+
+    def check(self, command: Write, freshness: Freshness) -> Passed:
+        """See :data:`service.api.writes.Check`."""
+        values = unchecked_values(command)
+        keys = [key for key, _ in values]
+        rules = self._reads.in_transaction(partial(Rules.read, keys=keys), freshness)
+        verdict = self.run(partial(rules.check_each, values))
+        if verdict.refusals:
+            raise RequestRefused(refusals.STATUS, refusals.sentence(verdict.refusals))
+        return Passed(rules.checks, refusals.warning_headers(verdict.warnings))
+
+
+def checker() -> Checker:
+    """The checker of the current request's worker."""
+    found: Checker = current_app.extensions[__name__]
+    return found
+
+
+@blueprint.record_once
+def _set_up(setup: BlueprintSetupState) -> None:
+    access = services(setup.app).access
+    made = setup.app.extensions[__name__] = Checker(access.reads)
+    access.writes.check, access.writes.review = made.check, _review
+
+
+def _review(connection: Connection, values: Values) -> list[Violation]:
+    verdict = Rules.read(connection, [key for key, _ in values]).check_each(values)
+    return verdict.refusals + verdict.warnings
+
+
+class CheckRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, rename="pascal"):
+    """A key, and the value that it may get."""
+
+    key: str
+    value: bytes | None = None
+
+
+class CheckResult(TypedDict):
+    """What the schema of a key says."""
+
+    Prefix: Annotated[str, note("The prefix of the schema; empty if none is bound.")]
+    Mode: Annotated[str, note("enforce or warn; empty if no schema is bound.")]
+    Rule: Annotated[str, note("Such as: must be a whole number from 1 to 32. It can be empty.")]
+    Description: str
+    Violations: list[BrokenRule]
+
+
+@blueprint.post("/v1/schemas/check")
+@permission(view_checks("Needs the right to read the key."))
+@documented(CheckResult, body=CheckRequest, query=[STALE])
+def check_value() -> CheckResult:
+    """Check a value without writing it, and describe the rule for its key."""
+    shared, params = services(), local_params()
+    shared.permissions.local(request.environ)  # an unknown token must not cause any work
+    asked = common.body_as(CheckRequest, 2 * shared.settings.kv_value_bytes_max + 65_536)
+    key = asked.key.encode()
+
+    def read(who: Authorizer, connection: Connection) -> Rules:
+        if not who.may(READ, "key", key):
+            raise denied(READ, "key", key)
+        return Rules.read(connection, [key])
+
+    rules, _headers = common.read(shared, request.environ, params, read)
+    if (binding := rules.of(key)) is None:
+        return CheckResult(Prefix="", Mode="", Rule="", Description="", Violations=[])
+    rule, description = checker().run(partial(checking.describe, binding, key))
+    verdict = checker().run(partial(rules.check_each, [(key, asked.value or b"")]))
+    return CheckResult(
+        Prefix=binding.prefix.decode(errors="replace"),
+        Mode=binding.mode,
+        Rule=rule,
+        Description=description,
+        Violations=refusals.documents(verdict.refusals + verdict.warnings),
+    )

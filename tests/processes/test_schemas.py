@@ -1,0 +1,134 @@
+"""Schemas through the command line and under concurrent writes, against real nodes."""
+
+import json
+import signal
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from itertools import count
+from pathlib import Path
+
+import pytest
+
+from kvorum import Client, SchemaViolated
+from kvorum.cli.main import run
+from tests.support.cluster import Cluster, wait_until
+from tests.support.schema_cases import CASES
+
+pytestmark = pytest.mark.processes
+Run = Callable[..., tuple[int, str, str]]
+
+
+@pytest.fixture
+def client(shared: Cluster, monkeypatch: pytest.MonkeyPatch) -> Iterator[Client]:
+    """A client of a cluster that knows schemas. The command line has the same address."""
+    monkeypatch.setenv("KVORUM_HTTP_ADDR", shared.nodes[0].url)
+    for node in shared.nodes:
+        wait_until(lambda node=node: node.get("a?at=1").status_code != 501, "the level has risen")
+    with Client() as made:
+        yield made
+
+
+@pytest.fixture
+def kvorum(capsys: pytest.CaptureFixture[str]) -> Iterator[Run]:
+    """Run the command line in this process."""
+    previous = signal.getsignal(signal.SIGTERM)
+    yield lambda *arguments: (run(list(map(str, arguments))), *capsys.readouterr())
+    signal.signal(signal.SIGTERM, previous)
+
+
+def test_put_and_import_agree_with_the_table(client: Client, kvorum: Run, tmp_path: Path) -> None:
+    """An import that fits into one change writes nothing if one value is refused."""
+    for model, prefix in {case.model.__name__: case.prefix for case in CASES}.items():
+        name = f"tests.support.schema_cases:{model}"
+        assert kvorum("schema", "from", name, "--prefix", prefix)[0] == 0
+    for number, case in enumerate(one for one in CASES if not one.key.endswith("/")):
+        file = tmp_path / str(number) / case.key
+        file.parent.mkdir(parents=True)
+        file.write_bytes(case.value)
+        (tmp_path / str(number) / "unknown").write_text("1")
+        for command in (
+            ("import", tmp_path / str(number), "--prefix", case.prefix),
+            ("put", case.prefix + case.key, f"@{file}"),
+        ):
+            code, _out, err = kvorum("kv", *command)
+            assert code == bool(case.reason), (case, err)
+            assert not case.reason or f"422: {case.refusal}\n" in err
+            assert bool(list(client.entries(case.prefix))) is not bool(case.reason)
+        client.delete_tree(case.prefix)
+    code, _out, err = kvorum("lock", "shop/prod/pool_size", "--", "true")
+    assert (code, "shop/prod/pool_size must be a whole number" in err) == (1, True)
+
+
+def test_the_commands(client: Client, kvorum: Run, tmp_path: Path) -> None:
+    """Violations and warnings appear on standard error."""
+    schema = {"properties": {"a": {"type": "integer", "maximum": 9}}}
+    (file := tmp_path / "schema.json").write_text(json.dumps(schema))
+    client.put("app/a", "10")
+    rule = "app/a must be at most 9\n"
+    assert kvorum("schema", "set", "app", file, "--mode", "warn")[2].endswith(rule)
+    assert json.loads(kvorum("schema", "get", "app")[1]) == schema
+    assert kvorum("schema", "list", "app")[1].split()[3:5] == ["app/", "warn"]
+    assert kvorum("kv", "put", "app/a", "11")[2].count(f"kvorum: warning: {rule}") == 1
+    assert rule in kvorum("revert", client.get("app/a").modify_index, "--dry-run")[2]
+    assert "bound a schema in the mode warn" in kvorum("log", "app/")[1]
+    assert [kvorum("schema", "delete", "app")[0] for _ in range(2)] == [0, 1]
+    assert kvorum("schema", "get", "app")[0] == 1
+    assert "can't be imported" in kvorum("schema", "from", "no_such_module:App", "--print")[2]
+    assert "must be a dataclass" in kvorum("schema", "from", "json:dumps", "--print")[2]
+    file.write_text("{")
+    assert "is not valid JSON" in kvorum("schema", "set", "app", file)[2]
+
+
+def judged(client: Client, start: int, letters: list[str]) -> Iterator[str]:
+    """The values in the history. Each must begin with the letter of the schema of its moment."""
+    allowed, upcoming = "", iter(letters)
+    for change in sorted(client.changes("race/"), key=lambda change: change.index):
+        if change.kind == "schema" and change.index > start:
+            allowed = next(upcoming)
+        for one in change.keys:
+            assert one.new.value.decode().startswith(allowed), change
+            yield one.new.value.decode()
+    assert next(upcoming, None) is None
+
+
+def test_no_write_gets_through_unchecked(shared: Cluster, client: Client) -> None:
+    """Writers at all nodes race against changes of the schema. In the history, each value matches
+    the schema of its moment, and exactly the acknowledged values appear.
+    """
+    stop, start = threading.Event(), client.set_schema("race/", {}).index
+    written: list[str] = []
+    refused: list[str] = []
+
+    def write(number: int) -> None:
+        with Client(shared.nodes[number % 3].url) as own:
+            for turn in count():
+                value = f"{'ab'[turn % 2]}{number}-{turn}"
+                try:
+                    if number < 3:
+                        own.put(f"race/{number}", value)
+                    elif not shared.nodes[number % 3].put(f"race/{number}", value.encode()).ok:
+                        continue  # without an idempotency key, so it can take the short path
+                    written.append(value)
+                except SchemaViolated:
+                    refused.append(value)
+                if stop.is_set():
+                    return
+
+    letters = ["a", "b", ""] * 6
+    with ThreadPoolExecutor(6) as pool:
+        writers = [pool.submit(write, number) for number in range(6)]
+        try:
+            for letter in letters:
+                if letter:
+                    client.set_schema("race/", {"additionalProperties": {"pattern": f"^{letter}"}})
+                else:
+                    client.delete_schema("race/")
+                goal = len(written) + 20
+                wait_until(lambda goal=goal: len(written) >= goal, "the writers go on")
+        finally:
+            stop.set()
+    for writer in writers:
+        writer.result()
+    assert sorted(judged(client, start, letters)) == sorted(written)
+    assert refused

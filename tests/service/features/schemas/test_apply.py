@@ -1,0 +1,66 @@
+"""The state machine stops each value that was not checked against the present schemas."""
+
+from collections.abc import Callable
+
+import pytest
+
+from service.domain.commands import (
+    Checked,
+    Command,
+    KvConditional,
+    KvDelete,
+    KvExpiring,
+    KvLock,
+    KvPut,
+    Once,
+    Permitted,
+    RaiseLevel,
+    SetSchema,
+    Txn,
+    TxnOperation,
+)
+from service.domain.conditions import Condition
+from service.domain.levels import FEATURE_LEVEL
+from service.domain.results import UNCHECKED
+from tests.support.state_node import Node, entry
+
+BAD = KvPut(b"app/bad", b"1")
+LOG: list[tuple[Command, bool]] = [
+    (RaiseLevel(FEATURE_LEVEL), False),
+    (KvPut(b"app/before", b"1"), False),
+    (SetSchema(b"app/", b"{}"), False),  # version 3
+    (BAD, True),
+    (KvPut(b"app-dev/a", b"1"), False),
+    (Permitted(0, BAD), True),
+    (KvPut(b"app/bad", b"1", cas=0), True),
+    (KvExpiring(BAD, 1_000), True),
+    (KvConditional(BAD, Condition(None)), True),
+    (Once("k", b"", BAD, b"", None, 9, 999), True),
+    (KvLock(TxnOperation("lock", b"app/bad", session="s")), True),
+    (Txn([TxnOperation("set", b"bad"), TxnOperation("set", b"app/bad")]), True),
+    (Checked(2, BAD), True),
+    (Checked(3, KvPut(b"app/checked", b"1")), False),
+    (KvDelete(b"app/missing"), False),
+    (SetSchema(b"app/", b"{ }"), False),
+    (Checked(3, BAD), True),
+    (SetSchema(b"app/", None), False),
+    (KvPut(b"app/after", b"1"), False),
+]
+"""Each command, and whether it is stopped."""
+
+
+@pytest.mark.parametrize("awaited", [True, False])
+@pytest.mark.parametrize("size", [1, 2, 5, len(LOG)])
+def test_the_gate(make_node: Callable[[str], Node], size: int, awaited: bool) -> None:
+    """Neither the size of the batches nor a restart makes a difference."""
+    entries = [(index, 1, entry(command)) for index, (command, _) in enumerate(LOG, 1)]
+    node, results = make_node("node"), []
+    for start in range(0, len(entries), size):
+        results += node.machine.apply(entries[start : start + size], awaited=awaited)
+        if size == 5:
+            node.close()
+            node = make_node("node")
+    keys = [row.key for row in node.reader.list(b"").rows]
+    assert keys == [b"app-dev/a", b"app/after", b"app/before", b"app/checked"]
+    if awaited:
+        assert [one == UNCHECKED for one in results] == [is_stopped for _, is_stopped in LOG]

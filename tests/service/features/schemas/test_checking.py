@@ -1,0 +1,244 @@
+"""Schemas that people write by hand, whole results, and hostile schemas and values."""
+
+import json
+import re
+import socket
+import subprocess
+import sys
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from service.domain.commands import KvPut, RaiseLevel, SetSchema
+from service.domain.levels import FEATURE_LEVEL
+from service.features.schemas import checking, validation
+from service.features.schemas.limits import TOO_COSTLY, Budget
+from service.store.disk import engine, files
+from tests.support.state_node import Node, entry
+
+NUMBER = {"type": "integer", "maximum": 9}
+
+
+def field(schema: object, **more: object) -> dict[str, Any]:
+    """A schema with the one field ``a``."""
+    return {"properties": {"a": schema}, **more}
+
+
+def judged(schema: object, key: str, value: bytes, seconds: float = 60) -> str:
+    """The reasons why a single value is refused."""
+    text = json.dumps(schema).encode()
+    assert not checking.mistake(text)
+    return "; ".join(map(str, validation.problems(text, {key: value}, None, Budget(seconds))))
+
+
+CONDITIONAL = {
+    "properties": {"kind": {"type": "string"}},
+    "if": {"properties": {"kind": {"const": "tcp"}}, "required": ["kind"]},
+    "then": {"properties": {"port": NUMBER}, "required": ["port"]},
+}
+PATTERNS = {"patternProperties": {"^n": NUMBER, "^t": {"type": "string"}}}
+
+
+@pytest.mark.parametrize(
+    ("schema", "key", "value", "reason"),
+    [
+        (field({"allOf": [{"minimum": 2}, NUMBER]}), "a", b"1", "a must be at least 2"),
+        ({"allOf": [field({"type": "number"}), field(NUMBER)]}, "a", b"5", ""),
+        ({"allOf": [{"properties": {"b": {}}}, field(NUMBER)]}, "a", b"10", "a must be at most 9"),
+        (
+            field({"$ref": "#/$defs/a~1b", "minimum": 2}, **{"$defs": {"a/b": NUMBER}}),
+            *("a", b"1", "a must be at least 2"),
+        ),
+        (field({"$ref": "#"}, type="object"), "a/a/a", b"1", "a/a/a must be a map in JSON"),
+        (PATTERNS, "t", b"10", ""),
+        (PATTERNS, "n", b"10", "n must be at most 9"),
+        (PATTERNS, "x", b"\xff", ""),
+        (PATTERNS | {"additionalProperties": False}, "x", b"", "x is not a known field"),
+        (field(NUMBER, additionalProperties=False), "b/c", b"", "b is not a known field"),
+        ({"additionalProperties": NUMBER}, "0", b"10", "0 must be at most 9"),
+        (field(False), "a", b"1", "a is not allowed"),
+        (field(False), "a/b", b"1", "a is not allowed"),
+        (field(NUMBER, required=["b"], minProperties=2), "a", b"1", ""),
+        (field(NUMBER, oneOf=[{"required": ["a"]}, {"required": ["b"]}]), "a", b"1", ""),
+        (field({"type": "object", "required": ["b"]}), "a", b"{}", "a/b is missing"),
+        (
+            field({"type": "array", "prefixItems": [{}, NUMBER]}),
+            "a/1",
+            b"10",
+            "a/1 must be at most 9",
+        ),
+        (field({"type": "array", "minItems": 2, "items": NUMBER}), "a/5", b"1", ""),
+        (field({"type": "array", "uniqueItems": True}), "a", b"[1, true, {}]", ""),
+        (
+            field({"type": "array", "uniqueItems": True}),
+            *("a", b"[[1], [1.0]]", "a must not have the same item twice"),
+        ),
+        (
+            field(CONDITIONAL | {"type": "object"}),
+            *("a", b'{"kind": "tcp", "port": 10}', "a/port must be at most 9"),
+        ),
+        (CONDITIONAL, "kind", b"tcp", ""),
+    ],
+)
+def test_single_values(schema: object, key: str, value: bytes, reason: str) -> None:
+    """Rules across keys count only within the value."""
+    assert judged(schema, key, value) == reason
+
+
+def doubling(keyword: str, levels: int = 14) -> dict[str, Any]:
+    """A small schema that stands for an enormous one."""
+    parts = {f"d{one}": {keyword: [{"$ref": f"#/$defs/d{one + 1}"}] * 9} for one in range(levels)}
+    return field({"$ref": "#/$defs/d0"}, **{"$defs": parts | {f"d{levels}": NUMBER}})
+
+
+@pytest.mark.parametrize(
+    ("schema", "mistake"),
+    [
+        (b"[]", "must be a JSON object"),
+        (b"[" * 50_000, "not valid JSON"),
+        (b'{"maximum": 1e999}', "not valid JSON"),
+        (b'{"title": "\\ud800"}', "not valid JSON"),
+        (b'{"not":' * 40 + b"{}" + b"}" * 40, "levels"),
+        ({"anyOf": [{}] * 2_000}, "parts"),
+        ({"$ref": "http://127.0.0.1:1/schema"}, "must name a part"),
+        ({"$ref": "file:///etc/passwd"}, "must name a part"),
+        ({"$ref": "#/$defs/missing"}, "must name a part"),
+        ({"$ref": "#/default", "default": {"pattern": "(a+)+$"}}, "must name a part"),
+        ({"$ref": "#"}, "circle"),
+        ({"if": {"not": {"$ref": "#"}}}, "circle"),
+        (field({"$id": "http://127.0.0.1:1/"}), "$id"),
+        ({"$dynamicRef": "#a"}, "not supported"),
+        ({"unevaluatedProperties": False}, "not supported"),
+        ({"items": [{}]}, "must be a schema"),
+        ({"required": [{"a": 1}]}, "list of names"),
+        ({"maximum": "9"}, '"#/maximum" is invalid'),
+        ({"pattern": "(?=a)"}, "RE2"),
+        ({"patternProperties": {"(a{999}){999}": {}}}, "RE2"),
+        (doubling("anyOf"), "too complex"),
+        (doubling("allOf"), "too complex"),
+    ],
+    ids=lambda value: value if isinstance(value, str) else "",
+)
+def test_schemas_that_are_refused(
+    schema: object, mistake: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """None of them causes a connection."""
+    monkeypatch.delattr(socket, "socket")
+    if mistake == "too complex":
+        monkeypatch.setattr("service.features.schemas.parsing.BINDING_SECONDS", 0.1)
+    text = schema if isinstance(schema, bytes) else json.dumps(schema).encode()
+    assert mistake in checking.mistake(text)
+
+
+@pytest.mark.parametrize("draft", [{}, {"$schema": "http://json-schema.org/draft-07/schema#"}])
+def test_no_pattern_reaches_pythons_engine(draft: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    """It would never finish with these texts."""
+    evil, text = "^(a+)+$", "a" * 100 + "!"
+    schemas = [
+        field({"pattern": evil, **draft}, **draft),
+        {"patternProperties": {evil: {}}, "additionalProperties": False, **draft},
+        {"propertyNames": {"pattern": evil, **draft}},
+    ]
+    monkeypatch.delattr(re, "search")
+    for schema, key in zip(schemas, ("a", text, text), strict=True):
+        (problem,) = validation.problems(
+            json.dumps(schema).encode(), {key: text.encode()}, None, Budget(60)
+        )
+        assert "can't be checked" not in problem.rule
+
+
+@pytest.mark.parametrize(
+    ("schema", "key", "value"),
+    [
+        ({}, "0/" * 60 + "0", b""),
+        ({}, "a/" * 5_000 + "a", b""),
+        (field({"pattern": "[a-z]{900}!"}), "a", b"a" * 500_000),
+        (field({"type": "array", "items": NUMBER}), "a", b"[" + b"1," * 250_000 + b"1]"),
+    ],
+    ids=["lists or maps", "deep", "long match", "many items"],
+)
+def test_costly_values(schema: object, key: str, value: bytes) -> None:
+    """The check ends, and refuses the value."""
+    assert judged(schema, key, value, seconds=0.05).endswith(TOO_COSTLY)
+
+
+def test_huge_and_deep_values() -> None:
+    """They are refused without an exception."""
+    assert judged(field(NUMBER), "a", b"0x" + b"f" * 100_000)
+    assert judged(field(NUMBER), "a", b"9" * 100_000)
+    assert judged(field({"type": "array"}), "a", b"[" * 100_000)
+    assert judged(field({"type": "array"}), "a", b"[" * 600 + b"]" * 600)
+
+
+def test_a_node_without_schemas_does_not_load_the_validator() -> None:
+    """It needs several megabytes in each process."""
+    code = "import sys, service.features.routes, service.features.state, service.features.tasks"
+    subprocess.run(
+        [sys.executable, "-c", f"{code}; assert 'jsonschema' not in sys.modules"], check=True
+    )
+
+
+class State:
+    """Keys and schemas in a state machine."""
+
+    def __init__(self, node: Node, directory: Path) -> None:
+        self.node, self.path = node, files.state_path(directory, node.machine.generation)
+        self.apply(RaiseLevel(FEATURE_LEVEL))
+
+    def apply(self, *commands: Any) -> None:
+        """Apply commands."""
+        first = self.node.machine.applied_index + 1
+        self.node.machine.apply([(at, 1, entry(one)) for at, one in enumerate(commands, first)])
+
+    def bind(self, prefix: bytes, schema: object, enforce: bool = True) -> None:
+        """Bind a schema."""
+        self.apply(SetSchema(prefix, json.dumps(schema).encode(), enforce))
+
+    def result(self, prefix: bytes, changes: dict[bytes, bytes | None]) -> list[list[str]]:
+        """The refusals and the warnings for a change."""
+        with closing(engine.open_reader(self.path)) as connection:
+            verdict = checking.check_result(connection, prefix, changes)
+        return [list(map(str, found)) for found in verdict]
+
+
+@pytest.fixture
+def state(node: Node, tmp_path: Path) -> State:
+    """An empty state at the highest level."""
+    return State(node, tmp_path / "node")
+
+
+def test_the_whole_result(state: State) -> None:
+    """Stored keys, new keys and deletions count together."""
+    state.apply(KvPut(b"app/kind", b"tcp"), KvPut(b"app/port", b"1"))
+    state.bind(b"app/", CONDITIONAL)
+    assert state.result(b"app/", {b"app/port": b"2"}) == [[], []]
+    assert state.result(b"app/", {b"app/port": b"10"}) == [["app/port must be at most 9"], []]
+    assert state.result(b"app/", {b"app/port": None}) == [["app/port is missing"], []]
+    assert state.result(b"app/", {b"app/port": None, b"app/kind": b"unix"}) == [[], []]
+    assert state.result(b"other/", {b"other/port": b"10"}) == [[], []]
+
+
+def test_keys_outside_the_folder_do_not_count(state: State) -> None:
+    """The caller may not read them."""
+    state.apply(KvPut(b"app/dev/a", b"bad"), KvPut(b"app/prod/b", b"1"))
+    stage = field(NUMBER, type="object", required=["a"])
+    state.bind(b"app/", {"additionalProperties": stage, "required": ["test"]})
+    assert state.result(b"app/prod/", {b"app/prod/a": b"1"}) == [[], []]
+    assert state.result(b"app/prod/", {b"app/prod/b": b"2"}) == [["app/prod/a is missing"], []]
+    assert state.result(b"app/", {b"app/prod/a": b"1"})[0] == [
+        "app/dev/a must be a whole number",
+        "app/test is missing",
+    ]
+
+
+def test_a_longer_prefix_wins(state: State, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its keys count as present. A folder that is too large is not read to its end."""
+    state.apply(KvPut(b"app/db/a", b"50"), KvPut(b"app/b", b"1"))
+    state.bind(b"app/", {"properties": {"db": field(NUMBER)}, "required": ["db"]})
+    state.bind(b"app/db/", field(NUMBER | {"maximum": 99}), enforce=False)
+    changes: dict[bytes, bytes | None] = {b"app/b": b"2", b"app/db/a": b"100"}
+    assert state.result(b"app/", changes) == [[], ["app/db/a must be at most 99"]]
+    monkeypatch.setattr(checking, "KEYS_MAX", 1)
+    assert state.result(b"app/", changes)[0] == [f"app/ {checking.TOO_LARGE}"]

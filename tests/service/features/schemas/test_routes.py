@@ -1,0 +1,279 @@
+"""Binding schemas, and what they do to writes, through a worker with a real state machine."""
+
+import json
+from base64 import b64encode
+from typing import Any
+
+import pytest
+
+from kvorum.live.errors import Invalid
+from kvorum.live.models import Model
+from service.domain import codec, commands
+from service.features.schemas import rows
+from service.ipc import protocol
+from tests.service.api.test_short_path import both_paths, put
+from tests.service.features.backup.test_tables import KVORUM, repacked
+from tests.support.acl_keeper import Keeper
+from tests.support.schema_cases import CASES, SCHEMAS, Case
+from tests.support.schemas import described, mismatches, ref
+
+
+def at_most(limit: int) -> dict[str, Any]:
+    """A schema for a folder of numbers."""
+    return {"additionalProperties": {"type": "integer", "maximum": limit}}
+
+
+def bind(worker: Any, prefix: str, schema: object, mode: str = "enforce") -> Any:
+    """Bind a schema, and return the response."""
+    reply = worker.call("PUT", f"/v1/schema/{prefix}?mode={mode}", json.dumps(schema).encode())
+    assert reply.status == 200, reply.body
+    return json.loads(reply.body)
+
+
+def elsewhere(worker: Any, prefix: bytes, schema: object) -> None:
+    """Change a schema as another worker would."""
+    command = commands.SetSchema(prefix, None if schema is None else json.dumps(schema).encode())
+    worker.agent.apply(codec.stamp(codec.encode(command), 1))
+
+
+def transaction(*pairs: tuple[str, bytes], verb: str = "set") -> bytes:
+    """The body of a transaction."""
+    operations = [{"Verb": verb, "Key": k, "Value": b64encode(v).decode()} for k, v in pairs]
+    return json.dumps([{"KV": one} for one in operations]).encode()
+
+
+@pytest.fixture
+def node(worker: Any) -> Any:
+    """A worker at the highest level."""
+    worker.raise_level()
+    return worker
+
+
+@pytest.mark.parametrize("case", CASES, ids=str)
+def test_live_settings_agree(case: Case) -> None:
+    """They get no key that only stands for a folder."""
+    try:
+        Model(case.model).parse({} if case.key.endswith("/") else {case.key: case.value})
+    except Invalid as problem:
+        reason = str(problem)
+    else:
+        reason = ""
+    assert reason == case.reason
+
+
+def test_every_way_of_writing_agrees(node: Any) -> None:
+    """A refused write changes nothing, and has the same reason everywhere."""
+    for prefix, schema in SCHEMAS.items():
+        bind(node, prefix, schema)
+    session = json.loads(node.call("PUT", "/v1/session/create", b'{"LockDelay": "0s"}').body)["ID"]
+    for case in CASES:
+        key, before = case.prefix + case.key, node.agent.machine.applied_index
+        queries = ("cas=0", "ttl=1h", f"acquire={session}", f"release={session}", "")
+        replies = [node.call("PUT", f"/v1/kv/{key}?{one}", case.value) for one in queries]
+        replies += [
+            node.call("PUT", f"/v1/kv/{key}", case.value, app=node.app),
+            node.call("PUT", f"/v1/kv/{key}", case.value, If_Match="*"),
+            node.call("PUT", f"/v1/kv/{key}", case.value, Idempotency_Key=str(before)),
+            node.call("PUT", "/v1/txn", transaction(("other", b""), (key, case.value))),
+        ]
+        found = {(one.status, one.body.decode() * (one.status != 200)) for one in replies}
+        assert found == {(422, case.refusal) if case.reason else (200, "")}, case
+        assert (node.reader.get(key.encode()).row is None) is bool(case.reason), case
+        for response, _commands in both_paths(node, put(key, case.value)):
+            assert response.endswith((case.refusal or "true").encode()), case
+        asked = json.dumps({"Key": key, "Value": b64encode(case.value).decode()}).encode()
+        told = json.loads(node.call("POST", "/v1/schemas/check", asked).body)["Violations"]
+        assert "".join(f"{one['Key']} {one['Rule']}" for one in told) == case.refusal
+        assert node.call("DELETE", f"/v1/kv/{key}").status == 200
+
+
+def test_bind_show_and_remove(node: Any) -> None:
+    """The longest prefix counts, existing values are listed, and the changes are recorded."""
+    for key in ("app/a", "app/inner/a", "app-dev/a"):
+        node.put(key, b"50")
+    bind(node, "app/inner/", at_most(99), "warn")
+    first = bind(node, "app", at_most(9))
+    assert first["Violations"] == [{"Key": "app/a", "Rule": "must be at most 9"}]
+    assert bind(node, "app/", at_most(9)) == first
+    shown = json.loads(node.call("GET", "/v1/schema/app").body)
+    assert shown == {"Prefix": "app/", "Mode": "enforce", "Index": first["Index"]} | {
+        "Schema": at_most(9)
+    }
+    assert not [*mismatches(first, ref("NewSchema")), *mismatches(shown, ref("BoundSchema"))]
+    assert "/v1/schemas/check" in described()["paths"]
+    listed = json.loads(node.call("GET", "/v1/schemas?prefix=app/i").body)["Schemas"]
+    assert [(one["Prefix"], one["Mode"]) for one in listed] == [("app/inner/", "warn")]
+    assert node.call("PUT", "/v1/kv/app-dev/a", b"x").status == 200
+    warned = node.call("PUT", "/v1/kv/app/inner/a", b"100")
+    assert warned.body == b"true"
+    assert warned.headers["X-Kvorum-Warning"] == "app/inner/a must be at most 99"
+    assert [node.call("DELETE", "/v1/schema/app").status for _ in range(2)] == [200, 404]
+    assert node.call("GET", "/v1/schema/app").status == 404
+    assert node.call("PUT", "/v1/kv/app/a", b"x").status == 200
+    changes = json.loads(node.call("GET", "/v1/changes?prefix=app/").body)["changes"]
+    assert {one["Summary"] for one in changes if one["Kind"] == "schema"} == {
+        "bound a schema in the mode warn",
+        "bound a schema in the mode enforce",
+        "removed the schema",
+    }
+
+
+def test_bad_requests(worker: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each gets a problem, and binds nothing."""
+    worker.raise_level(3)
+    assert worker.call("GET", "/v1/schemas").status == 501
+    worker.raise_level()
+    for path, body, status in (
+        ("", b"{}", 400),
+        ("a?mode=soft", b"{}", 400),
+        ("a", b"", 400),
+        ("a", b'{"type": "word"}', 400),
+        ("a", b" " * rows.SCHEMA_BYTES_MAX + b"{}", 413),
+    ):
+        reply = worker.call("PUT", f"/v1/schema/{path}", body)
+        assert (reply.status, json.loads(reply.body)["outcome"]) == (status, "rejected")
+    monkeypatch.setattr(rows, "SCHEMAS_MAX", 1)
+    bind(worker, "a", {})
+    assert worker.call("PUT", "/v1/schema/b", b"{}").status == 400
+    bind(worker, "a", at_most(1))
+
+
+def test_the_editor_gets_the_rule(node: Any) -> None:
+    """The rule is one sentence for all limits of the key."""
+    bind(node, "shop/prod/", SCHEMAS["shop/prod/"])
+
+    def told(key: str) -> tuple[str, str]:
+        body = json.dumps({"Key": f"shop/prod/{key}"}).encode()
+        found = json.loads(node.call("POST", "/v1/schemas/check", body).body)
+        return found["Rule"], found["Description"]
+
+    about = "Connections of each process."
+    assert told("pool_size") == ("must be a whole number from 1 to 32", about)
+    assert told("limit")[0] == "must be a whole number that is at least 10 or empty"
+    assert told("db/host")[0] == "must be text that matches the pattern ^[a-z.]+$"
+    assert told("ports/7")[0] == "must be a whole number that is at most 999"
+    assert told("level")[0] == 'must be "info" or "debug"'
+    assert told("unknown") == ("", "")
+
+
+def test_permissions(acl: Keeper) -> None:
+    """A token learns nothing about the schema of keys that it may not read."""
+    acl.worker.raise_level()
+    assert acl.put("/v1/schema/app/", at_most(9))[0] == 200
+    rules = {
+        "none": 'key_prefix "other/" { policy = "write" }',
+        "reader": 'key_prefix "app/" { policy = "read" }',
+        "part": 'key_prefix "app/" { policy = "write" } key "app/b" { policy = "deny" }',
+        "writer": 'key_prefix "app/" { policy = "write" }',
+    }
+    found = {}
+    for name, text in rules.items():
+        token = acl.token(text, name)["SecretID"]
+        requests = (
+            ("PUT", "/v1/kv/app/a", b"10"),
+            ("PUT", "/v1/txn", transaction(("app/a", b"10"))),
+            ("POST", "/v1/schemas/check", {"Key": "app/a"}),
+            ("GET", "/v1/schema/app/", b""),
+            ("PUT", "/v1/schema/app/", b"broken"),
+            ("DELETE", "/v1/schema/app/", b""),
+        )
+        is_listed = "app/" in acl.get("/v1/schemas", token)[1]
+        found[name] = [is_listed, *(acl.call(*one, token).status for one in requests)]
+    assert found == {
+        "none": [False, 403, 409, 403, 403, 403, 403],
+        "reader": [True, 403, 409, 200, 200, 403, 403],
+        "part": [False, 422, 422, 200, 403, 403, 403],
+        "writer": [True, 422, 422, 200, 200, 400, 200],
+    }
+
+
+def test_a_worker_that_does_not_know_the_schema(node: Any) -> None:
+    """The nodes stop its write on both paths. After a removal, its writes are plain again."""
+    elsewhere(node, b"app/", at_most(9))
+    for response, _commands in both_paths(node, put("app/a", b"10")):
+        assert response.endswith(b"app/a must be at most 9")
+    assert node.reader.get(b"app/a").row is None
+    node.put("app/a", b"9")
+    elsewhere(node, b"app/", None)
+    node.put("app/a", b"10")
+    before = len(node.agent.received(protocol.Propose))
+    node.put("app/a", b"11")
+    assert len(node.agent.received(protocol.Propose)) == before + 1
+    assert not node.app.extensions["kvorum"].access.writes.checks.prefixes
+
+
+def test_the_schema_changes_between_check_and_write(node: Any) -> None:
+    """The write is checked again."""
+    bind(node, "app/", at_most(99))
+    writes = node.app.extensions["kvorum"].access.writes
+    check = writes.check
+
+    def overtaken(*arguments: Any) -> Any:
+        passed, writes.check = check(*arguments), check
+        elsewhere(node, b"app/", at_most(9))
+        return passed
+
+    writes.check = overtaken
+    assert node.call("PUT", "/v1/kv/app/a", b"50")[::2] == (422, b"app/a must be at most 9")
+    assert node.reader.get(b"app/a").row is None
+
+
+def test_a_repeated_write_gets_its_first_result(node: Any) -> None:
+    """A refusal would say that the write had no effect."""
+    assert node.call("PUT", "/v1/kv/app/a", b"50", Idempotency_Key="k").status == 200
+    bind(node, "app/", at_most(9))
+    again = node.call("PUT", "/v1/kv/app/a", b"50", Idempotency_Key="k")
+    assert (again.body, again.headers["Idempotency-Replayed"]) == (b"true", "true")
+    assert node.call("PUT", "/v1/kv/app/a", b"50", Idempotency_Key="l").status == 422
+
+
+def test_undoing_is_never_refused(node: Any) -> None:
+    """The dry run names the value."""
+    old, new = node.put("app/a", b"50"), node.put("app/a", b"5")
+    bind(node, "app/", at_most(9))
+    for path, fields in (("revert", {"Index": new}), ("rollback", {"Prefix": "app/", "To": old})):
+        plan = node.call("POST", f"/v1/{path}", json.dumps(fields | {"DryRun": True}).encode())
+        assert json.loads(plan.body)["Warnings"] == [{"Key": "app/a", "Rule": "must be at most 9"}]
+        done = node.call("POST", f"/v1/{path}", json.dumps(fields | {"Force": True}).encode())
+        assert (done.status, node.reader.get(b"app/a").row.value) == (200, b"50")
+        node.put("app/a", b"5")
+
+
+def test_archives(node: Any) -> None:
+    """An archive with tables replaces the schemas, and one in Consul's format keeps them."""
+    node.put("app/a", b"50")
+    bind(node, "app/", at_most(9))
+    archive, of_consul = node.call("GET", KVORUM).body, node.call("GET", "/v1/snapshot").body
+    bind(node, "app/", at_most(99))
+    bind(node, "new/", at_most(1))
+    node.put("app/a", b"60")
+    for one in (archive, of_consul):
+        version = node.agent.machine.checks.version
+        assert node.call("PUT", "/v1/snapshot", one).status == 200
+        assert node.agent.machine.checks.version > version
+        assert node.reader.get(b"app/a").row.value == b"50"
+        assert node.call("PUT", "/v1/kv/app/a", b"10").status == 422
+        assert node.call("PUT", "/v1/kv/new/a", b"10").status == 200
+
+
+@pytest.mark.parametrize(
+    ("row", "is_restored"),
+    [
+        ({"prefix": b""}, False),
+        ({"prefix": b"app"}, False),
+        ({"enforce": 2}, False),
+        ({"at": 2**62}, False),
+        ({"schema": b"\xff"}, True),
+        ({"schema": b'{"$ref": "http://127.0.0.1:1/"}'}, True),
+        ({"schema": b'{"type": "word"}'}, True),
+    ],
+)
+def test_crafted_archives(node: Any, row: dict[str, Any], is_restored: bool) -> None:
+    """A schema that can't be used refuses values, and can be shown and removed."""
+    bind(node, "app/", at_most(9))
+    archive = repacked(node.call("GET", KVORUM).body, lambda found: found["schemas"][0].update(row))
+    assert (node.call("PUT", "/v1/snapshot", archive).status == 200) is is_restored
+    assert node.call("PUT", "/v1/kv/app/a", b"1").status == (422 if is_restored else 200)
+    assert node.call("POST", "/v1/schemas/check", b'{"Key": "app/a"}').status == 200
+    assert json.loads(node.call("GET", "/v1/schema/app/").body)["Prefix"] == "app/"
+    assert node.call("DELETE", "/v1/schema/app/").status == 200
