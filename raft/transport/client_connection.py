@@ -17,8 +17,10 @@ from raft.transport.security import (
     PROOF_PATH,
     Credential,
     Guard,
+    Naming,
     bindings_of,
     credential_of,
+    names_of,
 )
 
 NODE_HEADER = b"Raft-Node"
@@ -67,6 +69,7 @@ class ClientConnection(asyncio.Protocol):
     loop.
 
     :ivar credential: what the server has proved; None without TLS.
+    :ivar naming: reads the names in the server's certificate.
     :ivar objection: returns the reason why the server has lost its rights; empty if it still has
         them. The connection calls this function for each response, and ends if there is a reason.
     """
@@ -88,6 +91,7 @@ class ClientConnection(asyncio.Protocol):
         self.unanswered: deque[float] = deque()
         self.paused = False
         self.credential: Credential | None = None
+        self.naming: Naming = names_of
         self.objection: Callable[[], str] = str
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -95,7 +99,7 @@ class ClientConnection(asyncio.Protocol):
         connection is closed.
         """
         self._transport = cast("asyncio.Transport", transport)
-        self.credential = credential_of(transport)
+        self.credential = credential_of(transport, self.naming)
         raw_socket = transport.get_extra_info("socket")
         with suppress(OSError):
             raw_socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

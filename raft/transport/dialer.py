@@ -70,7 +70,7 @@ class Dialer:
         if self._security is None or (found := connection.credential) is None:
             return
         if not found.names:
-            connection.objection = lambda: "the certificate is not for a node"
+            connection.objection = lambda: "the certificate is not for a node of this cluster"
         elif peer is not None:
             connection.objection = partial(self._security.objection, found, peer)
         elif self._check is not None:
@@ -101,6 +101,7 @@ class Dialer:
     async def _open(self, endpoint: Endpoint, connection: ClientConnection) -> None:
         loop = asyncio.get_running_loop()
         if self._security is not None:
+            connection.naming = self._security.naming
             try:
                 await loop.create_connection(
                     lambda: connection, *endpoint, ssl=self._security.client

@@ -30,6 +30,7 @@ from raft.transport.security import (
     Security,
     bindings_of,
     credential_of,
+    names_of,
 )
 
 MESSAGES_TYPE = b"application/msgpack"
@@ -138,9 +139,10 @@ class ServerConnection(asyncio.Protocol):
         """
         self._transport = cast("asyncio.Transport", transport)
         self._server.connections.add(self)
-        self._peer = credential_of(transport)
+        security = self._server.security
+        self._peer = credential_of(transport, security.naming if security else names_of)
         if self._peer is not None and not self._peer.names:
-            self._refuse(HTTPStatus.FORBIDDEN, "the certificate is not for a node")
+            self._refuse(HTTPStatus.FORBIDDEN, "the certificate is not for a node of this cluster")
             self._write_answers()
             return
         if len(

@@ -27,6 +27,11 @@ from raft.core.model import NodeId
 Owns = Callable[[str, NodeId], bool]
 """``owns(name, node)`` says whether the node with this name may use the id ``node``."""
 
+Naming = Callable[[Mapping[str, Any]], tuple[str, ...]]
+"""Returns the names that a certificate gives to its node, as :func:`names_of` does. A certificate
+without names is refused.
+"""
+
 PROOF_PATH = "/raft/proof"
 """The path at which two nodes exchange the results of :meth:`Guard.prove`, once per connection."""
 
@@ -129,6 +134,7 @@ class Security:
     :param optional: whether the node also communicates without TLS. This is needed while a running
         cluster changes to TLS.
     :ivar guard: decides which nodes are members.
+    :ivar naming: reads the certificate of each new connection; by default :func:`names_of`.
     """
 
     def __init__(self, contexts: Contexts, owns: Owns, *, optional: bool = False) -> None:
@@ -136,6 +142,7 @@ class Security:
         self._owns = owns
         self.optional = optional
         self.guard = Guard()
+        self.naming: Naming = names_of
         self.listening = _switched(lambda: self._contexts.server)
 
     @property
@@ -179,13 +186,13 @@ def names_of(certificate: Mapping[str, Any] | None) -> tuple[str, ...]:
     return (common,) if common in names else names
 
 
-def credential_of(transport: asyncio.BaseTransport) -> Credential | None:
+def credential_of(transport: asyncio.BaseTransport, naming: Naming) -> Credential | None:
     """What the other end has proved in the handshake; None for a connection without TLS."""
     certificate = transport.get_extra_info("peercert")
     if certificate is None:
         return None
     encoded = transport.get_extra_info("ssl_object").getpeercert(binary_form=True)
-    return Credential(names_of(certificate), encoded)
+    return Credential(naming(certificate), encoded)
 
 
 def bindings_of(transport: asyncio.BaseTransport) -> tuple[bytes, bytes]:

@@ -12,8 +12,9 @@ from collections.abc import Callable
 from raft.core.model import NodeId
 from raft.errors import NodeStopped
 from raft.runtime.server import RaftServer
-from raft.transport.security import Contexts, Security, load_contexts, refuse_everyone
-from service.certificates.checks import Files
+from raft.transport.security import Contexts, Naming, Security, load_contexts, refuse_everyone
+from service.certificates.checks import Files, naming_of
+from service.certificates.naming import ANY_NODE
 from service.certificates.watched import Watched
 from service.errors import SettingsInvalid
 from service.settings import Settings
@@ -80,13 +81,15 @@ class Certificates:
         """Look at all files. Return whether connections between nodes use a new certificate."""
         if self._https:
             self._https.look()
-        contexts = self._own.look() if self._own else None
-        if contexts and self.security:
+        loaded = self._own.look() if self._own else None
+        if loaded and self.security:
+            contexts, self.security.naming = loaded
             self.security.replace(contexts)
-        return contexts is not None
+        return loaded is not None
 
-    def _load(self, files: Files) -> Contexts:
-        return load_contexts(files.certificate, files.key, self._settings.peer_tls_ca)
+    def _load(self, files: Files) -> tuple[Contexts, Naming]:
+        contexts = load_contexts(files.certificate, files.key, self._settings.peer_tls_ca)
+        return contexts, naming_of(files)
 
     def _report(self) -> None:
         """Publish the warnings and the earliest expiry, and log each new warning."""
@@ -114,7 +117,7 @@ class Certificates:
             return True
         for member in (*configuration.voters, *configuration.outgoing, *configuration.learners):
             if member.id == node:
-                return member.name == name
+                return name in {member.name, ANY_NODE}
         return not (
             configuration.is_voter(server.node_id)
             and server.leader in configuration.voter_ids

@@ -207,7 +207,8 @@ class Authority:
         *,
         invited: bool = False,
     ) -> Issued:
-        """Sign a certificate for the node with this name.
+        """Sign a certificate for the node with this name. With the setting ``peer_tls_shared``, all
+        nodes can use one such certificate. Its name is then free, but renewals must keep it.
 
         :param hosts: names and IP addresses at which clients reach the node with HTTPS, in addition
             to its name and the local addresses.

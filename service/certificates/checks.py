@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from kvorum.errors import KvorumError
+from service.certificates.naming import Separate, Shared, names_of
 
 WARNING_SECONDS = 14 * 86_400
 """A warning begins this long before a certificate expires."""
@@ -40,6 +41,7 @@ class Files(NamedTuple):
         certificate.
     :ivar authority: for the certificate of a node, the authorities of the cluster; otherwise None.
     :ivar node: the name of this node.
+    :ivar is_shared: whether all nodes have this certificate.
     """
 
     certificate: Path
@@ -47,6 +49,7 @@ class Files(NamedTuple):
     client_authority: Path | None = None
     authority: Path | None = None
     node: str = ""
+    is_shared: bool = False
 
     @property
     def paths(self) -> list[Path]:
@@ -107,7 +110,7 @@ def check(files: Files) -> list[Period]:
     except ssl.SSLError as error:
         raise CertificateUnusable(_explain(files, error)) from error
     if files.authority is not None:
-        _check_name(files, own)
+        _naming(files, own)
     periods = [_period(files.certificate, own, is_authority=False)]
     periods += [_period(files.certificate, one) for one in issuers[:-1]]
     periods += [_period(files.authority or files.certificate, one) for one in issuers[-1:]]
@@ -118,6 +121,17 @@ def check(files: Files) -> list[Period]:
         # One valid authority is enough, because such files often keep retired authorities.
         periods += sorted(found, key=lambda one: (not one.problem(), one.end))[-1:]
     return periods
+
+
+def naming_of(files: Files) -> Shared | Separate:
+    """How the node with these files reads the certificates of other nodes.
+
+    :raises CertificateUnusable: when the files don't pass :func:`check`.
+    """
+    try:
+        return _naming(files, _shake_hands(files, _ANY_TIME)[0])
+    except ssl.SSLError as error:
+        raise CertificateUnusable(_explain(files, error)) from error
 
 
 def _shake_hands(files: Files, flags: int) -> list[Mapping[str, Any]]:
@@ -194,17 +208,29 @@ def _explain(files: Files, error: ssl.SSLError) -> str:
     return f"{subject} fails a TLS handshake ({reason}); issue a new certificate"
 
 
-def _check_name(files: Files, certificate: Mapping[str, Any]) -> None:
-    """Check the name in the way of the other nodes (:func:`raft.transport.security.names_of`)."""
-    names = [value for kind, value in certificate.get("subjectAltName", ()) if kind == "DNS"]
-    common = dict(part for parts in certificate["subject"] for part in parts).get("commonName")
-    names = [common] if common in names else names
-    if files.node not in names:
-        raise CertificateUnusable(
-            f"the certificate in {files.certificate} is for {', '.join(names) or 'no node'}, not"
-            f" for {files.node}; issue it with exactly {files.node} as its common name and as a DNS"
-            " name"
-        )
+def _naming(files: Files, own: Mapping[str, Any]) -> Shared | Separate:
+    """Check that the other nodes will accept the names in the certificate of this node."""
+    subject, names = f"the certificate in {files.certificate}", names_of(own)
+    if files.is_shared:
+        if set(names) <= {"localhost"}:
+            raise CertificateUnusable(
+                f"{subject} has no DNS name that tells it from other certificates of its authority;"
+                " issue it with a DNS name that only this cluster uses"
+            )
+        return Shared(frozenset(names))
+    naming = Separate.of(files.node, own)
+    found = naming.candidates(own)
+    if found == (files.node,):
+        return naming
+    problem = (
+        f"could be for several nodes ({', '.join(found)})"
+        if files.node in found
+        else f"is for {', '.join(names) or 'no node'}, not for {files.node}"
+    )
+    raise CertificateUnusable(
+        f"{subject} {problem}; issue it with {files.node} or {files.node}.DOMAIN as its common name"
+        " and as a DNS name, or set KVORUM_PEER_TLS_SHARED=true if all nodes have this certificate"
+    )
 
 
 def _period(file: Path, certificate: Mapping[str, Any], *, is_authority: bool = True) -> Period:

@@ -54,6 +54,7 @@ def provide(
     known = hosts_of(present) if present is None or name_of(present) == name else set()
     if (
         present is not None
+        and name_of(present) == name
         and authority.has_signed(present)
         and known.issuperset(hosts)
         and _is_fresh(present)

@@ -76,7 +76,7 @@ def peer_files(s: Settings) -> Files | None:
     """The certificate for connections between nodes; None if the node uses none."""
     if s.peer_tls == "off" or s.peer_tls_cert == Path():
         return None
-    return Files(s.peer_tls_cert, s.peer_tls_key, authority=s.peer_tls_ca, node=s.name)
+    return Files(s.peer_tls_cert, s.peer_tls_key, None, s.peer_tls_ca, s.name, s.peer_tls_shared)
 
 
 def https_files(s: Settings) -> Files | None:

@@ -79,6 +79,9 @@ class Settings(RaftSettings):
         form="path",
         derived="none",
     )
+    peer_tls_shared: bool = _row(
+        False, "Whether all nodes have the same certificate. Whoever has it can join the cluster."
+    )
     api_tls_bind: str = _row(
         "",
         "The address at which the node listens for clients with HTTPS.",
@@ -146,6 +149,9 @@ class Settings(RaftSettings):
         "",
         "The permission to join a cluster with access control. `kvorum member invite` creates it.",
         secret=True,
+    )
+    join_allowed: str = _row(
+        "", "Names that need no invitation to join, such as `n4,n5` or `kvorum-*`.", form="text"
     )
     join_as: str = _row(
         "voter",

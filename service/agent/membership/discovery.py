@@ -30,6 +30,7 @@ from raft.transport.resolver import Resolver
 from service.agent.membership import diagnosis
 from service.agent.membership.bootstrap import ASK_SECONDS, Call
 from service.agent.membership.shared_names import addresses_of
+from service.certificates.naming import ANY_NODE
 
 log = logging.getLogger(__name__)
 
@@ -138,7 +139,7 @@ class Discovery:
         if origin.is_stranger:
             return 403, b"it does not know this node as a member, or refuses its key"
         if member is not None:
-            if origin.names is not None and member.name not in origin.names:
+            if origin.names is not None and {member.name, ANY_NODE}.isdisjoint(origin.names):
                 return 403, f"only {member.name} may announce the address of {member.name}".encode()
             earlier = self._announced.get(member.id)
             if earlier is None or earlier.process != received.process:

@@ -2,11 +2,13 @@
 servers that join or leave (:mod:`service.agent.membership.node_keys`).
 
 If access control is on, a new member needs an invitation, because it can read all data. The nodes
-remember which server has used an invitation, so that each can be used only once.
+remember which server has used an invitation, so that each can be used only once. The names in the
+setting ``join_allowed`` and nodes with the shared certificate need no invitation.
 """
 
 from collections.abc import Callable
 from contextlib import suppress
+from fnmatch import fnmatchcase
 from functools import partial
 from ssl import PEM_cert_to_DER_cert
 from typing import Any
@@ -87,6 +89,8 @@ class Invitations(Admission):
 
     async def admit(self, member: Member, peer: Credential, ticket: str, *, is_new: bool) -> str:
         """See the base class."""
+        if self._settings.peer_tls_shared:
+            return ""
         facts = facts_of(peer.certificate)
         made = Record(
             member.name, member.id, peer.proven, facts.key, facts.issued, ticket_id(ticket)
@@ -132,6 +136,8 @@ class Invitations(Admission):
         name, history = member.name, self._trust.history()
         if self._settings.peer_tls == "off":
             return ""
+        if self._settings.peer_tls_shared:
+            return f"the key of {name} is not revoked, because all nodes share one certificate"
         if user := self._other_user(member, history.newest().get(name)):
             return f"the key of {name} is not revoked, because the member {user} uses it, too"
         if not history.is_kept:
@@ -149,7 +155,9 @@ class Invitations(Admission):
 
     def _check_uninvited(self, name: str, peer: Credential, record: Record | None) -> None:
         is_revoked = record is not None and (record.removed or not record.fits(peer))
-        if self._acl_enabled() or is_revoked or (not record and facts_of(peer.certificate).invited):
+        patterns = self._settings.join_allowed.split(",")
+        is_open = not self._acl_enabled() or any(fnmatchcase(name, one.strip()) for one in patterns)
+        if not is_open or is_revoked or (not record and facts_of(peer.certificate).invited):
             cause = f"{self._trust.revocation(peer)}; " if is_revoked else ""
             raise Refused(
                 ask.WRONG_CERTIFICATE,
@@ -212,11 +220,7 @@ class Invitations(Admission):
             if other.name == member.name:  # one of the two replaces the other
                 is_shared = record is None or record.id != member.id
             else:
-                is_shared = bool(
-                    (staying and member.name in staying.names)
-                    or (leaving and other.name in leaving.names)
-                    or (leaving and staying and _key(leaving) == _key(staying))
-                )
+                is_shared = bool(leaving and staying and _key(leaving) == _key(staying))
             if is_shared:
                 return other.name
         return ""

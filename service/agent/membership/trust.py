@@ -1,7 +1,8 @@
 """Decides which nodes with a valid certificate are members (decision 36).
 
 A node counts as a member if the configuration has its name, and if it fits the record of this name
-(:mod:`service.agent.membership.node_keys`). All other nodes are strangers.
+(:mod:`service.agent.membership.node_keys`). All other nodes are strangers. If all nodes share one
+certificate, every node that has it counts as a member.
 
 The configuration of this node may be outdated, so a stranger may be the new leader. A node that has
 refused a stranger and hears from no leader therefore asks the members that it knows. It uses the
@@ -35,6 +36,7 @@ from service.agent.membership.bootstrap import Call
 from service.agent.membership.node_keys import History, Record, Secret, facts_of
 from service.certificates import invited
 from service.certificates.invitation import ticket_id
+from service.certificates.naming import ANY_NODE
 from service.domain.codec import encode
 from service.errors import SettingsInvalid, StateUnreadable
 from service.ipc import membership as asking
@@ -220,7 +222,7 @@ class Trust(Guard):
         """
         if self._security is None:
             return True
-        answer = await self._ask(address, View(), lambda peer: name in peer.names)
+        answer = await self._ask(address, View(), lambda peer: peer.names in {(name,), (ANY_NODE,)})
         if answer is None or answer[1].position == (0, 0):  # strangers get no records
             return False
         try:
@@ -357,6 +359,8 @@ class Trust(Guard):
 
     def _judge(self, view: View, peer: Credential) -> tuple[str, ...]:
         """The names under which a view accepts a node."""
+        if ANY_NODE in peer.names:
+            return peer.names
         names = [name for name in peer.names if name in view.members.values()]
         if names and not view.is_kept and facts_of(peer.certificate).invited:
             self._early.add(peer)  # it can record its secret only after the level has risen

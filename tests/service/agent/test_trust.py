@@ -150,20 +150,18 @@ def test_a_replaced_member_loses_its_key_and_a_learner_refuses_strangers() -> No
 
 
 def test_a_shared_key_is_not_revoked() -> None:
-    """The response says so, and the node can return by itself."""
+    """It is the permission to join. Another certificate of the same authority is worthless."""
 
     async def scenario(cluster: AgentCluster) -> None:
-        usual = authority._named
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(authority, "_named", lambda _name: usual("all nodes"))
-            issued = cluster.authority.for_node("a", hosts=["b"])
-        shared = cluster.certificate("a")
-        (cluster.place / "a/node.pem").write_bytes(issued.certificate)
-        (cluster.place / "a/node.key").write_bytes(issued.key)
+        shared = cluster.certificate("all") | {"peer_tls_shared": "true", "acl_enabled": "true"}
         a = await settled(cluster.start(shared, name="a"))
         b = await settled(cluster.start(shared, name="b", join=a.address))
+        other = Holder(cluster.certificate("b"))
+        with pytest.raises(OSError, match=r"closed|ended|not for a node|reset"):  # noqa: PT012 - the node may close first
+            _, body = await other.call(a.address, "/kvorum/v1/hello", b"")
+            raise ConnectionError(body.decode())
         done = await a.operate(ask.Remove("b"))
-        assert done["notice"] == "the key of b is not revoked, because the member a uses it, too"
+        assert done["notice"].endswith("not revoked, because all nodes share one certificate")
         await settled(await cluster.wipe(b))
 
     run(scenario)

@@ -83,7 +83,7 @@ def with_other_key(place: Path) -> None:
 
 NEVER_WORKS: list[tuple[Spoil, str]] = [
     (lambda place: issue(place, "n2"), "node.pem is for n2, not for n1"),
-    (lambda place: issue(place, "n1.example.com"), "is for n1.example.com, not for n1"),
+    (lambda place: issue(place, "n11.example.com"), "is for n11.example.com, not for n1"),
     (lambda place: of_other_authority(place, "root", "*.example.com"), "is for *.example.com"),
     (of_other_authority, "node.pem does not come from an authority in"),
     (lambda place: of_other_authority(place, "middle"), "put the root authority into"),

@@ -1,0 +1,73 @@
+"""Decides for which node a certificate counts (decision 55).
+
+An authority may also sign certificates for other programs. So a node compares each certificate with
+its own one. It compares names and not keys, because a renewal changes the key.
+"""
+
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+
+ANY_NODE = "*"
+"""The name under which the shared certificate counts. No node can have this name."""
+
+Certificate = Mapping[str, Any]
+"""A certificate in the form of :meth:`ssl.SSLSocket.getpeercert`."""
+
+
+def names_of(certificate: Certificate) -> tuple[str, ...]:
+    """The common name if it is also a DNS name; otherwise all DNS names. This is the rule of
+    :func:`raft.transport.security.names_of`, which the web workers may not import.
+    """
+    names = tuple(value for kind, value in certificate.get("subjectAltName", ()) if kind == "DNS")
+    common = dict(part for parts in certificate.get("subject", ()) for part in parts)
+    return (common["commonName"],) if common.get("commonName") in names else names
+
+
+class Shared(NamedTuple):
+    """All nodes have one certificate.
+
+    :param names: the names in the certificate of this node.
+    """
+
+    names: frozenset[str]
+
+    def __call__(self, certificate: Certificate) -> tuple[str, ...]:
+        """:data:`ANY_NODE` if a certificate has exactly the same names; otherwise nothing."""
+        return (ANY_NODE,) if frozenset(names_of(certificate)) == self.names else ()
+
+
+class Separate(NamedTuple):
+    """Each node has a certificate of its own.
+
+    :param node: the name of this node.
+    :param domain: what follows this name in the node's certificate, such as ``.example.org``. The
+        same must follow the names of the other nodes.
+    """
+
+    node: str
+    domain: str
+
+    @classmethod
+    def of(cls, node: str, own: Certificate) -> "Separate":
+        """Take the domain from the certificate of this node."""
+        names = names_of(own)
+        longer = [name.removeprefix(node) for name in names if name.startswith(f"{node}.")]
+        return cls(node, "" if node in names else max(longer, key=len, default=""))
+
+    def __call__(self, certificate: Certificate) -> tuple[str, ...]:
+        """The one node for which a certificate counts; nothing if it fits none or several."""
+        found = self.candidates(certificate)
+        return found if len(found) == 1 else ()
+
+    def candidates(self, certificate: Certificate) -> tuple[str, ...]:
+        """The names in a certificate that could be names of nodes, without the domain."""
+        names = dict.fromkeys(
+            name.removesuffix(self.domain)
+            for name in names_of(certificate)
+            if name.endswith(self.domain) and ANY_NODE not in name
+        )
+        if len(names) == 1:
+            return tuple(names)
+        # Names of another form are the hosts at which clients reach the node.
+        dots = self.node.count(".")
+        return tuple(name for name in names if name.count(".") == dots and name != "localhost")
