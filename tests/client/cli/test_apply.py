@@ -2,10 +2,8 @@
 
 import json
 import os
-import time
 from collections.abc import Callable
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -38,8 +36,7 @@ def _planned(node: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None
 def in_each_pause(monkeypatch: pytest.MonkeyPatch, *events: Callable[[], object]) -> None:
     """Replace the pauses between the reads of a rollout."""
     waiting = iter(events)
-    clock = SimpleNamespace(monotonic=time.monotonic, sleep=lambda _seconds: next(waiting)())
-    monkeypatch.setattr(following, "time", clock)
+    monkeypatch.setattr(following, "_pause", lambda: next(waiting)())
 
 
 def test_a_withdrawal_after_an_outage(

@@ -2,6 +2,7 @@
 instances, so each of them is escaped.
 """
 
+import threading
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -38,7 +39,7 @@ def follow(client: Client, rollout: Rollout) -> Rollout:
         while rollout.is_active:
             if (line := progress_text(rollout)) != shown:
                 say(shown := line)
-            time.sleep(POLL_SECONDS)
+            _pause()
             rollout = _read_patiently(client, rollout.id)
     except (KeyboardInterrupt, Terminated):
         say(f"\nrollout {name} continues in the cluster\n{advice}")
@@ -61,7 +62,11 @@ def _read_patiently(client: Client, id: str) -> Rollout:
             if is_first:
                 say(f"trying again: {printable(str(error))}")
         is_first = False
-        time.sleep(POLL_SECONDS)
+        _pause()
+
+
+def _pause() -> None:
+    threading.Event().wait(POLL_SECONDS)
 
 
 def progress_text(rollout: Rollout) -> str:
