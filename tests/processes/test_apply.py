@@ -140,6 +140,21 @@ def test_a_write_after_the_plan_wins(
     assert values(client, "race/") == {"b": b"2"}
 
 
+def test_a_schema_refuses_or_warns(client: Client, kvorum: Run, apply: Run) -> None:
+    """Each violation has its own line. The log names the folder of the schema."""
+    number = {"type": "integer", "maximum": 32}
+    schema = {"type": "object", "properties": {"a": number, "b": number}}
+    client.call("PUT", "/v1/schema/strict/", schema)
+    client.call("PUT", "/v1/schema/lax/?mode=warn", schema)
+    refused = apply("{a: 33, b: 34}", "strict", "--dry-run")
+    assert refused.code == 1
+    assert refused.err.splitlines()[1:] == [f"  strict/{key} must be at most 32" for key in "ab"]
+    warned = apply("a: 33", "lax")
+    assert (warned.code, "warning: lax/a must be at most 32" in warned.err) == (0, True)
+    assert "[schema strict/]" in kvorum("log", "strict/").out
+    assert "[schema strict/]" in kvorum("watch", "strict/", "--since", 1, "-n", 1).out
+
+
 def test_a_repeated_apply_takes_effect_once(client: Client) -> None:
     """The repetition gets the first result, although the key has changed again."""
     once, keys = Once.new(), {"once/a": "1"}
