@@ -36,7 +36,11 @@ def _planned(node: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None
 def in_each_pause(monkeypatch: pytest.MonkeyPatch, *events: Callable[[], object]) -> None:
     """Replace the pauses between the reads of a rollout."""
     waiting = iter(events)
-    monkeypatch.setattr(following, "_pause", lambda: next(waiting)())
+
+    def pause() -> None:
+        next(waiting)()
+
+    monkeypatch.setattr(following, "_pause", pause)
 
 
 def test_a_withdrawal_after_an_outage(
