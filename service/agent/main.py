@@ -41,9 +41,7 @@ from service.agent.integrity.full_disk import MIB, ROOM_BYTES, DiskSpace
 from service.agent.integrity.repair import Repair, RepairRefused
 from service.agent.integrity.state_comparison import StateComparison
 from service.agent.machine import ObservedMachine
-from service.agent.membership import bootstrap, discovery, identity, member_requests
-from service.agent.membership.identity import Cluster, Identity
-from service.agent.membership.joining import Joining
+from service.agent.membership import bootstrap, discovery, first_start, identity, member_requests
 from service.agent.membership.removal import MemberView, check_disk
 from service.agent.membership.shared_names import call_any
 from service.agent.membership.trust import Trust
@@ -331,10 +329,8 @@ class Agent:
         """Create the object that forms or finds the cluster. The object uses the settings and the
         stored record of the cluster.
         """
-        members = () if self._settings.join else self._settings.members
-        cluster = identity.load_cluster(stores.log)
-        return bootstrap.Bootstrap(
-            stores.identity, members, cluster, self._call, lambda: self._acl.own
+        return first_start.create_bootstrap(
+            self._settings, stores.identity, stores.log, self._call, lambda: self._acl.own
         )
 
     async def _join_and_run(self, store: SqliteLog) -> int:
@@ -418,7 +414,9 @@ class Agent:
         """
         if found.cluster is not None:
             return True
-        finding = asyncio.create_task(self._find(store, found))
+        finding = asyncio.create_task(
+            first_start.become_member(self._settings, store, found, self._call, self._trust.begin)
+        )
         if not await self._unless_stopped(finding):
             return False
         found.cluster, found.waiting_for = finding.result(), ""
@@ -438,35 +436,6 @@ class Agent:
             return False
         task.result()
         return True
-
-    async def _find(self, store: SqliteLog, found: bootstrap.Bootstrap) -> Cluster:
-        """Form a cluster or join one, and store the record of the cluster."""
-        settings, me = self._settings, found.hello()
-        formed = (
-            bootstrap.Outside("", settings.join_targets) if settings.join else await found.find()
-        )
-        if isinstance(formed, Cluster):
-            identity.join(store, formed)
-            log.info(
-                "this node now belongs to cluster %s; its members are %s",
-                formed.cluster_id,
-                ", ".join(member.name for member in formed.members),
-            )
-            return formed
-        mine = Identity(identity.FORMAT, me.name, me.incarnation)
-        joining = Joining(
-            mine,
-            settings.peer_advertise,
-            formed.addresses,
-            settings.join_as,
-            partial(call_any, self._call),
-            returning=not settings.join,
-            ticket=settings.join_ticket,
-        )
-        cluster_id, addresses = await joining.run(self._node.wait_for, self._trust.begin)
-        identity.join_later(store, cluster_id, addresses)
-        log.info("this node was added to cluster %s", cluster_id)
-        return Cluster(cluster_id, [])
 
     def _handle_signals(self) -> None:
         loop = asyncio.get_running_loop()

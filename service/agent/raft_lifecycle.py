@@ -44,6 +44,7 @@ from service.agent.tasks.session_expiry import SessionExpiry
 from service.agent.worker_requests import WorkerRequests
 from service.ipc.membership import Health
 from service.process.gc_tuning import return_free_memory
+from service.settings.rules import seeds
 
 log = logging.getLogger(__name__)
 
@@ -250,13 +251,11 @@ class RaftLifecycle:
             if origin.credential is None or not self._trust.revocation(origin.credential):
                 other.hear(received.cluster_id, received.address, received.members)
 
-        seeds = [str(member.address) for member in settings.members]
-        seeds += [target for target in settings.join_targets if "://" not in target]
         made = Discovery(
             server,
             self._node.cluster_id,
             settings.peer_advertise,
-            seeds=seeds,
+            seeds=[seed for seed in seeds(settings) if "://" not in seed],
             call=self._call,
             on_other_cluster=hear,
         )

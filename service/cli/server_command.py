@@ -103,6 +103,8 @@ def _invited(
                 invited.provide_secret(place)
         if "initial_cluster" in given:
             settings.pop("join", None)
+    if "discover" in given:
+        settings.pop("join", None)
     return {
         f"{PREFIX}{name.upper()}": value for name, value in settings.items() if name not in given
     }

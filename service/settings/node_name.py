@@ -22,6 +22,15 @@ def host_name() -> str:
     return re.sub(r"[^A-Za-z0-9._-]", "-", socket.gethostname())[:63].lstrip("._-") or "node"
 
 
+def host_address(*, is_ipv6: bool) -> str:
+    """The IP address from which this host uses its default route; empty if it has no such route."""
+    family, far = (socket.AF_INET6, "2001:db8::1") if is_ipv6 else (socket.AF_INET, "203.0.113.1")
+    with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
+        probe.connect((far, 9))  # only chooses a route, and sends nothing
+        return str(probe.getsockname()[0])
+    return ""
+
+
 def remember_name(data_dir: Path, name: str) -> None:
     """Store the name in the data directory. If this fails, the next start tries again."""
     if _stored_name(data_dir) != name:

@@ -11,7 +11,7 @@ from tempfile import gettempdir
 from kvorum.addresses import WILDCARDS, Address, parse_address
 from service.certificates.checks import Files
 from service.settings.addresses import parse_members
-from service.settings.node_name import host_name
+from service.settings.node_name import host_address, host_name
 from service.settings.table import SETTINGS, Settings
 
 SOCKET_PATH_BYTES_MAX = 100
@@ -51,8 +51,10 @@ def derive(settings: Settings) -> Settings:
     peer = (
         settings.peer_advertise
         or own.get(settings.name)
-        or _reachable(settings.peer_bind, host_name())
+        or _reachable(settings.peer_bind, _own_host(settings))
     )
+    peer = str(parse_address(peer))  # "[$(POD_IP)]:8300" may put an IPv4 address in brackets
+    port = parse_address(settings.peer_bind).port
     api = settings.api_advertise or _reachable(settings.api_bind, parse_address(peer).host)
     files = {
         name: getattr(settings, name).absolute()
@@ -67,9 +69,17 @@ def derive(settings: Settings) -> Settings:
         data_dir=data_dir,
         socket_path=socket_path,
         peer_advertise=peer,
-        api_advertise=api,
+        api_advertise=str(parse_address(api)),
+        discover=settings.discover and str(parse_address(settings.discover, port)),
         **files,
     )
+
+
+def seeds(s: Settings) -> tuple[str, ...]:
+    """The places where the settings suggest other nodes: ``host:port``, or the URL of an API."""
+    if s.discover:
+        return (s.discover,)
+    return s.join_targets or tuple(str(one.address) for one in s.members if one.name != s.name)
 
 
 def peer_files(s: Settings) -> Files | None:
@@ -90,6 +100,14 @@ def https_files(s: Settings) -> Files | None:
         files = own._replace(key=files.key)
     clients = None if s.api_tls_client_ca == Path() else s.api_tls_client_ca
     return files._replace(client_authority=clients)
+
+
+def _own_host(s: Settings) -> str:
+    """How other nodes reach this host. Where nodes share a DNS name, their own host names are often
+    unknown to each other, or point to an old address.
+    """
+    is_ipv6 = ":" in parse_address(s.peer_bind).host
+    return (s.discover and host_address(is_ipv6=is_ipv6)) or host_name()
 
 
 def _reachable(bind: str, host: str) -> str:
@@ -122,6 +140,10 @@ def _address_rules(s: Settings) -> Iterator[Rule]:
         not (s.join and s.initial_cluster),
         f"join: {s.join!r} can't be given with initial_cluster;",
         " a node forms a cluster or joins one",
+    )
+    yield _rule(
+        not (s.discover and (s.join or s.initial_cluster)),
+        f"discover: {s.discover!r} can't be given with join or initial_cluster; it replaces both",
     )
     yield _rule(
         s.api_bind != s.peer_bind,
@@ -160,7 +182,7 @@ def _security_rules(s: Settings) -> Iterator[Rule]:
         len(missing) in {0, len(_CERTIFICATE)},
         f"{', '.join(missing)}: not set, although other files of the certificate are set",
     )
-    has_peers = bool(s.join) or any(member.name != s.name for member in s.members)
+    has_peers = bool(seeds(s))
     yield _rule(
         s.peer_tls == "off" or not has_peers or not missing,
         needs_certificate(s.name),

@@ -52,7 +52,8 @@ class Settings(RaftSettings):
         "The address that other nodes use.",
         form="address",
         derived=(
-            "this node's entry in `initial_cluster`, or `peer_bind`; for a wildcard the host's name"
+            "this node's entry in `initial_cluster`, or `peer_bind`; for a wildcard the host's"
+            " name, or with `discover` its IP address"
         ),
     )
     peer_tls: str = _row(
@@ -131,6 +132,16 @@ class Settings(RaftSettings):
     )
     start_command: str = _row(
         "", "The command to suggest when a node is down. NODE stands for its name.", form="text"
+    )
+    discover: str = _row(
+        "",
+        "A DNS name that lists all nodes, ready or not. A node with an empty data directory joins"
+        " their cluster, or forms one with them. Use the same name on all nodes.",
+        form="host",
+        cluster=True,
+    )
+    expect: int = _row(
+        3, "With `discover`: a new cluster needs this many nodes.", unit="nodes", range=(1, 99)
     )
     initial_cluster: str = _row(
         "",

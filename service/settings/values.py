@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from kvorum.addresses import parse_address
-from service.settings.addresses import NAME, NAME_RULE, parse_targets
+from service.settings.addresses import NAME, NAME_RULE, PEER_PORT, parse_targets
 from service.settings.sources import PREFIX
 
 Value = str | int | float | Path
@@ -62,6 +62,7 @@ _FORMS = {
     "path": "a path",
     "name": NAME_RULE,
     "address": "host:port, or [IPv6]:port",
+    "host": "a host name, or host:port; the default is the port of peer_bind",
     "members": "name=http://host:port, with commas between the members",
     "targets": "http://host:port of an HTTP API or host:port of a peer, with commas between them",
     "url": "redis://host:port/database, rediss://… or unix://…",
@@ -133,6 +134,8 @@ def _check_text(row: Setting, text: str) -> None:
         raise ValueError("")
     if row.form == "address":
         parse_address(text)
+    elif row.form == "host":
+        parse_address(text, PEER_PORT)
     elif row.form == "targets":
         parse_targets(text)
     elif row.form == "networks":

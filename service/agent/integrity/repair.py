@@ -13,7 +13,7 @@ files may contain the last copy of some writes, and the node waits until both co
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -37,6 +37,7 @@ from service.agent.membership.identity import (
 from service.agent.membership.joining import way_to
 from service.ipc import membership as asking
 from service.settings import Settings
+from service.settings.rules import seeds
 
 log = logging.getLogger(__name__)
 
@@ -76,13 +77,8 @@ class Repair:
     def __init__(self, settings: Settings, call: Call) -> None:
         self._settings = settings
         self._data_dir = settings.data_dir
-        targets: Sequence[str] = settings.join_targets
-        if not settings.join:
-            targets = [
-                str(member.address) for member in settings.members if member.name != settings.name
-            ]
         self._times: deque[float] = deque(maxlen=REPAIRS_MAX)
-        self._ways = [(target, way_to(target, call)) for target in targets]
+        self._ways = [(target, way_to(target, call)) for target in seeds(settings)]
 
     async def heal(
         self, damage: StorageCorrupt, report: Callable[[str], None] = lambda _reason: None
@@ -145,8 +141,8 @@ class Repair:
         if not self._ways:
             raise _refused(
                 damage,
-                "the settings initial_cluster and join name no other node, so this may be the last"
-                " copy of the data",
+                "the settings discover, initial_cluster and join name no other node, so this may be"
+                " the last copy of the data",
             )
         log.warning(
             "%s; this node asks the other members whether it can safely discard its data",

@@ -1,23 +1,23 @@
-"""Forms a new cluster from nodes that have no data and whose settings list the same initial
-members.
+"""Finds the cluster of a node without data, or forms a new cluster (decision 54).
 
-Until a node belongs to a cluster, it repeatedly asks the other initial members to describe
-themselves (:class:`Hello`). The cluster can form when all members respond, none of them has data,
-and all of them list the same members. The member whose name comes first in sorted order then
-creates the record of the cluster, and the other members copy this record. A node copies the record
-only if the record contains the node's own incarnation (the id of its data directory). A member that
-sends an invalid response counts as missing, and the node logs a warning with the member's address.
+Until a node belongs to a cluster, it repeatedly asks the other nodes to describe themselves
+(:class:`Hello`). Their addresses come from the setting ``initial_cluster``, or from a DNS name
+(:class:`Search`).
 
-If the record does not contain a node's incarnation, the node was started too late, or has returned
-with an empty disk. Such a node is :class:`Outside` the cluster and must ask to join
-(:mod:`service.agent.membership.joining`).
+1. If a node responds as a member, no cluster forms. If the record of its cluster contains this
+   node's incarnation (the id of its data directory), this node copies the record. Otherwise this
+   node is :class:`Outside`, and must ask to join (:mod:`service.agent.membership.joining`).
+2. If all addresses respond, and enough nodes are empty, this node proposes them as the founders.
+   It never leaves out a name that it has proposed before, even after a restart.
+3. If all founders propose the same, the one with the first name creates the record of the cluster.
 
-A second cluster can't form while any member of the first cluster responds.
+So two clusters can't form with a common node: one proposal of this node would contain the other,
+and the larger one needs the consent of the node that has created the smaller cluster.
 """
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from typing import NamedTuple
 from uuid import uuid4
 
@@ -36,7 +36,10 @@ PATH = "/kvorum/v1/hello"
 VERSION = 1
 ASK_SECONDS = 1.0
 PAUSE_SECONDS = 0.1
-SAY_EVERY = 100  # rounds between two equal log lines
+QUICK_ROUNDS = 100
+"""After this many rounds, the pauses are five times as long, because each request needs a TLS
+handshake.
+"""
 
 Call = Callable[[str, str, bytes, float], Awaitable[tuple[int, bytes]]]
 
@@ -52,6 +55,12 @@ class Hello(msgspec.Struct, frozen=True):
     :param acl_enabled: whether access control is on; see
         :attr:`service.agent.tasks.acl_switch.AclSwitch.own`.
     :param acl_denies: whether access control refuses requests without a matching rule.
+    :param address: the node's setting ``peer_advertise``; empty without ``discover``.
+    :param discover: the node's setting ``discover``.
+    :param votes: False if the node only wants to join, and takes no part in forming a cluster.
+    :param founders: maps the name of each founder that the node proposes to its incarnation; empty
+        while it proposes none. Version 1.0 does not send this field.
+    :param found: the id of the cluster that the node has found and wants to join.
     """
 
     version: int
@@ -62,23 +71,52 @@ class Hello(msgspec.Struct, frozen=True):
     level: int = FIRST
     acl_enabled: bool = False
     acl_denies: bool = False
+    address: str = ""
+    discover: str = ""
+    votes: bool = True
+    founders: dict[str, str] | None = None
+    found: str = ""
+
+
+class Search(NamedTuple):
+    """How a node finds the others by a DNS name.
+
+    :param name: the setting ``discover``, with its port.
+    :param expect: the smallest number of founders.
+    :param address: this node's setting ``peer_advertise``.
+    :param resolve: returns the addresses behind the name as ``host:port``, or raises OSError.
+    :param proposed: the names that this node has proposed as founders before its last start.
+    :param keep: stores these names on the disk.
+    :param votes: see :class:`Hello`.
+    """
+
+    name: str
+    expect: int
+    address: str
+    resolve: Callable[[], Awaitable[Sequence[str]]]
+    proposed: Collection[str]
+    keep: Callable[[Collection[str]], None]
+    votes: bool = True
 
 
 class Outside(NamedTuple):
     """The result of :meth:`Bootstrap.find` when a cluster exists but does not contain this node.
 
-    :param addresses: the addresses of the initial members that belong to the cluster.
+    :param addresses: the addresses at which members of the cluster have responded.
     """
 
     cluster_id: str
     addresses: tuple[str, ...]
 
 
-class Bootstrap:
-    """Forms a new cluster together with the other initial members, or finds the cluster that
-    already exists.
+class _Waiting(Exception):
+    """No cluster can form at the moment. The message says why."""
 
-    :param members: the initial members, including this node.
+
+class Bootstrap:
+    """See the module's docstring.
+
+    :param members: the initial members, including this node; empty with ``search``.
     :param cluster: the cluster to which the node already belongs; None if it belongs to no cluster.
     :param call: a function that sends one request to a peer. The function takes the peer's address,
         the path, the body and the timeout in seconds. It returns the status and the body of the
@@ -93,6 +131,8 @@ class Bootstrap:
         cluster: Cluster | None,
         call: Call,
         acl: Callable[[], tuple[bool, bool]] = lambda: (False, False),
+        *,
+        search: Search | None = None,
     ) -> None:
         self.cluster = cluster
         self.waiting_for = "" if cluster else "the cluster is not formed yet"
@@ -101,11 +141,17 @@ class Bootstrap:
         self._members = {member.name: str(member.address) for member in members}
         self._initial = sorted(f"{name}={address}" for name, address in self._members.items())
         self._call = call
+        self._search = search
+        self._needed = set(search.proposed if search else ())  # no cluster forms without them
+        self._founders: dict[str, str] = {}
+        self._found = ""
         self._warned: dict[str, str] = {}  # the last warning for each address
         self._causes: dict[str, str] = {}  # why the last request to an address has failed
+        self._news = diagnosis.News()
 
     def hello(self) -> Hello:
         """The description of this node."""
+        search = self._search
         return Hello(
             VERSION,
             self._identity.name,
@@ -114,6 +160,11 @@ class Bootstrap:
             self.cluster,
             FEATURE_LEVEL,
             *self._acl(),
+            address=search.address if search else "",
+            discover=search.name if search else "",
+            votes=search is None or search.votes,
+            founders=self._founders,
+            found=self._found,
         )
 
     async def answer(self, _body: bytes, _origin: Origin = PLAIN) -> tuple[int, bytes]:
@@ -127,33 +178,52 @@ class Bootstrap:
             record. If this node is not a member, the addresses at which it can ask to join.
         :raises FormationFailed: when the settings of the members do not match.
         """
-        said, rounds = "", 0
+        rounds = 0
         while True:
-            hellos = await self._ask_all()
-            found = self._take_over(hellos) or self._form(hellos)
-            if found is not None:
-                return found
-            if self.waiting_for != said or rounds % SAY_EVERY == 0:
+            try:
+                return await self._round()
+            except _Waiting as reason:
+                self.waiting_for = diagnosis.printable(str(reason))
+            if self._news.is_new(self.waiting_for):
                 log.info("%s", self.waiting_for)
-                said = self.waiting_for
             rounds += 1
-            await asyncio.sleep(PAUSE_SECONDS)
+            await asyncio.sleep(PAUSE_SECONDS * (1 if rounds < QUICK_ROUNDS else 5))
 
-    async def _ask_all(self) -> dict[str, Hello]:
-        others = [
-            (name, address)
-            for name, address in self._members.items()
-            if name != self._identity.name
-        ]
-        answers = await asyncio.gather(*(self._ask(address) for _, address in others))
-        return {
-            name: answer
-            for (name, _), answer in zip(others, answers, strict=True)
-            if answer is not None
-        }
+    async def _round(self) -> Cluster | Outside:
+        """Ask all nodes once, and take the next step. Rounds never overlap, so a node that proposes
+        a founder has handled every response of this founder's earlier incarnations.
+        """
+        proposal: dict[str, str] = {}
+        try:
+            addresses = await self._addresses()
+            self._causes.clear()
+            answers = await asyncio.gather(*map(self._ask, addresses))
+            hellos = {at: one for at, one in zip(addresses, answers, strict=True) if one}
+            if found := self._take_over(hellos):
+                return found
+            self._found = ""
+            founders = (
+                self._discovered(self._search, addresses, hellos)
+                if self._search
+                else self._listed(hellos)
+            )
+            proposal = {one.name: one.incarnation for one in founders}
+            return self._form(founders, proposal, hellos.values())
+        finally:
+            self._founders = proposal
+
+    async def _addresses(self) -> Sequence[str]:
+        if self._search is None:
+            return [at for name, at in self._members.items() if name != self._identity.name]
+        try:
+            return sorted(await self._search.resolve())
+        except OSError as error:
+            raise _Waiting(
+                f"waiting for the name {self._search.name}, which can't be resolved ({error}); it"
+                " must also list the nodes that are not ready"
+            ) from error
 
     async def _ask(self, address: str) -> Hello | None:
-        self._causes.pop(address, None)
         try:
             hello = await ask_hello(self._call, address)
         except OSError as error:
@@ -177,66 +247,138 @@ class Bootstrap:
             log.warning("%s; this node asks again", text)
 
     def _take_over(self, hellos: dict[str, Hello]) -> Cluster | Outside | None:
-        """Look for the record of an existing cluster in the members' responses.
+        """Look for the record of an existing cluster in the responses.
 
-        :returns: None if no cluster exists yet. Otherwise the record of the cluster if this node is
-            a member, or the addresses where the node can ask to join.
+        :returns: the record of the cluster if this node is a member, or the addresses where the
+            node can ask to join. None if no member of this node's cluster has responded.
         """
-        formed = {
-            name: hello.cluster for name, hello in hellos.items() if hello.cluster is not None
-        }
-        for cluster in formed.values():
-            if cluster.member(self._identity.incarnation) is not None:
-                return cluster
-        if not formed:
-            return None
-        cluster_id = next(iter(formed.values())).cluster_id
         me = self._identity
-        log.warning(
-            "cluster %s has no member %s with the id %s: this node lost its data or started late",
-            cluster_id,
-            me.name,
-            me.incarnation,
-        )
-        return Outside(cluster_id, tuple(self._members[name] for name in formed))
+        clusters: dict[str, list[str]] = {}
+        for address, hello in hellos.items():
+            if hello.cluster is None:
+                continue
+            if hello.cluster.member(me.incarnation) is not None:
+                return hello.cluster
+            # A member without the setting may be older than the name.
+            if self._search is None or hello.discover in {"", self._search.name}:
+                clusters.setdefault(hello.cluster.cluster_id, []).append(address)
+                self._needed |= {hello.name} if hello.votes else set()
+        if not clusters:
+            return None
+        if self._search and len(clusters) > 1:
+            listed = "; ".join(f"{one} at {', '.join(at)}" for one, at in sorted(clusters.items()))
+            raise _Waiting(f"waiting until {self._search.name} lists only one cluster: {listed}")
+        cluster_id, addresses = next(iter(clusters.items()))
+        if cluster_id != self._found:
+            log.log(
+                logging.INFO if self._search else logging.WARNING,
+                "cluster %s has no member %s with the id %s: this node lost its data or started"
+                " late",
+                cluster_id,
+                me.name,
+                me.incarnation,
+            )
+        self._found = cluster_id
+        return Outside(cluster_id, tuple(addresses))
 
-    def _form(self, hellos: dict[str, Hello]) -> Cluster | None:
-        """Create the record of a new cluster if all members have responded, none of them belongs to
-        a cluster, and this node's name comes first in sorted order. Otherwise return None.
+    def _listed(self, hellos: dict[str, Hello]) -> list[FormedMember]:
+        """The founders from ``initial_cluster``, if all of them have responded.
 
         :raises FormationFailed: when the settings of the members do not match.
         """
-        for name, hello in hellos.items():
+        incarnations = {self._identity.name: self._identity.incarnation}
+        for name, address in self._members.items():
+            if (hello := hellos.get(address)) is None:
+                continue
             if hello.name != name:
                 raise FormationFailed(
-                    f"{self._members[name]} was expected to be {name!r}, but is node {hello.name!r}"
+                    f"{address} was expected to be {name!r}, but is node {hello.name!r}"
                 )
             if hello.initial != self._initial:
                 raise FormationFailed(
                     f"{name} has the initial members {', '.join(hello.initial)}; this node"
                     f" has {', '.join(self._initial)}"
                 )
-        if any(hello.cluster is not None for hello in hellos.values()):
-            return None
-        missing = sorted(set(self._members) - set(hellos) - {self._identity.name})
-        if missing:
-            self.waiting_for = f"waiting for {', '.join(missing)} to form the cluster" + "".join(
-                f" ({name}: {cause})"
-                for name in missing
-                if (cause := self._causes.get(self._members[name]))
-            )
-            return None
-        if self._identity.name != min(self._members):
-            self.waiting_for = f"waiting for {min(self._members)} to form the cluster"
-            return None
-        incarnations = {hello.name: hello.incarnation for hello in hellos.values()} | {
-            self._identity.name: self._identity.incarnation
-        }
-        members = [
+            incarnations[name] = hello.incarnation
+        if missing := {name: at for name, at in self._members.items() if name not in incarnations}:
+            raise self._silence(missing)
+        return [
             FormedMember(name, incarnations[name], address)
             for name, address in sorted(self._members.items())
         ]
-        return Cluster(str(uuid4()), members)
+
+    def _discovered(
+        self, search: Search, addresses: Sequence[str], hellos: dict[str, Hello]
+    ) -> list[FormedMember]:
+        """The founders behind a DNS name, if nothing suggests that a cluster exists. Their names
+        are on the disk when this method returns.
+        """
+        if not search.votes:
+            raise _Waiting(f"waiting for a cluster at {search.name}, to join it")
+        if silent := {address: address for address in addresses if address not in hellos}:
+            raise self._silence(silent, f"; {search.name} lists them, so they may be members")
+        founders = _founders_among(hellos, search.name)
+        # An answer without this node is older than this node, and may lack others, too.
+        if all(one.incarnation != self._identity.incarnation for one in founders.values()):
+            raise _Waiting(f"waiting until {search.name} lists this node")
+        if len(founders) < search.expect:
+            raise _Waiting(
+                f"waiting for {search.expect} nodes to form the cluster; {search.name} lists only"
+                f" {', '.join(sorted(founders))}"
+            )
+        if missing := sorted(self._needed - founders.keys()):
+            raise _Waiting(
+                f"waiting until {search.name} lists {', '.join(missing)} again, which may have a"
+                " cluster; if they are gone for good, restart this node with an empty data"
+                " directory"
+            )
+        if founders.keys() != self._founders.keys():
+            search.keep(founders.keys())
+            self._needed = set(founders)
+        return [founders[name] for name in sorted(founders)]
+
+    def _silence(self, missing: dict[str, str], remark: str = "") -> _Waiting:
+        """:param missing: maps the label of each node that has not responded to its address."""
+        causes = "".join(
+            f" ({label}: {cause})"
+            for label, address in sorted(missing.items())
+            if (cause := self._causes.get(address))
+        )
+        return _Waiting(
+            f"waiting for {', '.join(sorted(missing))} to form the cluster{causes}{remark}"
+        )
+
+    def _form(
+        self, founders: list[FormedMember], proposal: dict[str, str], hellos: Collection[Hello]
+    ) -> Cluster:
+        """Create the record of a new cluster, if this node is the first of the founders, and all
+        others propose the same.
+        """
+        first = founders[0].name
+        if first != self._identity.name:
+            raise _Waiting(f"waiting for {first} to form the cluster")
+        others = {one.name for one in hellos if one.votes and one.founders not in (None, proposal)}
+        if others := others - {first}:
+            raise _Waiting(
+                f"waiting until {', '.join(sorted(others))} can also reach exactly"
+                f" {', '.join(proposal)}"
+            )
+        return Cluster(str(uuid4()), founders)
+
+
+def _founders_among(hellos: dict[str, Hello], name: str) -> dict[str, FormedMember]:
+    """The nodes behind a DNS name that want to form a cluster, by their names."""
+    founders: dict[str, FormedMember] = {}
+    for address, hello in hellos.items():
+        if hello.discover != name or hello.cluster is not None:
+            raise _Waiting(
+                f"waiting, because {name} lists {hello.name} at {address}, whose setting discover"
+                f" is {hello.discover or 'empty'}; it may belong to another cluster"
+            )
+        founder = FormedMember(hello.name, hello.incarnation, hello.address)
+        if hello.votes and founders.setdefault(hello.name, founder) != founder:
+            raise _Waiting(f"waiting, because {name} lists two nodes that are named {hello.name}")
+    return founders
 
 
 async def ask_hello(call: Call, address: str) -> Hello:

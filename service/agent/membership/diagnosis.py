@@ -15,6 +15,7 @@ from raft.transport.dialer import PeerRefused
 CLOCK_SECONDS_MAX = 10.0
 """A larger difference between two clocks is reported."""
 REFUSAL_BYTES_MAX = 300
+REPEAT_SECONDS = 60.0
 UNKNOWN_HOST = "its host name can't be resolved"
 OTHER_NODE = "another node responds at this address"
 
@@ -39,6 +40,26 @@ def of_error(error: Exception) -> str:
 def of_refusal(body: bytes) -> str:
     """The reason that a member has sent, in a form that is safe for logs and HTTP headers."""
     return "it reports: " + re.sub(rb"[^ -~]", b"?", body[:REFUSAL_BYTES_MAX]).decode()
+
+
+def printable(text: str) -> str:
+    """A text with parts from other nodes, in a form that is safe for logs and HTTP headers."""
+    return re.sub(r"[^ -~]", "?", text[:2_000])
+
+
+class News:
+    """Lets a node that waits log each of its reasons once a minute, even if they alternate."""
+
+    def __init__(self) -> None:
+        self._said: dict[str, float] = {}
+
+    def is_new(self, text: str) -> bool:
+        """Whether to log a text now. Texts that differ only in a duration count as equal."""
+        now, key = time.monotonic(), re.sub(r"\d+ ms", "", text)
+        self._said = {one: at for one, at in self._said.items() if now - at < REPEAT_SECONDS}
+        is_new = key not in self._said
+        self._said.setdefault(key, now)
+        return is_new
 
 
 class Clocks:

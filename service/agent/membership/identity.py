@@ -6,6 +6,7 @@ in the Raft configuration. A node that returns with an empty disk has a new inca
 configuration contains this new id, so the node can't vote and does not count toward a quorum.
 """
 
+from collections.abc import Collection
 from uuid import uuid4
 
 import msgspec
@@ -17,6 +18,7 @@ from service.errors import ForeignDirectory
 FORMAT = 1
 IDENTITY_RECORD = "identity"
 CLUSTER_RECORD = "cluster"
+FOUNDERS_RECORD = "founders"
 ADDRESSES_RECORD = "addresses"
 REMOVED_RECORD = "removed"
 MARK_RECORD = "recovery"
@@ -88,6 +90,16 @@ def load_cluster(log: SqliteLog) -> Cluster | None:
     """The cluster to which this node belongs; None if it does not belong to a cluster yet."""
     kept = log.get(CLUSTER_RECORD)
     return None if kept is None else msgspec.json.decode(kept, type=Cluster)
+
+
+def keep_founders(log: SqliteLog, names: Collection[str]) -> None:
+    """Record on disk with which nodes this node has agreed to form a cluster."""
+    log.put(FOUNDERS_RECORD, msgspec.json.encode(sorted(names)))
+
+
+def load_founders(log: SqliteLog) -> list[str]:
+    """The names that :func:`keep_founders` has stored; empty if there are none."""
+    return msgspec.json.decode(log.get(FOUNDERS_RECORD) or b"[]", type=list[str])
 
 
 def join(log: SqliteLog, cluster: Cluster) -> None:

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from kvorum.addresses import parse_address
+from service.agent.membership import diagnosis
 from service.agent.membership.bootstrap import Call
 from service.agent.membership.identity import Identity
 from service.agent.membership.member_requests import PATH, Envelope
@@ -74,7 +75,9 @@ class Joining:
     ) -> None:
         self.waiting_for = f"waiting to be added to the cluster of {', '.join(targets)}"
         self._identity = identity
-        self._targets = [(target, way_to(target, call)) for target in targets]
+        self.targets = targets
+        self._call = call
+        self._news = diagnosis.News()
         self._by_hand = role == BY_HAND
         self._returning = returning
         replaces = identity.name if returning else ""
@@ -96,18 +99,23 @@ class Joining:
             server repeats its request, and so learns the present leader.
         :raises FormationFailed: when another running node already has this name.
         """
-        said = ""
-        while True:
-            for target, ask in self._targets:
-                status, answer = await ask(asking.Members() if self._by_hand else self._wanted)
-                joined = self._judge(target, status, answer)
-                if joined and (begin is None or await self._meet_leader(answer, begin)):
-                    return joined
-                notify(self.waiting_for)
-                if self.waiting_for != said:
-                    said = self.waiting_for
-                    log.info("%s", said)
-            await asyncio.sleep(PAUSE_SECONDS)
+        while (joined := await self.attempt(notify, begin)) is None:
+            pass
+        return joined
+
+    async def attempt(self, notify: Callable[[str], None], begin: Begin | None) -> Joined | None:
+        """Like :meth:`run`, but ask each target once. After a failure, pause and return None."""
+        for target in self.targets:
+            ask = way_to(target, self._call)
+            status, answer = await ask(asking.Members() if self._by_hand else self._wanted)
+            joined = self._judge(target, status, answer)
+            if joined and (begin is None or await self._meet_leader(answer, begin)):
+                return joined
+            notify(self.waiting_for)
+            if self._news.is_new(self.waiting_for):
+                log.info("%s", self.waiting_for)
+        await asyncio.sleep(PAUSE_SECONDS)
+        return None
 
     async def _meet_leader(self, answer: dict[str, Any], begin: Begin) -> bool:
         """Call ``begin`` for the leader that a response names, and return its result."""

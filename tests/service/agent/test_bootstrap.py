@@ -263,14 +263,14 @@ def test_garbage_is_warned_of_and_asked_again(
 
     async def scenario() -> Cluster:
         network = Network()
-        network.start("n3")
+        network.say("n3", 200, hello("n3"))
         network.say("n2", 200, body)
         node = network.start("n1")
         task = asyncio.create_task(node.find())
         await rounds()
         assert not task.done()
         assert node.waiting_for == "waiting for n2 to form the cluster"
-        network.start("n2")
+        network.say("n2", 200, hello("n2"))
         return await task
 
     assert [member.name for member in run(scenario()).members] == list(NAMES)
@@ -333,7 +333,7 @@ def test_what_a_node_tells() -> None:
     status, body = asyncio.run(node.answer(b"whatever"))
     assert (status, msgspec.json.decode(body, type=Hello)) == (
         200,
-        Hello(VERSION, "n2", "n2-a", INITIAL, None, FEATURE_LEVEL),
+        Hello(VERSION, "n2", "n2-a", INITIAL, None, FEATURE_LEVEL, founders={}),
     )
     assert node.waiting_for == "the cluster is not formed yet"
     formed = network.start("n2", cluster=Cluster("c1", []))

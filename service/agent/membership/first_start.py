@@ -1,0 +1,97 @@
+"""Makes a node without data a member: it forms a cluster or joins one, as its settings say."""
+
+import asyncio
+import logging
+import socket
+from collections.abc import Callable
+from functools import partial
+
+from kvorum.addresses import Address, parse_address
+from raft.storage.sqlite import SqliteLog
+from service.agent.membership import identity
+from service.agent.membership.bootstrap import Bootstrap, Call, Search
+from service.agent.membership.identity import Cluster, Identity
+from service.agent.membership.joining import AS_VOTER, Begin, Joining
+from service.agent.membership.shared_names import call_any
+from service.settings import Settings
+
+log = logging.getLogger(__name__)
+
+
+def create_bootstrap(
+    settings: Settings,
+    me: Identity,
+    store: SqliteLog,
+    call: Call,
+    acl: Callable[[], tuple[bool, bool]],
+) -> Bootstrap:
+    """Create the object that describes this node to others, and that forms or finds the cluster.
+
+    :param acl: see :class:`Bootstrap`, also for ``call``.
+    """
+    search = None
+    if settings.discover:
+        search = Search(
+            settings.discover,
+            settings.expect,
+            settings.peer_advertise,
+            partial(_resolve, settings.discover, settings.peer_bind),
+            identity.load_founders(store),
+            partial(identity.keep_founders, store),
+            votes=settings.join_as == AS_VOTER,
+        )
+    members = () if settings.join or search else settings.members
+    return Bootstrap(me, members, identity.load_cluster(store), call, acl, search=search)
+
+
+async def become_member(
+    settings: Settings, store: SqliteLog, bootstrap: Bootstrap, call: Call, begin: Begin
+) -> Cluster:
+    """Form a cluster or join one, and store the record of the cluster.
+
+    :param begin: see :meth:`Joining.run`.
+    :raises FormationFailed: when the settings can't lead to a cluster.
+    """
+    me = bootstrap.hello()
+    joining = Joining(
+        Identity(identity.FORMAT, me.name, me.incarnation),
+        settings.peer_advertise,
+        settings.join_targets,
+        settings.join_as,
+        partial(call_any, call),
+        returning=not (settings.join or settings.discover),
+        ticket=settings.join_ticket,
+    )
+    notify = partial(setattr, bootstrap, "waiting_for")
+    joined = await joining.run(notify, begin) if settings.join else None
+    while joined is None:  # the members may move between two attempts
+        found = await bootstrap.find()
+        if isinstance(found, Cluster):
+            identity.join(store, found)
+            names = ", ".join(member.name for member in found.members)
+            log.info(
+                "this node now belongs to cluster %s; its members are %s", found.cluster_id, names
+            )
+            return found
+        joining.targets = found.addresses
+        joined = await joining.attempt(notify, begin)
+    identity.join_later(store, joined.cluster_id, joined.addresses)
+    log.info("this node was added to cluster %s", joined.cluster_id)
+    return Cluster(joined.cluster_id, [])
+
+
+async def _resolve(name: str, bind: str) -> set[str]:
+    """The addresses behind a name. If the nodes have IPv4 and IPv6 addresses, only the kind on
+    which this node listens counts, because the others would never respond.
+
+    The lookup runs in a thread, and has no timeout of ours, so that lookups can't pile up.
+    """
+    host, port = parse_address(name)
+    try:
+        found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
+    except UnicodeError as error:
+        raise OSError(str(error)) from error
+    hosts = {str(address[0]) for *_, address in found}
+    is_ipv6 = ":" in parse_address(bind).host
+    usable = {one for one in hosts if (":" in one) == is_ipv6}
+    return {str(Address(one, port)) for one in usable or hosts}

@@ -1,0 +1,108 @@
+"""Whole agents with certificates form and join a cluster through one DNS name."""
+
+import asyncio
+import socket
+from typing import Any
+
+from raft.testing.servers import until
+from tests.support.agent.agent_cluster import AgentCluster, Node, run, settled
+from tests.support.cluster import free_ports
+
+NAME = "nodes.test"
+
+
+class Pods:
+    """Nodes that get a new address at each start, and a name server that a test steers.
+
+    :ivar cached: the answer for :data:`NAME`; None for the addresses of the running nodes.
+    """
+
+    def __init__(self, cluster: AgentCluster) -> None:
+        self.cached: list[str] | None = None
+        self.running: dict[str, Node] = {}
+        self.lookups = 0
+        self._cluster = cluster
+        self._port = free_ports(1)[0]
+        loop = asyncio.get_running_loop()
+        self._system = loop.getaddrinfo
+        loop.getaddrinfo = self._getaddrinfo
+
+    def hosts(self) -> list[str]:
+        """The IP addresses of the running nodes."""
+        return [node.address.partition(":")[0] for node in self.running.values()]
+
+    async def _getaddrinfo(self, host: str, port: int, **options: Any) -> list[Any]:
+        if host != NAME:
+            return await self._system(host, port, **options)
+        self.lookups += 1
+        hosts = self.hosts() if self.cached is None else self.cached
+        if not hosts:
+            raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+        return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (one, port)) for one in hosts]
+
+    def start(self, name: str, **more: str) -> Node:
+        """Start a node, by default with an empty disk."""
+        address = f"127.0.0.{len(self._cluster.nodes) + 2}:{self._port}"
+        self.running[name] = self._cluster.start(
+            self._cluster.certificate(name), name=name, peer_bind=address, discover=NAME, **more
+        )
+        return self.running[name]
+
+    async def settle(self) -> set[str]:
+        """Wait until the running nodes are the only members, and return their clusters' ids."""
+        nodes = [await settled(node) for node in self.running.values()]
+        wanted = {node.address for node in nodes}
+        await until(
+            lambda: all(
+                {one.address for one in node.server.status().configuration.members} == wanted
+                for node in nodes
+            ),
+            "all nodes know the present addresses",
+        )
+        return {node.context.cluster_id for node in nodes}
+
+
+def test_a_cluster_grows_from_one_node_which_then_loses_its_disk() -> None:
+    """With ``expect=1``, the first node forms no second cluster, whatever the name server says."""
+
+    async def scenario(cluster: AgentCluster) -> None:
+        pods = Pods(cluster)
+        pods.start("a", expect="1")
+        first = await pods.settle()
+        pods.start("b", expect="1")
+        pods.start("c", expect="1")
+        assert await pods.settle() == first
+        await pods.running["a"].stop()
+        pods.cached = []
+        empty = pods.start("a", expect="1")
+        await until(lambda: "can't be resolved" in empty.waits_for, "the node misses the name")
+        pods.cached = [pods.hosts()[0], "127.0.0.99"]
+        await until(lambda: "waiting for 127.0.0.99:" in empty.waits_for, "the node waits")
+        pods.cached = None
+        assert await pods.settle() == first
+
+    run(scenario)
+
+
+def test_all_nodes_return_with_new_addresses() -> None:
+    """The members find each other when the cache has expired, and an empty one replaces itself."""
+
+    async def scenario(cluster: AgentCluster) -> None:
+        pods = Pods(cluster)
+        for name in "abc":
+            pods.start(name)
+        first = await pods.settle()
+        assert len(first) == 1
+        for node in pods.running.values():
+            await node.knows()
+        pods.cached, old = pods.hosts(), dict(pods.running)
+        await asyncio.gather(*(node.stop() for node in old.values()))
+        pods.start("a")
+        for name in "bc":
+            pods.start(name, data_dir=old[name].flags["data_dir"])
+        before = pods.lookups
+        await until(lambda: pods.lookups > before + 6, "the nodes have got the old addresses")
+        pods.cached = None
+        assert await pods.settle() == first
+
+    run(scenario)
