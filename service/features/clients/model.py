@@ -30,7 +30,7 @@ class Rejection(msgspec.Struct, rename="pascal", frozen=True, gc=False):
         return f"{self.key} {self.rule}".strip()
 
 
-class Check(msgspec.Struct, rename="pascal", frozen=True, gc=False):
+class HealthCheck(msgspec.Struct, rename="pascal", frozen=True, gc=False):
     """What the health check of a process has found.
 
     :param failing: whether it has failed three times in a row.
@@ -72,7 +72,7 @@ class Report(msgspec.Struct, rename="pascal", omit_defaults=True, gc=False):
     source: str = ""
     rejected: Rejection | None = None
     unknown: tuple[str, ...] = ()
-    check: Check | None = None
+    check: HealthCheck | None = None
     trial: Trial | None = None
     goodbye: bool = False
 
