@@ -37,21 +37,24 @@ def kvorum(capsys: pytest.CaptureFixture[str]) -> Iterator[Run]:
     signal.signal(signal.SIGTERM, previous)
 
 
-def test_put_and_import_agree_with_the_table(client: Client, kvorum: Run, tmp_path: Path) -> None:
+def test_the_commands_agree_with_the_table(client: Client, kvorum: Run, tmp_path: Path) -> None:
     """An import that fits into one change writes nothing if one value is refused."""
     for model, prefix in {case.model.__name__: case.prefix for case in CASES}.items():
         name = f"tests.support.schema_cases:{model}"
         assert kvorum("schema", "from", name, "--prefix", prefix)[0] == 0
     for number, case in enumerate(one for one in CASES if not one.key.endswith("/")):
-        file = tmp_path / str(number) / case.key
+        folder = tmp_path / str(number)
+        file = folder / case.key
         file.parent.mkdir(parents=True)
         file.write_bytes(case.value)
-        (tmp_path / str(number) / "unknown").write_text("1")
+        (folder / "unknown").write_text("1")
         for command in (
-            ("import", tmp_path / str(number), "--prefix", case.prefix),
-            ("put", case.prefix + case.key, f"@{file}"),
+            ("kv", "import", folder, "--prefix", case.prefix),
+            ("kv", "put", case.prefix + case.key, f"@{file}"),
+            # Without instances, a rollout can only show its refusals.
+            ("apply", folder, "--prefix", case.prefix, "--yes", *["--steps=1"] * bool(case.reason)),
         ):
-            code, _out, err = kvorum("kv", *command)
+            code, _out, err = kvorum(*command)
             assert code == bool(case.reason), (case, err)
             assert not case.reason or f"422: {case.refusal}\n" in err
             assert bool(list(client.entries(case.prefix))) is not bool(case.reason)

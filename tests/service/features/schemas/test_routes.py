@@ -87,6 +87,20 @@ def test_every_way_of_writing_agrees(node: Any) -> None:
         assert node.call("DELETE", f"/v1/kv/{key}").status == 200
 
 
+def test_apply_agrees(node: Any) -> None:
+    """The plan and the write give the same reason."""
+    for prefix, schema in SCHEMAS.items():
+        bind(node, prefix, schema)
+    for case in CASES:
+        keys = [{"Key": case.prefix + case.key, "New": b64encode(case.value).decode()}]
+        for more in ({"DryRun": True}, {}):
+            body = json.dumps({"Prefix": case.prefix, "Keys": keys, **more}).encode()
+            reply = node.call("POST", "/v1/rollouts", body)
+            found = reply.status, json.loads(reply.body).get("detail", "")
+            assert found == (422 if case.reason else 200, case.refusal), (case, more)
+        node.call("DELETE", f"/v1/kv/{case.prefix}?recurse")
+
+
 def test_bind_show_and_remove(node: Any) -> None:
     """The longest prefix counts, existing values are listed, and the changes are recorded."""
     for key in ("app/a", "app/inner/a", "app-dev/a"):
