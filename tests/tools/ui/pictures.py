@@ -18,6 +18,7 @@ import requests
 
 from tests.support.cluster import Cluster, Node
 from tests.support.many_keys import add_many_keys
+from tests.support.ui.fleet import Fleet
 from tests.support.ui.shop import DATABASE, KEYS, MANAGEMENT, WITH_ACL, Api
 from tests.support.ui.tab import Tab, chromium
 from tests.tools.ui import timings
@@ -124,6 +125,45 @@ def instances(camera: Camera, api: Api) -> None:
         camera.take(name)
 
 
+def rollouts(camera: Camera, api: Api) -> None:
+    """A schema in the editor, then a good and a bad change for forty instances."""
+    tab, prefix, maria = camera.tab, "shop/prod/", "maria@laptop"
+    api.by("import").put({f"{prefix}pool_size": b"16"})
+    rule = {"type": "integer", "minimum": 1, "maximum": 32}
+    rule["description"] = "The number of connections that each instance opens to the database."
+    api.by(maria).call("PUT", f"schema/{prefix}", {"properties": {"pool_size": rule}})
+    fleet = Fleet(api, prefix, [f"shop@web-{number}" for number in range(1, 41)])
+    with fleet.running():
+        tab.open(f"keys/{prefix}pool_size?do=edit")
+        tab.type("Value", "48")
+        tab.sees("must be at most 32")
+        camera.take("schema-edit")
+        tab.type("Value", "20")
+        tab.press("Review the change")
+        tab.type("Reason", "The checkout waits for connections at noon")
+        tab.type("Your name", maria)
+        camera.take("rollout-offer")
+        tab.press("Roll out…")
+        tab.type("Bake time", "15s")
+        camera.take("rollout-start")
+        tab.press("Start the rollout")
+        tab.sees("Step 2 of 2", "h1")
+        tab.sees("10 run the change")
+        camera.take("rollout-running")
+        tab.sees("The keys are written", "h1")
+        tab.sees("Done", "h1")
+        camera.take("rollout-done")
+        bad = fleet.roll_out(api.by(maria, "Save connections"), "pool_size", b"2", ["1", "25%"], "30s")
+        camera.take("key-rollout", f"keys/{prefix}pool_size")
+        tab.open(f"rollouts/{bad}")
+        tab.page.wait_for_timeout(8000)  # the picture shall show some progress
+        fleet.problem = "no free connection to the database"
+        tab.sees("Withdrawn", "h1")
+        camera.take("rollout-withdrawn")
+    camera.take("rollouts", "rollouts")
+    camera.take("changes-rollouts", f"changes?prefix={prefix}")
+
+
 def reverting(camera: Camera) -> None:
     """A change, and its revert after a later change of the same key."""
     camera.tab.open("changes?author=maria@laptop")
@@ -216,6 +256,7 @@ def tour(camera: Camera, cluster: Cluster, keys: int) -> None:
         reverting(camera)
         instances(camera, api)
         editing(camera, api)
+        rollouts(camera, api)
         failures(camera, cluster, api, cluster.nodes[-1])
     if keys:
         cluster.start_all()

@@ -36,6 +36,7 @@ class RolloutDocument(TypedDict):
     Prefix: str
     Steps: list[str]
     Bake: str
+    Promoted: Annotated[bool, note("Whether someone has cut the steps short.")]
     Total: Annotated[int, note("The number of instances that use the keys.")]
     Failed: Annotated[list[str], note("The instances that have caused the withdrawal.")]
     Count: Annotated[int, note("The number of changed keys.")]
@@ -61,6 +62,7 @@ def describe(rollout: Rollout) -> RolloutDocument:
         Prefix=key_text(rollout.prefix, exact=False),
         Steps=rollout.steps,
         Bake=format_duration(rollout.bake_ms * 1_000_000),
+        Promoted=rollout.promoted,
         Total=rollout.total,
         Failed=rollout.failed,
         Count=rollout.count,

@@ -19,6 +19,7 @@ import { overviewPage } from "./overview/page.js";
 import { button, linkButton } from "./parts/form.js";
 import { pageHead } from "./parts/layout.js";
 import { failure } from "./parts/notice.js";
+import { rolloutsPage } from "./rollouts/page.js";
 
 // Besides the router's fields, each page finds the response of /v1/ui/context in `visit.context`.
 // Its field `history` is the result of `findHistory`.
@@ -26,6 +27,7 @@ const SECTIONS = new Map([
   ["", { title: "Overview", page: overviewPage, showsCluster: true }],
   ["keys", { title: "Keys", page: keysPage }],
   ["changes", { title: "Changes", page: changesPage }],
+  ["rollouts", { title: "Rollouts", page: rolloutsPage }],
   ["search", { title: "Search", page: searchPage }],
   ["live", { title: "Live", page: livePage, showsCluster: true }],
   ["members", { title: "Members", page: membersPage, showsCluster: true }],

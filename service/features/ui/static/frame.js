@@ -36,7 +36,7 @@ export function showSection(name, query) {
   const search = find("#search input");
   // A page can reload by itself while the user types.
   if (document.activeElement !== search) search.value = name === "search" ? query.get("q") : "";
-  const current = name === "search" ? "keys" : name;
+  const current = { search: "keys", rollouts: "changes" }[name] ?? name;
   for (const link of document.querySelectorAll("[data-section]")) {
     link.ariaCurrent = link.dataset.section === current ? "page" : null;
   }

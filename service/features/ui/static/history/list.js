@@ -6,9 +6,11 @@ import { h } from "../lib/dom.js";
 import { go } from "../lib/router.js";
 import { token } from "../lib/token.js";
 import { counted, duration, number } from "../lib/words.js";
-import { field, form, input } from "../parts/form.js";
+import { field, form, input, linkButton } from "../parts/form.js";
 import { pageHead, section, separated } from "../parts/layout.js";
 import { failure } from "../parts/notice.js";
+import { prefixLink } from "../rollouts/parts.js";
+import { rolloutOf, rolloutsHref } from "../rollouts/record.js";
 import { changes as changedLines, splitLines } from "../values/diff.js";
 import { followed } from "./follow.js";
 import {
@@ -64,7 +66,7 @@ export async function listPage(visit) {
     pageHead("Who changed what, and why", [
       "“Revert” undoes one change and keeps the later ones. It shows the difference first.",
       context.acl.enabled && " You see only what your token may read.",
-    ]),
+    ], linkButton("Rollouts", rolloutsHref(path))),
     valuesNotice(context),
     filterForm(path, author),
     start ? draw(await load()) : await followed(visit, filter, load, draw),
@@ -101,14 +103,23 @@ function row(change, revert) {
   return h("li",
     h("time", { onpointerenter: Time && showAge }, when(change)),
     h("div",
-      h("p", who(change), Kind === "keys" ? [" ", effect(change)] : [": ", untrusted(Summary)]),
+      h("p", Kind === "keys" ? [who(change), " ", effect(change)] : event(change)),
       Boolean(Reason) && h("p.reason", "“", untrusted(Reason), "”"),
-      Kind === "keys" && Summary && h("p.reason", "This ", summaryOf(change), "."),
+      Kind === "keys" && Summary
+        && h("p.reason", !rolloutOf(change) && "This ", summaryOf(change), "."),
       revert && h("p.reason", h("strong", "Reverted"), " by ", changeLink(revert), ".")),
     h("div.actions",
       h("a", { href: changeHref(Index) }, name),
       Kind === "keys"
         && h("a", { href: revertHref(Index), "aria-label": `Revert: ${name}` }, "Revert")));
+}
+
+/** A change without keys. Schemas and rollouts belong to a folder. */
+function event(change) {
+  const { Prefix, Actor, Author, Address } = change;
+  if (!Prefix) return [who(change), ": ", summaryOf(change)];
+  const hasAuthor = Boolean(Actor || Author || Address);
+  return [hasAuthor && [who(change), " in "], prefixLink(change), ": ", summaryOf(change)];
 }
 
 const verbOf = ({ Old, New }) =>

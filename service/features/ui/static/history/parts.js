@@ -7,6 +7,7 @@ import { counted, moment, number, size } from "../lib/words.js";
 import { command, shellWord } from "../parts/command.js";
 import { facts, quiet } from "../parts/layout.js";
 import { notice } from "../parts/notice.js";
+import { rolloutHref, rolloutOf } from "../rollouts/record.js";
 import { diffView } from "../values/diff-view.js";
 import { textOf } from "../values/formats.js";
 import { concealed, looksSecret } from "../values/secrets.js";
@@ -21,11 +22,15 @@ export const changeLink = (index) => h("a", { href: changeHref(index) }, `change
 
 /** The index of the change that a change has reverted, or null. Only the node writes a summary. */
 export const revertedIndex = ({ Summary }) =>
-  Number(Summary?.match(/^reverted change (\d+)$/)?.[1]) || null;
+  Number(Summary?.match(/^(?:rollout \d+ was withdrawn, and )?reverted change (\d+)$/)?.[1]) || null;
 
-/** The summary of a change. It begins with a verb. */
-export const summaryOf = (change) =>
-  (revertedIndex(change) ? ["reverted ", changeLink(revertedIndex(change))] : untrusted(change.Summary));
+/** The summary of a change, with a link to the change or the rollout that it names. */
+export function summaryOf(change) {
+  const [id, reverted] = [rolloutOf(change), revertedIndex(change)];
+  if (!id) return reverted ? ["reverted ", changeLink(reverted)] : untrusted(change.Summary);
+  const name = `Rollout ${id}`;
+  return [h("a", { href: rolloutHref(id) }, name), untrusted(change.Summary.slice(name.length))];
+}
 
 export const notVerified = () => h("span.explained", { title: UNVERIFIED }, "not verified");
 
@@ -52,13 +57,14 @@ export function why({ Reason, Summary }) {
 }
 
 export function changeFacts(change) {
-  const { Actor, Author, Address, Reason, Summary, Index } = change;
+  const { Actor, Author, Address, Reason, Summary, Index, Prefix } = change;
   const others =
     h("a", { href: `changes?author=${encodeURIComponent(Author)}` }, untrusted(Author));
   return facts({
     Change: number(Index),
     Reason: Reason ? untrusted(Reason) : quiet("No reason given"),
     ...(Summary && { Effect: summaryOf(change) }),
+    ...(Prefix && { Folder: untrusted(Prefix) }),
     Time: when(change, "medium"),
     ...(Actor && { Token: [tokenName(Actor), h("br"), h("small", Actor.Accessor)] }),
     ...(Author && { Author: [others, h("br"), h("small", `Not verified. ${UNVERIFIED}`)] }),

@@ -2,6 +2,7 @@
 
 import { reasonFields, reasonInput } from "../keys/parts.js";
 import { exactName, pathOfExact } from "../keys/paths.js";
+import { schemaWarning } from "../keys/schema.js";
 import { readKey, writeTogether } from "../keys/store.js";
 import { toBytes, toLatin1 } from "../lib/bytes.js";
 import { h } from "../lib/dom.js";
@@ -84,7 +85,10 @@ function revertForm(change, plan, isForced) {
   const control = isForced
     ? h("button.button.bad", `Revert ${keys} and drop the later changes`)
     : h("button.primary", `Revert ${keys}`);
-  const differences = differenceList(plan.Keys.map(differenceOf), TITLES, plan.Count);
+  const differences = [
+    schemaWarning(plan.Warnings),
+    differenceList(plan.Keys.map(differenceOf), TITLES, plan.Count),
+  ];
   return confirmation(change, differences, control, async (reason) => {
     // A forced revert checks nothing, so it could drop a change that the user has not seen.
     const now = isForced ? await planRevert(change.Index, true) : plan;

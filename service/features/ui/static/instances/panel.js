@@ -3,20 +3,18 @@
 import { untrusted } from "../history/parts.js";
 import { request } from "../lib/api.js";
 import { h, patch } from "../lib/dom.js";
+import { poll, sleep } from "../lib/poll.js";
 import { counted, listed, number } from "../lib/words.js";
 import { button } from "../parts/form.js";
+import { rolloutLink } from "../rollouts/parts.js";
 import { instanceMarks, stateMark } from "./marks.js";
 
-const PAUSE_MS = { usual: 2000, empty: 5000, max: 15_000 };
-/** Each request makes the node ask all other nodes, so slow responses lead to long pauses. */
-const PAUSE_PER_RESPONSE_TIME = 10;
+const PAUSE_MS = { usual: 2000, empty: 5000 };
 const FIRST_RESPONSE_MS = 150;
 const ROWS = { folded: 3, unfolded: 200 };
 const REASONS_MAX = 3;
 /** The token may not read all of the keys, or the server can't list clients. */
 const UNAVAILABLE = [403, 404, 501];
-
-const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 
 /**
  * An element that follows the instances of a "key" or a "prefix" until `signal` fires.
@@ -33,7 +31,6 @@ export async function instancePanel(kind, path, signal) {
 
   /** Return the time until the next update, or null if there is no point in one. */
   async function update() {
-    const start = performance.now();
     try {
       const { body, headers } = await request("GET", `clients?${kind}=${path}`);
       list = { ...body, isFiltered: headers.has("X-Consul-Results-Filtered-By-ACLs") };
@@ -43,21 +40,9 @@ export async function instancePanel(kind, path, signal) {
     } finally {
       draw();
     }
-    const least = list?.Clients.length ? PAUSE_MS.usual : PAUSE_MS.empty;
-    const fair = (performance.now() - start) * PAUSE_PER_RESPONSE_TIME;
-    return Math.min(Math.max(least, fair), PAUSE_MS.max);
+    return list?.Clients.length ? PAUSE_MS.usual : PAUSE_MS.empty;
   }
-
-  async function keepUpdating(pauseMs) {
-    while (pauseMs) {
-      await sleep(pauseMs);
-      if (signal.aborted) return;
-      if (!document.hidden && element.isConnected) pauseMs = await update();
-    }
-  }
-  const first = update();
-  first.then(keepUpdating);
-  await Promise.race([first, sleep(FIRST_RESPONSE_MS)]);
+  await Promise.race([poll(signal, update), sleep(FIRST_RESPONSE_MS)]);
   return element;
 }
 
@@ -72,13 +57,13 @@ function view(kind, list, isUnfolded, toggle) {
       || ["See ", h("code", "docs/applications.md"), " in kvorum's documentation."]);
   }
   const reporting = Clients.filter(({ State }) => State !== "fetched");
-  const groups = groupsOf(Clients, isUnfolded);
+  const groups = groupsOf(Clients.map(withShownState), isUnfolded);
   const isComplete = groups.reduce((sum, { named }) => sum + named.length, 0) === Clients.length;
   return h("section", { "aria-label": "Who runs what", class: isOld && "outdated" },
     reporting.length > 0 && [
       h("small", `Instances that use ${keys}`),
       h("h2", list.Summary.split("; ")[0]),
-      instanceMarks(reporting),
+      instanceMarks(reporting.map(withShownState)),
     ],
     h("div.groups", groups.map(groupView)),
     h("div", [
@@ -90,16 +75,25 @@ function view(kind, list, isUnfolded, toggle) {
       && button(isUnfolded ? "Show fewer names" : "Show more names", toggle, "plain"));
 }
 
+/** Bad health and a trial matter more than the revision that an instance uses. */
+function withShownState(client) {
+  const { State, Healthy, Rollout } = client;
+  if (State !== "current" && State !== "behind") return client;
+  return { ...client, State: (Healthy === false && "failed") || (Rollout && "changed") || State };
+}
+
 /** The clients by state and reason. `named` are the members that the page lists. */
 function groupsOf(clients, isUnfolded) {
-  const { rejected = [], behind, lost, current, fetched } = Object.groupBy(clients, (c) => c.State);
+  const { rejected = [], failed, changed, behind, lost, current, fetched } =
+    Object.groupBy(clients, (c) => c.State);
   const reasons = [...Map.groupBy(rejected, ({ Reason }) => Reason).values()]
     .sort((one, other) => other.length - one.length);
   const rest = reasons.slice(REASONS_MAX).flat();
   const group = (members, rows) =>
     members?.length && { members, named: members.slice(0, isUnfolded ? ROWS.unfolded : rows) };
   return [
-    ...[...reasons.slice(0, REASONS_MAX), rest, behind, lost].map((one) => group(one, ROWS.folded)),
+    ...[failed, ...reasons.slice(0, REASONS_MAX), rest, changed, behind, lost]
+      .map((one) => group(one, ROWS.folded)),
     isUnfolded && group(current),
     group(fetched, 0),
   ].filter(Boolean);
@@ -115,6 +109,8 @@ function groupView({ members, named }) {
       reason === null && " for other reasons",
       Boolean(reason) && [": ", h("strong", untrusted(reason))],
     ],
+    failed: count("is unhealthy", "are unhealthy"),
+    changed: count("tries a change", "try a change"),
     behind: count("is behind", "are behind"),
     lost: [count("is lost", "are lost"), h("small", " · no report, and no goodbye")],
     current: count("is current", "are current"),
@@ -128,7 +124,7 @@ function groupView({ members, named }) {
       rest > 0 && h("li", h("small", `and ${number(rest)} more`))));
 }
 
-function row({ Name, State, Index, Reason, Processes, Source, Note }, withReason) {
+function row({ Name, State, Index, Reason, Processes, Source, Note, Rollout }, withReason) {
   const verb = { lost: "last used", fetched: "fetched", rejected: "keeps" }[State] ?? "uses";
   const details = [
     Index > 0 && `${verb} revision ${number(Index)}`,
@@ -137,7 +133,9 @@ function row({ Name, State, Index, Reason, Processes, Source, Note }, withReason
   ];
   return h("li",
     h("code", untrusted(Name)),
-    h("small", details.filter(Boolean).join(", ")),
+    h("small", details.filter(Boolean).join(", "),
+      Boolean(Rollout) && [", in ", rolloutLink(Rollout)]),
     Note ? h("small.rule", untrusted(Note))
-      : withReason && Boolean(Reason) && h("small.rule", "rejected: ", untrusted(Reason)));
+      : withReason && Boolean(Reason)
+        && h("small.rule", State !== "failed" && "rejected: ", untrusted(Reason)));
 }

@@ -1,4 +1,4 @@
-// Changes a value in steps: write, review the difference, save, and resolve a conflict if needed.
+// Changes a value in steps: write, review the difference, save or roll out, and resolve a conflict.
 
 import { toBytes } from "../lib/bytes.js";
 import { fill, focus, h } from "../lib/dom.js";
@@ -6,6 +6,8 @@ import { go, protectDraft } from "../lib/router.js";
 import { number } from "../lib/words.js";
 import { actions, button, field, form, input, linkButton, submitButton } from "../parts/form.js";
 import { failure, notice } from "../parts/notice.js";
+import { rolloutForm, rolloutOffer } from "../rollouts/offer.js";
+import { activeRollouts, rolloutNotice } from "../rollouts/parts.js";
 import { codeView } from "../values/code-view.js";
 import { diffView } from "../values/diff-view.js";
 import { merge, withoutEnd } from "../values/diff.js";
@@ -14,6 +16,7 @@ import { concealed, looksSecret } from "../values/secrets.js";
 import { TextField } from "../values/text-field.js";
 import { countdown, pathHead, reasonFields, reasonInput } from "./parts.js";
 import { folderHref, keyHref, nameOf, pathOf } from "./paths.js";
+import { RuleCheck, schemaWarning } from "./schema.js";
 import { absentEntry, readKey, writeKey } from "./store.js";
 
 const THEIRS = "Their version, stored now";
@@ -50,6 +53,7 @@ class Edit {
   /** Whether an attempt had an unknown outcome. A later failure says nothing about it. */
   #mayBeSaved = false;
   #writing;
+  #rule;
   /** After a conflict, this shows the other version beside the text field. */
   #theirs = h("div.theirs", { hidden: true });
   #step = h("div");
@@ -61,6 +65,8 @@ class Edit {
     this.#bytesMax = context.value_bytes_max;
     this.field = new TextField(shownText(entry), path);
     this.field.area.addEventListener("input", () => this.#drawTheirs());
+    this.#rule = new RuleCheck(this.field.area, () => [path(), toBytes(this.field.text)]);
+    this.field.element.querySelector(".editor").after(this.#rule.element);
     protectDraft(() => this.#isChanged);
   }
 
@@ -70,7 +76,11 @@ class Edit {
       h("div.columns", this.#theirs, this.field.element),
       actions(submitButton("Review the change"), linkButton("Cancel", cancelHref)));
     // The result of the last check says nothing about another text or another format.
-    this.#writing.oninput = () => fill(this.#writing.querySelector(".outcome"));
+    this.#writing.oninput = () => {
+      fill(this.#writing.querySelector(".outcome"));
+      this.#rule.checkSoon();
+    };
+    if (!nameField) this.#rule.check();
     return [this.#writing, this.#step];
   }
 
@@ -105,8 +115,10 @@ class Edit {
     if (!await this.field.check()) {
       return notice("bad", "The value is not valid", "To save it anyway, check it as Text.");
     }
-    const theirs = await this.#conflictingEntry();
-    return theirs ? this.#resolve(theirs) : this.#review();
+    const [matches, theirs, rollouts] = await Promise.all(
+      [this.#rule.check(), this.#conflictingEntry(), activeRollouts(this.#base.path)]);
+    if (!matches) return notice("bad", "The schema refuses this value");
+    return theirs ? this.#resolve(theirs) : this.#review(rollouts);
   }
 
   /** The stored entry, if it has changed. Saving checks again, so a failed read is harmless. */
@@ -116,11 +128,15 @@ class Edit {
     return stored.version && textOf(stored.value) === this.field.text ? null : stored;
   }
 
-  #review() {
+  #review(rollouts) {
     const { path, version, session, flags, deadline } = this.#base;
     const { lineEndsHint } = this.field;
     const before = version ? "Before your change" : "The key does not exist yet";
+    const value = toBytes(this.field.text);
+    const offer = rolloutOffer(this.#base, value, (plan) => this.#prepareRollout(value, plan));
     this.#show(form(() => this.#save(),
+      rollouts.map(rolloutNotice),
+      schemaWarning(this.#rule.verdict?.Violations),
       session && notice("warning", "A session has locked this key", "The session keeps its lock."),
       diffView(before, shownText(this.#base), "After saving", this.field.text),
       Boolean(lineEndsHint) && h("p.hint", lineEndsHint),
@@ -129,7 +145,33 @@ class Edit {
       reasonFields(this.#reason),
       actions(
         submitButton(`${version ? "Save" : "Create"} ${nameOf(path)}`),
-        button("Keep editing", () => this.#write()))));
+        offer.control,
+        button("Keep editing", () => this.#write())),
+      offer.hint));
+  }
+
+  #prepareRollout(value, plan) {
+    const exits = {
+      back: () => this.#review([]),
+      conflict: (theirs) => this.#resolve(theirs),
+      failed: (error) => this.#refused(error, "The rollout did not start"),
+    };
+    this.#show(rolloutForm({ entry: this.#base, value, plan, reason: this.#reason }, exits,
+      schemaWarning(plan.Warnings),
+      diffView("Before your change", shownText(this.#base), "After the rollout", this.field.text),
+      reasonFields(this.#reason)));
+  }
+
+  /** The message for an error. The refusal of a schema leads back to the text field instead. */
+  async #refused(error, title) {
+    if (error.status !== 422) return failure(error, title);
+    // Consul's routes name the violation only in a text, so ask for its parts.
+    const violations = error.problem?.violations;
+    if (violations) this.#rule.showRefusal(violations);
+    else if (await this.#rule.check()) return failure(error, title);
+    this.#write();
+    fill(this.#writing.querySelector(".outcome"), notice("bad", `${title}: the schema refuses it`));
+    return null;
   }
 
   async #save() {
@@ -143,7 +185,7 @@ class Edit {
       if (await writeKey(this.#base, toBytes(text), reason)) return finish(reason);
     } catch (error) {
       this.#mayBeSaved ||= error.uncertain;
-      if (!this.#mayBeSaved) return failure(error, "Not saved");
+      if (!this.#mayBeSaved) return this.#refused(error, "Not saved");
       return notice("warning", "It may or may not have been saved", error.message,
         "Save again to find out. This is safe: it can't overwrite a newer change.");
     }

@@ -11,8 +11,10 @@ import { go } from "../lib/router.js";
 import { token } from "../lib/token.js";
 import { command, shellWord } from "../parts/command.js";
 import { actions, form, input, linkButton } from "../parts/form.js";
+import { activeRollouts, rolloutNotice } from "../rollouts/parts.js";
 import { keyCount, keyTable, pathHead, staleNotice } from "./parts.js";
 import { canonical, folderHref, lastName, nameOf, pathOf, trailOf } from "./paths.js";
+import { schemaOf, schemaSentence } from "./schema.js";
 import { listFolder } from "./store.js";
 
 const PAGE_ROWS = 50;
@@ -35,6 +37,8 @@ export function folderPage(path, from, visit) {
     optional(() => readHeads(`prefix=${path}&start=${start}&limit=${PAGE_ROWS}`)),
     optional(() => readDeleted(`prefix=${path}`, start)),
     panel,
+    activeRollouts(path),
+    schemaOf(path),
   ]);
   return followed(visit, filterOf(path), load, (pages) =>
     folderView(path, from, pages, tree(trail, [...above, pages[0]]), visit.signal));
@@ -43,16 +47,18 @@ export function folderPage(path, from, visit) {
 const labelIn = (path) => (full) =>
   nameOf(canonical(full).slice(path.length)) || "(the folder's own key)";
 
-function folderView(path, from, [page, heads, deleted, instances], folders, signal) {
+function folderView(path, from, loaded, folders, signal) {
+  const [page, heads, deleted, instances, rollouts, schema] = loaded;
   const isEmpty = page.entries.length === 0 && !from && !page.next;
   if (isEmpty && page.filtered && !page.writable && !token()) return signInPage();
   const more = Boolean(path) && page.writable && h("details.more", h("summary", "More actions"),
     linkButton("Delete this folder…", folderHref(path, { do: "delete" }), "bad"));
   return [
-    pathHead(path, describe(page),
+    pathHead(path, schema ? [describe(page), " ", schemaSentence(schema)] : describe(page),
       heads && linkButton("Changes here", changesHref(path)),
       page.writable && linkButton("New key", folderHref(path, { do: "new" }), "primary")),
     page.stale && staleNotice(),
+    rollouts.map(rolloutNotice),
     h("div.browser",
       h("div",
         instances,

@@ -8,12 +8,14 @@ import { number, size } from "../lib/words.js";
 import { copyButton } from "../parts/command.js";
 import { actions, button, linkButton } from "../parts/form.js";
 import { facts } from "../parts/layout.js";
+import { rolloutNotice } from "../rollouts/parts.js";
 import { codeView, hexView } from "../values/code-view.js";
 import { withoutEnd } from "../values/diff.js";
 import { FORMATS, guessFormat, indentJson, textOf } from "../values/formats.js";
 import { concealed, looksSecret } from "../values/secrets.js";
 import { countdown, keyCount, pathHead, staleNotice } from "./parts.js";
 import { folderHref, keyHref, lastName, nameOf } from "./paths.js";
+import { ruleView } from "./schema.js";
 import { snippets } from "./snippets.js";
 
 /** The text and the format of a value. Both are null if the value is binary. */
@@ -25,7 +27,7 @@ function decoded({ path, value }) {
 /** The newest revisions of a key, if its page has them. */
 const newestOf = (history) => (history && !history.start ? history.revisions : []);
 
-export function keyPage({ entry, access, history, instances }, context) {
+export function keyPage({ entry, access, history, instances, rollouts, schema }, context) {
   const [newest] = newestOf(history);
   const { path, value, session } = entry;
   const { text, format } = decoded(entry);
@@ -35,8 +37,9 @@ export function keyPage({ entry, access, history, instances }, context) {
       access.write && format && linkButton("Edit", keyHref(path, { do: "edit" }), "primary"),
       access.write && linkButton("Delete", keyHref(path, { do: "delete" }), "bad")),
     entry.stale && staleNotice(),
+    rollouts.map(rolloutNotice),
     h("div.with-aside",
-      valueView(entry),
+      h("div", valueView(entry), schema && ruleView(schema)),
       h("div.key-aside",
         instances,
         facts({

@@ -5,11 +5,13 @@ import { filterOf, keptValues } from "../history/record.js";
 import { loadRevisions, restorePage, revisionSection } from "../history/revisions.js";
 import { instancePanel } from "../instances/panel.js";
 import { setTitle } from "../lib/router.js";
+import { activeRollouts } from "../rollouts/parts.js";
 import { deleteFolderPage, deleteKeyPage } from "./delete.js";
 import { editPage, newKeyPage } from "./edit.js";
 import { folderPage } from "./folder.js";
 import { keyPage, missingKeyPage } from "./key.js";
 import { canonical, isFolder, nameOf, pathInQuery } from "./paths.js";
+import { schemaOf } from "./schema.js";
 import { accessTo, listFolder, readKey } from "./store.js";
 
 export async function keysPage(visit) {
@@ -41,15 +43,17 @@ function followedKey(path, visit) {
   const { query, context } = visit;
   const panel = context.history && instancePanel("key", path, visit.signal);
   async function load() {
-    const [entry, access, history, instances] = await Promise.all([
+    const [entry, access, history, instances, rollouts] = await Promise.all([
       readKey(path),
       accessTo(path),
       // The value matters more than its history, so the page also opens without it.
       context.history && loadRevisions(path, indexIn(query, "start")).catch(console.warn),
       panel,
+      activeRollouts(path),
     ]);
     const folder = entry.version ? null : await listFolder(`${path}/`, "", 1);
-    return { entry, access, history, instances, folder };
+    const schema = entry.version ? await schemaOf(path, entry.value) : null;
+    return { entry, access, history, instances, rollouts, folder, schema };
   }
   const choice = {};
   return followed(visit, filterOf(path), load, (key) => [

@@ -1,0 +1,106 @@
+// What a schema says about a key. The node checks the value, so the words are those of the API.
+
+import { untrusted } from "../history/parts.js";
+import { send } from "../lib/api.js";
+import { toBase64 } from "../lib/bytes.js";
+import { h, patch } from "../lib/dom.js";
+import { number } from "../lib/words.js";
+import { mark, notice } from "../parts/notice.js";
+import { exactName, folderHref, nameOf, pathOfExact } from "./paths.js";
+
+const CHECK_AFTER_MS = 250;
+const VIOLATIONS_MAX = 10;
+
+/** The response of /v1/schemas/check. Null if no schema is bound, or if the node can't tell. */
+async function verdictOf(path, value = new Uint8Array()) {
+  const json = { Key: exactName(path), Value: toBase64(value) };
+  if (!json.Key) return null;
+  const verdict = await send("POST", "schemas/check", { json, changes: false }).catch(() => null);
+  return verdict?.Prefix ? verdict : null;
+}
+
+/** The verdict on a folder or on a stored value. A value is only sent if a schema is bound. */
+export async function schemaOf(path, value) {
+  const bound = await verdictOf(path);
+  return bound && value ? verdictOf(path, value) : bound;
+}
+
+/** "The schema of shop/prod/ refuses other values." */
+export function schemaSentence({ Prefix, Mode }) {
+  const path = pathOfExact(Prefix);
+  const effect = Mode === "warn" ? "only warns of" : "refuses";
+  return ["The schema of ", h("a", { href: folderHref(path) }, nameOf(path)),
+    ` ${effect} values that don't match.`];
+}
+
+function violationLines(violations, tone) {
+  const line = ({ Key, Rule }) =>
+    h("p.marked.violation", mark(tone), untrusted(`${nameOf(pathOfExact(Key))} ${Rule}`));
+  const rest = violations.length - VIOLATIONS_MAX;
+  return [
+    violations.slice(0, VIOLATIONS_MAX).map(line),
+    rest > 0 && h("p.hint", `And ${number(rest)} more.`),
+  ];
+}
+
+/** For a change that is allowed although it breaks a schema. */
+export const schemaWarning = (violations) =>
+  violations?.length > 0 && notice("warning", "The schema does not allow this",
+    "That does not stop this change, but your programs may reject it.",
+    violationLines(violations, "warning"));
+
+/** The rule of a key, its description, and how the value breaks the rule. */
+export function ruleView(verdict) {
+  const { Prefix, Mode, Rule, Description, Violations } = verdict;
+  return h("div.schema-rule",
+    h("div", { role: "status" }, violationLines(Violations, Mode === "warn" ? "warning" : "bad")),
+    Boolean(Description) && h("p", untrusted(Description)),
+    Boolean(Prefix) && h("p.hint",
+      Boolean(Rule) && [h("strong", "The value ", untrusted(Rule), "."), " "],
+      schemaSentence(verdict)));
+}
+
+/** Checks a value while the user types it. Saving checks again, so a failed check is harmless. */
+export class RuleCheck {
+  element = h("div", { id: "rule" });
+  /** The newest verdict, or null. */
+  verdict = null;
+  #area;
+  #read;
+  #timer;
+  #asked = 0;
+
+  /** `area` is the text field. `read()` returns the key's path and the value's bytes. */
+  constructor(area, read) {
+    [this.#area, this.#read] = [area, read];
+    area.setAttribute("aria-describedby", this.element.id);
+  }
+
+  checkSoon() {
+    clearTimeout(this.#timer);
+    this.#timer = setTimeout(() => this.check(), CHECK_AFTER_MS);
+  }
+
+  /** Check the value and show the result. Return false only if saving would be refused. */
+  async check() {
+    clearTimeout(this.#timer);
+    const turn = ++this.#asked;
+    const verdict = await verdictOf(...this.#read());
+    if (turn === this.#asked) this.#show(verdict);
+    return !isRefusal(verdict);
+  }
+
+  /** Show the violations for which the node has refused to save. */
+  showRefusal(Violations) {
+    this.#asked += 1;
+    this.#show({ Mode: "enforce", Violations });
+  }
+
+  #show(verdict) {
+    this.verdict = verdict;
+    this.#area.ariaInvalid = isRefusal(verdict) ? "true" : null;
+    patch(this.element, verdict && ruleView(verdict));
+  }
+}
+
+const isRefusal = (verdict) => verdict?.Mode === "enforce" && verdict.Violations.length > 0;

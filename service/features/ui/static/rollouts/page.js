@@ -1,0 +1,72 @@
+// Chooses the page for an address below /ui/rollouts, and lists rollouts.
+
+import { followed } from "../history/follow.js";
+import { untrusted, when } from "../history/parts.js";
+import { filterOf } from "../history/record.js";
+import { nameOf, pathInQuery } from "../keys/paths.js";
+import { nullIf } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { poll } from "../lib/poll.js";
+import { reload } from "../lib/router.js";
+import { linkButton } from "../parts/form.js";
+import { pageHead } from "../parts/layout.js";
+import { mark } from "../parts/notice.js";
+import { STATES, prefixLink, rolloutLink } from "./parts.js";
+import { newestHref, readRollout, readRollouts } from "./record.js";
+import { rolloutPage } from "./rollout.js";
+
+const LISTED_MAX = 50;
+const PAUSE_MS = 1000;
+
+export function rolloutsPage(visit) {
+  const path = pathInQuery("prefix") ?? "";
+  if (!visit.rest) return listPage(path, visit);
+  return visit.rest === "newest" ? newestPage(path, visit) : onePage(visit.rest, visit);
+}
+
+async function onePage(id, visit) {
+  const rollout = /^\d{1,15}$/.test(id) && await readRollout(id, true).catch(nullIf(404));
+  if (rollout) return rolloutPage(rollout, visit);
+  return pageHead("There is no such rollout.",
+    "It is too old, or your token may not read its keys.", linkButton("All rollouts", "rollouts"));
+}
+
+const ofPath = (path) => path && ` of ${nameOf(path)}`;
+
+/** Shows the newest rollout, until there is a newer one. */
+async function newestPage(path, visit) {
+  const newestId = async () => (await readRollouts(path, 1))[0]?.ID;
+  const shown = await newestId();
+  poll(visit.signal, async () => {
+    const id = await newestId().catch(() => shown); // The banner tells of a lost node.
+    if (id !== shown && !visit.signal.aborted) reload();
+    return PAUSE_MS;
+  });
+  if (shown) return onePage(shown, visit);
+  return pageHead(`Waiting for the first rollout${ofPath(path)}.`,
+    "This page shows it as soon as it starts, and then each newer one.");
+}
+
+async function listPage(path, visit) {
+  const draw = (rollouts) => (rollouts.length === 0
+    ? h("p.empty", "No rollouts yet. To start one, edit a key and choose “Roll out”.")
+    : h("ol.changes", rollouts.map(row)));
+  return [
+    pageHead(`Rollouts${ofPath(path)}`,
+      "A rollout tries a change on a few instances, and withdraws it if one of them fails.",
+      linkButton("Follow the newest", newestHref(path))),
+    await followed(visit, filterOf(path), () => readRollouts(path, LISTED_MAX), draw),
+  ];
+}
+
+function row(rollout) {
+  const { ID, State, Started, Purpose, Summary } = rollout;
+  return h("li",
+    h("time", when({ Time: Started })),
+    h("div",
+      h("p.marked", mark(STATES[State].tone), h("span",
+        h("strong", STATES[State].word), " in ", prefixLink(rollout),
+        Boolean(Purpose) && [": “", untrusted(Purpose), "”"])),
+      h("p.reason", untrusted(Summary))),
+    h("div.actions", rolloutLink(ID, "Rollout")));
+}

@@ -1,0 +1,33 @@
+// How all pages speak of a rollout.
+
+import { untrusted } from "../history/parts.js";
+import { folderHref, nameOf, pathOfExact } from "../keys/paths.js";
+import { h } from "../lib/dom.js";
+import { notice } from "../parts/notice.js";
+import { isActive, readRollouts, rolloutHref } from "./record.js";
+
+const SEARCHED_MAX = 20;
+
+export const STATES = {
+  trying: { word: "Trying", tone: "unknown" },
+  confirming: { word: "Confirming", tone: "unknown" },
+  done: { word: "Done", tone: "good" },
+  withdrawn: { word: "Withdrawn", tone: "bad" },
+};
+
+export const rolloutLink = (id, word = "rollout") =>
+  h("a", { href: rolloutHref(id) }, `${word} ${id}`);
+
+export function prefixLink({ Prefix }) {
+  const path = pathOfExact(Prefix);
+  return h("a.key", { href: folderHref(path) }, nameOf(path));
+}
+
+/** The active rollouts that concern a key or a folder. A page also opens without them. */
+export const activeRollouts = (path) =>
+  readRollouts(path, SEARCHED_MAX).then((found) => found.filter(isActive), () => []);
+
+export const rolloutNotice = ({ ID, Prefix, Purpose }) =>
+  notice("warning", ["A change of ", nameOf(pathOfExact(Prefix)), " is being rolled out"],
+    Boolean(Purpose) && ["“", untrusted(Purpose), "”"],
+    h("p", "A write in that folder ends the rollout. ", rolloutLink(ID, "Follow rollout")));

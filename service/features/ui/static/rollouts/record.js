@@ -1,0 +1,56 @@
+// Reads, starts and ends rollouts.
+
+import { exactName, parentOf } from "../keys/paths.js";
+import { headersFor } from "../keys/store.js";
+import { get, request, send } from "../lib/api.js";
+import { toBase64 } from "../lib/bytes.js";
+
+const OPTIONS = "consistency=available";
+const TIMEOUT_MS = 10_000;
+/** A reason names the token of the report or the request that has ended the rollout. */
+const TOKEN = / \(token ([\da-f-]{36})\)/g;
+const UNIT_MS = { h: 3_600_000, m: 60_000, s: 1000, ms: 1 };
+
+export const rolloutHref = (id) => `rollouts/${id}`;
+export const rolloutsHref = (path) => `rollouts${path && `?prefix=${path}`}`;
+export const newestHref = (path) => `rollouts/newest${path && `?prefix=${path}`}`;
+
+export const isActive = ({ State }) => State === "trying" || State === "confirming";
+
+/** The id of the rollout to which a change belongs, or undefined. Only the node writes a summary. */
+export const rolloutOf = ({ Summary }) => Summary?.match(/^rollout (\d+) /)?.[1];
+
+/** The parts of a reason such as "web-3 turned unhealthy: no database (token 5b1f…)". */
+export function endingOf({ Reason }) {
+  const [, cause, detail] = Reason.replace(TOKEN, "").match(/^(.*?)\.?(?:[:;] (.*))?$/s);
+  return { cause, detail, token: [...Reason.matchAll(TOKEN)].at(-1)?.[1] };
+}
+
+/** The instance whose failure has ended a step, or undefined. The reason speaks of it. */
+export const culpritOf = ({ Failed, Index }) => (Index === 0 ? Failed[0] : undefined);
+
+/** The bake time in ms. The API writes it as "2m0s". */
+export const bakeMs = ({ Bake }) =>
+  [...Bake.matchAll(/([\d.]+)(ms|h|m|s)/g)]
+    .reduce((sum, [, amount, unit]) => sum + amount * UNIT_MS[unit], 0);
+
+/** A rollout. Its field `nowMs` is the node's time, because the browser's clock may be wrong. */
+export async function readRollout(id, withKeys = false) {
+  const path = `rollouts/${id}?${OPTIONS}${withKeys ? "&keys" : ""}`;
+  const { body, headers } = await request("GET", path, { signal: AbortSignal.timeout(TIMEOUT_MS) });
+  return { ...body, nowMs: Date.parse(headers.get("Date")) || Date.now() };
+}
+
+/** The rollouts that concern the keys below a path, newest first. */
+export const readRollouts = async (path, limit) =>
+  (await get(`rollouts?prefix=${path}&limit=${limit}&${OPTIONS}`)).Rollouts;
+
+/** `verb` is "withdraw" or "promote". */
+export const endRollout = (id, verb) => send("POST", `rollouts/${id}/${verb}`);
+
+/** Ask for a rollout that gives one key the bytes `value`. `fields` are those of the API. */
+export function proposeRollout(path, value, fields, reason) {
+  const Keys = [{ Key: exactName(path), New: toBase64(value) }];
+  const json = { Prefix: exactName(parentOf(path)), Keys, ...fields };
+  return send("POST", "rollouts", { json, headers: headersFor(reason), changes: !fields.DryRun });
+}

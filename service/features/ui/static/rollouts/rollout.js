@@ -1,0 +1,173 @@
+// The page of one rollout. It follows the rollout and its instances until the rollout has ended.
+
+import { changeLink, differenceList, untrusted, when } from "../history/parts.js";
+import { differenceOf } from "../history/record.js";
+import { pathOfExact } from "../keys/paths.js";
+import { accessTo } from "../keys/store.js";
+import { get } from "../lib/api.js";
+import { fill, focus, h, patch } from "../lib/dom.js";
+import { poll } from "../lib/poll.js";
+import { reload, setTitle } from "../lib/router.js";
+import { counted, listed, period } from "../lib/words.js";
+import { button } from "../parts/form.js";
+import { facts, pageHead } from "../parts/layout.js";
+import { failure, notice } from "../parts/notice.js";
+import { STATES, prefixLink } from "./parts.js";
+import {
+  bakeMs, culpritOf, endRollout, endingOf, isActive, readRollout, rolloutsHref,
+} from "./record.js";
+import { track } from "./track.js";
+
+const PAUSE_MS = 1000;
+
+/** `rollout` has its `Keys`. */
+export async function rolloutPage(rollout, { signal }) {
+  const path = pathOfExact(rollout.Keys?.[0]?.Key ?? rollout.Prefix);
+  const mayWrite = isActive(rollout) && (await accessTo(path).catch(() => ({ write: true }))).write;
+  return new LiveRollout(rollout, mayWrite, signal).element;
+}
+
+class LiveRollout {
+  #rollout;
+  #mayWrite;
+  #signal;
+  /** The response of /v1/clients. Without one, the marks come from the rollout alone. */
+  #list = null;
+  #isOld = false;
+  #isBusy = false;
+  #head = h("div", { "aria-live": "polite" });
+  #outcome = h("div", { role: "status" });
+  #track = h("div");
+  #facts = h("div");
+
+  constructor(rollout, mayWrite, signal) {
+    [this.#rollout, this.#mayWrite, this.#signal] = [rollout, mayWrite, signal];
+    this.element = h("div.rollout", this.#head, this.#outcome, this.#track,
+      h("div.with-aside", difference(rollout), this.#facts));
+    this.#draw();
+    if (!isActive(rollout)) return;
+    // A long list of instances is slow, and must not delay the outcome.
+    poll(signal, () => this.#updateRollout());
+    poll(signal, () => this.#updateInstances());
+  }
+
+  async #updateRollout() {
+    try {
+      const fresh = await readRollout(this.#rollout.ID);
+      // The response to a button can overtake this one.
+      if (isActive(this.#rollout)) this.#rollout = fresh;
+      this.#isOld = false;
+    } catch (error) {
+      // A new visit explains a token that has lost its rights.
+      if ([403, 404].includes(error.status) && !this.#signal.aborted) reload();
+      this.#isOld = true;
+    }
+    return this.#draw();
+  }
+
+  async #updateInstances() {
+    this.#list = await get(`clients?prefix=${pathOfExact(this.#rollout.Prefix)}`).catch(() => null);
+    return this.#draw();
+  }
+
+  /** Return the pause before the next update, or null if the rollout has ended. */
+  #draw() {
+    if (this.#signal.aborted) return null;
+    const rollout = this.#rollout;
+    const hadFocus = this.#head.contains(document.activeElement);
+    const isLive = isActive(rollout);
+    setTitle(`${STATES[rollout.State].word}: rollout ${rollout.ID}`);
+    patch(this.#head, head(rollout, this.#mayWrite && isLive ? this.#buttons() : []),
+      isLive && this.#isOld && notice("warning", "This may be out of date",
+        "The node sends no news. The cluster drives the rollout, so it does not need this page."));
+    const missing = isLive ? this.#list?.Unreachable : null;
+    patch(this.#track, rollout.Steps.length > 0 && track(rollout, this.#list?.Clients),
+      missing?.length > 0
+        && h("p.hint", `${listed(missing)} could not be asked, so instances may be missing.`));
+    this.#track.classList.toggle("outdated", isLive && this.#isOld);
+    patch(this.#facts, h("h2", "This rollout"), factsOf(rollout));
+    if (hadFocus && !this.#head.contains(document.activeElement)) focus(this.#head);
+    return isLive ? PAUSE_MS : null;
+  }
+
+  #buttons() {
+    const isWritten = this.#rollout.State === "confirming";
+    // The second click of a double click would hit the button of the next state.
+    const run = (verb) => ({ detail }) => detail > 1 || this.#isBusy || this.#end(verb);
+    return [
+      button(isWritten ? "Withdraw and revert" : "Withdraw", run("withdraw"), "button bad"),
+      button(isWritten ? "Promote: finish now" : "Promote: write the keys now", run("promote")),
+    ];
+  }
+
+  async #end(verb) {
+    this.#isBusy = true;
+    fill(this.#outcome, h("p.quiet.delayed", "Waiting for the cluster…"));
+    try {
+      this.#rollout = { ...this.#rollout, ...await endRollout(this.#rollout.ID, verb) };
+      fill(this.#outcome);
+    } catch (error) {
+      fill(this.#outcome, failure(error, verb === "withdraw" ? "Not withdrawn" : "Not promoted"));
+    }
+    this.#isBusy = false;
+    this.#draw();
+  }
+}
+
+/** Divide the node's summary into the largest line, what it means, and details. */
+function wordsOf(rollout) {
+  const { State, Summary, Reason, Promoted, Steps } = rollout;
+  if (State === "trying") {
+    return { title: untrusted(Summary), lead: "If one fails, the change is withdrawn by itself." };
+  }
+  if (State === "confirming") {
+    const [title, ...rest] = Summary.split(/(?<=\.) /);
+    return { title, lead: rest.join(" ") };
+  }
+  // The summary of an ended rollout begins with the reason, if there is one.
+  const outcome = Summary.slice(Reason && Reason.replace(/\.$/, "").length + 2);
+  if (State === "done") {
+    const usual = Promoted ? "It was promoted by hand." : "The change has passed every step.";
+    const lead = Reason ? untrusted(Summary.slice(0, -outcome.length)) : Steps.length > 0 && usual;
+    return { title: [h("span.good", "Done: "), outcome], lead };
+  }
+  const { cause, detail } = endingOf(rollout);
+  const byHand = cause.match(/^it was withdrawn( by .*)/s)?.[1];
+  return {
+    title: [h("span.bad", byHand ? "Withdrawn" : "Withdrawn: "), untrusted(byHand ?? cause), "."],
+    lead: outcome,
+    detail: !culpritOf(rollout) && detail,
+  };
+}
+
+function head(rollout, buttons) {
+  const { title, lead, detail } = wordsOf(rollout);
+  const all = h("a", { href: rolloutsHref(pathOfExact(rollout.Prefix)) }, "Rollouts");
+  return [
+    h("p.origin", all, ` › ${rollout.ID} in `, prefixLink(rollout)),
+    pageHead(title, lead, ...buttons),
+    detail && h("p.detail", "Reason: ", untrusted(detail)),
+  ];
+}
+
+function difference({ Keys, Count, Purpose }) {
+  return h("div",
+    h("h2", Purpose ? ["“", untrusted(Purpose), "”"] : "The change"),
+    Keys
+      ? differenceList(Keys.map(differenceOf), ["Before", "With the change"], Count)
+      : h("p.empty", `The values of its ${counted(Count, "key")} are no longer kept.`));
+}
+
+function factsOf(rollout) {
+  const { State, Index, Started, Ended, Author, Actor } = rollout;
+  const token = (accessor) => accessor && [h("br"), h("small", `token ${accessor}`)];
+  const written = [changeLink(Index), State === "withdrawn" && ", then reverted"];
+  return facts({
+    Started: [
+      when({ Time: Started }, "medium"), Author && [" by ", untrusted(Author)], token(Actor),
+    ],
+    ...(Ended && { Ended: [when({ Time: Ended }, "medium"), token(endingOf(rollout).token)] }),
+    "Bake time": period(bakeMs(rollout) / 1000),
+    Keys: Index > 0 ? ["written in ", written] : `${Ended ? "never" : "not yet"} written`,
+  });
+}

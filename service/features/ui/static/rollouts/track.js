@@ -1,0 +1,86 @@
+// Draws a rollout as a line of stages. Below each stage stand the instances that it reaches.
+
+import { untrusted } from "../history/parts.js";
+import { instanceMarks, stateMark } from "../instances/marks.js";
+import { h, svg } from "../lib/dom.js";
+import { counted, duration, number } from "../lib/words.js";
+import { bakeMs, isActive } from "./record.js";
+import { stageMs, stagesOf } from "./stages.js";
+
+const NAMES_MAX = 3;
+const LARGE_MARKS_MAX = 80;
+
+export function track(rollout, clients) {
+  const stages = stagesOf(rollout, clients);
+  const instances = stages.flatMap((stage) => stage.instances);
+  return h("section.track", { "aria-label": "Steps and instances" },
+    h("ol", { class: instances.length > LARGE_MARKS_MAX && "crowded" },
+      stages.map((stage, place) => stageView(rollout, stage, place))),
+    tally(rollout, instances));
+}
+
+function stageView(rollout, { step, phase, share, instances }, place) {
+  const whom = step?.endsWith("%") ? `${step} of the instances` : counted(Number(step), "instance");
+  return h(`li.${phase}`, { "aria-current": phase === "running" && "step" },
+    h("small", step ? `Step ${place + 1}` : "At the end"),
+    h("h2", step ? `Try on ${whom}` : "Write the keys for all"),
+    progress(phase, share),
+    h("p.phase", phaseWords(rollout, phase)),
+    instanceMarks(instances),
+    names(instances));
+}
+
+function progress(phase, share) {
+  const x = `${(share * 100).toFixed(1)}%`;
+  const line = (kind, x2) => svg(`line.${kind}`, { x1: 0, x2, y1: 10, y2: 10 });
+  const hasTick = phase === "running" || phase === "stopped";
+  return svg("svg.progress", { "aria-hidden": "true" },
+    line("whole", "100%"),
+    line("baked", x),
+    hasTick && svg("line.tick", { x1: x, x2: x, y1: 0, y2: 20 }));
+}
+
+function phaseWords(rollout, phase) {
+  const leftMs = bakeMs(rollout) - stageMs(rollout);
+  const seconds = (ms) => duration(Math.max(1, Math.round(ms / 1000)) * 1000);
+  return {
+    passed: "Passed",
+    running: leftMs > 0 ? `Baking, about ${seconds(leftMs)} left` : "Waiting for health reports",
+    stopped: `${rollout.Index > 0 ? "Reverted" : "Withdrawn"} after ${seconds(stageMs(rollout))}`,
+    cut: "Ended early",
+    ahead: "Not yet",
+    unreached: "Never reached",
+    skipped: "Skipped",
+  }[phase];
+}
+
+/** Names those that have failed. If none has, names a few that have tried the change. */
+function names(instances) {
+  const failed = instances.filter(({ State }) => State === "failed");
+  const tried = instances.filter(({ Name, State }) => Name && State !== "unchanged");
+  const isFew = instances.length <= NAMES_MAX;
+  const listed = failed.length > 0 || !isFew ? failed : tried;
+  const row = ({ Name, State, Reason }) =>
+    h("li",
+      h("code", untrusted(Name)),
+      State === "failed" && h("p.bad", Reason ? untrusted(Reason) : "failed"));
+  const rest = listed.length - NAMES_MAX;
+  return h("ul",
+    listed.slice(0, NAMES_MAX).map(row),
+    rest > 0 && h("li", h("small", `and ${number(rest)} more`)));
+}
+
+function tally(rollout, instances) {
+  const groups = Object.groupBy(instances, ({ State }) => State);
+  const [runs, past] = [(n) => (n === 1 ? "runs" : "run"), !isActive(rollout)];
+  const words = {
+    failed: () => "failed",
+    changed: (n) => `${past ? "got" : runs(n)} the change`,
+    returned: () => "went back to the old values",
+    unchanged: (n) => (past ? "never saw the change" : `still ${runs(n)} the old values`),
+  };
+  return h("ul.tally", Object.entries(words).map(([state, say]) => {
+    const count = groups[state]?.length;
+    return count && h("li", stateMark(state), h("strong", number(count)), ` ${say(count)}`);
+  }));
+}

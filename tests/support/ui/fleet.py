@@ -1,0 +1,60 @@
+"""Instances that exist only as reports, for the pages of rollouts."""
+
+import base64
+import threading
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from hashlib import sha256
+from typing import Any
+
+from tests.support.ui.shop import Api
+
+
+class Fleet:
+    """Instances with a health check. Each applies the stored values and its candidate at once.
+
+    :ivar problem: if not empty, the health check of each instance with a candidate fails with it.
+    """
+
+    def __init__(self, api: Api, prefix: str, names: Sequence[str]) -> None:
+        self.problem = ""
+        self._api, self._prefix = api, prefix
+        self._trials = dict.fromkeys(names, "")
+
+    def report(self, *, goodbye: bool = False) -> None:
+        """Send one report for each instance, and follow the receipts."""
+        index = self._api.revision(self._prefix)
+        for name, trial in self._trials.items():
+            problem = trial and self.problem
+            check = {"Failing": bool(problem), "Passed": None if problem else 0, "Problem": problem}
+            body = {"Name": name, "Prefixes": [self._prefix], "Index": index, "Check": check}
+            body |= {"Sequence": time.time_ns() // 1000, "Goodbye": goodbye}
+            body |= {"Trial": {"Rollout": trial}} if trial else {}
+            receipt = self._api.call("PUT", f"clients/{sha256(name.encode()).hexdigest()}", body)
+            self._trials[name] = receipt.get("Trial", {}).get("Rollout", "")
+
+    def roll_out(self, api: Api, name: str, value: bytes, steps: list[str], bake: str) -> Any:
+        """Begin a rollout of the key with this name, and return its id."""
+        keys = [{"Key": self._prefix + name, "New": base64.b64encode(value).decode()}]
+        body = {"Prefix": self._prefix, "Keys": keys, "Steps": steps, "Bake": bake}
+        return api.call("POST", "rollouts", body)["ID"]
+
+    @contextmanager
+    def running(self) -> Iterator["Fleet"]:
+        """Report twice a second within a ``with`` block. It begins after the first reports."""
+        stopped = threading.Event()
+
+        def repeat() -> None:
+            while not stopped.wait(0.5):
+                self.report()
+
+        self.report()
+        thread = threading.Thread(target=repeat)
+        thread.start()
+        try:
+            yield self
+        finally:
+            stopped.set()
+            thread.join()
+            self.report(goodbye=True)
