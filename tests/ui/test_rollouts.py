@@ -1,0 +1,101 @@
+"""Rollouts in a real browser, with a real node and with instances that are only reports."""
+
+from collections.abc import Callable
+
+import pytest
+from playwright.sync_api import expect
+
+from tests.support.ui.fleet import Fleet
+from tests.support.ui.shop import MANAGEMENT, WITH_ACL, Api
+from tests.support.ui.tab import SCRIPT, Tab
+
+pytestmark = pytest.mark.processes
+
+SETTINGS = WITH_ACL
+
+
+def has_marks(tab: Tab, **counts: int) -> None:
+    """Wait until the steps show exactly these numbers of instances in each state."""
+    for state, count in counts.items():
+        expect(tab.page.locator(f".track .instance-marks .{state}")).to_have_count(count)
+    expect(tab.page.locator(".track .instance-marks .tile")).to_have_count(sum(counts.values()))
+
+
+def test_a_bad_change_is_withdrawn(new_tab: Callable[..., Tab], api: Api) -> None:
+    """It begins in the editor, on a phone. The texts of instances are only text."""
+    api.put({"shop/bad/pool_size": b"20"})
+    tab = new_tab(api.url, color_scheme="dark", viewport={"width": 390, "height": 800})
+    tab.keep_token(api.limited_token("bad-team")["SecretID"])
+    names = [f"{SCRIPT}{number}" for number in range(5)]
+    with Fleet(api, "shop/bad/", names).running() as fleet:
+        tab.open("keys/shop/bad/pool_size?do=edit")
+        tab.type("Value", "2")
+        tab.press("Review the change")
+        tab.sees("5 instances could try it")
+        tab.press("Roll out…")
+        tab.type("Bake time", "1h")
+        tab.press("Start the rollout")
+        tab.sees("Step 1 of 2", "h1")
+        has_marks(tab, changed=1, unchanged=4)
+        (rollout,) = api.call("GET", "rollouts?prefix=shop/bad/")["Rollouts"]
+        tab.follow("shop/bad/pool_size")
+        tab.sees("1 tries a change")
+        tab.follow(f"Follow rollout {rollout['ID']}")
+        fleet.problem = SCRIPT
+        tab.sees(f"Withdrawn: {rollout['Instances'][0]} turned unhealthy", "h1")
+    tab.sees("The other 4 instances never saw the change.")
+    tab.sees(SCRIPT, ".track .bad")
+    has_marks(tab, failed=1, unchanged=4)
+    tab.audit()
+    assert api.entry("shop/bad/pool_size")["Value"] == b"20"
+    tab.follow("Changes")
+    tab.follow(f"Rollout {rollout['ID']}")
+    expect(tab.page.locator(".diff :is(del, ins)")).to_have_text(["20", "2"])
+
+
+def test_following_and_steering(tab: Tab, api: Api) -> None:
+    """One address shows each new rollout. Its buttons write the keys, revert them, and finish."""
+    api.put({"good/size": b"1"})
+    tab.keep_token(MANAGEMENT)
+    tab.open("rollouts/newest?prefix=good/")
+    tab.sees("Waiting for the first rollout of good/")
+    with Fleet(api, "good/", ["a", "b", "c"]).running() as fleet:
+        fleet.roll_out(api, "size", b"2", ["1", "2"], "1h")
+        tab.press("Promote: write the keys now")
+        tab.sees("The keys are written", "h1")
+        has_marks(tab, changed=3)
+        expect(tab.page.locator(".phase")).to_contain_text(["Ended early", "Skipped", "Baking"])
+        tab.audit()
+        tab.press("Withdraw and revert")
+        tab.sees("Withdrawn by web UI.", "h1")
+        has_marks(tab, returned=3)
+        assert api.entry("good/size")["Value"] == b"1"
+
+        fleet.roll_out(api, "size", b"3", ["1"], "1h")
+        tab.press("Promote: write the keys now")
+        tab.press("Promote: finish now")
+        tab.sees("Done: 1 key was written.", "h1")
+    assert api.entry("good/size")["Value"] == b"3"
+    tab.follow("Rollouts")
+    expect(tab.page.locator(".changes strong")).to_have_text(["Done", "Withdrawn"])
+
+
+def test_many_instances_and_an_outage(tab: Tab, api: Api) -> None:
+    """Bars replace the marks. Without the node, the page says so, and catches up afterwards."""
+    api.put({"many/size": b"1"})
+    usual = {"State": "current", "Healthy": True, "Rollout": "", "Reason": ""}
+    clients = [usual | {"Name": f"web-{number}"} for number in range(10_000)]
+    listing = {"Clients": clients, "Unreachable": []}
+    tab.page.route("**/v1/clients?*", lambda route: route.fulfill(json=listing))
+    tab.keep_token(MANAGEMENT)
+    with Fleet(api, "many/", ["web-0"]).running() as fleet:
+        rollout = fleet.roll_out(api, "size", b"2", ["1"], "1h")
+        tab.open(f"rollouts/{rollout}")
+        tab.sees("10,000 still run the old values")
+        expect(tab.page.locator(".track .shares")).to_have_count(1)
+        tab.page.route("**/v1/rollouts/*", lambda route: route.abort())
+        tab.sees("This may be out of date")
+        api.call("POST", f"rollouts/{rollout}/withdraw")
+        tab.page.unroute("**/v1/rollouts/*")
+        tab.sees("Withdrawn", "h1")
+    expect(tab.page.locator("main .notice")).to_have_count(0)

@@ -1,0 +1,66 @@
+"""Schemas in a real browser: the editor gives the verdict and the reason of the API."""
+
+import pytest
+from playwright.sync_api import expect
+
+from tests.support.schema_cases import CASES, SCHEMAS
+from tests.support.ui.shop import Api
+from tests.support.ui.tab import SCRIPT, Tab
+
+pytestmark = pytest.mark.processes
+
+
+def test_the_editor_agrees_with_every_other_way(tab: Tab, api: Api) -> None:
+    """It covers each case that can be typed. Only an accepted value reaches the review."""
+    for prefix, schema in SCHEMAS.items():
+        api.call("PUT", f"schema/{prefix}", schema)
+    tab.open("keys/?do=new")
+    for case in (one for one in CASES if one.value.isascii()):
+        tab.type("Name of the new key", case.prefix + case.key)
+        tab.type("Value", case.value.decode())
+        tab.press("Review the change")
+        if case.refusal:
+            tab.sees("The schema refuses this value")
+            expect(tab.page.locator(".violation")).to_have_text([case.refusal])
+        else:
+            tab.press("Keep editing")
+            expect(tab.page.locator(".violation")).to_have_count(0)
+
+
+def test_rules_refusals_and_warnings(tab: Tab, api: Api) -> None:
+    """The rule shows while one types. A schema that changes after the review still counts."""
+
+    def bind(maximum: int, mode: str) -> None:
+        rule = {"type": "integer", "minimum": 1, "maximum": maximum, "description": SCRIPT}
+        api.call("PUT", f"schema/pool/?mode={mode}", {"properties": {"size": rule}})
+
+    api.put({"pool/size": b"99"})
+    api.put({"pool/size": b"20"})
+    bind(32, "enforce")
+    tab.open(f"changes/{api.revision('pool/')}?do=revert")
+    tab.sees("pool/size must be at most 32", ".notice")
+    tab.open("keys/pool/")
+    tab.sees("The schema of pool/ refuses")
+
+    tab.open("keys/pool/size?do=edit")
+    tab.sees(f"{SCRIPT}The value must be a whole number from 1 to 32", "#rule")
+    tab.type("Value", "33")
+    tab.sees("pool/size must be at most 32", "#rule")
+    tab.audit()
+    tab.type("Value", "30")
+    tab.press("Review the change")
+    tab.sees("No rollout is possible: no instance")
+    expect(tab.button("Roll out…")).to_be_disabled()
+    bind(25, "enforce")
+    tab.press("Save pool/size")
+    tab.sees("pool/size must be at most 25", "#rule")
+    expect(tab.page.locator("textarea[aria-invalid]")).to_be_focused()
+
+    bind(25, "warn")
+    tab.press("Review the change")
+    tab.press("Save pool/size")
+    tab.sees("Saved")
+    tab.sees("pool/size must be at most 25")
+    assert api.entry("pool/size")["Value"] == b"30"
+    tab.follow("Changes")
+    tab.sees("pool/: bound a schema in the mode warn")
