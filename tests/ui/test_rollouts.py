@@ -21,6 +21,12 @@ def has_marks(tab: Tab, **counts: int) -> None:
     expect(tab.page.locator(".track .instance-marks .tile")).to_have_count(sum(counts.values()))
 
 
+def press_when_ready(tab: Tab, name: str) -> None:
+    """Press a button after the response to the last one has arrived."""
+    expect(tab.button(name)).to_be_enabled()
+    tab.press(name)
+
+
 def test_a_bad_change_is_withdrawn(new_tab: Callable[..., Tab], api: Api) -> None:
     """It begins in the editor, on a phone. The texts of instances are only text."""
     api.put({"shop/bad/pool_size": b"20"})
@@ -66,14 +72,14 @@ def test_following_and_steering(tab: Tab, api: Api) -> None:
         has_marks(tab, changed=3)
         expect(tab.page.locator(".phase")).to_contain_text(["Ended early", "Skipped", "Baking"])
         tab.audit()
-        tab.press("Withdraw and revert")
-        tab.sees("Withdrawn by web UI.", "h1")
+        press_when_ready(tab, "Withdraw and revert")
+        tab.sees("Withdrawn: web UI", "h1")
         has_marks(tab, returned=3)
         assert api.entry("good/size")["Value"] == b"1"
 
         fleet.roll_out(api, "size", b"3", ["1"], "1h")
         tab.press("Promote: write the keys now")
-        tab.press("Promote: finish now")
+        press_when_ready(tab, "Promote: finish now")
         tab.sees("Done: 1 key was written.", "h1")
     assert api.entry("good/size")["Value"] == b"3"
     tab.follow("Rollouts")

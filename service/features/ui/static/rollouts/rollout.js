@@ -53,9 +53,10 @@ class LiveRollout {
 
   async #updateRollout() {
     try {
-      const fresh = await readRollout(this.#rollout.ID);
+      const known = this.#rollout;
+      const fresh = await readRollout(known.ID);
       // The response to a button can overtake this one.
-      if (isActive(this.#rollout)) this.#rollout = fresh;
+      if (this.#rollout === known) this.#rollout = fresh;
       this.#isOld = false;
     } catch (error) {
       // A new visit explains a token that has lost its rights.
@@ -94,17 +95,21 @@ class LiveRollout {
     const isWritten = this.#rollout.State === "confirming";
     // The second click of a double click would hit the button of the next state.
     const run = (verb) => ({ detail }) => detail > 1 || this.#isBusy || this.#end(verb);
-    return [
+    const buttons = [
       button(isWritten ? "Withdraw and revert" : "Withdraw", run("withdraw"), "button bad"),
       button(isWritten ? "Promote: finish now" : "Promote: write the keys now", run("promote")),
     ];
+    for (const one of buttons) one.ariaDisabled = this.#isBusy ? "true" : null;
+    return buttons;
   }
 
   async #end(verb) {
     this.#isBusy = true;
+    this.#draw();
     fill(this.#outcome, h("p.quiet.delayed", "Waiting for the cluster…"));
     try {
-      this.#rollout = { ...this.#rollout, ...await endRollout(this.#rollout.ID, verb) };
+      const fresh = await endRollout(this.#rollout.ID, verb);
+      if (isActive(this.#rollout)) this.#rollout = { ...this.#rollout, ...fresh };
       fill(this.#outcome);
     } catch (error) {
       fill(this.#outcome, failure(error, verb === "withdraw" ? "Not withdrawn" : "Not promoted"));
@@ -132,9 +137,8 @@ function wordsOf(rollout) {
     return { title: [h("span.good", "Done: "), outcome], lead };
   }
   const { cause, detail } = endingOf(rollout);
-  const byHand = cause.match(/^it was withdrawn( by .*)/s)?.[1];
   return {
-    title: [h("span.bad", byHand ? "Withdrawn" : "Withdrawn: "), untrusted(byHand ?? cause), "."],
+    title: [h("span.bad", "Withdrawn: "), untrusted(cause), "."],
     lead: outcome,
     detail: !culpritOf(rollout) && detail,
   };
