@@ -1,5 +1,6 @@
 """Rollouts in a real browser, with a real node and with instances that are only reports."""
 
+import re
 from collections.abc import Callable
 
 import pytest
@@ -92,7 +93,7 @@ def test_many_instances_and_an_outage(tab: Tab, api: Api) -> None:
     usual = {"State": "current", "Healthy": True, "Rollout": "", "Reason": ""}
     clients = [usual | {"Name": f"web-{number}"} for number in range(10_000)]
     listing = {"Clients": clients, "Unreachable": []}
-    tab.page.route("**/v1/clients?*", lambda route: route.fulfill(json=listing))
+    tab.page.route(re.compile("/v1/clients"), lambda route: route.fulfill(json=listing))
     tab.keep_token(MANAGEMENT)
     with Fleet(api, "many/", ["web-0"]).running() as fleet:
         rollout = fleet.roll_out(api, "size", b"2", ["1"], "1h")

@@ -153,7 +153,9 @@ def rollouts(camera: Camera, api: Api) -> None:
         tab.sees("The keys are written", "h1")
         tab.sees("Done", "h1")
         camera.take("rollout-done")
-        bad = fleet.roll_out(api.by(maria, "Save connections"), "pool_size", b"2", ["1", "25%"], "30s")
+        bad = fleet.roll_out(
+            api.by(maria, "Save connections"), "pool_size", b"2", ["1", "25%"], "30s"
+        )
         camera.take("key-rollout", f"keys/{prefix}pool_size")
         tab.open(f"rollouts/{bad}")
         tab.page.wait_for_timeout(8000)  # the picture shall show some progress
