@@ -63,4 +63,4 @@ def test_rules_refusals_and_warnings(tab: Tab, api: Api) -> None:
     tab.sees("pool/size must be at most 25")
     assert api.entry("pool/size")["Value"] == b"30"
     tab.follow("Changes")
-    tab.sees("pool/: bound a schema in the mode warn")
+    tab.sees("pool/: replaced the schema in the mode warn")
