@@ -67,6 +67,12 @@ def test_a_withdrawal_after_an_outage(
     assert (headers["X-Change-Reason"], "Idempotency-Key" in headers) == ("save", True)
 
 
+def test_a_change_that_could_not_be_reverted_fails(node: Any, kvorum: Run) -> None:
+    """Its keys stay, so its state is done."""
+    node.documents["/v1/rollouts"] |= {"State": "done", "Failed": ["shop@web-3"]}
+    assert kvorum(*APPLY, "--steps", "1").code == 15
+
+
 @pytest.mark.parametrize("status", [403, 503])
 def test_a_rollout_that_is_out_of_sight_has_an_unknown_outcome(
     node: Any, kvorum: Run, monkeypatch: pytest.MonkeyPatch, status: int

@@ -96,9 +96,9 @@ def report(rollout: Rollout, output: str) -> None:
 
 
 def finish(rollout: Rollout, output: str) -> None:
-    """Print the state of a rollout, and fail if it was withdrawn."""
+    """Print the state of a rollout, and fail if it was withdrawn or should have been."""
     report(rollout, output)
-    leave(WITHDRAWN if rollout.state == "withdrawn" else 0)
+    leave(WITHDRAWN if rollout.state == "withdrawn" or rollout.failed else 0)
 
 
 @contextmanager

@@ -107,7 +107,8 @@ class _Reports:
         except (RequestRefused, BackendError) as error:
             cast("dict[str, object]", environ)[AS_PROBLEM] = True  # a PUT has its own dictionary
             return problems.answer({"REQUEST_METHOD": "PUT"}, error)
-        return json(receipt), OK, [JSON]
+        cluster = "X-Kvorum-Cluster", self._shared.backend.node_state.cluster_id
+        return json(receipt), OK, [JSON, cluster]
 
     def _pass_on(self, entries: list[Entry]) -> list[Receipts | None]:
         stored = self._shared.backend.ask_feature(Store(entries), list[bool])
