@@ -5,6 +5,7 @@ settings.
 from collections.abc import Iterator
 from dataclasses import replace
 from hashlib import sha256
+from importlib.util import find_spec
 from pathlib import Path
 from tempfile import gettempdir
 
@@ -125,6 +126,7 @@ def broken_rules(settings: Settings) -> list[str]:
         *_address_rules(settings),
         *_security_rules(settings),
         *_https_rules(settings),
+        *_backup_rules(settings),
         *_size_rules(settings),
         *_raft_rules(settings),
     )
@@ -198,6 +200,14 @@ def _https_rules(s: Settings) -> Iterator[Rule]:
     yield _rule(
         s.api_http or bool(s.api_tls_bind),
         "api_http: can't be false without api_tls_bind, because no client could reach the node",
+    )
+
+
+def _backup_rules(s: Settings) -> Iterator[Rule]:
+    yield _rule(
+        not s.backup_to.startswith("s3://") or find_spec("obstore") is not None,
+        f"backup_to: {s.backup_to!r} needs the extra s3, which is not installed; install it with:"
+        " pip install 'kvorum-server[s3]'",
     )
 
 

@@ -190,6 +190,24 @@ class Settings(RaftSettings):
         form="path",
         derived="`agent.sock` in `data_dir`; a file in the temp directory if that path is too long",
     )
+    backup_to: str = _row(
+        "",
+        "Where the leader stores backups. The variables `AWS_…` give access to S3.",
+        form="place",
+        cluster=True,
+        derived="no backups",
+        live=True,
+    )
+    backup_every: str = _row(
+        "1h", "The time between two backups.", form="interval", cluster=True, live=True
+    )
+    backup_keep: str = _row(
+        "last=24,daily=7,weekly=4",
+        "Which backups stay: the last ones, and the newest one of some days and weeks.",
+        form="keep",
+        cluster=True,
+        live=True,
+    )
     redis_url: str = _row(
         "", "The Redis for cached reads. Without it there is no cache.", form="url", secret=True
     )

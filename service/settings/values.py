@@ -2,12 +2,14 @@
 
 import math
 import re
+from collections.abc import Callable
 from ipaddress import ip_network
 from pathlib import Path
 from typing import NamedTuple
 
 from kvorum.addresses import parse_address
 from service.settings.addresses import NAME, NAME_RULE, PEER_PORT, parse_targets
+from service.settings.backups import check_place, parse_interval, parse_keep
 from service.settings.sources import PREFIX
 
 Value = str | int | float | Path
@@ -71,6 +73,17 @@ _FORMS = {
     "site": "https://host or http://host:port, with or without a path",
     "origins": "https://host or http://host:port, with commas between them",
     "networks": "IP addresses or networks such as 10.0.0.0/8, with commas between them",
+    "place": "an absolute path, or s3://bucket/prefix",
+    "interval": "a whole number with the unit s, m, h or d, such as 15m",
+    "keep": "all, or any of last=N, daily=N and weekly=N, with commas between them",
+}
+_PARSERS: dict[str, Callable[[str], object]] = {
+    "address": parse_address,
+    "host": lambda text: parse_address(text, PEER_PORT),
+    "targets": parse_targets,
+    "place": check_place,
+    "interval": parse_interval,
+    "keep": parse_keep,
 }
 _PATTERNS = {
     "name": NAME,
@@ -132,12 +145,8 @@ def _check_text(row: Setting, text: str) -> None:
         raise ValueError("it contains a line break or a zero byte")
     if row.choices and text not in row.choices:
         raise ValueError("")
-    if row.form == "address":
-        parse_address(text)
-    elif row.form == "host":
-        parse_address(text, PEER_PORT)
-    elif row.form == "targets":
-        parse_targets(text)
+    if row.form in _PARSERS:
+        _PARSERS[row.form](text)
     elif row.form == "networks":
         for network in text.split(","):
             ip_network(network, strict=False)

@@ -141,6 +141,14 @@ METRICS = {
         GAUGE,
         "When a rollout was last withdrawn; 0 if none was.",
     ),
+    "backup_age_seconds": (
+        GAUGE,
+        "The age of the last good backup, or of the first attempt. Absent if backups are off.",
+    ),
+    "backup_failures_total": (
+        COUNTER,
+        "Failed backups of the whole cluster. Absent if backups are off.",
+    ),
     "ui_watched": (GAUGE, "1 while this node collects live data for the web UI of any node."),
     "blocking_queries": (GAUGE, "The blocking queries and watch streams of one web worker."),
 }

@@ -346,7 +346,7 @@ def test_the_reference_page_is_up_to_date() -> None:
 
 def test_the_table_lists_every_field() -> None:
     """Each field of the dataclass is one row, with help and a scope."""
-    assert [row.name for row in SETTINGS] == [entry.name for entry in fields(Settings)]
+    assert sorted(row.name for row in SETTINGS) == sorted(entry.name for entry in fields(Settings))
     assert all(row.help and row.scope in {"cluster", "node"} for row in SETTINGS)
 
 

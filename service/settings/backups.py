@@ -1,0 +1,51 @@
+"""Parses the settings of scheduled backups."""
+
+import re
+from pathlib import Path
+from typing import NamedTuple
+
+_BUCKET = re.compile(r"s3://[A-Za-z0-9][A-Za-z0-9._-]{1,254}(/(?!\.\.?(/|$))[A-Za-z0-9._=-]+)*/?")
+_UNIT_SECONDS = {"s": 1, "m": 60, "h": 3_600, "d": 86_400}
+
+
+class Keep(NamedTuple):
+    """Which backups stay: the ``last`` ones, and the newest one of some days and weeks."""
+
+    last: int = 1
+    daily: int = 0
+    weekly: int = 0
+
+
+def check_place(text: str) -> None:
+    """Check the value of ``backup_to``.
+
+    :raises ValueError: when it is neither an absolute path nor the URL of a bucket.
+    """
+    if not (_BUCKET.fullmatch(text) or Path(text).is_absolute()):
+        raise ValueError("")
+
+
+def parse_interval(text: str) -> int:
+    """Convert a time such as ``15m`` to seconds.
+
+    :raises ValueError: when the text has another form.
+    """
+    if not re.fullmatch("[1-9][0-9]{0,4}[smhd]", text):
+        raise ValueError("")
+    return int(text[:-1]) * _UNIT_SECONDS[text[-1]]
+
+
+def parse_keep(text: str) -> Keep | None:
+    """Parse a rule such as ``last=24,daily=7``. Return None for ``all``.
+
+    :raises ValueError: when the text has another form.
+    """
+    if text == "all":
+        return None
+    counts: dict[str, int] = {}
+    for part in text.split(","):
+        name, _, count = part.partition("=")
+        if name not in Keep._fields or name in counts or not re.fullmatch("[1-9][0-9]{0,5}", count):
+            raise ValueError("")
+        counts[name] = int(count)
+    return Keep(**counts)
