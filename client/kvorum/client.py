@@ -1,7 +1,7 @@
 """The client, with its methods for the cluster. :mod:`kvorum.operations` has the other methods."""
 
 import json
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, BinaryIO
 from urllib.parse import quote
 
@@ -143,6 +143,14 @@ class Client(Keys, History, Locks, Clients, Rollouts, Schemas):
     def remove_member(self, member: str) -> dict[str, Any]:
         """Remove a member from the cluster, and return the other members."""
         return self._changed("DELETE", f"{_MEMBERS}/{quote(member, safe='')}")
+
+    def keep_members(self, names: Iterable[str], *, prepare: bool = False) -> dict[str, Any]:
+        """Remove all other members. They join again at their next start. It is safe to repeat this.
+
+        :param prepare: only make the other members unready, so that load balancers stop using them.
+        :returns: the members.
+        """
+        return self._changed("POST", f"{_MEMBERS}/keep", {"names": list(names), "prepare": prepare})
 
     def transfer_leadership(self, member: str = "") -> dict[str, Any]:
         """Transfer leadership to another member.

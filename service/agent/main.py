@@ -38,11 +38,19 @@ from service.agent.feature_context import FeatureContext, Register, Registration
 from service.agent.integrity import quarantine
 from service.agent.integrity.failed_commands import FailedCommands
 from service.agent.integrity.full_disk import MIB, ROOM_BYTES, DiskSpace
-from service.agent.integrity.repair import Repair, RepairRefused
+from service.agent.integrity.repair import Repair, RepairRefused, prepare_return
 from service.agent.integrity.state_comparison import StateComparison
 from service.agent.machine import ObservedMachine
-from service.agent.membership import bootstrap, discovery, first_start, identity, member_requests
-from service.agent.membership.removal import MemberView, check_disk
+from service.agent.membership import (
+    bootstrap,
+    discovery,
+    first_start,
+    identity,
+    member_requests,
+    returning,
+)
+from service.agent.membership.removal import View, check_disk
+from service.agent.membership.returning import Released, WayBack
 from service.agent.membership.shared_names import call_any
 from service.agent.membership.trust import Trust
 from service.agent.node_context import NodeContext
@@ -261,14 +269,16 @@ class Agent:
         solve this problem, open the files again, and continue.
         """
         while True:
-            trouble: StorageError
+            trouble: StorageError | Released
             try:
                 return await self._join_and_run(stores.log)
             except (StorageFull, StorageCorrupt) as error:
                 trouble = error
+                log.error("the node pauses until its storage works again: %s", trouble)  # noqa: TRY400 - users need no traceback
+            except Released as released:
+                trouble = released
             finally:
                 stores.log.close()
-            log.error("the node pauses until its storage works again: %s", trouble)
             self._state.close()
             self._node.machine.store.close()
             self._http.add_sync_route(member_requests.PATH, not_attached)
@@ -286,9 +296,9 @@ class Agent:
                 log.error("the node can't listen on %s again: %s", self._settings.peer_bind, error)  # noqa: TRY400 - users need no traceback
                 return LISTENER
 
-    async def _reopen(self, trouble: StorageError) -> Stores | None:
-        """If the disk is full, wait for free space. If data are damaged, repair them. Then open the
-        log and the state again.
+    async def _reopen(self, trouble: StorageError | Released) -> Stores | None:
+        """If the disk is full, wait for free space. If data are damaged, repair them. If the node
+        returns, set its data aside. Then open the log and the state again.
 
         :returns: the opened files; None if the agent stops first.
         :raises RepairRefused: when the damage can't be repaired safely.
@@ -297,6 +307,9 @@ class Agent:
         while True:
             if isinstance(trouble, StorageCorrupt):
                 way_out = self._repair.heal(trouble, self._node.wait_for)
+            elif isinstance(trouble, Released):
+                self._node.wait_for(str(trouble))
+                way_out = asyncio.to_thread(prepare_return, self._settings.data_dir, trouble.way)
             else:
                 self._node.wait_for(
                     f"disk full: {trouble}; the node continues as soon as {ROOM_BYTES // MIB} MiB"
@@ -340,6 +353,7 @@ class Agent:
             self._http.add_route(discovery.PATH, discovery.answer_without_data)
         if not await self._join(store, self._node.bootstrap):
             return 0
+        returning.forget(self._settings.data_dir)
         if identity.was_removed(store):
             return await self._stay_outside(self._node.bootstrap)
         if cause := identity.divergence(store):
@@ -383,25 +397,34 @@ class Agent:
         await self._stop.wait()
         return 0
 
-    async def _leave(self, members: list[MemberView]) -> int:
-        """Handle the removal of this node from the cluster: record the removal on the disk, and
-        from then on serve only stale reads.
+    async def _leave(self, view: View) -> int:
+        """Handle the removal of this node. From now on, it serves only stale reads.
 
         :raises StorageCorrupt: when the cluster has not removed this node, but the node's disk
             contains an older copy of its data.
+        :raises Released: when the node must return as a new member now.
         """
-        check_disk(self._node.identity, self._settings.peer_advertise, members)
+        node, name = self._node, self._settings.name
+        check_disk(node.identity, self._settings.peer_advertise, view.members)
         self._workers.retire()
-        store = SqliteLog(self._settings.data_dir)
-        identity.keep_removal(store)
-        store.close()
-        return await self._stay_outside(self._node.bootstrap)
+        if name not in view.released or any(one.name == name for one in view.members):
+            with closing(SqliteLog(self._settings.data_dir)) as store:
+                identity.keep_removal(store)
+            return await self._stay_outside(node.bootstrap)
+        if node.leader_since_ms is None:  # it has not taken part since its start
+            raise Released(WayBack(view.cluster_id, [one.address for one in view.members]))
+        # Nothing is stored, so the next start asks the cluster again.
+        return await self._stay_outside(
+            node.bootstrap, "it joins as a new member at its next start"
+        )
 
-    async def _stay_outside(self, found: bootstrap.Bootstrap) -> int:
-        cluster_id = found.cluster.cluster_id if found.cluster else ""
+    async def _stay_outside(
+        self,
+        found: bootstrap.Bootstrap,
+        way_back: str = "it can only return with an empty data directory",
+    ) -> int:
         self._node.wait_for(
-            f"this node was removed from cluster {cluster_id}; it can only return with an empty"
-            " data directory"
+            f"this node was removed from cluster {self._node.cluster_id}; {way_back}"
         )
         log.warning("%s; this node now serves only ?stale reads", found.waiting_for)
         await self._stop.wait()

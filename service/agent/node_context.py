@@ -33,6 +33,7 @@ class NodeContext:
         applies to ``levels``, ``discovery`` and ``other_cluster``.
     :ivar upgrade: the reason why only a newer version can apply the next log entry; empty if this
         version can apply the entry.
+    :ivar leaving: the reason why this member is unready before its removal; usually empty.
     :ivar has_diverged: whether this node has writes that the cluster has lost.
     :ivar leader_since_ms: the time of the last change of the leader, in milliseconds since 1970.
     :ivar publish_changes: tells the workers of a change of the state that no log entry has caused.
@@ -57,6 +58,7 @@ class NodeContext:
         self.discovery: Discovery | None = None
         self.other_cluster: OtherCluster | None = None
         self.upgrade = ""
+        self.leaving = ""
         self.has_diverged = False
         self.leader_since_ms: int | None = None
         self.publish_changes: Callable[[], None] = lambda: None
@@ -73,7 +75,7 @@ class NodeContext:
     def waits_for(self) -> str:
         """The reason why the node is not ready; empty if the node is ready."""
         other = self.other_cluster.waits_for if self.other_cluster else ""
-        return self.upgrade or self.bootstrap.waiting_for or other
+        return self.upgrade or self.bootstrap.waiting_for or other or self.leaving
 
     @property
     def running(self) -> RaftServer | None:
@@ -122,6 +124,7 @@ class NodeContext:
 
     def detach(self) -> None:
         """Record that the Raft server has stopped."""
+        self.leaving = ""
         self.server = self.levels = self.discovery = self.other_cluster = None
 
     def reopen(self, identity: Identity, state: KvMachine, bootstrap: Bootstrap) -> None:

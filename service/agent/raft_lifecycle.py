@@ -25,12 +25,12 @@ from service.agent.integrity import state_comparison
 from service.agent.integrity.failed_commands import FailedCommands
 from service.agent.integrity.scrubber import Scrubber
 from service.agent.integrity.state_comparison import StateComparison
-from service.agent.membership import discovery, identity, member_requests
+from service.agent.membership import discovery, identity, member_requests, returning
 from service.agent.membership.changes import MemberChanges
 from service.agent.membership.discovery import Discovery
 from service.agent.membership.invitations import Invitations
 from service.agent.membership.other_cluster import OtherCluster
-from service.agent.membership.removal import MemberView, until_removed
+from service.agent.membership.removal import View, until_removed
 from service.agent.membership.shared_names import call_any
 from service.agent.membership.trust import Trust
 from service.agent.node_context import NodeContext
@@ -58,12 +58,11 @@ class Ended(NamedTuple):
     """The reason why a node no longer takes part in the cluster.
 
     :ivar code: the exit code.
-    :ivar others: the current members of the cluster if the cluster has removed this node; otherwise
-        None.
+    :ivar others: the leader's list of members if the cluster has removed this node; otherwise None.
     """
 
     code: int
-    others: list[MemberView] | None
+    others: View | None
 
 
 class RaftLifecycle:
@@ -227,12 +226,19 @@ class RaftLifecycle:
         finder = self._make_discovery(server, other)
         node.attach(server, self._levels, finder, other)
         work: list[Coroutine[Any, Any, Any]] = [
-            until_removed(server, node.cluster_id, _restore_addresses(server, store), self._call),
+            until_removed(
+                server,
+                node.cluster_id,
+                _restore_addresses(server, store),
+                self._call,
+                seeds(self._settings),
+            ),
             self._scrubber.run(),
             self._expiry.run(server),
             self._delays.run(server),
             finder.run(),
             trust.run(server, finder.located),
+            returning.report_leaving(trust.is_released, self._report_leaving),
             self._acl.run(server, self._call),
             acl.run(),
             self._levels.run(server),
@@ -243,6 +249,10 @@ class RaftLifecycle:
             ),
         ]
         return [asyncio.create_task(one) for one in work]
+
+    def _report_leaving(self, reason: str) -> None:
+        self._node.leaving = reason
+        self._workers.send_state()
 
     def _make_discovery(self, server: RaftServer, other: OtherCluster) -> Discovery:
         settings = self._settings

@@ -7,7 +7,7 @@ A result consists of an HTTP status and a JSON object. The object contains the m
 ``unknown``.
 """
 
-from typing import Any
+from typing import Annotated, Any
 
 import msgspec
 
@@ -107,6 +107,17 @@ class Remove(msgspec.Struct, frozen=True, tag="remove"):
     member: str
 
 
+class Keep(msgspec.Struct, frozen=True, tag="keep", forbid_unknown_fields=True):
+    """Remove all other members, in a way that lets them return at their next start.
+
+    :param names: the names of the members that stay. Other names have no effect.
+    :param prepare: only make the other members unready, so that load balancers stop using them.
+    """
+
+    names: Annotated[list[str], msgspec.Meta(min_length=1)]
+    prepare: bool = False
+
+
 class Transfer(msgspec.Struct, frozen=True, tag="transfer"):
     """Transfer leadership.
 
@@ -120,16 +131,19 @@ class Transfer(msgspec.Struct, frozen=True, tag="transfer"):
 class Members(msgspec.Struct, frozen=True, tag="members"):
     """List the members. The list comes from the leader. With ``stale``, the list comes from the
     node that receives the request, and can be outdated.
+
+    :param released: also list the names that may return after :class:`Keep`.
     """
 
     stale: bool = False
+    released: bool = False
 
 
 class Health(msgspec.Struct, frozen=True, tag="health"):
     """Report the health of the servers, as the leader sees it. A feature provides the result."""
 
 
-Operation = Add | Promote | Demote | Remove | Transfer | Members | Health
+Operation = Add | Promote | Demote | Remove | Keep | Transfer | Members | Health
 
 _encoder = msgspec.json.Encoder()
 _operations = msgspec.json.Decoder(Operation)
@@ -158,6 +172,17 @@ def decode_addition(data: bytes) -> Add:
     return _checked(_additions.decode(data))
 
 
+def decode_keeping(data: bytes) -> Keep:
+    """Decode a client's request to keep only some members.
+
+    :raises ValueError: when the request is invalid; the text names the invalid part.
+    """
+    wanted = msgspec.json.decode(data, type=Keep)
+    for name in wanted.names:
+        _check_name(name)
+    return wanted
+
+
 def problem(kind: str, detail: str, outcome: str = REJECTED) -> Reply:
     """Create the result of an operation that failed.
 
@@ -180,8 +205,12 @@ def kind_of(answer: dict[str, Any]) -> str:
     return str(answer.get("type", "")).removeprefix(TYPE_PREFIX)
 
 
+def _check_name(name: str) -> None:
+    if not NAME.fullmatch(name):
+        raise ValueError(f"{name!r} is not a valid name; a name is {NAME_RULE}")
+
+
 def _checked(wanted: Add) -> Add:
-    if not NAME.fullmatch(wanted.name):
-        raise ValueError(f"{wanted.name!r} is not a valid name; a name is {NAME_RULE}")
+    _check_name(wanted.name)
     address = parse_address(wanted.address.removeprefix("http://").rstrip("/"), PEER_PORT)
     return msgspec.structs.replace(wanted, address=str(address))

@@ -9,7 +9,15 @@ from pathlib import Path
 import pytest
 import requests
 
-from tests.support.cluster import Cluster, Node, free_ports, running, wait_until
+from tests.support.cluster import (
+    STEADY,
+    Cluster,
+    Node,
+    certificate,
+    free_ports,
+    running,
+    wait_until,
+)
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -245,3 +253,40 @@ def test_members_without_a_quorum(cluster: Cluster) -> None:
     assert (answer.status_code, answer.headers["X-Kvorum-Outcome"]) == (503, "rejected")
     assert requests.get(f"{node.url}/v1/cluster/members", timeout=30).status_code == 503
     assert {member["name"] for member in node.members("stale")} == {"n1", "n2", "n3"}
+
+
+def test_five_become_three_and_five_again(tmp_path: Path) -> None:
+    """All nodes share a certificate. The command goes to a surplus leader, and the other
+    surplus node is dead. An unready node still accepts writes until its removal.
+    """
+    shared = certificate(tmp_path, "all") | {"KVORUM_PEER_TLS_SHARED": "true"}
+    cluster = Cluster(tmp_path, 3, STEADY | shared, secure=False)
+    first = cluster.nodes[0]
+    leading, dead = (cluster.newcomer(name, join=first.peer) for name in ("n4", "n5"))
+    five = VOTERS | {"n4": "voter", "n5": "voter"}
+    try:
+        cluster.start_all()
+        wait_until(lambda: first.suffrages() == five, "five voters")
+        cluster_id = first.status()["node"]["cluster_id"]
+        wait_until(lambda: first.status()["node"]["feature_level"] >= 3, "the level has risen")
+        wait_until(lambda: kvorum(first, "member", "transfer", "n4").returncode == 0, "n4 leads")
+        dead.kill()
+        body = {"names": list(VOTERS), "prepare": True}
+        url = f"{leading.url}/v1/cluster/members/keep"
+        assert requests.post(url, json=body, timeout=60).status_code == 200
+        wait_until(lambda: "about to remove" in leading.unready(), "n4 is unready")
+        leading.store("late", b"1")
+        for node, said in ((leading, "removed: n4, n5"), (first, "there are no other members")):
+            done = kvorum(node, "member", "keep", *VOTERS, "--drain", "0")
+            assert (done.returncode, said in done.stderr) == (0, True), done.stderr
+        wait_until(lambda: "at its next start" in leading.unready(), "n4 stays out")
+        assert first.suffrages() == VOTERS
+
+        leading.terminate()
+        cluster.start_all()
+        wait_until(lambda: first.suffrages() == five, "five voters again")
+        for node in (leading, dead):
+            assert node.get("late").content == b"1"
+            assert node.status()["node"]["cluster_id"] == cluster_id
+    finally:
+        cluster.kill_all()

@@ -26,6 +26,7 @@ from raft.storage.snapshots import FileSnapshots
 from raft.storage.sqlite import SqliteLog
 from service.agent.integrity.quarantine import Kind, set_aside
 from service.agent.machine import StateCorrupt
+from service.agent.membership import returning
 from service.agent.membership.bootstrap import Call
 from service.agent.membership.identity import (
     CLUSTER_RECORD,
@@ -190,6 +191,19 @@ class Repair:
         if not any(member["name"] == self._settings.name for member in answer.get("members", [])):
             raise _refused(damage, f"cluster {cluster_id} has no member {self._settings.name}")
         return ""
+
+
+def prepare_return(data_dir: Path, way: returning.WayBack) -> None:
+    """Quarantine the closed files of a node that returns after ``kvorum member keep``.
+
+    :raises StorageError: when a disk operation fails.
+    """
+    returning.store(data_dir, way)
+    log.warning(
+        "the old data of this node were moved to %s; the cluster does not need them, and no purge"
+        " reaches them, so delete this directory",
+        set_aside(data_dir, Kind.REMOVED),
+    )
 
 
 def _can_rebuild(data_dir: Path) -> bool:

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Any
 
 from raft.config import RaftConfig
-from raft.core.membership import AddLearner, AddVoter, Change, Demote, Remove
+from raft.core.membership import AddLearner, AddVoter, Change, Demote, JointChange, Remove
 from raft.core.model import Member, NodeId
 from raft.core.status import Status
 from raft.errors import (
@@ -39,6 +39,8 @@ from service.ipc import membership as ask
 PATIENCE_SECONDS = 7.0
 """Seconds that a change waits until earlier changes are complete."""
 PAUSE_SECONDS = 0.05
+CONTACT_SECONDS = 2.0
+"""Seconds that a new leader waits for the first responses of the voters that will remain."""
 
 
 class Admission:
@@ -72,6 +74,13 @@ class Admission:
         :returns: a sentence that tells the operator whether the key is revoked.
         """
         return ""
+
+    async def release(self, _member: Member, *, is_released: bool) -> None:
+        """Record whether a member is about to be removed in a way that lets it return."""
+
+    def released(self) -> list[str]:
+        """The names that :meth:`release` has recorded."""
+        return []
 
 
 class MemberChanges:
@@ -126,15 +135,95 @@ class MemberChanges:
                     find(self._server.status().configuration, name)
                 )
                 return await self._change(name, lambda member: Remove(member.id)), notice
+            case ask.Keep():
+                await self._keep(operation)
             case ask.Transfer(name):
                 return await self._transfer(name), ""
-            case _:
-                return "", ""
+        return "", ""
 
     async def _change(self, name: str, make: Callable[[Member], Change]) -> NodeId:
         member = find(self._server.status().configuration, name)
         await self._submit(lambda _: make(member))
         return member.id
+
+    async def _keep(self, wanted: ask.Keep) -> None:
+        """Release all other members, and remove them in one change. So an interruption leaves
+        either all of them or none, and the order of dead and living members does not matter.
+        """
+        await self._until_settled()
+        members = self._server.status().configuration.members
+        surplus = [one for one in members if one.name not in wanted.names]
+        if surplus:
+            await self._lead_among(await self._remaining_quorum(wanted.names))
+        for one in {one.name: one for one in members}.values():
+            await self.admission.release(one, is_released=one in surplus)
+        if not surplus or wanted.prepare:
+            return
+
+        def remove(status: Status) -> Change:
+            if status.configuration.members != members:
+                raise Refused(ask.NO_LEADER, "the members have changed in the meantime")
+            return JointChange(tuple(Remove(one.id) for one in surplus))
+
+        await self._submit(remove)
+        await self._until_settled()
+
+    async def _remaining_quorum(self, names: list[str]) -> list[NodeId]:
+        """The voters with these names that respond.
+
+        :raises Refused: when they are not a majority of the voters with these names.
+        """
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + CONTACT_SECONDS
+        while True:
+            if not self._server.leads:
+                raise NotLeader(self._server.leader)
+            status = self._server.status()
+            # A new leader counts the silence from its election, so a response must prove life.
+            alive = {status.node_id} | {
+                peer.peer
+                for peer in status.peers
+                if peer.match_index and peer.contact_ticks < self._election_ticks
+            }
+            voters = [one for one in status.configuration.voters if one.name in names]
+            if not voters:
+                known = ", ".join(one.name for one in status.configuration.voters)
+                raise Refused(ask.REFUSED, f"no voter would remain; the voters are {known}")
+            silent = [one.name for one in voters if one.id not in alive]
+            if 2 * len(silent) < len(voters):
+                return [one.id for one in voters if one.id in alive]
+            if loop.time() >= deadline:
+                raise Refused(
+                    ask.MEMBER_SILENT,
+                    f"the remaining voters {', '.join(one.name for one in voters)} would have no"
+                    f" quorum, because there is no response from {', '.join(silent)}",
+                )
+            await asyncio.sleep(PAUSE_SECONDS)
+
+    async def _lead_among(self, voters: list[NodeId]) -> None:
+        """Transfer leadership to one of these voters, unless this node is one of them.
+
+        :raises NotLeader: after the transfer. The new leader must continue.
+        """
+        if self._server.node_id in voters:
+            return
+        for successor in (one for one in self._live_successors() if one in voters):
+            with contextlib.suppress(Rejected, OutcomeUnknown):
+                await self._server.transfer(successor)
+            if not self._server.leads:
+                raise NotLeader(self._server.leader)
+        raise Refused(ask.NO_LEADER, "none of the remaining voters has taken over the leadership")
+
+    async def _until_settled(self) -> None:
+        """Wait until the configuration is committed and not joint."""
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + PATIENCE_SECONDS
+        while (status := self._server.status()).configuration.is_joint or (
+            status.configuration_index > status.commit_index
+        ):
+            if loop.time() >= deadline:
+                raise OutcomeUnknown("a change of the members is still in progress")
+            await asyncio.sleep(PAUSE_SECONDS)
 
     async def _step_aside(self, name: str) -> None:
         """If a change would take away this node's vote, first transfer leadership to another voter.

@@ -3,17 +3,18 @@
 import asyncio
 import logging
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 
 from kvorum.addresses import Address, parse_address
 from raft.storage.sqlite import SqliteLog
-from service.agent.membership import identity
+from service.agent.membership import identity, returning
 from service.agent.membership.bootstrap import Bootstrap, Call, Search
 from service.agent.membership.identity import Cluster, Identity
-from service.agent.membership.joining import AS_VOTER, Begin, Joining
-from service.agent.membership.shared_names import call_any
+from service.agent.membership.joining import AS_VOTER, Begin, Joined, Joining
+from service.agent.membership.shared_names import all_addresses, call_any
 from service.settings import Settings
+from service.settings.rules import seeds
 
 log = logging.getLogger(__name__)
 
@@ -29,6 +30,9 @@ def create_bootstrap(
 
     :param acl: see :class:`Bootstrap`, also for ``call``.
     """
+    cluster = identity.load_cluster(store)
+    if cluster is None and returning.load(settings.data_dir):
+        return Bootstrap(me, (), None, call, acl)  # no other node can count it as a founder
     search = None
     if settings.discover:
         search = Search(
@@ -41,7 +45,7 @@ def create_bootstrap(
             votes=settings.join_as == AS_VOTER,
         )
     members = () if settings.join or search else settings.members
-    return Bootstrap(me, members, identity.load_cluster(store), call, acl, search=search)
+    return Bootstrap(me, members, cluster, call, acl, search=search)
 
 
 async def become_member(
@@ -52,18 +56,21 @@ async def become_member(
     :param begin: see :meth:`Joining.run`.
     :raises FormationFailed: when the settings can't lead to a cluster.
     """
-    me = bootstrap.hello()
+    me, way = bootstrap.hello(), returning.load(settings.data_dir)
     joining = Joining(
         Identity(identity.FORMAT, me.name, me.incarnation),
         settings.peer_advertise,
         settings.join_targets,
         settings.join_as,
         partial(call_any, call),
-        returning=not (settings.join or settings.discover),
+        returning=not (settings.join or settings.discover or way),
         ticket=settings.join_ticket,
     )
     notify = partial(setattr, bootstrap, "waiting_for")
-    joined = await joining.run(notify, begin) if settings.join else None
+    if way is not None:
+        joined = await _return(way, seeds(settings), joining, call, notify=notify, begin=begin)
+    else:
+        joined = await joining.run(notify, begin) if settings.join else None
     while joined is None:  # the members may move between two attempts
         found = await bootstrap.find()
         if isinstance(found, Cluster):
@@ -78,6 +85,31 @@ async def become_member(
     identity.join_later(store, joined.cluster_id, joined.addresses)
     log.info("this node was added to cluster %s", joined.cluster_id)
     return Cluster(joined.cluster_id, [])
+
+
+async def _return(
+    way: returning.WayBack,
+    places: Sequence[str],
+    joining: Joining,
+    call: Call,
+    *,
+    notify: Callable[[str], None],
+    begin: Begin,
+) -> Joined | None:
+    """Join the cluster that has released this node, and no other one.
+
+    :param places: where the settings suggest other nodes.
+    """
+    while True:
+        addresses = await all_addresses((*way.addresses, *places))
+        joining.targets = await returning.members_among(addresses, way.cluster_id, call)
+        if not joining.targets:
+            notify(
+                f"waiting for a member of cluster {way.cluster_id}, to return to it; if this"
+                f" cluster is gone for good, restart this node with an empty data directory"
+            )
+        if joined := await joining.attempt(notify, begin):
+            return joined
 
 
 async def _resolve(name: str, bind: str) -> set[str]:

@@ -3,7 +3,7 @@ servers that join or leave (:mod:`service.agent.membership.node_keys`).
 
 If access control is on, a new member needs an invitation, because it can read all data. The nodes
 remember which server has used an invitation, so that each can be used only once. The names in the
-setting ``join_allowed`` and nodes with the shared certificate need no invitation.
+setting ``join_allowed``, released names and nodes with the shared certificate need no invitation.
 """
 
 from collections.abc import Callable
@@ -77,10 +77,13 @@ class Invitations(Admission):
             self._trust.refresh()
             if wanted.name in self._trust.accepted(peer):
                 return
+            record = history.newest().get(wanted.name)
+            if record and record.released and record.fits(peer):
+                return
             if wanted.ticket:
                 await self._use_ticket(wanted, peer, history)
             else:
-                self._check_uninvited(wanted.name, peer, history.newest().get(wanted.name))
+                self._check_uninvited(wanted.name, peer, record)
         except InvitationInvalid as error:
             raise Refused(ask.INVITATION_REFUSED, str(error)) from error
         except (RaftError, StateUnreadable, OSError) as error:
@@ -115,7 +118,8 @@ class Invitations(Admission):
                 return made if is_new or peer.proven or facts.invited else None
             if is_new or old.removed or not old.fits(peer):
                 return None if made == old else made
-            return None if old.id == member.id else msgspec.structs.replace(old, id=member.id)
+            moved = msgspec.structs.replace(old, id=member.id, released=False)
+            return None if old.id == member.id else moved
 
         await self._trust.record(self._server, make)
         if not is_new and not (previous and previous.removed):
@@ -133,6 +137,7 @@ class Invitations(Admission):
 
     async def revoke(self, member: Member) -> str:
         """See the base class."""
+        await self.release(member, is_released=False)
         name, history = member.name, self._trust.history()
         if self._settings.peer_tls == "off":
             return ""
@@ -152,6 +157,27 @@ class Invitations(Admission):
 
         await self._trust.record(self._server, make)
         return f"the key of {name} is revoked, until you add or invite {name} again"
+
+    async def release(self, member: Member, *, is_released: bool) -> None:
+        """See the base class."""
+
+        def make(history: History) -> Record | None:
+            old = history.newest().get(member.name, Record(member.name, member.id))
+            if not is_released:
+                return msgspec.structs.replace(old, released=False) if old.released else None
+            new = msgspec.structs.replace(old, id=member.id, released=True)
+            return None if new == old or old.removed else new  # a revocation is final
+
+        history = self._trust.history()
+        if is_released and not history.is_kept:
+            detail = f"a node can return only from feature level {LEVEL} on; upgrade all nodes"
+            raise Refused(ask.LEVEL_TOO_LOW, detail)
+        if make(history):
+            await self._trust.record(self._server, make)
+
+    def released(self) -> list[str]:
+        """See the base class."""
+        return [name for name, one in self._trust.history().newest().items() if one.released]
 
     def _check_uninvited(self, name: str, peer: Credential, record: Record | None) -> None:
         is_revoked = record is not None and (record.removed or not record.fits(peer))

@@ -84,7 +84,9 @@ class MemberRequests:
         self._admission = changes.admission
         self._tick_ms = tick_ms
         self._health = health
-        self._for_strangers = SharedReply(lambda: self.answer(ask.encode(ask.Members())))
+        self._for_strangers = SharedReply(
+            lambda: self.answer(ask.encode(ask.Members(released=True)))
+        )
 
     async def answer_peer(self, body: bytes, origin: Origin = PLAIN) -> tuple[int, bytes]:
         """Handle a request from another node, or from a server that wants to join. A server that is
@@ -109,7 +111,7 @@ class MemberRequests:
             status, answer = problem(ask.NO_LEADER, str(error))
         else:
             asked, forwarded = bytes(envelope.operation), envelope.forwarded
-            if origin.is_stranger and operation == ask.Members():
+            if origin.is_stranger and isinstance(operation, ask.Members) and not operation.stale:
                 status, answer = await self._for_strangers.get()
             else:
                 status, answer = await self.answer(asked, forwarded=forwarded, applicant=applicant)
@@ -206,6 +208,8 @@ class MemberRequests:
             return 200, await self._health()
         try:
             changed, notice = await self._changes.execute(operation, applicant)
+            is_asked = isinstance(operation, ask.Members) and operation.released
+            released = self._admission.released() if is_asked else []
         except Refused as refused:
             return refused.reply
         except (NotLeader, StateUnreadable) as error:
@@ -217,5 +221,6 @@ class MemberRequests:
                 str(error),
                 UNKNOWN if unknown else REJECTED,
             )
-        more = {name: text for name, text in (("id", changed), ("notice", notice)) if text}
+        more = {"id": changed, "notice": notice, "released": released}
+        more = {name: value for name, value in more.items() if value}
         return 200, document(self._server.status(), self._cluster_id, self._tick_ms) | more

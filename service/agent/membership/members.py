@@ -172,4 +172,7 @@ def for_stranger(answer: dict[str, Any]) -> dict[str, Any]:
     """
     fields = ("id", "name", "address", "suffrage", "leader")
     members = [{field: one.get(field) for field in fields} for one in answer.get("members", [])]
-    return {name: answer.get(name) for name in ("cluster_id", "committed")} | {"members": members}
+    kept = {
+        name: answer[name] for name in ("cluster_id", "committed", "released") if name in answer
+    }
+    return kept | {"members": members}

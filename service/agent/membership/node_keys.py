@@ -58,6 +58,8 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
     :param ticket: the id of the invitation with which the member was admitted.
     :param removed: whether an operator has removed the member. No certificate with the name counts
         from the moment when ``id`` leaves the configuration.
+    :param released: whether ``kvorum member keep`` removes or has removed the member. The node may
+        then return (:mod:`service.agent.membership.returning`).
     """
 
     name: str
@@ -67,6 +69,7 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
     issued: int = 0
     ticket: str = ""
     removed: bool = False
+    released: bool = False
 
     def fits(self, peer: Credential) -> bool:
         """Whether a node has the secret or the certificate that this record requires."""

@@ -12,7 +12,7 @@ as if it had lost its disk again.
 """
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 import msgspec
 
@@ -21,6 +21,7 @@ from raft.runtime.server import RaftServer
 from service.agent.membership.bootstrap import Call
 from service.agent.membership.identity import Identity
 from service.agent.membership.member_requests import PATH, Envelope
+from service.agent.membership.shared_names import all_addresses
 from service.ipc import membership as asking
 
 ASK_SECONDS = 10.0
@@ -43,17 +44,23 @@ class View(msgspec.Struct, frozen=True):
     cluster_id: str
     committed: bool
     members: list[MemberView]
+    released: list[str] = []
 
 
 async def until_removed(
-    server: RaftServer, cluster_id: str, addresses: Mapping[str, str], call: Call
-) -> list[MemberView]:
+    server: RaftServer,
+    cluster_id: str,
+    addresses: Mapping[str, str],
+    call: Call,
+    seeds: Sequence[str] = (),
+) -> View:
     """Wait until the cluster has removed this node. While this node knows no leader, or only a
     leader that its configuration lacks, this function asks the other members whether the node is
     still a member. It also passes the members' current addresses to the Raft server.
 
     :param addresses: further nodes to ask. Maps each node's id to its address.
-    :returns: the current members of the cluster.
+    :param seeds: further places to ask, in case all members have moved.
+    :returns: the leader's list of members.
     """
     while True:
         await asyncio.sleep(PAUSE_SECONDS)
@@ -64,16 +71,14 @@ async def until_removed(
             **{member.id: member.address for member in server.status().configuration.members},
         }
         known.pop(server.node_id, None)
-        for address in known.values():
-            view = await _view(address, call)
-            if view is None or view.cluster_id != cluster_id or not view.committed:
-                continue
-            members = {member.id: member.address for member in view.members}
-            if server.node_id not in members:
-                return view.members
-            server.know(members)
-            addresses = {**addresses, **members}
-            break
+        view = await _first_view(known.values(), seeds, cluster_id, call)
+        if view is None:
+            continue
+        members = {member.id: member.address for member in view.members}
+        if server.node_id not in members:
+            return view
+        server.know(members)
+        addresses = {**addresses, **members}
 
 
 def check_disk(me: Identity, address: str, members: Sequence[MemberView]) -> None:
@@ -99,11 +104,32 @@ def check_disk(me: Identity, address: str, members: Sequence[MemberView]) -> Non
         )
 
 
+async def _first_view(
+    addresses: Collection[str], seeds: Sequence[str], cluster_id: str, call: Call
+) -> View | None:
+    """The first committed list of this cluster. All nodes are asked at once, because a dead node
+    and another removed node take seconds to fail.
+    """
+    places = dict.fromkeys((*addresses, *await all_addresses(seeds)))
+    asked = [asyncio.create_task(_view(address, call)) for address in places]
+    try:
+        for response in asyncio.as_completed(asked):
+            view = await response
+            if view is not None and view.cluster_id == cluster_id and view.committed:
+                return view
+        return None
+    finally:
+        for task in asked:
+            task.cancel()
+
+
 async def _view(address: str, call: Call) -> View | None:
     """Request the list of members from a node, which forwards the request to the leader. Return
     None if the node does not respond or if there is no leader.
     """
-    envelope = msgspec.json.encode(Envelope(msgspec.Raw(asking.encode(asking.Members()))))
+    envelope = msgspec.json.encode(
+        Envelope(msgspec.Raw(asking.encode(asking.Members(released=True))))
+    )
     try:
         status, body = await call(address, PATH, envelope, ASK_SECONDS)
         return msgspec.json.decode(body, type=View) if status == 200 else None

@@ -5,11 +5,13 @@ first, which is the node's own address. So a node must try all addresses to reac
 """
 
 import asyncio
+from collections.abc import Iterable
 
 from kvorum.addresses import Address, parse_address
 from raft.transport.resolver import Resolver
 from service.agent.membership.bootstrap import Call
 
+RESOLVE_SECONDS = 2.0
 _NOT_SERVING = frozenset({404, 503})
 """The statuses of a node that is not a member yet, is being repaired, or has no leader."""
 
@@ -27,6 +29,23 @@ async def addresses_of(resolver: Resolver, address: str, seconds: float) -> list
     except TimeoutError as error:
         raise TimeoutError(f"{address} was not resolved within {seconds:g} s") from error
     return [str(Address(*one)) for one in endpoints] if len(endpoints) > 1 else [address]
+
+
+async def all_addresses(places: Iterable[str]) -> list[str]:
+    """The results of :func:`addresses_of` for several places, without URLs and unknown names."""
+    resolver = Resolver()
+
+    async def resolve(place: str) -> list[str]:
+        try:
+            return await addresses_of(resolver, place, RESOLVE_SECONDS)
+        except OSError:
+            return []
+
+    try:
+        found = await asyncio.gather(*(resolve(one) for one in places if "://" not in one))
+    finally:
+        await resolver.stop()
+    return list(dict.fromkeys(address for some in found for address in some))
 
 
 async def call_any(

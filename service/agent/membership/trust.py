@@ -196,6 +196,14 @@ class Trust(Guard):
         """The reason why a node is not a member; empty if it is one."""
         return "" if self.accepted(peer) else self.refuse(peer)
 
+    def is_released(self) -> bool:
+        """Whether ``kvorum member keep`` is about to remove this node."""
+        self.refresh()
+        record = self._history.newest().get(self._settings.name)
+        return bool(
+            record and record.released and self._server and record.id == self._server.node_id
+        )
+
     def describe(self) -> dict[str, Any]:
         """The additional fields of a list of members for another member."""
         self.refresh()

@@ -98,6 +98,13 @@ class NewMember(membership.Add, frozen=True, tag=False):
 NewMember.__doc__ = membership.Add.__doc__  # it describes the fields
 
 
+class KeptMembers(membership.Keep, frozen=True, tag=False):
+    """The fields of ``Keep`` without its tag, which clients need not send."""
+
+
+KeptMembers.__doc__ = membership.Keep.__doc__
+
+
 class CheckStarted(TypedDict):
     """The index at which the nodes compare their states."""
 

@@ -5,6 +5,8 @@ Any node accepts these requests, and the leader carries out the changes. The res
 sent after the change was committed. Errors are problem+json (RFC 9457).
 """
 
+from collections.abc import Callable
+
 import msgspec
 from flask import Blueprint, request
 
@@ -12,7 +14,7 @@ from service.api.access import read_body
 from service.api.acl.guard import MANAGEMENT, may_read, may_write, permission
 from service.api.acl.resolver import FORBIDDEN
 from service.api.cluster.diagnosis import margin_of, outages
-from service.api.cluster.documents import Members, NewMember, Status
+from service.api.cluster.documents import KeptMembers, Members, NewMember, Status
 from service.api.http.errors import RequestRefused
 from service.api.http.problem_json import failed, malformed, problem_answer
 from service.api.http.responses import json_answer
@@ -54,8 +56,20 @@ def list_members() -> Answer:
 @documented(Members, body=NewMember)
 def add_member() -> Answer:
     """Add or replace a member."""
+    return _ask_with_body(membership.decode_addition)
+
+
+@blueprint.post(f"{MEMBERS}/keep")
+@permission(may_write("operator"))
+@documented(Members, body=KeptMembers)
+def keep_members() -> Answer:
+    """Shrink the cluster to the given members."""
+    return _ask_with_body(membership.decode_keeping)
+
+
+def _ask_with_body(decode: Callable[[bytes], membership.Operation]) -> Answer:
     try:
-        wanted = membership.decode_addition(read_body(request.environ, BODY_BYTES_MAX))
+        wanted = decode(read_body(request.environ, BODY_BYTES_MAX))
     except ValueError as error:
         return malformed(request.environ, f"the body can't be used: {error}")
     except RequestRefused as refused:

@@ -394,9 +394,11 @@ def test_a_removed_server_learns_it() -> None:
             until_removed(world.servers[others(world)[1]], OURS, {}, world.call)
         )
         assert (await world.ask(gone, ask.Remove(gone)))[0] == 200
-        assert {member.name for member in await asyncio.wait_for(watch, 20)} == {"a", "b", "c"} - {
-            gone
-        }
+        assert {member.name for member in (await asyncio.wait_for(watch, 20)).members} == {
+            "a",
+            "b",
+            "c",
+        } - {gone}
         assert not stranger.done()
         assert not kept.done()
         for task in (stranger, kept):

@@ -3,6 +3,8 @@ and forwards them to the leader.
 """
 
 import json
+import threading
+import time
 from collections.abc import Mapping
 from typing import Any
 from urllib.parse import urlencode
@@ -26,6 +28,7 @@ from kvorum.cli.console import (
     yes_option,
 )
 from kvorum.cli.plugins import MEMBER_GROUP, Extensible
+from kvorum.errors import UNKNOWN, Unreachable
 
 _COLUMNS = (
     ("NAME", "name"),
@@ -45,6 +48,8 @@ _EFFECT_ROWS = (
     ("Votes that a change needs", "quorum"),
     ("Node losses it can survive", "spare_voters"),
 )
+_KEEP_SECONDS = 60.0
+"""How long ``keep`` repeats a request that has found no leader or has an unknown outcome."""
 
 
 @click.group(cls=Extensible, entry_points_group=MEMBER_GROUP, examples=["list", "remove n3"])
@@ -164,6 +169,34 @@ def remove(*, name: str, yes: bool, output: str, address: str | None, token: str
     _tell(done, f"removed: {name}", output)
 
 
+@member.command(examples=["n1 n2 n3", "kvorum-0 --drain 30"])
+@click.argument("names", metavar="NAME...", nargs=-1, required=True)
+@click.option(
+    "--drain",
+    metavar="SECONDS",
+    type=click.IntRange(0, 3600),
+    default=10,
+    show_default=True,
+    help="How long the other members are unready but still serve, before they are removed.",
+)
+@output_option
+@write_options
+def keep(
+    *, names: tuple[str, ...], drain: int, output: str, address: str | None, token: str | None
+) -> None:
+    """Shrink the cluster: remove all members except these. A removed node stays out while it runs,
+    and joins as a new member at its next start. Nothing changes if the remaining voters would have
+    no quorum. Names that are not members have no effect, and you can repeat the command.
+    """
+    done = _keep(names, address, token, prepare=True)
+    surplus = ", ".join(sorted({one["name"] for one in done["members"]} - set(names)))
+    if surplus:
+        say(f"unready now, and removed in {drain} s: {printable(surplus)}")
+        threading.Event().wait(drain)
+        done = _keep(names, address, token, prepare=False)
+    _tell(done, f"removed: {surplus}" if surplus else "there are no other members", output)
+
+
 @member.command(examples=["", "n2"])
 @click.argument("name", metavar="[MEMBER]", default="")
 @output_option
@@ -187,6 +220,25 @@ def transfer(*, name: str, output: str, address: str | None, token: str | None) 
         output,
     )
     leave(FAILED if missed else CLEAN)
+
+
+def _keep(
+    names: tuple[str, ...], address: str | None, token: str | None, *, prepare: bool
+) -> dict[str, Any]:
+    """Repeat a request until it has a result. Each attempt opens a new connection, which a load
+    balancer may give to another node.
+    """
+    deadline = time.monotonic() + _KEEP_SECONDS
+    while True:
+        try:
+            with writer(address, token) as client:
+                return client.keep_members(names, prepare=prepare)
+        except ClientError as error:
+            may_pass = isinstance(error, Unreachable) or error.outcome == UNKNOWN
+            if not (may_pass or error.status == 503) or time.monotonic() >= deadline:
+                raise
+            say(f"trying again: {printable(str(error))}")
+        threading.Event().wait(1)
 
 
 def _ask(client: Client, action: str, name: str) -> None:

@@ -1,0 +1,106 @@
+"""Lets a node return as a new member after ``kvorum member keep`` has removed it (decision 55).
+
+The command *releases* a name before it removes the member. A released node that runs turns unready,
+and stays out after its removal. A node that learns of its removal right after its start sets its
+data aside and joins again.
+
+Until it is a member again, a file names its cluster. While this file exists, the node forms no
+cluster and joins no other one.
+"""
+
+import asyncio
+import os
+from collections.abc import Callable
+from pathlib import Path
+
+import msgspec
+
+from raft.storage.directory import sync_directory
+from raft.storage.failures import from_os
+from service.agent.membership.bootstrap import Call, ask_hello
+from service.errors import FormationFailed
+
+FILE = "returning.json"
+PAUSE_SECONDS = 0.25
+LEAVING = (
+    "'kvorum member keep' is about to remove this node; if it was interrupted, run it again, with"
+    " or without the name of this node"
+)
+
+
+class WayBack(msgspec.Struct, frozen=True):
+    """The content of :data:`FILE`.
+
+    :param addresses: the addresses of the members when the node set its data aside.
+    """
+
+    cluster_id: str
+    addresses: list[str]
+
+
+class Released(Exception):
+    """The leader has confirmed that this node was removed and may return."""
+
+    def __init__(self, way: WayBack) -> None:
+        super().__init__(f"this node was removed from cluster {way.cluster_id}, and now returns")
+        self.way = way
+
+
+async def report_leaving(is_released: Callable[[], bool], report: Callable[[str], None]) -> None:
+    """Report :data:`LEAVING` when this member is released, and an empty text when this ends."""
+    before = False
+    while True:
+        if before != (before := is_released()):
+            report(LEAVING if before else "")
+        await asyncio.sleep(PAUSE_SECONDS)
+
+
+def store(data_dir: Path, way: WayBack) -> None:
+    """Record the way back. The node does this before it sets its data aside.
+
+    :raises StorageError: when a disk operation fails.
+    """
+    unfinished = data_dir / f"{FILE}.new"
+    try:
+        with unfinished.open("wb") as file:
+            file.write(msgspec.json.encode(way))
+            file.flush()
+            os.fsync(file.fileno())
+        unfinished.replace(data_dir / FILE)
+        sync_directory(data_dir)
+    except OSError as error:
+        raise from_os("recording the cluster of this node", error, unfinished) from error
+
+
+def load(data_dir: Path) -> WayBack | None:
+    """The cluster to which this node returns; None if it is not returning.
+
+    :raises FormationFailed: when the file can't be used.
+    """
+    try:
+        return msgspec.json.decode((data_dir / FILE).read_bytes(), type=WayBack)
+    except FileNotFoundError:
+        return None
+    except (OSError, ValueError, RecursionError) as error:
+        raise FormationFailed(
+            f"{data_dir / FILE} can't be used ({error}); delete it to start as a new node"
+        ) from error
+
+
+def forget(data_dir: Path) -> None:
+    """End the return, because the node is a member."""
+    (data_dir / FILE).unlink(missing_ok=True)
+
+
+async def members_among(addresses: list[str], cluster_id: str, call: Call) -> list[str]:
+    """The addresses at which a node of this cluster responds."""
+
+    async def belongs(address: str) -> bool:
+        try:
+            cluster = (await ask_hello(call, address)).cluster
+        except (OSError, FormationFailed):
+            return False
+        return cluster is not None and cluster.cluster_id == cluster_id
+
+    found = await asyncio.gather(*map(belongs, addresses))
+    return [address for address, is_ours in zip(addresses, found, strict=True) if is_ours]

@@ -1,0 +1,142 @@
+"""``kvorum member keep`` shrinks a cluster, and the removed nodes return at their next start."""
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from raft.testing.servers import until
+from service.agent.integrity import quarantine
+from service.agent.integrity.repair import prepare_return
+from service.agent.membership import changes, returning
+from service.ipc import membership as ask
+from tests.support.agent.agent_cluster import AgentCluster, Node, run, settled
+
+pytestmark = pytest.mark.slow
+
+
+def names(node: Node) -> list[str]:
+    """The members that a node knows."""
+    return sorted(one.name for one in node.server.status().configuration.members)
+
+
+def set_aside(node: Node) -> list[Path]:
+    """The directories with the old data of a node."""
+    return quarantine.directories(Path(node.flags["data_dir"]))
+
+
+async def restart(cluster: AgentCluster, node: Node) -> Node:
+    """Stop a node, and start it on the same data."""
+    await node.stop()
+    return cluster.start(node.flags)
+
+
+async def until_it_says(node: Node, text: str) -> None:
+    """Wait until a node is unready for a reason."""
+    await until(lambda: text in node.waits_for, text)
+
+
+def test_three_become_one_and_three_again() -> None:
+    """The leader is surplus and gets the request. One node runs during its removal, and one is
+    down. With access control, both return without an invitation, and only one old copy stays.
+    """
+
+    async def scenario(cluster: AgentCluster) -> None:
+        def start(name: str, **more: str) -> Node:
+            settings = {"name": name, "acl_enabled": "true", "join_allowed": "x, [bc]"}
+            return cluster.start(cluster.certificate(name), **settings | more)
+
+        a = await settled(start("a"))
+        b, c = [await settled(start(name, join=a.address)) for name in "bc"]
+        uninvited = start("d", join=a.address)
+        await until_it_says(uninvited, "d needs an invitation")
+        await uninvited.stop()
+        await a.stop()
+        a = await settled(cluster.start(a.flags, join_allowed="x"))
+        old_ids = {b.server.node_id, c.server.node_id}
+        if not b.server.leads:
+            await a.operate(ask.Transfer("b"))
+        await c.stop()
+
+        await b.operate(ask.Keep(["a", "later"]))
+        assert names(a) == ["a"]
+        await until_it_says(b, "joins as a new member at its next start")
+        await a.operate(ask.Keep(["a"]))
+        assert not set_aside(b)
+
+        # Only a checks requests to join, and it no longer has these names in its settings.
+        b, c = [await settled(await restart(cluster, node)) for node in (b, c)]
+        assert names(a) == ["a", "b", "c"]
+        assert old_ids.isdisjoint({b.server.node_id, c.server.node_id})
+        [first] = set_aside(c)
+        await a.operate(ask.Keep(["a", "b"]))
+        c = await settled(await restart(cluster, c))
+        [second] = set_aside(c)
+        assert second != first
+        assert returning.load(Path(c.flags["data_dir"])) is None
+
+    run(scenario)
+
+
+def test_a_change_is_prepared_withdrawn_or_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A removal by ``member remove`` stays final, even after an interrupted ``member keep``."""
+    monkeypatch.setattr(changes, "CONTACT_SECONDS", 0.1)
+
+    async def scenario(cluster: AgentCluster) -> None:
+        shared = cluster.certificate("all") | {"peer_tls_shared": "true"}
+        a = await settled(cluster.start(shared, name="a"))
+        b, c = [await settled(cluster.start(shared, name=name, join=a.address)) for name in "bc"]
+        await a.operate(ask.Keep(["a", "b"], prepare=True))
+        await until_it_says(c, "about to remove this node")
+        await c.knows()  # it still serves
+        await a.operate(ask.Keep(["a", "b", "c"], prepare=True))
+        await settled(c)
+
+        await a.operate(ask.Keep(["a", "b"], prepare=True))
+        await c.stop()
+        if not a.server.leads:
+            await a.operate(ask.Transfer("a"))
+        await until(lambda: is_silent(a), "c is silent")
+        for kept, reason in ((["a", "c"], "no response from c"), (["z"], "no voter would remain")):
+            _, problem = await a.requests._ask_members(ask.encode(ask.Keep(kept)))
+            assert reason in problem["detail"]
+        assert names(a) == ["a", "b", "c"]
+        assert not b.waits_for
+
+        await a.operate(ask.Remove("c"))
+        c = await restart(cluster, c)
+        await until_it_says(c, "it can only return with an empty data directory")
+        assert not set_aside(c)
+
+    def is_silent(leader: Node) -> bool:
+        ticks = leader.server.driver.node.config.election_ticks
+        return any(peer.contact_ticks >= ticks for peer in leader.server.status().peers)
+
+    run(scenario)
+
+
+def test_a_node_returns_only_to_its_own_cluster() -> None:
+    """Its settings would form a cluster, and another cluster runs at the address of its own."""
+
+    async def scenario(cluster: AgentCluster) -> None:
+        a = await settled(cluster.start(cluster.certificate("a"), name="a"))
+        b = await cluster.join("b", a)
+        assert a.context is not None
+        way = returning.WayBack(a.context.cluster_id, [b.address])
+        await b.operate(ask.Keep(["b"]))
+        await a.stop()
+        await b.stop()
+        other = await settled(
+            cluster.start(cluster.certificate("b", "other"), name="b", peer_bind=b.address)
+        )
+        await asyncio.to_thread(prepare_return, Path(a.flags["data_dir"]), way)
+        a = cluster.start(a.flags)
+        await until_it_says(a, f"waiting for a member of cluster {way.cluster_id}")
+        assert names(other) == ["b"]
+        await other.stop()
+        b = cluster.start(b.flags)
+        await settled(a)
+        assert a.context is not None
+        assert a.context.cluster_id == way.cluster_id
+
+    run(scenario)

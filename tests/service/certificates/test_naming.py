@@ -1,0 +1,103 @@
+"""For which node a certificate of another authority counts."""
+
+from pathlib import Path
+
+import pytest
+import trustme
+
+from service.agent.certificates import Certificates
+from service.certificates.naming import ANY_NODE, Certificate
+from service.errors import SettingsInvalid
+from service.settings import load
+
+PEERS = "kvorum-peers.default.svc"
+
+
+def mount(secret: Path, *names: str, key_type: trustme.KeyType = trustme.KeyType.ECDSA) -> None:
+    """Publish a certificate of an intermediate authority as Kubernetes does: by moving one link."""
+    root = trustme.CA()
+    issued = root.create_child_ca().issue_cert(*names, key_type=key_type)
+    version = secret / f"..{len(list(secret.iterdir()))}"
+    version.mkdir()
+    files = {
+        "tls.crt": b"".join(one.bytes() for one in issued.cert_chain_pems),
+        "tls.key": issued.private_key_pem.bytes(),
+        "ca.crt": root.cert_pem.bytes(),
+    }
+    for name, content in files.items():
+        (version / name).write_bytes(content)
+        if not (secret / name).is_symlink():
+            (secret / name).symlink_to(f"..data/{name}")
+    (secret / "..next").symlink_to(version.name)
+    (secret / "..next").replace(secret / "..data")
+
+
+def start(secret: Path, *, shared: bool = False) -> Certificates:
+    """Load the certificate as the node ``kvorum-0``."""
+    flags = {
+        "name": "kvorum-0",
+        "peer_tls_cert": str(secret / "tls.crt"),
+        "peer_tls_key": str(secret / "tls.key"),
+        "peer_tls_ca": str(secret / "ca.crt"),
+        "peer_tls_shared": str(shared).lower(),
+    }
+    return Certificates(load({}, flags=flags))
+
+
+def counts_as(node: Certificates, *names: str, common: str = "") -> tuple[str, ...]:
+    """The names that a node gives to the certificate of a peer."""
+    peer: Certificate = {
+        "subjectAltName": [("DNS", name) for name in names],
+        "subject": [[("commonName", common)]],
+    }
+    assert node.security is not None
+    return node.security.naming(peer)
+
+
+def test_a_shared_certificate_needs_the_same_names(tmp_path: Path) -> None:
+    """A name in common is not enough. After a renewal, the node compares with its new names."""
+    mount(tmp_path, f"*.{PEERS}", "localhost", key_type=trustme.KeyType.RSA)
+    node = start(tmp_path, shared=True)
+    assert counts_as(node, "localhost", f"*.{PEERS}") == (ANY_NODE,)
+    for other in (["localhost"], ["billing", "localhost"], [f"kvorum-1.{PEERS}"], []):
+        assert not counts_as(node, *other)
+    mount(tmp_path, "kvorum")
+    node.poll()
+    assert counts_as(node, "kvorum", "kv.example.org", common="kvorum") == (ANY_NODE,)
+    assert not counts_as(node, "kvorum", "billing", common="billing")
+
+
+def test_separate_certificates_need_the_same_domain(tmp_path: Path) -> None:
+    """Shorter forms of the name and the names for clients do no harm."""
+    mount(tmp_path, "kvorum-0.kvorum-peers", f"kvorum-0.{PEERS}", "kvorum.default.svc")
+    node = start(tmp_path)
+    assert counts_as(node, f"kvorum-1.{PEERS}", "kvorum.default.svc") == ("kvorum-1",)
+    for other in ("kvorum-1", "kvorum-1.kvorum-peers.other.svc", f"*.{PEERS}"):
+        assert not counts_as(node, other)
+    assert not counts_as(node, f"kvorum-1.{PEERS}", f"kvorum-2.{PEERS}")
+
+
+def test_a_certificate_for_several_nodes_counts_for_none(tmp_path: Path) -> None:
+    """It can't pose as the shared certificate either."""
+    mount(tmp_path, "kvorum-0", "localhost", "kv.example.org")
+    node = start(tmp_path)
+    assert counts_as(node, "kvorum-1", "localhost", "kv.example.org") == ("kvorum-1",)
+    assert not counts_as(node, "kvorum-1", "kvorum-2")
+    assert not counts_as(node, ANY_NODE)
+
+
+@pytest.mark.parametrize(
+    ("names", "shared", "reason"),
+    [
+        (["kvorum-0", "kvorum-1"], False, "several nodes .kvorum-0, kvorum-1.*PEER_TLS_SHARED"),
+        ([f"*.{PEERS}"], False, "not for kvorum-0.*PEER_TLS_SHARED"),
+        (["localhost", "10.0.0.1"], True, "a DNS name that only this cluster uses"),
+    ],
+)
+def test_a_node_refuses_to_start(
+    tmp_path: Path, names: list[str], shared: bool, reason: str
+) -> None:
+    """The message names the way out."""
+    mount(tmp_path, *names)
+    with pytest.raises(SettingsInvalid, match=reason):
+        start(tmp_path, shared=shared)
