@@ -9,10 +9,10 @@ ENV PIP_DISABLE_PIP_VERSION_CHECK=1 \
     PIP_ROOT_USER_ACTION=ignore
 WORKDIR /src
 # The lock files come first, so that a change of the code does not install the packages again.
-COPY requirements/run.lock requirements/build.lock ./requirements/
+COPY requirements/run.lock requirements/s3.lock requirements/build.lock ./requirements/
 RUN python3 -m venv /opt/build && python3 -m venv /opt/kvorum \
  && /opt/build/bin/pip install --quiet --only-binary :all: --no-deps --require-hashes --requirement requirements/build.lock \
- && /opt/kvorum/bin/pip install --quiet --only-binary :all: --no-deps --require-hashes --requirement requirements/run.lock
+ && /opt/kvorum/bin/pip install --quiet --only-binary :all: --no-deps --require-hashes --requirement requirements/run.lock --requirement requirements/s3.lock
 COPY LICENSE ./
 COPY client client
 COPY raft raft
@@ -40,7 +40,7 @@ LABEL org.opencontainers.image.title="kvorum" \
 # because OpenShift and others run the image as an arbitrary user of this group.
 RUN groupadd --gid 10001 kvorum \
  && useradd --uid 10001 --gid 10001 --no-create-home --home-dir /data --shell /usr/sbin/nologin kvorum \
- && install --directory --owner=10001 --group=0 --mode=0770 /data /authority /tls /tls/node1 /tls/node2 /tls/node3 \
+ && install --directory --owner=10001 --group=0 --mode=0770 /data /backups /authority /tls /tls/node1 /tls/node2 /tls/node3 \
  && python3 -m compileall -q -x '/(site-packages|test|tests|idlelib|tkinter|turtledemo|lib2to3)/' \
     "$(python3 -c 'import sysconfig; print(sysconfig.get_path("stdlib"))')"
 COPY --from=build /opt/kvorum /opt/kvorum

@@ -45,11 +45,16 @@ class Registrations:
     handlers: Handlers = field(default_factory=Handlers)
     peer_routes: dict[str, SyncRoute] = field(default_factory=dict)
     metrics: list[Callable[[], dict[str, float]]] = field(default_factory=list)
+    reports: list[Callable[[], dict[str, Any]]] = field(default_factory=list)
     urgent: list[Callable[[], bool]] = field(default_factory=list)
 
     def numbers(self) -> dict[str, float]:
         """The values of all features for ``/metrics``."""
         return {name: value for read in self.metrics for name, value in read().items()}
+
+    def report(self) -> dict[str, Any]:
+        """The fields that features add to the node's report."""
+        return {name: value for read in self.reports for name, value in read().items()}
 
     def is_urgent(self) -> bool:
         """Whether a feature needs each change at once."""
@@ -142,6 +147,10 @@ class FeatureContext:
     def add_metrics(self, read: Callable[[], dict[str, float]]) -> None:
         """Add values to ``/metrics``. ``service/api/monitoring/metric_names.py`` describes them."""
         self._registrations.metrics.append(read)
+
+    def add_report(self, read: Callable[[], dict[str, Any]]) -> None:
+        """Set fields of :class:`service.ipc.report.NodeReport`."""
+        self._registrations.reports.append(read)
 
     # --- for tasks and handlers
 

@@ -228,7 +228,7 @@ class Agent:
             node,
             registered,
             self._config.proposal_timeout_ms / 1000,
-            describe=lambda: create_report(node, self._numbers()),
+            describe=lambda: create_report(node, self._numbers()) | registered.report(),
             check=self._comparison.gather,
             reload=self._reloading.reload,
             acl_may_differ=self._follow_state,

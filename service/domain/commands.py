@@ -14,6 +14,7 @@ import msgspec
 
 from service.domain.acl.records import Record
 from service.domain.autopilot import AutopilotConfiguration
+from service.domain.backups import RecordBackup
 from service.domain.conditions import Condition
 from service.domain.entries import Row, Session
 from service.domain.history import Purge, Revert, Rollback, SetRetention, TrimHistory
@@ -459,6 +460,7 @@ _OTHERS = (
     | TrimHistory
     | Checked
     | RolloutCommand
+    | RecordBackup
 )
 Command = KeyCommand | SessionCommand | Once | Permitted | _OTHERS | RestoreCommand | AclCommand
 

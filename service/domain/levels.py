@@ -39,6 +39,7 @@ COMMANDS = {
     "WriteRollout": 4,
     "PromoteRollout": 4,
     "EndRollout": 4,
+    "RecordBackup": 4,
 }
 """Maps the name of a command's class, or of a class that is used in commands or results, to the
 level that added the class.

@@ -1,6 +1,7 @@
 """The features that run in the agent. Only ``service/agent/main.py`` imports this list."""
 
 from service.agent.feature_context import Register
+from service.features.backup import tasks as backup
 from service.features.catalog import tasks as catalog
 from service.features.clients import tasks as clients
 from service.features.history import tasks as history
@@ -10,6 +11,7 @@ from service.features.ttl import tasks as ttl
 from service.features.ui import tasks as ui
 
 FEATURES: tuple[Register, ...] = (
+    backup.register,
     catalog.register,
     clients.register,
     history.register,

@@ -69,6 +69,19 @@ class PeerReport(msgspec.Struct, frozen=True):
     last_contact_ms: int = 0
 
 
+class BackupReport(msgspec.Struct, frozen=True):
+    """The scheduled backups of the cluster.
+
+    :param last: the path or the URL of the last good backup; empty if there is none.
+    :param age_seconds: its age, or the time since the first attempt.
+    :param failure: what failed in the last attempt; empty if nothing did.
+    """
+
+    last: str
+    age_seconds: float
+    failure: str
+
+
 class NodeReport(msgspec.Struct, frozen=True):
     """A node's report on itself and on the cluster.
 
@@ -86,6 +99,7 @@ class NodeReport(msgspec.Struct, frozen=True):
     :param durations: histograms for ``/metrics``.
     :param warnings: one sentence for each other member that has a problem.
     :param unreachable: the names of the members that don't respond to this node.
+    :param backup: None if backups are off.
     """
 
     name: str = ""
@@ -116,6 +130,7 @@ class NodeReport(msgspec.Struct, frozen=True):
     durations: dict[str, Durations] = {}
     warnings: list[str] = []
     unreachable: list[str] = []
+    backup: BackupReport | None = None
 
     @property
     def leader(self) -> MemberReport | None:

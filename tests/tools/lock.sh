@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# Refresh the three lock files from the files pyproject.toml: tests/tools/lock.sh VIRTUAL_ENVIRONMENT
+# Refresh the lock files from the files pyproject.toml: tests/tools/lock.sh VIRTUAL_ENVIRONMENT
 #   requirements/run.lock        what a node runs with
-#   requirements/dev.lock    that, with the tools of the tests
+#   requirements/s3.lock     the extra s3, which the image adds
+#   requirements/dev.lock    both, with the tools of the tests
 #   requirements/build.lock  what makes the wheels
 # Hashes of every file, for every supported Python and platform, and no address of an index.
 set -euo pipefail
@@ -15,7 +16,10 @@ lock() {
   "$uv" pip compile --quiet --upgrade --universal --python-version 3.11 --generate-hashes --no-header --no-emit-package kvorum --no-emit-package kvorum-raft "$@"
 }
 lock service/pyproject.toml --output-file requirements/run.lock
-# The first file is a constraint of the second: what is tested is what runs.
-lock service/pyproject.toml --group pyproject.toml:dev --constraint requirements/run.lock --output-file requirements/dev.lock
+# The packages of the first file are left out, so that the second contains only what the extra adds.
+mapfile -t present < <(sed -n 's/^\([a-z0-9-]*\)==.*/--no-emit-package=\1/p' requirements/run.lock)
+lock service/pyproject.toml --extra s3 --constraint requirements/run.lock "${present[@]}" --no-annotate --output-file requirements/s3.lock
+# These files are constraints of the next one: what is tested is what runs.
+lock service/pyproject.toml --extra s3 --group pyproject.toml:dev --constraint requirements/run.lock --constraint requirements/s3.lock --output-file requirements/dev.lock
 printf 'setuptools>=77\n' | lock - --no-annotate --output-file requirements/build.lock
 git --no-pager diff --stat -- requirements

@@ -12,3 +12,7 @@ class ArchiveInvalid(KvorumError):
 def unreadable(problem: str) -> ArchiveInvalid:
     """Create the error for a problem inside the compressed stream."""
     return ArchiveInvalid(f"failed to read snapshot file: {problem}")
+
+
+class PlaceFailed(KvorumError):
+    """A directory or a bucket with backups can't be used."""

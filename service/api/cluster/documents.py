@@ -5,6 +5,7 @@ from typing import Annotated, Any, NotRequired, TypedDict
 from service.api.cluster.diagnosis import Problem
 from service.api.openapi.annotations import note, one_of
 from service.ipc import membership
+from service.ipc.report import BackupReport
 
 
 class NodeStatus(TypedDict):
@@ -54,6 +55,7 @@ class Status(TypedDict):
     node: NodeStatus
     warnings: list[str]
     problems: list[Problem]
+    backup: BackupReport | None
     peers: list[Peer]
 
 

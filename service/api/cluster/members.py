@@ -154,6 +154,7 @@ def _status(report: NodeReport) -> Status:
         "problems": outages(
             report.unreachable, margin_of(report), services().settings.start_command
         ),
+        "backup": report.backup,
         "peers": [
             {
                 "id": peer.id,

@@ -8,6 +8,7 @@ sends the same command again. This is harmless, because a repeated command has n
 
 from contextlib import ExitStack
 
+from service.domain.backups import RecordBackup
 from service.domain.commands import (
     RestoreAbandon,
     RestoreBegin,
@@ -16,8 +17,10 @@ from service.domain.commands import (
     SessionDestroy,
 )
 from service.domain.results import WriteResult
+from service.errors import CommandInvalid
 from service.features.backup import rows
 from service.features.backup.rows import Position
+from service.features.backup.schedule import ledger
 from service.store.apply import sessions
 from service.store.changes import Notice, Timer
 from service.store.disk import engine
@@ -116,13 +119,29 @@ def remove_abandoned(transaction: Transaction, stamp_ms: int) -> None:
         rows.store_position(connection, Position("", 0, stamp_ms, found.committed))
 
 
+def record(transaction: Transaction, _index: int, _stamp_ms: int, command: RecordBackup) -> bool:
+    """Record the outcome of a scheduled backup."""
+    if transaction.level < ledger.LEDGER.level:
+        raise CommandInvalid(f"scheduled backups need feature level {ledger.LEDGER.level}")
+    connection = transaction.open()
+    found = ledger.read(connection)
+    if command.name:
+        found = found._replace(at_ms=command.at_ms, place=command.place, name=command.name)
+    elif not found.at_ms:
+        found = found._replace(at_ms=command.at_ms)
+    failures = found.failures + bool(command.failure)
+    ledger.store(connection, found._replace(failure=command.failure, failures=failures))
+    return True
+
+
 STATE = StatePart(
-    tables=[rows.PROGRESS, rows.STAGED_KEYS, rows.STAGED_RECORDS],
+    tables=[rows.PROGRESS, rows.STAGED_KEYS, rows.STAGED_RECORDS, ledger.LEDGER],
     commands={
         RestoreBegin: begin,
         RestorePart: stage,
         RestoreCommit: commit,
         RestoreAbandon: abandon,
+        RecordBackup: record,
     },
     clean_up=remove_abandoned,
 )

@@ -119,8 +119,18 @@ def rehearse(read: Callable[[int], bytes]) -> None:
     limit = os.environ.get("KVORUM_KV_VALUE_BYTES_MAX") or str(Settings().kv_value_bytes_max)
     if not re.fullmatch("[0-9]{1,10}", limit):
         raise SettingsInvalid((f"KVORUM_KV_VALUE_BYTES_MAX: {limit!r} is not a number of bytes",))
+    check_archive(read, int(limit), None)
+
+
+def check_archive(
+    read: Callable[[int], bytes], value_bytes_max: int, directory: Path | None
+) -> None:
+    """Like :func:`rehearse`, with a given limit for values.
+
+    :param directory: the place for temporary files; None for the system's default.
+    """
     with Path(os.devnull).open("wb") as nowhere:
-        parts = Parts(nowhere, "", int(limit), keep_secrets=False)
+        parts = Parts(nowhere, "", value_bytes_max, keep_secrets=False, directory=directory)
         try:
             index = max(Reader(read).read_all(parts.take).index, parts.last_index)
         except OSError as error:

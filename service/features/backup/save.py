@@ -34,7 +34,7 @@ LEFT_OUT = "X-Kvorum-Left-Out"
 _OK = 200
 
 
-class _Written(NamedTuple):
+class Written(NamedTuple):
     """The content of ``state.bin``.
 
     :ivar left_out: describes the ACL records that the archive does not contain; empty if it
@@ -55,7 +55,7 @@ def save_archive(shared: Services, params: Params, environ: Environ, *, tables: 
     may_tell_secrets = shared.settings.acl_secrets == "shown"
     spool = open_spool(shared.settings.data_dir)
     try:
-        write = partial(_write, spool, may_tell_secrets, tables)
+        write = partial(write_state, spool, may_tell_secrets, tables)
         read = partial(shared.access.reads.in_transaction, write)
         (heads, writer, left_out, version), local = evaluate(shared.backend, params, read)
         check_again(environ)  # here, so that a refusal closes the file
@@ -95,10 +95,14 @@ def _pieces(spool: IO[bytes], archive: Iterator[bytes]) -> Iterator[bytes]:
         yield from archive
 
 
-def _write(
+def write_state(
     spool: IO[bytes], may_tell_secrets: bool, with_tables: bool, connection: Connection
-) -> _Written:
-    """Write ``state.bin`` into the file, after removing the data of an earlier attempt."""
+) -> Written:
+    """Write ``state.bin`` into the file, after removing the data of an earlier attempt.
+
+    :param connection: has an open read transaction.
+    :raises RequestRejected: when the file can't be written.
+    """
     try:
         spool.seek(0)
         spool.truncate()
@@ -120,7 +124,7 @@ def _write(
         raise RequestRejected(
             f"the archive can't be written to the disk: {error.strerror}"
         ) from error
-    return _Written(heads, writer, left_out, KVORUM_VERSION if tables else VERSION)
+    return Written(heads, writer, left_out, KVORUM_VERSION if tables else VERSION)
 
 
 def _write_records(connection: Connection, heads: Heads, writer: Writer) -> None:

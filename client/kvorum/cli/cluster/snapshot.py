@@ -3,6 +3,7 @@
 import json
 import shutil
 import sys
+import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -17,6 +18,8 @@ from kvorum import Client, ClientError
 from kvorum.archive import state_bin
 from kvorum.archive.container import Meta, Reader
 from kvorum.archive.msgpack import Unpacker
+from kvorum.archive.names import backups_among
+from kvorum.archive.places import S3, place_at
 from kvorum.cli import plugins
 from kvorum.cli.commands import Group
 from kvorum.cli.console import (
@@ -34,14 +37,23 @@ from kvorum.cli.console import (
     yes_option,
 )
 from kvorum.cli.progress import progress
+from kvorum.errors import KvorumError
 
 ANSWER_SECONDS = 900.0
 """The time to wait for the response to a save or a restore. A restore may replace millions of keys
 before the node responds.
 """
-_archive_argument = click.argument(
-    "file", type=click.Path(path_type=Path, dir_okay=False, exists=True, allow_dash=True)
-)
+
+
+def _file_or_url(context: click.Context, parameter: click.Parameter, value: str) -> str:
+    if not value.startswith(S3):
+        click.Path(dir_okay=False, exists=True, allow_dash=True).convert(value, parameter, context)
+    elif "/" not in value.removeprefix(S3) or value.endswith("/"):
+        raise click.BadParameter(f"{value} is no file; `kvorum snapshot list` shows the backups")
+    return value
+
+
+_archive_argument = click.argument("file", callback=_file_or_url)
 
 
 @click.group(cls=Group, examples=["save backup.snap", "restore backup.snap"])
@@ -106,11 +118,44 @@ def save(
         )
 
 
+@snapshot.command("list", examples=["/backups", "s3://bucket/prefix --all"])
+@click.argument("place")
+@click.option("--all", "everything", is_flag=True, help="Also show the earlier backups.")
+@output_option
+def list_backups(*, place: str, everything: bool, output: str) -> None:
+    """Show the newest scheduled backup of each cluster in PLACE, a directory or s3://bucket/prefix.
+    No running node is needed. The variables AWS_… give access to S3.
+    """
+    sizes = place_at(place).sizes()
+    backups = backups_among(sizes)
+    if not backups:
+        raise KvorumError(f"{place} contains no scheduled backups")
+    if not everything:
+        newest = {one.cluster: one for one in backups}
+        backups = sorted(newest.values(), key=lambda one: one.seconds)
+    rows = [
+        {
+            "cluster": one.cluster,
+            "time": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(one.seconds)),
+            "keys": one.keys,
+            "index": one.index,
+            "bytes": sizes[one.name],
+            "file": f"{place.rstrip('/')}/{one.name}",
+        }
+        for one in backups
+    ]
+    table = [[name.upper() for name in rows[0]], *(list(row.values()) for row in rows)]
+    print_result(output, rows, columns(table))
+    if len({one.cluster for one in backups}) > 1:
+        say("several clusters have backups here; the newest can be that of a new, empty cluster")
+
+
 @snapshot.command(examples=["backup.snap", "backup.snap -o json"])
 @_archive_argument
 @output_option
-def inspect(*, file: Path, output: str) -> None:
-    """Verify FILE and show what it contains. "-" is standard input. No running node is needed.
+def inspect(*, file: str, output: str) -> None:
+    """Verify FILE and show what it contains. FILE can be s3://…, or "-" for standard input. No
+    running node is needed.
 
     The command fails if a restore would refuse FILE. If your cluster allows larger values than the
     default, set KVORUM_KV_VALUE_BYTES_MAX.
@@ -166,12 +211,12 @@ def _show(found: "Contents", output: str) -> None:
 @output_option
 @write_options
 def restore(
-    *, file: Path, form: str, yes: bool, address: str | None, token: str | None, output: str
+    *, file: str, form: str, yes: bool, address: str | None, token: str | None, output: str
 ) -> None:
     """Replace the whole state of the cluster with the content of FILE: all keys, locks and
     sessions. If FILE contains ACL tokens, policies or roles, these replace the current tokens,
     policies and roles, too. Access control stays on or off. If FILE contains a history, it replaces
-    the cluster's history. "-" is standard input.
+    the cluster's history. FILE can be s3://…, or "-" for standard input.
     """
     with (
         _rewindable(file) as stream,
@@ -198,7 +243,7 @@ def restore(
         stream.seek(0)
         with progress("restoring"):
             skipped = client.restore_snapshot(stream, form)
-    print_result(output, {"file": str(file), "keys": keys, "ignored": skipped})
+    print_result(output, {"file": file, "keys": keys, "ignored": skipped})
     say(f"restored: {keys} keys from {file}" + (f"; ignored: {skipped}" if skipped else ""))
 
 
@@ -280,8 +325,13 @@ def _copy_verified(pieces: Iterator[bytes], stream: IO[bytes]) -> Contents:
 
 
 @contextmanager
-def _rewindable(path: Path) -> Iterator[BinaryIO]:
+def _rewindable(path: str) -> Iterator[BinaryIO]:
     """Open an archive so that it can be read twice. A pipe is copied to a temporary file."""
+    if path.startswith(S3):
+        location, _, name = path.rpartition("/")
+        with place_at(location).open(name) as stored:
+            yield stored
+        return
     with click.open_file(path, "rb") as stream:
         if stream.seekable():
             yield cast("BinaryIO", stream)

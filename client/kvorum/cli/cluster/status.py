@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import Mapping
+from datetime import timedelta
 from typing import Any
 
 import click
@@ -71,7 +72,9 @@ def status(address: str | None, token: str | None, output: str) -> None:
         verdict, found = _verdict(client)
         lacks_values = output != "json" and _keeps_no_values(client)
     node, warnings = content.get("node") or {}, content.get("warnings") or []
-    own = content.get("problems") or []
+    own, backup = content.get("problems") or [], content.get("backup") or {}
+    if backup.get("failure"):
+        warnings = [*warnings, f"the last backup failed: {backup['failure']}"]
     problems = list({(one["title"], one["detail"]): one for one in (*found, *own)}.values())
     is_cut_off = any(one["kind"] == "down" and one["node"] == node["leader_name"] for one in own)
     if output == "json":
@@ -82,6 +85,8 @@ def status(address: str | None, token: str | None, output: str) -> None:
             click.echo("This node is not ready, because it can't connect to its leader.")
         _show_problems(problems, warnings)
         _show_details(node, content.get("peers") or [])
+        if backup:
+            click.echo("\n" + _backup_text(backup))
         if lacks_values:
             click.echo(_NO_VALUES)
     can_write = node.get("leader") and verdict["state"] not in _STATES_WITHOUT_WRITES
@@ -129,6 +134,13 @@ def _show_details(node: Mapping[str, Any], peers: list[Mapping[str, Any]]) -> No
     if peers:
         titles = [title for title, _name in _PEER_COLUMNS]
         click.echo("\n" + columns([titles, *map(_peer_cells, peers)]))
+
+
+def _backup_text(backup: Mapping[str, Any]) -> str:
+    if not backup["last"]:
+        return "last good backup: none yet"
+    age = timedelta(seconds=int(backup["age_seconds"]))
+    return printable(f"last good backup: {age} ago, {backup['last']}")
 
 
 def _node_text(node: Mapping[str, Any]) -> str:

@@ -1,0 +1,54 @@
+"""The names of scheduled backups. A name says enough to choose a backup without reading it."""
+
+import calendar
+import re
+import time
+from collections.abc import Iterable
+from typing import NamedTuple
+
+_TIME = "%Y%m%dT%H%M%SZ"
+_NAME = re.compile(
+    r"kvorum-([0-9a-f]{12})-([0-9]{8}T[0-9]{6}Z)-index-([0-9]{1,19})-keys-([0-9]{1,19})\.snap"
+)
+
+
+class Backup(NamedTuple):
+    """A scheduled backup. The backups of a cluster sort by index, because a clock can be wrong.
+
+    :param cluster: see :func:`cluster_tag`.
+    :param index: the data index of the state.
+    :param seconds: when the state was read, in seconds since 1970.
+    :param keys: the number of keys.
+    """
+
+    cluster: str
+    index: int  # type: ignore[assignment]  # hides tuple.index, which is not needed
+    seconds: int
+    keys: int
+
+    @property
+    def name(self) -> str:
+        """The name of the file."""
+        moment = time.strftime(_TIME, time.gmtime(self.seconds))
+        return f"kvorum-{self.cluster}-{moment}-index-{self.index}-keys-{self.keys}.snap"
+
+
+def cluster_tag(cluster_id: str) -> str:
+    """The first twelve digits of a cluster's id, which is a UUID."""
+    return cluster_id.replace("-", "")[:12]
+
+
+def backups_among(names: Iterable[str]) -> list[Backup]:
+    """The backups among some names of files, sorted by cluster and index."""
+    return sorted(filter(None, map(_parse, names)))
+
+
+def _parse(name: str) -> Backup | None:
+    if (match := _NAME.fullmatch(name)) is None:
+        return None
+    try:
+        seconds = calendar.timegm(time.strptime(match[2], _TIME))
+    except ValueError:
+        return None
+    found = Backup(match[1], int(match[3]), seconds, int(match[4]))
+    return found if found.name == name else None

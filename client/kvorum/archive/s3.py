@@ -1,0 +1,125 @@
+"""Stores files in an S3-compatible store, with the library obstore.
+
+The library reads the credentials, the region and the endpoint from the variables ``AWS_…``.
+"""
+
+import io
+import os
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from datetime import timedelta
+from typing import IO, Any, BinaryIO
+
+from obstore.exceptions import BaseError
+from obstore.store import S3Store
+
+from kvorum.archive.errors import PlaceFailed
+
+PIECE_BYTES = 5 * 1024 * 1024
+"""The size of one request or response. S3 allows no smaller parts."""
+REQUEST_TIME = timedelta(seconds=60)
+_REASON_CHARACTERS_MAX = 300
+
+
+class Bucket:
+    """A :class:`kvorum.archive.places.Place` at ``s3://bucket/prefix``."""
+
+    def __init__(self, url: str) -> None:
+        self._url = url
+        bucket, _, prefix = url.removeprefix("s3://").partition("/")
+        is_plain = any(
+            value.startswith("http://")
+            for name, value in os.environ.items()
+            if name.startswith("AWS_ENDPOINT")
+        )
+        with self._explained("use"):
+            self._store = S3Store(
+                bucket,
+                prefix=prefix.strip("/") or None,
+                client_options={"allow_http": is_plain, "timeout": REQUEST_TIME},
+                retry_config={"max_retries": 3, "retry_timeout": REQUEST_TIME},
+            )
+
+    def sizes(self) -> dict[str, int]:
+        """See :class:`kvorum.archive.places.Place`."""
+        with self._explained("list"):
+            return {
+                one["path"]: one["size"] for one in self._store.list_with_delimiter()["objects"]
+            }
+
+    @contextmanager
+    def open(self, name: str) -> Iterator[BinaryIO]:
+        """See :class:`kvorum.archive.places.Place`. The stream needs no temporary file."""
+        with self._explained(f"read {name} from"):
+            size = self._store.head(name)["size"]
+        with io.BufferedReader(_Object(self, name, size), PIECE_BYTES) as stream:
+            yield stream
+
+    def read(self, name: str, start: int, end: int) -> memoryview:
+        """The bytes of a file from position ``start`` to just before ``end``."""
+        with self._explained(f"read {name} from"):
+            return memoryview(self._store.get_range(name, start=start, end=end))
+
+    def store(self, name: str, content: IO[bytes]) -> None:
+        """See :class:`kvorum.archive.places.Place`. S3 shows only complete uploads."""
+        with self._explained("write to"):
+            self._store.put(name, content, chunk_size=PIECE_BYTES, max_concurrency=1)
+
+    def remove(self, name: str) -> None:
+        """See :class:`kvorum.archive.places.Place`."""
+        with self._explained("delete from"), suppress(FileNotFoundError):
+            self._store.delete(name)
+
+    @contextmanager
+    def _explained(self, action: str) -> Iterator[None]:
+        try:
+            yield
+        except (BaseError, OSError, ValueError) as error:
+            raise PlaceFailed(f"can't {action} {self._url}: {reason(error)}") from None
+
+
+def reason(error: Exception) -> str:
+    """The cause of an error of the library, in one line. The body of a response is left out,
+    because S3 can repeat the request in it, including the session token.
+    """
+    text, _, details = str(error).partition("\n\nDebug source:")
+    if code := re.search(r"<Code>([\w.]{1,64})</Code>", text):
+        return f"the store answers {code[1]}"
+    if status := re.search(r"status code: ([0-9]{3}[\w ]{0,40})", text):
+        return f"the store answers {status[1]}"
+    if "169.254.169.254" in text:  # the library's last resort
+        return "no credentials were found; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
+    if "TimedOut" in details:
+        return "the store does not answer in time"
+    # The innermost error has the useful words, such as "Connection refused".
+    causes = re.findall(r'(?:message|error): "([^"\n]+)"|(InvalidCertificate)', details)
+    cause = "".join(causes[-1]) if causes else text.partition("\n")[0]
+    return cause[:_REASON_CHARACTERS_MAX]
+
+
+class _Object(io.RawIOBase):
+    """Reads a file of a bucket in ranges."""
+
+    def __init__(self, bucket: Bucket, name: str, size: int) -> None:
+        self._bucket, self._name, self._size = bucket, name, size
+        self._position = 0
+
+    def readable(self) -> bool:
+        return True
+
+    def seekable(self) -> bool:
+        return True
+
+    def seek(self, offset: int, whence: int = os.SEEK_SET) -> int:
+        self._position = offset + (0, self._position, self._size)[whence]
+        return self._position
+
+    def readinto(self, buffer: Any) -> int:
+        end = min(self._size, self._position + len(buffer))
+        if end <= self._position:
+            return 0
+        piece = self._bucket.read(self._name, self._position, end)
+        buffer[: len(piece)] = piece
+        self._position += len(piece)
+        return len(piece)

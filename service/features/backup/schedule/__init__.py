@@ -1,0 +1,1 @@
+"""Backups on a schedule (decision 56)."""

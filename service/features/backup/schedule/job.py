@@ -1,0 +1,76 @@
+"""Runs one backup in a child process, whose memory is free again afterwards. If the store or the
+disk hangs, only this process waits.
+"""
+
+import asyncio
+import os
+import sys
+from contextlib import suppress
+
+import msgspec
+
+from service.process.lifetime import MEMORY_ADVICE
+
+ARGV = (sys.executable, "-P", "-m", "service.features.backup.schedule.making")
+SECONDS_MAX = 3_600.0
+KILL_SECONDS = 2.0
+
+
+class Job(msgspec.Struct, frozen=True):
+    """What the child reads from its standard input, as JSON.
+
+    :param place: the setting ``backup_to``.
+    :param keep: the setting ``backup_keep``.
+    :param may_tell_secrets: whether the archive may contain the tokens.
+    :param parent: the process id of the agent.
+    """
+
+    data_dir: str
+    cluster_id: str
+    place: str
+    keep: str
+    may_tell_secrets: bool
+    parent: int = msgspec.field(default_factory=os.getpid)
+
+
+class Outcome(msgspec.Struct, frozen=True):
+    """What the child writes to its standard output, as JSON.
+
+    :param name: the name of the new, verified backup; empty if there is none.
+    :param failure: what failed; empty if nothing did. Clients of the status can read this text.
+    :param detail: more about the backup or the failure, only for the log. It can name a key.
+    """
+
+    name: str = ""
+    failure: str = ""
+    detail: str = ""
+
+
+async def run(job: Job) -> Outcome:
+    """Run the child, and kill it if it takes too long or if the caller is cancelled."""
+    pipe = asyncio.subprocess.PIPE
+    try:
+        child = await asyncio.create_subprocess_exec(
+            *ARGV, stdin=pipe, stdout=pipe, stderr=pipe, start_new_session=True
+        )
+    except OSError as error:
+        return Outcome(failure=f"its process can't be started: {error.strerror}")
+    try:
+        async with asyncio.timeout(SECONDS_MAX):
+            output, errors = await child.communicate(msgspec.json.encode(job))
+    except TimeoutError:
+        return Outcome(failure=f"it did not finish within {SECONDS_MAX:g} s")
+    finally:
+        if child.returncode is None:
+            with suppress(ProcessLookupError, TimeoutError):
+                child.kill()
+                # A process that waits for a dead network disk may not end even now.
+                await asyncio.wait_for(child.communicate(), KILL_SECONDS)
+    if child.returncode == 0:
+        return msgspec.json.decode(output, type=Outcome)
+    if child.returncode == -9:
+        return Outcome(failure=f"its process was killed {MEMORY_ADVICE}")
+    return Outcome(
+        failure=f"its process ended with code {child.returncode}",
+        detail=errors[-2_000:].decode(errors="replace"),
+    )

@@ -1,0 +1,56 @@
+"""The replicated record of the scheduled backups: the last good one, and the failures."""
+
+from sqlite3 import Connection
+from typing import NamedTuple
+
+from sqlalchemy import CheckConstraint, Column, Integer, MetaData, Table, Text
+
+from service.store.disk import engine
+from service.store.tables import OnRestore, StateTable
+
+LEDGER = StateTable(
+    Table(
+        "backups",
+        MetaData(),
+        Column("id", Integer, CheckConstraint("id = 1"), primary_key=True),
+        Column("at_ms", Integer, nullable=False),
+        Column("place", Text, nullable=False),
+        Column("name", Text, nullable=False),
+        Column("failure", Text, nullable=False),
+        Column("failures", Integer, nullable=False),
+        sqlite_strict=True,
+    ),
+    level=4,
+    on_restore=OnRestore.KEEP,  # it describes this cluster, not the archive's
+)
+
+
+class Ledger(NamedTuple):
+    """The row of the table.
+
+    :param at_ms: when the last good backup began, in milliseconds since 1970. Without such a
+        backup, the time of the first attempt; 0 before that.
+    :param place: where the last good backup is; empty if there is none.
+    :param name: the name of its file.
+    :param failure: what failed in the last attempt; empty if nothing did.
+    :param failures: the number of all failures.
+    """
+
+    at_ms: int = 0
+    place: str = ""
+    name: str = ""
+    failure: str = ""
+    failures: int = 0
+
+
+def read(connection: Connection) -> Ledger:
+    """Read the record, at any feature level."""
+    if not engine.has(connection, LEDGER):
+        return Ledger()
+    row = connection.execute("SELECT at_ms, place, name, failure, failures FROM backups").fetchone()
+    return Ledger(*row) if row else Ledger()
+
+
+def store(connection: Connection, ledger: Ledger) -> None:
+    """Replace the record."""
+    connection.execute("INSERT OR REPLACE INTO backups VALUES (1, ?, ?, ?, ?, ?)", ledger)

@@ -1,0 +1,137 @@
+"""The child process of a backup. It saves the state, checks the archive as a restore would, stores
+it, reads it back, and then removes old backups.
+
+All temporary files have no name and are in the data directory, which is always writable.
+"""
+
+import hashlib
+import shutil
+import sys
+import time
+from contextlib import closing, suppress
+from pathlib import Path
+from sqlite3 import Connection
+from typing import IO
+
+import msgspec
+
+from kvorum.archive.errors import ArchiveInvalid, PlaceFailed
+from kvorum.archive.names import Backup, cluster_tag
+from kvorum.archive.places import PARTIAL, Place, place_at
+from kvorum.errors import KvorumError
+from service.errors import RequestRejected, StateUnreadable
+from service.features.backup.restore import check_archive
+from service.features.backup.save import open_spool, write_state
+from service.features.backup.schedule.job import Job, Outcome
+from service.features.backup.schedule.retention import surplus
+from service.process.lifetime import die_with_parent
+from service.settings import SETTINGS
+from service.settings.backups import parse_keep
+from service.store.disk import engine, files
+
+RESERVE_BYTES = 64 * 1024 * 1024
+"""The free space that a backup leaves to the node."""
+_VALUE_BYTES_MAX = next(int(row.maximum) for row in SETTINGS if row.name == "kv_value_bytes_max")
+"""The highest possible limit. The state can have values from before the limit was lowered."""
+
+
+def back_up(job: Job) -> Outcome:
+    """Make one backup. Old backups are removed only after it has passed all checks."""
+    directory = Path(job.data_dir)
+    try:
+        place = place_at(job.place)
+        present = place.sizes()  # first, so that an unreachable store costs no work
+        _remove_unfinished(place, present, cluster_tag(job.cluster_id))
+        with open_spool(directory) as archive:
+            backup, detail = _save(job, archive)
+            archive.seek(0)
+            check_archive(archive.read, _VALUE_BYTES_MAX, directory)
+            _store(place, backup.name, archive)
+    except ArchiveInvalid as error:
+        return Outcome(failure="a restore would refuse the archive", detail=str(error))
+    except KvorumError as error:
+        return Outcome(failure=str(error))
+    except OSError as error:
+        return Outcome(failure=f"the archive can't be written to {directory}: {error.strerror}")
+    try:
+        keep = parse_keep(job.keep)
+        for old in surplus(present, backup, keep) if keep else ():
+            place.remove(old.name)
+    except PlaceFailed as error:
+        return Outcome(backup.name, f"the new backup is good, but old ones remain: {error}")
+    return Outcome(backup.name, detail=detail)
+
+
+def _remove_unfinished(place: Place, present: dict[str, int], cluster: str) -> None:
+    """Remove what a killed process of this cluster has left."""
+    for name in present:
+        if name.startswith(f"kvorum-{cluster}-") and name.endswith(f".snap{PARTIAL}"):
+            place.remove(name)
+
+
+def _save(job: Job, archive: IO[bytes]) -> tuple[Backup, str]:
+    """Write the archive into a file. Return its description, and a note for the log."""
+    directory, now_ms = Path(job.data_dir), time.time_ns() // 1_000_000
+    if (generation := files.read_current(directory)) is None:
+        raise StateUnreadable(f"{directory} has no state")
+    with open_spool(directory) as spool:
+        with closing(engine.open_reader(files.state_path(directory, generation))) as connection:
+            connection.execute("BEGIN")
+            _check_room(connection, directory)
+            (keys,) = connection.execute("SELECT count(*) FROM kv").fetchone()
+            heads, writer, left_out, version = write_state(
+                spool, job.may_tell_secrets, True, connection
+            )
+        archive.writelines(writer.finish(heads.index, heads.term, now_ms, version))
+    note = f"{archive.tell():,} bytes" + (f"; left out: {left_out}" if left_out else "")
+    return Backup(cluster_tag(job.cluster_id), heads.index, now_ms // 1000, keys), note
+
+
+def _check_room(connection: Connection, directory: Path) -> None:
+    """Refuse a backup that could fill the node's disk. At most two copies exist at a time."""
+    pages, unused, page_bytes = (
+        connection.execute(f"PRAGMA {name}").fetchone()[0]
+        for name in ("page_count", "freelist_count", "page_size")
+    )
+    needed = 2 * (pages - unused) * page_bytes + RESERVE_BYTES
+    if (free := shutil.disk_usage(directory).free) < needed:
+        raise RequestRejected(
+            f"a backup needs {needed // 10**6:,} MB of free space in {directory}, which has"
+            f" {free // 10**6:,} MB"
+        )
+
+
+def _store(place: Place, name: str, archive: IO[bytes]) -> None:
+    """Store the checked archive, and verify that the place returns the same bytes."""
+    wanted = _digest(archive)
+    archive.seek(0)
+    place.store(name, archive)
+    try:
+        with place.open(name) as stored:
+            if _digest(stored) != wanted:
+                raise PlaceFailed(f"{name} was read back with other content")  # noqa: TRY301 - it is removed, too
+    except PlaceFailed:
+        with suppress(PlaceFailed):
+            place.remove(name)
+        raise
+
+
+def _digest(stream: IO[bytes]) -> bytes:
+    stream.seek(0)
+    sha = hashlib.sha256()
+    while piece := stream.read(1024 * 1024):
+        sha.update(piece)
+    return sha.digest()
+
+
+def main() -> None:
+    """Read a job, carry it out, and write its outcome."""
+    job = msgspec.json.decode(sys.stdin.buffer.read(), type=Job)
+    die_with_parent(job.parent)
+    with suppress(OSError):  # if memory is short, the kernel must end this process, not the node
+        Path("/proc/self/oom_score_adj").write_text("1000", encoding="ascii")
+    sys.stdout.buffer.write(msgspec.json.encode(back_up(job)))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,137 @@
+"""The leader's task that makes backups on a schedule, and what each node reports about them."""
+
+import logging
+import time
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+import msgspec
+
+from service.agent.feature_context import FeatureContext
+from service.domain.backups import RecordBackup
+from service.errors import StateUnreadable
+from service.features.backup.schedule import job, ledger
+from service.features.backup.schedule.job import Job, Outcome
+from service.features.backup.schedule.ledger import Ledger
+from service.ipc.report import BackupReport
+from service.settings.backups import parse_interval
+
+log = logging.getLogger(__name__)
+
+PAUSE_SECONDS = 1.0
+RETRY_SECONDS_MIN, RETRY_SECONDS_MAX = 10.0, 900.0
+"""The pause after a failure doubles from the first to the second value."""
+FUTURE_SECONDS_MAX = 60.0
+"""If the last backup seems further in the future, a clock is wrong, and its age is unknown."""
+
+
+def register(context: FeatureContext) -> None:
+    """Add the task, the metrics and the report."""
+    schedule = Schedule(context)
+    context.add_leader_task(
+        schedule.step,
+        purpose="make a backup",
+        pause_seconds=PAUSE_SECONDS,
+        level=ledger.LEDGER.level,
+    )
+    context.add_metrics(schedule.numbers)
+    context.add_report(schedule.report)
+
+
+class Schedule:
+    """Decides when a backup is due.
+
+    :param run: makes one backup.
+    :param wall: returns the seconds since 1970.
+    :param steady: returns seconds that never jump.
+    """
+
+    def __init__(
+        self,
+        context: FeatureContext,
+        run: Callable[[Job], Awaitable[Outcome]] = job.run,
+        wall: Callable[[], float] = time.time,
+        steady: Callable[[], float] = time.monotonic,
+    ) -> None:
+        self._context, self._run, self._wall, self._steady = context, run, wall, steady
+        self._seen: tuple[int, str] | None = None
+        self._seen_at = 0.0
+        self._retry_at = steady()
+        self._retry_seconds = RETRY_SECONDS_MIN
+
+    async def step(self) -> None:
+        """Make a backup if one is due, and record the outcome."""
+        if not self._is_due():
+            return
+        context = self._context
+        # A new leader may not have applied the last record yet, and a deposed one must not save.
+        await context.server.barrier()
+        if not self._is_due():
+            return
+        settings, at_ms = context.settings, max(1, int(self._wall() * 1000))
+        place, shown = settings.backup_to, settings.acl_secrets == "shown"
+        pause = min(self._retry_seconds, parse_interval(settings.backup_every))
+        self._retry_seconds = min(2 * self._retry_seconds, RETRY_SECONDS_MAX)
+        try:
+            outcome = await self._run(
+                Job(
+                    str(settings.data_dir),
+                    context.node.cluster_id,
+                    place,
+                    settings.backup_keep,
+                    shown,
+                )
+            )
+            _log(outcome, place)
+            await context.propose(RecordBackup(at_ms, place, outcome.name, outcome.failure))
+            if outcome.name:
+                pause, self._retry_seconds = 0, RETRY_SECONDS_MIN
+        finally:
+            self._retry_at = self._steady() + pause
+
+    def numbers(self) -> dict[str, float]:
+        """The values for ``/metrics``."""
+        if (found := self._read()) is None:
+            return {}
+        return {"backup_age_seconds": self._age(found), "backup_failures_total": found.failures}
+
+    def report(self) -> dict[str, Any]:
+        """The field ``backup`` of the node's report."""
+        if (found := self._read()) is None:
+            return {}
+        last = found.name and f"{found.place.rstrip('/')}/{found.name}"
+        return {"backup": msgspec.to_builtins(BackupReport(last, self._age(found), found.failure))}
+
+    def _read(self) -> Ledger | None:
+        """The record; None if backups are off, or while the state can't be read."""
+        try:
+            return self._context.read(ledger.read) if self._context.settings.backup_to else None
+        except (StateUnreadable, TimeoutError):
+            return None
+
+    def _is_due(self) -> bool:
+        if self._steady() < self._retry_at or (found := self._read()) is None:
+            return False
+        settings = self._context.settings
+        return (
+            self._age(found) >= parse_interval(settings.backup_every)
+            or found.place != settings.backup_to
+            or found.at_ms / 1000 > self._wall() + FUTURE_SECONDS_MAX
+        )
+
+    def _age(self, found: Ledger) -> float:
+        """The seconds since the last good backup. Whatever the clocks say, it is at least the time
+        for which this process has known the backup.
+        """
+        if self._seen != (found.at_ms, found.name):
+            self._seen, self._seen_at = (found.at_ms, found.name), self._steady()
+        by_clock = self._wall() - found.at_ms / 1000 if found.at_ms else 0
+        return round(max(by_clock, self._steady() - self._seen_at), 3)
+
+
+def _log(outcome: Outcome, place: str) -> None:
+    detail = f" ({outcome.detail})" if outcome.detail else ""
+    if outcome.name:
+        log.info("stored and verified the backup %s in %s%s", outcome.name, place, detail)
+    if outcome.failure:
+        log.error("a backup failed: %s%s", outcome.failure, detail)

@@ -1,0 +1,153 @@
+"""Scheduled backups of real nodes, and the way back that docs/backups.md describes."""
+
+import json
+import os
+import re
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Any
+from uuid import uuid4
+
+import pytest
+import requests
+
+from tests.support.cluster import REQUEST_SECONDS, Node, alive, command_line, running, wait_until
+from tests.support.s3_server import BUCKET, needs_s3_server, s3_server
+
+pytestmark = [pytest.mark.processes, pytest.mark.slow]
+
+
+def kvorum(environ: Mapping[str, str], *arguments: str, code: int = 0, given: str = "") -> str:
+    """Run a command, check its exit code, and return its output; after a failure, also errors."""
+    argv = [sys.executable, "-m", "kvorum", *arguments]
+    done = subprocess.run(
+        argv,
+        env={**os.environ, **environ},
+        input=given,
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert done.returncode == code, done.stdout + done.stderr
+    assert "Traceback" not in done.stderr
+    return done.stdout + done.stderr * bool(code)
+
+
+def metric(node: Node, name: str) -> float:
+    """The value of a metric of the backups."""
+    text = requests.get(f"{node.url}/metrics", timeout=REQUEST_SECONDS).text
+    return float(re.findall(rf"^kvorum_backup_{name} (\S+)", text, re.MULTILINE)[0])
+
+
+def ask(node: Node, token: str, method: str, path: str, **options: Any) -> Any:
+    """Send a request that must succeed."""
+    url, headers = f"{node.url}/v1/{path}", {"X-Consul-Token": token}
+    answer = requests.request(method, url, headers=headers, timeout=REQUEST_SECONDS, **options)
+    assert answer.ok, answer.text
+    return answer.json()
+
+
+@pytest.fixture(params=["directory", pytest.param("s3", marks=needs_s3_server)])
+def store(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[str, dict[str, str]]]:
+    """A place for backups, and the variables that give access to it."""
+    if request.param == "directory":
+        yield str(tmp_path / "backups"), {}
+        return
+    with s3_server(tmp_path / "weed") as variables:
+        yield f"s3://{BUCKET}/shop/prod", variables
+
+
+def test_a_new_cluster_gets_everything_back(
+    store: tuple[str, dict[str, str]], tmp_path: Path
+) -> None:
+    """The new cluster's own backups leave the lost cluster's alone. A restore from the place brings
+    back keys, history, schemas and tokens.
+    """
+    place, aws = store
+    settings = aws | {
+        "KVORUM_BACKUP_TO": place,
+        "KVORUM_BACKUP_EVERY": "2s",
+        "KVORUM_BACKUP_KEEP": "last=1",
+        "KVORUM_ACL_ENABLED": "true",
+        "KVORUM_ACL_DEFAULT_POLICY": "deny",
+    }
+    first, second = str(uuid4()), str(uuid4())
+    for name in ("old", "new"):
+        (tmp_path / name).mkdir()
+
+    def last(node: Node, token: str) -> str:
+        return str(ask(node, token, "GET", "cluster/status")["backup"]["last"])
+
+    with running(tmp_path / "old", 1, settings | {"KVORUM_ACL_INITIAL_MANAGEMENT": first}) as old:
+        [node] = old.nodes
+        wait_until(lambda: last(node, first), "the first backup exists")
+        environ = {"KVORUM_HTTP_ADDR": node.url, "KVORUM_HTTP_TOKEN": first}
+        (schema := tmp_path / "schema.json").write_text('{"type": "object"}')
+        kvorum(environ, "schema", "set", "shop/", str(schema))
+        made = {"Policies": [{"Name": "global-management"}]}
+        token = ask(node, first, "PUT", "acl/token", json=made)["SecretID"]
+        for key, value in (("colour", b"red"), ("colour", b"blue"), ("last", b"")):
+            ask(node, first, "PUT", f"kv/{key}", data=value)
+        wait_until(lambda: last(node, first).endswith("-keys-2.snap"), "a backup has the keys")
+        assert metric(node, "failures_total") == 0
+
+    with running(tmp_path / "new", 1, settings | {"KVORUM_ACL_INITIAL_MANAGEMENT": second}) as new:
+        [node] = new.nodes
+        earlier = wait_until(lambda: last(node, second), "the new cluster has a backup")
+        wait_until(lambda: last(node, second) != earlier, "it has replaced this backup")
+        environ = aws | {"KVORUM_HTTP_ADDR": node.url, "KVORUM_HTTP_TOKEN": second}
+        everything = kvorum(aws, "snapshot", "list", place, "--all")
+        assert earlier not in everything
+        lost, empty = json.loads(kvorum(aws, "snapshot", "list", place, "-o", "json"))
+        assert (lost["keys"], empty["keys"]) == (2, 0)
+        kvorum(aws, "snapshot", "inspect", lost["file"])
+        kvorum(environ, "snapshot", "restore", lost["file"], "--yes")
+        revisions = ask(node, token, "GET", "history/colour")["revisions"]
+        assert [one["Value"] for one in revisions] == ["Ymx1ZQ==", "cmVk"]
+        assert "object" in kvorum(environ | {"KVORUM_HTTP_TOKEN": token}, "schema", "get", "shop/")
+    if aws:
+        wrong = aws | {"AWS_SECRET_ACCESS_KEY": "wrong"}
+        assert "SignatureDoesNotMatch" in kvorum(wrong, "snapshot", "list", place, code=1)
+        assert "404 Not Found" in kvorum(aws, "snapshot", "inspect", f"{place}/none", code=1)
+
+
+def test_every_node_knows_of_failures_and_of_the_last_backup(tmp_path: Path) -> None:
+    """A failure is shown and retried. The record survives the loss of the leader."""
+    place = tmp_path / "unmounted" / "backups"
+    with running(tmp_path, settings={"KVORUM_BACKUP_TO": str(place)}) as cluster:
+        follower = cluster.followers()[0]
+        wait_until(lambda: metric(follower, "failures_total"), "a follower counts the failure")
+        shown = kvorum({"KVORUM_HTTP_ADDR": follower.url}, "status", code=10)
+        assert f"the last backup failed: can't write to {place}: No such file" in shown
+        assert f"a backup failed: can't write to {place}" in "".join(map(Node.log, cluster.nodes))
+        place.parent.mkdir()
+        last = wait_until(lambda: follower.status()["backup"]["last"], "a later attempt works", 120)
+        age = metric(follower, "age_seconds")
+        next(node for node in (cluster.leader(), *cluster.followers()) if node != follower).kill()
+        follower.store("key", b"value")
+        assert metric(follower, "age_seconds") > age
+        assert follower.status()["backup"]["last"] == last
+        assert follower.status()["backup"]["failure"] == ""
+
+
+def test_a_hanging_store_does_not_hold_the_node(tmp_path: Path) -> None:
+    """The node serves and stops while a backup waits, and the backup's process ends with it."""
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        silent.settimeout(120)
+        settings = {
+            "KVORUM_BACKUP_TO": "s3://bucket",
+            "AWS_ENDPOINT_URL": f"http://127.0.0.1:{silent.getsockname()[1]}",
+            "AWS_ACCESS_KEY_ID": "id",
+            "AWS_SECRET_ACCESS_KEY": "secret",
+            "KVORUM_STOP_DEADLINE_MS": "30000",
+        }
+        with running(tmp_path, 1, settings) as cluster, silent.accept()[0]:
+            [node] = cluster.nodes
+            [child] = [pid for pid in node.pids() if "schedule.making" in command_line(pid)]
+            node.store("key", b"value")
+            assert node.terminate() == 0
+            wait_until(lambda: not alive(child), "the child ends")
+            assert "Traceback" not in node.log()

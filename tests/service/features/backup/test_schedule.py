@@ -1,0 +1,245 @@
+"""When the leader makes a backup, what it stores, and what it removes."""
+
+import asyncio
+import errno
+import os
+import shutil
+import stat
+import sys
+from dataclasses import replace
+from pathlib import Path
+from types import SimpleNamespace
+from typing import IO, Any
+
+import pytest
+
+from kvorum.archive import s3
+from kvorum.archive.errors import ArchiveInvalid
+from kvorum.archive.names import Backup, backups_among
+from kvorum.archive.places import Directory
+from service.domain.commands import Command, KvPut, RaiseLevel
+from service.errors import SettingsInvalid
+from service.features.backup import tasks
+from service.features.backup.restore import rehearse
+from service.features.backup.schedule import job, making
+from service.features.backup.schedule.job import Job, Outcome
+from service.features.backup.schedule.retention import surplus
+from service.settings import load, rules
+from service.settings.backups import Keep
+from tests.support.state_node import Node
+
+CLUSTER_ID, TAG = "01234567-89ab-4def-8123-456789abcdef", "0123456789ab"
+HOUR, DAY = 3_600, 86_400
+MONDAY = 20_003 * DAY
+
+
+class Leader:
+    """A schedule over a real state, with clocks that the test moves."""
+
+    def __init__(self, node: Node, wall: float = MONDAY) -> None:
+        self.node, self.wall, self.steady = node, wall, 0.0
+        self.outcome, self.attempts = Outcome("a.snap"), 0
+        self.settings = load({"KVORUM_BACKUP_TO": "/backups"})
+        self.server = SimpleNamespace(barrier=lambda: asyncio.sleep(0))
+        self.context: Any = SimpleNamespace(
+            read=lambda query: node.reader.tables(query)[0],
+            propose=self._propose,
+            settings=self.settings,
+            server=self.server,
+            node=SimpleNamespace(cluster_id=CLUSTER_ID),
+        )
+        self.schedule = tasks.Schedule(
+            self.context, self._run, lambda: self.wall, lambda: self.steady
+        )
+
+    def tries_after(self, seconds: float) -> bool:
+        """Let time pass, and return whether a step then starts a backup."""
+        self.wall, self.steady, before = self.wall + seconds, self.steady + seconds, self.attempts
+        asyncio.run(self.schedule.step())
+        return self.attempts > before
+
+    async def _run(self, _job: Job) -> Outcome:
+        self.attempts += 1
+        return self.outcome
+
+    async def _propose(self, command: Command) -> None:
+        assert self.node.apply(command) == [True]
+
+
+@pytest.fixture
+def leader(node: Node) -> Leader:
+    """The leader of a cluster without backups so far."""
+    node.apply(RaiseLevel(4))
+    return Leader(node)
+
+
+def test_a_new_leader_continues_the_schedule(leader: Leader) -> None:
+    """It knows the age, and waits for the rest of the interval."""
+    assert [leader.tries_after(seconds) for seconds in (0, HOUR - 1, 1)] == [True, False, True]
+    second = Leader(leader.node, leader.wall + 600)
+    assert second.schedule.numbers() == {"backup_age_seconds": 600, "backup_failures_total": 0}
+    assert [second.tries_after(seconds) for seconds in (0, 2_999, 1)] == [False, False, True]
+
+
+def test_wrong_clocks_do_not_stop_backups(leader: Leader) -> None:
+    """Neither a backup in the future nor a clock that stands still does."""
+    assert Leader(leader.node, MONDAY + 9_999 * DAY).tries_after(0)
+    assert [leader.tries_after(0), leader.tries_after(0)] == [True, False]
+    leader.steady += HOUR
+    assert leader.schedule.numbers()["backup_age_seconds"] == HOUR
+    assert leader.tries_after(0)
+
+
+def test_failures_are_counted_and_retried_after_growing_pauses(leader: Leader) -> None:
+    """The age grows meanwhile, even if no backup has ever worked."""
+    leader.outcome = Outcome(failure="no room")
+    tried = [leader.tries_after(seconds) for seconds in (0, 9, 1, 19, 1)]
+    assert tried == [True, False, True, False, True]
+    assert leader.schedule.numbers() == {"backup_age_seconds": 30, "backup_failures_total": 3}
+    assert leader.schedule.report()["backup"]["failure"] == "no room"
+    leader.outcome = Outcome("b.snap")
+    assert leader.tries_after(40)
+    expected = {"last": "/backups/b.snap", "age_seconds": 0, "failure": ""}
+    assert leader.schedule.report() == {"backup": expected}
+
+
+def test_the_place_can_change_while_the_node_runs(leader: Leader) -> None:
+    """A new place gets a backup at once. Without a place, there are no metrics."""
+    assert leader.tries_after(0)
+    leader.context.settings = replace(leader.settings, backup_to="/other")
+    assert leader.tries_after(0)
+    leader.context.settings = replace(leader.settings, backup_to="")
+    assert (leader.tries_after(DAY), leader.schedule.numbers()) == (False, {})
+
+
+def test_the_rule_keeps_the_last_ones_and_one_of_some_days_and_weeks() -> None:
+    """The hours count from a Monday; the new backup is on the Tuesday three weeks later."""
+    made = [Backup(TAG, hour, MONDAY + hour * HOUR, 1) for hour in range(22 * 24 + 6)]
+    removed = surplus([one.name for one in made], made[-1], Keep(last=2, daily=3, weekly=3))
+    kept = [divmod(one.index, 24) for one in made if one not in removed]
+    assert kept == [(13, 23), (20, 23), (21, 23), (22, 4), (22, 5)]
+
+
+def test_the_rule_removes_only_earlier_backups_of_the_same_cluster() -> None:
+    """The index says what is earlier, not the clock."""
+    new, future = Backup(TAG, 9, MONDAY, 0), Backup(TAG, 5, MONDAY + 999 * DAY, 7)
+    others = [future._replace(cluster="0" * 12).name, new._replace(index=10).name, "notes.txt"]
+    others += [future.name + ".gpg", future.name.replace("-5-", "-05-")]
+    assert surplus([future.name, *others], new, Keep()) == [future]
+
+
+@pytest.fixture
+def wanted(node: Node, tmp_path: Path) -> Job:
+    """A job for a state with one good backup, and with a later change."""
+    node.apply(RaiseLevel(4), KvPut(b"a", b"1"))
+    made = Job(str(node.directory), CLUSTER_ID, str(tmp_path / "backups"), "last=1", True)
+    assert making.back_up(made).failure == ""
+    node.apply(KvPut(b"b", b"2"))
+    return made
+
+
+def names(wanted: Job) -> list[str]:
+    """The files in the place of a job."""
+    return sorted(path.name for path in Path(wanted.place).iterdir())
+
+
+def test_a_good_backup_replaces_the_old_one(wanted: Job) -> None:
+    """It is private, and unfinished files of the same cluster disappear."""
+    place, [old] = Path(wanted.place), names(wanted)
+    foreign = old.replace(TAG, "f" * 12) + ".partial"
+    for name in (old + ".partial", foreign):
+        (place / name).touch()
+    outcome = making.back_up(wanted)
+    assert names(wanted) == [outcome.name, foreign]
+    assert [one.keys for one in backups_among(names(wanted))] == [2]
+    modes = [stat.S_IMODE(path.stat().st_mode) for path in (place, place / outcome.name)]
+    assert modes == [0o700, 0o600]
+    with (place / outcome.name).open("rb") as file:
+        rehearse(file.read)
+
+
+def _full(*_arguments: object) -> None:
+    raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+
+def _lossy(source: IO[bytes], target: IO[bytes]) -> None:
+    target.write(source.read()[:-1])
+
+
+def _refused(*_arguments: object) -> None:
+    raise ArchiveInvalid("it names a key")
+
+
+@pytest.mark.parametrize(
+    ("fault", "failure"),
+    [
+        ((shutil, "copyfileobj", _full), "No space left on device"),
+        ((shutil, "copyfileobj", _lossy), "was read back with other content"),
+        ((making, "check_archive", _refused), "a restore would refuse the archive"),
+        ((making, "RESERVE_BYTES", 10**18), "MB of free space"),
+    ],
+)
+def test_a_failed_backup_changes_nothing(
+    wanted: Job, monkeypatch: pytest.MonkeyPatch, fault: tuple[Any, str, Any], failure: str
+) -> None:
+    """The old backup stays, and no new file does."""
+    before = names(wanted)
+    monkeypatch.setattr(*fault)
+    outcome = making.back_up(wanted)
+    assert (outcome.name, names(wanted)) == ("", before)
+    assert failure in outcome.failure
+
+
+def test_a_backup_counts_if_only_the_removal_fails(
+    wanted: Job, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The failure is reported, too."""
+    monkeypatch.setattr(Directory, "remove", lambda self, _name: self.store("a/b", None))
+    outcome = making.back_up(wanted)
+    assert outcome.name in names(wanted)
+    assert "old ones remain" in outcome.failure
+
+
+@pytest.mark.parametrize(
+    ("program", "seconds", "failure"),
+    [
+        ("import signal; signal.pause()", 0.1, "did not finish"),
+        ("import os; os.kill(os.getpid(), 9)", 200, "was killed"),
+        ("raise KeyError", 200, "ended with code 1"),
+    ],
+)
+def test_a_child_that_hangs_or_dies_is_a_failure(
+    monkeypatch: pytest.MonkeyPatch, program: str, seconds: float, failure: str
+) -> None:
+    """The agent only learns what has happened."""
+    monkeypatch.setattr(job, "ARGV", (sys.executable, "-c", program))
+    monkeypatch.setattr(job, "SECONDS_MAX", seconds)
+    assert failure in asyncio.run(job.run(Job("", "", "", "", True))).failure
+
+
+def test_errors_of_s3_leave_out_the_repeated_request() -> None:
+    """S3 repeats the headers of a request whose signature is wrong."""
+    body = "<Code>SignatureDoesNotMatch</Code><CanonicalRequest>x-amz-security-token:secret"
+    assert s3.reason(OSError(f"403: {body}")) == "the store answers SignatureDoesNotMatch"
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        *(("to", one) for one in ("backups", "s3://", "s3://id:secret@bucket", "s3://bucket/../a")),
+        *(("every", one) for one in ("0s", "60", "1w")),
+        *(("keep", one) for one in ("24", "last=0", "last=1,last=2", "yearly=1")),
+    ],
+)
+def test_invalid_settings_are_refused(name: str, value: str) -> None:
+    """The message says what is allowed."""
+    with pytest.raises(SettingsInvalid, match=f"backup_{name}: .* allowed: "):
+        load({f"KVORUM_BACKUP_{name.upper()}": value})
+
+
+def test_s3_needs_the_extra(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A node without it does not start."""
+    assert load({"KVORUM_BACKUP_TO": "s3://bucket/a/"}).backup_to
+    monkeypatch.setattr(rules, "find_spec", lambda _name: None)
+    with pytest.raises(SettingsInvalid, match=r"pip install 'kvorum-server\[s3\]'"):
+        load({"KVORUM_BACKUP_TO": "s3://bucket/a/"})
