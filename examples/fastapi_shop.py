@@ -22,13 +22,21 @@ class Shop(BaseModel, frozen=True):
     pool_size: int = Field(default=8, ge=1, le=32)
 
 
-settings = kvorum.settings(Shop, prefix="shop/prod/", name=os.environ.get("SHOP_NAME"))
+def check_pool() -> None:
+    """The health check: the pool must have free threads."""
+    if app.state.pool.available_tokens < 4:
+        raise RuntimeError("the pool can't serve four more customers")
+
+
+name = os.environ.get("SHOP_NAME")
+settings = kvorum.settings(Shop, prefix="shop/prod/", name=name, healthy=check_pool)
 
 
 @asynccontextmanager
-async def lifespan(_app: FastAPI) -> AsyncIterator[None]:
+async def lifespan(app: FastAPI) -> AsyncIterator[None]:
     """Keep the pool of threads, in which FastAPI runs plain functions, at the right size."""
     loop, pool = asyncio.get_running_loop(), current_default_thread_limiter()
+    app.state.pool = pool
 
     def resize_pool() -> None:
         pool.total_tokens = settings.current.pool_size

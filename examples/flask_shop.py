@@ -3,6 +3,7 @@
 import os
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from threading import Barrier, BrokenBarrierError
 
 from flask import Flask
 
@@ -26,18 +27,34 @@ class Shop:
             raise kvorum.Invalid("pool_size", "must be between 1 and 32")
 
 
-settings = kvorum.settings(Shop, prefix="shop/prod/", name=os.environ.get("SHOP_NAME"))
+def check_pool() -> None:
+    """The health check: four jobs must meet in the pool."""
+    meeting = Barrier(4, timeout=1)
+    try:
+        list(app.extensions["pool"].map(Barrier.wait, [meeting] * 4))
+    except BrokenBarrierError:
+        raise RuntimeError("the pool can't serve four customers at once") from None
+
+
+name = os.environ.get("SHOP_NAME")
+settings = kvorum.settings(Shop, prefix="shop/prod/", name=name, healthy=check_pool)
 app = Flask(__name__)
+
+
+def replace_pool() -> None:
+    """The old pool ends when the last request has finished with it."""
+    app.extensions["pool"] = ThreadPoolExecutor(settings.current.pool_size)
 
 
 @settings.on_change
 def resize_pool(old: Shop, new: Shop) -> None:
-    """Replace the pool. The old one ends when the last request has finished with it."""
+    """Follow a change of the size."""
     if new.pool_size != old.pool_size:
-        app.extensions["pool"] = ThreadPoolExecutor(new.pool_size)
+        replace_pool()
 
 
-app.extensions["pool"] = ThreadPoolExecutor(settings.current.pool_size)
+os.register_at_fork(after_in_child=replace_pool)  # with --preload, a worker inherits no threads
+replace_pool()
 
 
 @app.get("/")

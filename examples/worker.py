@@ -37,8 +37,13 @@ def mail(customer: str, shop: Shop) -> None:
 
 def main() -> None:
     """Mail the present offer, and then each new one."""
-    settings = kvorum.settings(Shop, prefix="shop/prod/", name=os.environ.get("SHOP_NAME"))
     offers: SimpleQueue[Shop] = SimpleQueue()
+    settings = kvorum.settings(
+        Shop,
+        prefix="shop/prod/",
+        name=os.environ.get("SHOP_NAME"),
+        healthy=offers.empty,  # an offer that keeps waiting means that the mailing is stuck
+    )
 
     @settings.on_change
     def announce(old: Shop, new: Shop) -> None:

@@ -184,7 +184,7 @@ def shop(shop_of_the_file: Shop) -> Shop:
 
 def test_they_reload(shop: Shop) -> None:
     """A change reaches each program, and each worker that gunicorn has forked."""
-    shop.write(banner="Sale", discount_percent=25, pool_size=2)
+    shop.write(banner="Sale", discount_percent=25, pool_size=12)
     shop.await_offer("Sale", 25)
     shop.await_state("current")
 
