@@ -14,7 +14,7 @@ TOOLS = $(BIN)/python -m tests.tools
 
 .POSIX:
 .SUFFIXES:
-.PHONY: help setup consul run test test-all verify format up upgrade down logs bench build lock docs clean clean-data
+.PHONY: help setup consul demo run test test-all verify format up upgrade down logs bench build lock docs clean clean-data
 
 help: ## list every target
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-11s %s\n", $$1, $$2 }' Makefile
@@ -25,13 +25,16 @@ $(STAMP): requirements/dev.lock requirements/build.lock $(PROJECTS)
 	@tests/tools/setup-venv.sh $(VENV)
 	@touch $(STAMP) $(RUN_STAMP)
 
-# `make run` needs none of the tools of the tests, which are most of the download.
+# `make demo` and `make run` need none of the tools of the tests, which are most of the download.
 $(RUN_STAMP): requirements/run.lock requirements/build.lock $(PROJECTS)
 	@tests/tools/setup-venv.sh $(VENV) requirements/run.lock
 	@touch $(RUN_STAMP)
 
 consul: ## a real Consul in .consul, for the tests that compare with one (from Debian's mirror; nothing is installed)
 	@tests/tools/get-consul.sh .consul
+
+demo: $(RUN_STAMP) ## a temporary cluster and ten shops, with a good and a bad rollout (PORT); Ctrl-C removes them
+	@$(BIN)/python -u examples/demo.py --port $(PORT)
 
 run: $(RUN_STAMP) ## a three-node cluster of real processes on 127.0.0.1:8501-8503 (NODES, PORT, DATA); Ctrl-C stops it
 	@$(BIN)/kvorum dev --nodes $(NODES) --data-dir $(DATA) --port $(PORT)

@@ -75,6 +75,7 @@ BANNED_CALLS = {
     "datetime.datetime.utcnow": "time.time_ns, in the runtime or in the agent",
 }
 PRINTING = (
+    "examples/demo.py",
     "raft/examples/",
     "tests/",
     "benchmarks/",

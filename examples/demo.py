@@ -1,0 +1,183 @@
+"""``make demo``: starts a cluster and ten shops, and tries a typo, a good change and a bad change.
+
+All data are in a temporary directory, which Ctrl-C removes together with the processes.
+"""
+
+import argparse
+import os
+import select
+import signal
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from kvorum import Client, ClientError
+from service.supervisor.child import Child
+from service.supervisor.listening import AddressTaken
+
+EXAMPLES = Path(__file__).resolve().parent
+PREFIX = "shop/prod/"
+INSTANCES = 10
+START_SECONDS = 120
+STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+
+
+class Demo:
+    """Runs programs in a directory. The end of ``cleanup`` stops them."""
+
+    def __init__(self, cleanup: ExitStack, port: int) -> None:
+        self.cleanup, self.port = cleanup, port
+        self.directory = Path(cleanup.enter_context(TemporaryDirectory(prefix="kvorum-demo-")))
+        (self.directory / "examples").symlink_to(EXAMPLES)
+        self.addresses = ",".join(f"127.0.0.1:{port + node}" for node in range(3))
+        # The user's own variables may name a real cluster, or contain its token.
+        self.environ = {
+            name: value
+            for name, value in os.environ.items()
+            if not name.startswith(("KVORUM_", "CONSUL_"))
+        } | {
+            "KVORUM_HTTP_ADDR": self.addresses,
+            "KVORUM_COPY_DIR": str(self.directory / "copies"),
+            "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
+        }
+
+    def start_cluster(self) -> None:
+        """Start three nodes, as ``make run`` does."""
+        log = self.directory / "cluster.log"
+        options = ["--port", str(self.port), "--data-dir", str(self.directory / "data")]
+        argv = [sys.executable, "-P", "-m", "kvorum", "dev", *options]
+        print("$ kvorum dev", *options)
+        with log.open("wb") as output:
+            cluster = Child("cluster", argv, os.environ, output)
+        self.cleanup.callback(stop, cluster)
+        # A request would not do: it might reach another cluster that has these ports.
+        wait_until(lambda: "cluster is ready" in log.read_text() or cluster.ended() is not None)
+        if cluster.ended() == AddressTaken.exit_code:
+            sys.exit(
+                f"{log.read_text()}The demo needs this port. Stop the other cluster (Ctrl-C in"
+                " `make run`, or `make down`), or choose other ports: make demo PORT=9501"
+            )
+        if "cluster is ready" not in log.read_text():
+            sys.exit(f"{log.read_text()}The cluster has not started.")
+
+    def start_shops(self) -> str:
+        """Start the instances, which share one free port. Return their URL."""
+        log = self.directory / "shops.log"
+        print("$ SHOP_NAME=shop@web-1 gunicorn --chdir examples flask_shop:app &  # and so on")
+        with socket.create_server(("127.0.0.1", 0)) as listener, log.open("wb") as output:
+            url = f"http://127.0.0.1:{listener.getsockname()[1]}/"
+            argv = [sys.executable, "-m", "gunicorn", "--chdir", str(EXAMPLES), "flask_shop:app"]
+            argv += [f"--bind=fd://{listener.fileno()}", "--timeout=0", "--no-control-socket"]
+            for number in range(1, INSTANCES + 1):
+                environ = self.environ | {"SHOP_NAME": f"shop@web-{number}"}
+                self.cleanup.callback(
+                    Child("shop", argv, environ, output, [listener.fileno()]).kill
+                )
+        with Client(environ=self.environ) as client:
+            if not wait_until(lambda: len(client.clients(PREFIX).clients) == INSTANCES):
+                sys.exit(f"{log.read_text()}The shops have not started.")
+        return url
+
+    def run(self, command: str, *, fails: bool = False) -> None:
+        """Print a shell command and run it. End the demo if the result is unexpected."""
+        print(f"$ {command}")
+        done = subprocess.run(
+            command,
+            shell=True,
+            cwd=self.directory,
+            env=self.environ,
+            stdin=subprocess.DEVNULL,
+            check=False,
+        )
+        if bool(done.returncode) != fails:
+            sys.exit(f"The demo did not expect the exit code {done.returncode}, so it ends here.")
+
+
+def wait_until(condition: Callable[[], bool]) -> bool:
+    """Return whether a condition has become true within ``START_SECONDS``."""
+    deadline = time.monotonic() + START_SECONDS
+    while time.monotonic() < deadline:
+        with suppress(ClientError):
+            if condition():
+                return True
+        time.sleep(0.2)
+    return False
+
+
+def stop(cluster: Child) -> None:
+    """Stop the nodes, and wait until their ports are free."""
+    cluster.send(signal.SIGTERM)
+    wait_until(lambda: cluster.ended() is not None)
+    cluster.kill()
+
+
+def pause(seconds: int) -> None:
+    """Give the user time to look. Enter, or the end of the input, ends the pause."""
+    print(f"(The demo continues in {seconds} s, or when you press Enter.)")
+    if select.select([sys.stdin], [], [], seconds)[0]:
+        sys.stdin.readline()
+
+
+def show(demo: Demo, bake: str) -> None:
+    """Tell the story."""
+    apply = f"kvorum apply change.yaml --prefix {PREFIX} --steps 1,25% --bake {bake}"
+    print(f"1. Three nodes store the settings of a shop with {INSTANCES} instances.\n")
+    demo.start_cluster()
+    print(f"$ export KVORUM_HTTP_ADDR={demo.addresses}")
+    demo.run(f"kvorum apply examples/shop.yaml --prefix {PREFIX} --yes")
+    shop = demo.start_shops()
+
+    print("\n2. A schema refuses typos, so no instance sees them.\n")
+    demo.run(f"kvorum schema set {PREFIX} examples/shop.schema.json")
+    demo.run(f"kvorum kv put {PREFIX}pool_size 200", fails=True)
+    demo.run(f"kvorum kv put {PREFIX}pool_szie 20", fails=True)
+
+    print("\nOpen this page now. It shows each rollout, with one mark for each instance:\n")
+    print(f"    http://127.0.0.1:{demo.port}/ui/rollouts/newest?prefix={PREFIX}\n")
+    pause(20)
+
+    print("\n3. A good change. Watch it reach one instance, then three, and then all.\n")
+    demo.run("echo 'pool_size: 20' > change.yaml")
+    demo.run(f"{apply} --reason 'more customers' --yes")
+    pause(6)
+
+    print("\n4. A bad change: the schema allows it, but the pool is too small for the shop.")
+    print("   Watch one instance turn unhealthy. The cluster then withdraws the change.\n")
+    demo.run("echo 'pool_size: 2' > change.yaml")
+    demo.run(f"{apply} --reason 'save connections' --yes", fails=True)
+    demo.run(f"kvorum kv get {PREFIX}pool_size")
+
+    print(f"\n5. Your turn. The shop is at {shop}\n   In another terminal, try:\n")
+    print("    . .venv/bin/activate")
+    print(f"    export KVORUM_HTTP_ADDR={demo.addresses}")
+    print(f"    echo 'discount_percent: 25' > change.yaml\n    {apply}\n")
+    print("The README continues with an application of your own.")
+    print("Ctrl-C stops the demo, and removes its data.")
+
+
+def main() -> None:
+    """Run the demo, and keep its programs running until a signal arrives."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--port", type=int, default=8501, help="the port of the first node")
+    parser.add_argument("--bake", default="8s", help="the time of each step of a rollout")
+    options = parser.parse_args()
+    for number in STOP_SIGNALS:
+        signal.signal(number, signal.default_int_handler)
+    with ExitStack() as cleanup:
+        try:
+            with suppress(KeyboardInterrupt):
+                show(Demo(cleanup, options.port), options.bake)
+                while True:
+                    time.sleep(1)
+        finally:
+            for number in STOP_SIGNALS:  # a second Ctrl-C must not interrupt the cleanup
+                signal.signal(number, signal.SIG_IGN)
+
+
+if __name__ == "__main__":
+    main()

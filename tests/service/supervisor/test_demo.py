@@ -1,0 +1,79 @@
+"""``make demo`` tells its whole story on top of ``kvorum dev``, and leaves nothing behind."""
+
+import os
+import re
+import signal
+import socket
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+import requests
+
+from tests.support.cluster import PATIENCE_SECONDS, REQUEST_SECONDS, STEADY, wait_until
+
+DEMO = Path(__file__).parents[3] / "examples" / "demo.py"
+
+pytestmark = pytest.mark.processes
+
+
+def start(port: int, directory: Path) -> subprocess.Popen[str]:
+    """Start the demo without pauses. Its user has the address of another cluster."""
+    environ = {k: v for k, v in os.environ.items() if not k.startswith(("KVORUM_", "CONSUL_"))}
+    return subprocess.Popen(
+        [sys.executable, "-u", str(DEMO), "--port", str(port), "--bake", "1s"],
+        cwd=directory,
+        env=environ | STEADY | {"TMPDIR": str(directory), "CONSUL_HTTP_ADDR": "127.0.0.1:1"},
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+    )
+
+
+def is_free(port: int) -> bool:
+    """Whether no process listens on a port."""
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) != 0
+
+
+def test_the_demo(port: int, tmp_path: Path) -> None:
+    """Typos are refused, the good change is written, and the bad one stops at one instance."""
+    with start(port, tmp_path) as demo:
+        try:
+            assert demo.stdout is not None
+            printed = ""
+            while "Ctrl-C stops the demo" not in printed:
+                line = demo.stdout.readline()
+                assert line, printed
+                printed += line
+            assert "shop/prod/pool_size must be at most 32" in printed
+            assert "$ kvorum kv get shop/prod/pool_size\n20\n" in printed
+            url = f"http://127.0.0.1:{port}/v1/rollouts"
+            bad, good = requests.get(url, timeout=REQUEST_SECONDS).json()["Rollouts"]
+            assert (good["State"], good["Total"]) == ("done", 10)
+            assert (bad["State"], len(bad["Instances"])) == ("withdrawn", 1)
+            assert "turned unhealthy" in bad["Summary"]
+            shop = int(re.findall(r"The shop is at \S+:(\d+)/", printed)[0])
+            page = requests.get(f"http://127.0.0.1:{shop}/", timeout=REQUEST_SECONDS)
+            assert page.json()["banner"] == "Welcome"
+            demo.send_signal(signal.SIGINT)
+            assert demo.communicate(timeout=PATIENCE_SECONDS)[0] == ""
+        finally:
+            demo.kill()
+    assert demo.returncode == 0
+    assert list(tmp_path.iterdir()) == []
+    assert is_free(port)
+    wait_until(lambda: is_free(shop), "the shops have ended")
+
+
+def test_a_taken_port(port: int, tmp_path: Path) -> None:
+    """The demo names the port and the remedy, and runs no command against that port."""
+    with socket.create_server(("127.0.0.1", port)), start(port, tmp_path) as demo:
+        printed = demo.communicate()[0]
+    assert demo.returncode == 1
+    assert f"can't listen on 127.0.0.1:{port}" in printed
+    assert "make demo PORT=" in printed
+    assert "kvorum apply" not in printed
+    assert list(tmp_path.iterdir()) == []
