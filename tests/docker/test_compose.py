@@ -262,17 +262,18 @@ def test_another_user_can_run_the_image(cluster: Cluster) -> None:
 
 
 def test_the_start_of_the_readme(cluster: Cluster) -> None:
-    """The first block of commands works as printed, apart from the ports."""
+    """The block with the containers works as printed, apart from the ports."""
     if os.environ["COMPOSE"] != "docker compose":
         pytest.skip("the README names `docker compose`")
-    block = (TOP / "README.md").read_text().split("```sh\n")[1].split("```")[0]
+    blocks = (TOP / "README.md").read_text().split("```sh\n")
+    block = next(one for one in blocks if one.startswith("docker compose")).split("```")[0]
     for port, node in enumerate(cluster.nodes.values(), start=8501):
         block = block.replace(f"http://127.0.0.1:{port}", node.url)
     compose("down")
     printed = run(["bash", "-ec", block], UP_SECONDS_MAX)
     cluster.nodes = Cluster().nodes
     cluster.wait_ready(cluster.nodes.values())
-    assert printed == "truehellohello"
+    assert printed == "truehello"
 
 
 @with_one_compose
