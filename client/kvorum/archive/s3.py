@@ -20,6 +20,7 @@ PIECE_BYTES = 5 * 1024 * 1024
 """The size of one request or response. S3 allows no smaller parts."""
 REQUEST_TIME = timedelta(seconds=60)
 _REASON_CHARACTERS_MAX = 300
+_ENDPOINTS = ("AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT")
 
 
 class Bucket:
@@ -28,11 +29,11 @@ class Bucket:
     def __init__(self, url: str) -> None:
         self._url = url
         bucket, _, prefix = url.removeprefix("s3://").partition("/")
-        is_plain = any(
-            value.startswith("http://")
-            for name, value in os.environ.items()
-            if name.startswith("AWS_ENDPOINT")
-        )
+        endpoints = {name: os.environ[name] for name in _ENDPOINTS if name in os.environ}
+        for name, value in endpoints.items():
+            if not re.fullmatch(r"https?://[\w.:\[\]-]+(/[\w./-]*)?", value, re.ASCII):
+                raise PlaceFailed(f"{name} must have the form https://host or http://host:port")
+        is_plain = any(value.startswith("http://") for value in endpoints.values())
         with self._explained("use"):
             self._store = S3Store(
                 bucket,
@@ -77,6 +78,13 @@ class Bucket:
             yield
         except (BaseError, OSError, ValueError) as error:
             raise PlaceFailed(f"can't {action} {self._url}: {reason(error)}") from None
+        except BaseException as error:
+            # The library panics if a variable can't be part of a request. The class has no module.
+            if type(error).__name__ != "PanicException":
+                raise
+            raise PlaceFailed(
+                f"can't {action} {self._url}: check the variables AWS_… for spaces and line breaks"
+            ) from None
 
 
 def reason(error: Exception) -> str:

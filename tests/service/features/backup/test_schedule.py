@@ -14,7 +14,7 @@ from typing import IO, Any
 import pytest
 
 from kvorum.archive import s3
-from kvorum.archive.errors import ArchiveInvalid
+from kvorum.archive.errors import ArchiveInvalid, PlaceFailed
 from kvorum.archive.names import Backup, backups_among
 from kvorum.archive.places import Directory
 from service.domain.commands import Command, KvPut, RaiseLevel
@@ -221,6 +221,21 @@ def test_errors_of_s3_leave_out_the_repeated_request() -> None:
     """S3 repeats the headers of a request whose signature is wrong."""
     body = "<Code>SignatureDoesNotMatch</Code><CanonicalRequest>x-amz-security-token:secret"
     assert s3.reason(OSError(f"403: {body}")) == "the store answers SignatureDoesNotMatch"
+
+
+@pytest.mark.parametrize(
+    ("name", "value"), [("AWS_ENDPOINT_URL", "store:9000"), ("AWS_ACCESS_KEY_ID", "id\n")]
+)
+def test_malformed_variables_are_explained(
+    monkeypatch: pytest.MonkeyPatch, name: str, value: str
+) -> None:
+    """The library itself would panic."""
+    monkeypatch.setenv("AWS_ENDPOINT_URL", "http://127.0.0.1:1")
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", "id")
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "secret")
+    monkeypatch.setenv(name, value)
+    with pytest.raises(PlaceFailed, match="AWS_"):
+        s3.Bucket("s3://bucket").sizes()
 
 
 @pytest.mark.parametrize(

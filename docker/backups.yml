@@ -1,0 +1,28 @@
+# An addition to docker-compose.yml. It turns scheduled backups on; docs/backups.md is the guide.
+#
+#   docker volume create kvorum-backups
+#   echo COMPOSE_FILE=docker-compose.yml:docker/backups.yml >> .env
+#   docker compose up --detach
+#
+# All nodes share the volume. It is external, so `docker compose down --volumes` does not delete it.
+# For S3, also write KVORUM_BACKUP_TO and the variables AWS_… into .env.
+
+x-node-with-backups: &node
+  volumes: ["backups:/backups"]
+  environment:
+    KVORUM_BACKUP_TO: ${KVORUM_BACKUP_TO:-/backups}
+    AWS_ACCESS_KEY_ID:
+    AWS_SECRET_ACCESS_KEY:
+    AWS_SESSION_TOKEN:
+    AWS_REGION:
+    AWS_ENDPOINT_URL:
+
+services:
+  node1: *node
+  node2: *node
+  node3: *node
+
+volumes:
+  backups:
+    external: true
+    name: ${BACKUP_VOLUME:-kvorum-backups}
