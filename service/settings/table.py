@@ -192,7 +192,7 @@ class Settings(RaftSettings):
     )
     backup_to: str = _row(
         "",
-        "Where the leader stores [backups](backups.md). The variables `AWS_…` give access to S3.",
+        "Where the leader stores backups. The variables `AWS_…` give access to S3.",
         form="place",
         cluster=True,
         derived="no backups",
