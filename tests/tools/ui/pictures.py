@@ -154,7 +154,7 @@ def rollouts(camera: Camera, api: Api) -> None:
         tab.sees("Done", "h1")
         camera.take("rollout-done")
         bad = fleet.roll_out(
-            api.by(maria, "Save connections"), "pool_size", b"2", ["1", "25%"], "30s"
+            api.by(maria, "Save connections"), "pool_size", b"2", ["1", "25%"], "1m"
         )
         camera.take("key-rollout", f"keys/{prefix}pool_size")
         tab.open(f"rollouts/{bad}")
