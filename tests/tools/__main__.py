@@ -64,7 +64,7 @@ COMMANDS = {
         "compatibility-page": (".pages.compatibility", "docs/consul-compatibility.md"),
         "record-log": (".record_log", "the recorded log of a feature level, in tests/compat"),
         "ui-pictures": (".ui.pictures", "screenshots of every page of the web UI"),
-        "readme-picture": (".containers.election_picture", "an election in `make up`'s cluster"),
+        "election-picture": (".containers.election_picture", "an election in `make up`'s cluster"),
     },
 }
 """For each command: a module with a function ``main`` or a shell script, and a summary."""

@@ -1,6 +1,6 @@
-"""Takes the README's first picture: the live page after the leader's container was killed.
+"""Takes a picture for docs/ui.md: the live page after the leader's container was killed.
 
-``python -m tests.tools readme-picture`` runs this program against the containers of ``make up``.
+``python -m tests.tools election-picture`` runs this program against the containers of ``make up``.
 """
 
 import argparse
