@@ -14,7 +14,6 @@ import msgspec
 
 from service.domain.acl.records import Record
 from service.domain.autopilot import AutopilotConfiguration
-from service.domain.backups import RecordBackup
 from service.domain.conditions import Condition
 from service.domain.entries import Row, Session
 from service.domain.history import Purge, Revert, Rollback, SetRetention, TrimHistory
@@ -349,6 +348,21 @@ class RestoreAbandon(Redacted, msgspec.Struct, array_like=True, frozen=True, tag
     """Abandon a restore, and remove its stored parts."""
 
     id: str
+
+
+class RecordBackup(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=64):
+    """Record the outcome of a scheduled backup. Only the node that has made it proposes this.
+
+    :param at_ms: when the attempt began, in milliseconds since 1970.
+    :param place: the directory or the URL.
+    :param name: the name of the new, verified file; empty if there is none.
+    :param failure: what failed; empty if nothing did.
+    """
+
+    at_ms: Annotated[int, msgspec.Meta(ge=1, le=2**63 - 1)]
+    place: str
+    name: str
+    failure: str = ""
 
 
 class RaiseLevel(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=50):

@@ -11,7 +11,7 @@ from typing import NamedTuple, assert_never
 
 import msgspec
 
-from service.domain import backups, commands, history, rollouts
+from service.domain import commands, history, rollouts
 from service.domain.commands import Command, TxnOperation
 from service.domain.redaction import Redacted
 
@@ -100,7 +100,7 @@ def effects(command: Command) -> Effects:  # noqa: C901, PLR0911, PLR0912 - a ca
             | commands.RestoreBegin()
             | commands.RestorePart()
             | commands.RestoreAbandon()
-            | backups.RecordBackup()
+            | commands.RecordBackup()
         ):
             return Effects(())
         case _:

@@ -8,8 +8,8 @@ sends the same command again. This is harmless, because a repeated command has n
 
 from contextlib import ExitStack
 
-from service.domain.backups import RecordBackup
 from service.domain.commands import (
+    RecordBackup,
     RestoreAbandon,
     RestoreBegin,
     RestoreCommit,

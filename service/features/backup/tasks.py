@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 from service.agent.feature_context import FeatureContext
-from service.domain.backups import RecordBackup
+from service.domain.commands import RecordBackup
 from service.errors import StateUnreadable
 from service.features.backup.schedule import job, ledger
 from service.features.backup.schedule.job import Job, Outcome

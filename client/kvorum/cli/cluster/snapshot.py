@@ -144,7 +144,10 @@ def list_backups(*, place: str, everything: bool, output: str) -> None:
         }
         for one in backups
     ]
-    table = [[name.upper() for name in rows[0]], *(list(row.values()) for row in rows)]
+    table: list[list[object]] = [
+        [name.upper() for name in rows[0]],
+        *(list(row.values()) for row in rows),
+    ]
     print_result(output, rows, columns(table))
     if len({one.cluster for one in backups}) > 1:
         say("several clusters have backups here; the newest can be that of a new, empty cluster")
