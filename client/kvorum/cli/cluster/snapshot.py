@@ -144,11 +144,8 @@ def list_backups(*, place: str, everything: bool, output: str) -> None:
         }
         for one in backups
     ]
-    table: list[list[object]] = [
-        [name.upper() for name in rows[0]],
-        *(list(row.values()) for row in rows),
-    ]
-    print_result(output, rows, columns(table))
+    titles = tuple(name.upper() for name in rows[0])
+    print_result(output, rows, columns([titles, *(tuple(row.values()) for row in rows)]))
     if len({one.cluster for one in backups}) > 1:
         say("several clusters have backups here; the newest can be that of a new, empty cluster")
 
