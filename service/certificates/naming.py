@@ -5,7 +5,8 @@ its own one. It compares names and not keys, because a renewal changes the key.
 """
 
 from collections.abc import Mapping
-from typing import Any, NamedTuple
+from dataclasses import dataclass
+from typing import Any
 
 ANY_NODE = "*"
 """The name under which the shared certificate counts. No node can have this name."""
@@ -23,7 +24,8 @@ def names_of(certificate: Certificate) -> tuple[str, ...]:
     return (common["commonName"],) if common.get("commonName") in names else names
 
 
-class Shared(NamedTuple):
+@dataclass(frozen=True)
+class Shared:
     """All nodes have one certificate.
 
     :param names: the names in the certificate of this node.
@@ -36,7 +38,8 @@ class Shared(NamedTuple):
         return (ANY_NODE,) if frozenset(names_of(certificate)) == self.names else ()
 
 
-class Separate(NamedTuple):
+@dataclass(frozen=True)
+class Separate:
     """Each node has a certificate of its own.
 
     :param node: the name of this node.

@@ -5,6 +5,7 @@ import socket
 from typing import Any
 
 from raft.testing.servers import until
+from service.ipc import membership as ask
 from tests.support.agent.agent_cluster import AgentCluster, Node, run, settled
 from tests.support.cluster import free_ports
 
@@ -103,6 +104,28 @@ def test_all_nodes_return_with_new_addresses() -> None:
         before = pods.lookups
         await until(lambda: pods.lookups > before + 6, "the nodes have got the old addresses")
         pods.cached = None
+        assert await pods.settle() == first
+
+    run(scenario)
+
+
+def test_a_removed_node_returns_although_all_addresses_have_changed() -> None:
+    """Only the name leads it to its cluster. With ``expect=1``, it could form one by itself."""
+
+    async def scenario(cluster: AgentCluster) -> None:
+        pods = Pods(cluster)
+        a = pods.start("a", expect="1")
+        first = await pods.settle()
+        b = pods.start("b", expect="1")
+        await pods.settle()
+        await a.operate(ask.Keep(["a"]))
+        await until(lambda: "at its next start" in b.waits_for, "b stays out")
+        for node in (b, a):
+            await node.stop()
+        for node in (b, a):
+            pods.start(node.flags["name"], expect="1", data_dir=node.flags["data_dir"])
+        await settled(pods.running["a"])
+        await until(lambda: len(pods.running["a"].server.status().peers) == 1, "b has returned")
         assert await pods.settle() == first
 
     run(scenario)
