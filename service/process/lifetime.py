@@ -6,8 +6,6 @@ import ctypes
 import os
 import signal
 
-MEMORY_ADVICE = "(a node needs at least 256 MB of memory; see docs/operations.md#memory)"
-"""Ends the log line about a process that was killed, because the usual cause is a memory limit."""
 _PR_SET_PDEATHSIG = 1
 _libc = ctypes.CDLL(None, use_errno=True)
 

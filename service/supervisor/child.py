@@ -8,7 +8,8 @@ import subprocess
 from collections.abc import Mapping, Sequence
 from typing import IO
 
-from service.process.lifetime import MEMORY_ADVICE, die_with_parent
+from service.process.lifetime import die_with_parent
+from service.process.memory_limit import memory_advice
 
 
 class Child:
@@ -96,7 +97,7 @@ def reap_strangers(children: Sequence[Child]) -> None:
 
 def advice(code: int) -> str:
     """Return the advice for an unexpected end of a process, with a leading space, or nothing."""
-    return f" {MEMORY_ADVICE}" if code == -signal.SIGKILL else ""
+    return f" {memory_advice()}" if code == -signal.SIGKILL else ""
 
 
 def describe_end(code: int) -> str:

@@ -13,8 +13,9 @@ from typing import Any
 
 import gunicorn.glogging
 
-from service.process.lifetime import MEMORY_ADVICE, die_with_parent
+from service.process.lifetime import die_with_parent
 from service.process.logs import make_handler
+from service.process.memory_limit import memory_advice
 from service.process.open_files import connections_that_fit
 from service.settings import load
 from service.settings.reloadable import WORKER_VARIABLE
@@ -53,7 +54,7 @@ class NoAccessLog(gunicorn.glogging.Logger):  # type: ignore[misc]  # gunicorn h
 
     def error(self, msg: str, *args: Any, **kwargs: Any) -> None:
         """Log an error. Add advice to gunicorn's line about a killed worker."""
-        advised = f"{msg} {MEMORY_ADVICE}" if "out of memory" in str(msg) else msg
+        advised = f"{msg} {memory_advice()}" if "out of memory" in str(msg) else msg
         super().error(advised, *args, **kwargs)
 
 

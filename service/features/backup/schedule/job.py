@@ -9,7 +9,7 @@ from contextlib import suppress
 
 import msgspec
 
-from service.process.lifetime import MEMORY_ADVICE
+from service.process.memory_limit import memory_advice
 
 ARGV = (sys.executable, "-P", "-m", "service.features.backup.schedule.making")
 SECONDS_MAX = 3_600.0
@@ -69,7 +69,7 @@ async def run(job: Job) -> Outcome:
     if child.returncode == 0:
         return msgspec.json.decode(output, type=Outcome)
     if child.returncode == -9:
-        return Outcome(failure=f"its process was killed {MEMORY_ADVICE}")
+        return Outcome(failure=f"its process was killed {memory_advice()}")
     return Outcome(
         failure=f"its process ended with code {child.returncode}",
         detail=errors[-2_000:].decode(errors="replace"),
