@@ -61,6 +61,31 @@ def test_a_node_keeps_its_name_on_a_new_host(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+def test_one_setting_forms_and_joins(tmp_path: Path) -> None:
+    """With the system's resolver, the node behind the name forms a cluster, and the other joins."""
+    cluster = Cluster(tmp_path, 2)
+    first, second = cluster.nodes
+    name = first.peer.replace("127.0.0.1", "localhost")
+    for node in cluster.nodes:
+        node.environ |= {
+            "KVORUM_INITIAL_CLUSTER": "",
+            "KVORUM_DISCOVER": name,
+            "KVORUM_EXPECT": "1",
+        }
+    try:
+        second.start()
+        wait_until(
+            lambda: first.peer in requests.get(f"{second.url}/readyz", timeout=30).text,
+            "/readyz names the silent address",
+        )
+        first.start()
+        cluster.wait_ready()
+        assert [one["name"] for one in second.members()] == ["n1", "n2"]
+    finally:
+        cluster.kill_all()
+
+
+@pytest.mark.slow
 def test_nodes_move(shared: Cluster) -> None:
     """Nodes keep their ids and their data if two of them swap addresses, and if all move."""
     ids = [node.status()["node"]["id"] for node in shared.nodes]

@@ -13,8 +13,10 @@ from kvorum.addresses import Address
 from service.agent.membership import bootstrap
 from service.agent.membership.bootstrap import PATH, VERSION, Bootstrap, Hello, Outside
 from service.agent.membership.identity import FORMAT, Cluster, FormedMember, Identity
+from service.agent.membership.members import Refused, check_empty
 from service.domain.levels import FEATURE_LEVEL
 from service.errors import FormationFailed
+from service.ipc.membership import Add
 from service.settings.addresses import Member
 
 NAMES = ("n1", "n2", "n3")
@@ -190,6 +192,19 @@ def test_a_stranger_is_outside() -> None:
         network = Network()
         network.start("n2", cluster=Cluster("c1", members))
         assert run(network.start("n1").find()) == Outside("c1", ("n2:8300",))
+
+
+def test_a_node_that_has_found_the_cluster_may_be_added() -> None:
+    """Its initial members may all have other addresses by now, also if an operator adds it."""
+    moved = Cluster("c1", [FormedMember("n2", "n2-a", "10.0.0.2:8300")])
+    network = Network()
+    network.start("n2", cluster=moved)
+    node, by_operator = network.start("n1"), Add("n1", "n1:8300")
+    with pytest.raises(Refused, match="is waiting to form a new cluster"):
+        check_empty(node.hello(), by_operator, "c1", moved.configuration())
+    check_empty(node.hello(), Add("n1", "n1:8300", id="n1-a"), "c1", moved.configuration())
+    run(node.find())
+    check_empty(node.hello(), by_operator, "c1", moved.configuration())
 
 
 def test_one_formed_member_forbids_another_formation() -> None:
