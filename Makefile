@@ -63,10 +63,10 @@ upgrade: ## rebuild the image, and replace the containers of `make up` one by on
 	@docker/up.sh --replace
 
 down: ## stop and remove the containers; their data stay
-	@docker/compose.sh --profile cache --profile shop down --remove-orphans
+	@docker/compose.sh --profile cache --profile five --profile shop down --remove-orphans
 
 logs: ## follow the logs of the containers
-	@docker/compose.sh --profile cache --profile shop logs --follow --tail=100
+	@docker/compose.sh --profile cache --profile five --profile shop logs --follow --tail=100
 
 bench: $(STAMP) .pysyncobj ## compare the speed with Consul and etcd, 15 minutes; BENCH=--help lists the other benchmarks
 	@$(BIN)/python -m benchmarks $(BENCH)
@@ -96,5 +96,5 @@ clean: ## remove what was built and cached; data and .venv stay
 	@docker volume rm kvorum-test-environment >/dev/null 2>&1 || true
 
 clean-data: ## remove the DATA of `make run` and of the containers: every key is gone
-	@docker/compose.sh --profile cache --profile shop down --volumes --remove-orphans
+	@docker/compose.sh --profile cache --profile five --profile shop down --volumes --remove-orphans
 	@rm -rf $(DATA)

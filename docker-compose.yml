@@ -1,6 +1,6 @@
 # Three nodes of kvorum on this machine: `docker compose up`. They answer at http://127.0.0.1:8501, 8502 and 8503.
 # Write your settings into .env; .env.example shows how. docker/secrets.yml takes secrets from files instead.
-# This file also works with docker-compose 1.29.
+# docs/operations.md says how to grow to five nodes. This file also works with docker-compose 1.29.
 
 x-confined: &confined
   restart: unless-stopped
@@ -19,12 +19,14 @@ x-node: &node
   # A new node waits up to a minute for its certificate. Waiting for a health check would delay every start by 10 s.
   entrypoint: [sh, -c, 'for _ in $$(seq 600); do test -s /tls/node.pem && break; sleep 0.1; done; exec kvorum "$$@"', sh]
   command: [server]
+  networks: {default: {aliases: [kvorum-nodes]}} # this name lists all nodes that run
   env_file: docker/settings.env # passes every setting from .env or from the shell to the node
   tmpfs: ["/tmp:size=64m,mode=1777"]
   stop_grace_period: 15s # a node stops within 8 s
 
 x-environment: &environment
-  KVORUM_INITIAL_CLUSTER: node1=http://node1:8300,node2=http://node2:8300,node3=http://node3:8300
+  KVORUM_DISCOVER: kvorum-nodes
+  KVORUM_JOIN_ALLOWED: ${KVORUM_JOIN_ALLOWED:-node1,node2,node3,node4,node5}
   KVORUM_DATA_DIR: /data
   KVORUM_API_BIND: 0.0.0.0:8500
   KVORUM_PEER_BIND: 0.0.0.0:8300
@@ -34,7 +36,7 @@ x-environment: &environment
   KVORUM_REDIS_URL: ${KVORUM_REDIS_URL:-redis://:kvorum@redis:6379/0}
   KVORUM_START_COMMAND: ${KVORUM_START_COMMAND:-docker compose start NODE}
   # If you set what this file sets itself, the nodes refuse to start, instead of ignoring your value.
-  KVORUM_SETTING_THAT_COMPOSE_SETS_ITSELF: "${KVORUM_INITIAL_CLUSTER:-}${KVORUM_DATA_DIR:-}${KVORUM_API_BIND:-}\
+  KVORUM_SETTING_THAT_COMPOSE_SETS_ITSELF: "${KVORUM_DISCOVER:-}${KVORUM_DATA_DIR:-}${KVORUM_API_BIND:-}\
     ${KVORUM_PEER_BIND:-}${KVORUM_PEER_TLS_CERT:-}${KVORUM_PEER_TLS_KEY:-}${KVORUM_PEER_TLS_CA:-}\
     ${KVORUM_NAME:-}${KVORUM_API_ADVERTISE:-}${KVORUM_PEER_ADVERTISE:-}${KVORUM_BROWSER_URL:-}"
 
@@ -93,6 +95,30 @@ services:
     ports: ["127.0.0.1:${NODE3_PORT:-8503}:8500"]
     volumes: ["node3-data:/data", "node3-tls:/tls:ro"]
 
+  node4:
+    <<: *node
+    profiles: [five]
+    environment:
+      <<: *environment
+      KVORUM_NAME: node4
+      KVORUM_API_ADVERTISE: node4:8500
+      KVORUM_PEER_ADVERTISE: node4:8300
+      KVORUM_BROWSER_URL: http://127.0.0.1:${NODE4_PORT:-8504}
+    ports: ["127.0.0.1:${NODE4_PORT:-8504}:8500"]
+    volumes: ["node4-data:/data", "node4-tls:/tls:ro"]
+
+  node5:
+    <<: *node
+    profiles: [five]
+    environment:
+      <<: *environment
+      KVORUM_NAME: node5
+      KVORUM_API_ADVERTISE: node5:8500
+      KVORUM_PEER_ADVERTISE: node5:8300
+      KVORUM_BROWSER_URL: http://127.0.0.1:${NODE5_PORT:-8505}
+    ports: ["127.0.0.1:${NODE5_PORT:-8505}:8500"]
+    volumes: ["node5-data:/data", "node5-tls:/tls:ro"]
+
   # Signs and renews the certificates of the nodes. No node can read its key. The nodes keep working while it is down.
   authority:
     <<: *confined
@@ -103,11 +129,13 @@ services:
         BASE_IMAGE: ${BASE_IMAGE:-python:3.13-slim-trixie}
     image: ${NODE_IMAGE:-kvorum:local}
     pull_policy: never
-    command: [tls, keep, --dir, /authority, node1=/tls/node1, node2=/tls/node2, node3=/tls/node3]
+    command: [tls, keep, --dir, /authority, node1=/tls/node1, node2=/tls/node2, node3=/tls/node3,
+              node4=/tls/node4, node5=/tls/node5]
     network_mode: none
     healthcheck:
       test: test -s /tls/node1/node.pem -a -s /tls/node2/node.pem -a -s /tls/node3/node.pem
-    volumes: ["authority:/authority", "node1-tls:/tls/node1", "node2-tls:/tls/node2", "node3-tls:/tls/node3"]
+    volumes: ["authority:/authority", "node1-tls:/tls/node1", "node2-tls:/tls/node2", "node3-tls:/tls/node3",
+              "node4-tls:/tls/node4", "node5-tls:/tls/node5"]
 
   # An optional cache: `docker compose --profile cache up`. It keeps no file, and may vanish at any time.
   redis:
@@ -154,4 +182,8 @@ volumes:
   node2-tls:
   node3-data:
   node3-tls:
+  node4-data:
+  node4-tls:
+  node5-data:
+  node5-tls:
   shop-copy:

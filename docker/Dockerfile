@@ -40,7 +40,8 @@ LABEL org.opencontainers.image.title="kvorum" \
 # because OpenShift and others run the image as an arbitrary user of this group.
 RUN groupadd --gid 10001 kvorum \
  && useradd --uid 10001 --gid 10001 --no-create-home --home-dir /data --shell /usr/sbin/nologin kvorum \
- && install --directory --owner=10001 --group=0 --mode=0770 /data /backups /authority /tls /tls/node1 /tls/node2 /tls/node3 \
+ && install --directory --owner=10001 --group=0 --mode=0770 /data /backups /authority /tls \
+    /tls/node1 /tls/node2 /tls/node3 /tls/node4 /tls/node5 \
  && python3 -m compileall -q -x '/(site-packages|test|tests|idlelib|tkinter|turtledemo|lib2to3)/' \
     "$(python3 -c 'import sysconfig; print(sysconfig.get_path("stdlib"))')"
 COPY --from=build /opt/kvorum /opt/kvorum

@@ -2,17 +2,16 @@
 # Start three nodes in containers and return when all of them are ready: docker/up.sh [--replace]
 #
 # If the cluster already runs, containers with an outdated image or outdated settings are replaced one at a time, so
-# that the cluster stays available. With --replace, all three nodes are replaced.
+# that the cluster stays available. With --replace, all nodes are replaced.
 #
 # Each call of docker-compose 1.29 costs a second of CPU time, so this script asks the engine directly where it can.
 #
 # docker/base-image.sh provides the base images. With the profile `cache` (COMPOSE_PROFILES=cache, in the environment
-# or in .env), this script also starts Redis, and the nodes use it.
+# or in .env), this script also starts Redis, and the nodes use it. With the profile `five`, it starts five nodes.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 readonly election_seconds_max=10
-readonly nodes=(node1 node2 node3)
 readonly healthy_seconds_max=${HEALTHY_SECONDS_MAX:-120}
 
 say() { printf 'up: %s\n' "$*" >&2; }
@@ -138,6 +137,8 @@ roll() {
 
 BASE_IMAGE=$(docker/base-image.sh python)
 export BASE_IMAGE
+nodes=(node1 node2 node3)
+if [[ ,$(setting COMPOSE_PROFILES ''), == *,five,* ]]; then nodes+=(node4 node5); fi
 services=("${nodes[@]}")
 if [[ ,$(setting COMPOSE_PROFILES ''), == *,cache,* ]]; then
   REDIS_IMAGE=$(docker/base-image.sh redis)

@@ -68,7 +68,8 @@ def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
             run([str(TOP / "docker" / "up.sh")], UP_SECONDS_MAX)
             yield Cluster()
         finally:
-            compose("--profile=cache", "--profile=shop", "down", "--volumes", "--remove-orphans")
+            profiles = ("--profile=cache", "--profile=five", "--profile=shop")
+            compose(*profiles, "down", "--volumes", "--remove-orphans")
 
 
 def test_containers_are_confined(cluster: Cluster) -> None:
@@ -240,6 +241,23 @@ def test_changed_settings_restart_one_node_at_a_time(
         assert run(["docker", "exec", node.container, "printenv", "KVORUM_LOG_LEVEL"]) == "warning"
     run(["make", "up"], UP_SECONDS_MAX)
     assert Cluster().nodes == cluster.nodes
+
+
+@with_one_compose
+def test_five_nodes_and_back(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The commands of the operations guide grow the cluster, and shrink it again."""
+
+    def voters() -> list[str]:
+        found = requests.get(f"{cluster.leader().url}/v1/cluster/members", timeout=60).json()
+        return sorted(one["name"] for one in found["members"] if one["suffrage"] == "voter")
+
+    for number, port in enumerate(free_ports(2), start=4):
+        monkeypatch.setenv(f"NODE{number}_PORT", str(port))
+    compose("--profile", "five", "up", "--detach", "--no-recreate")
+    wait_until("five nodes vote", lambda: len(voters()) == 5, 120)
+    compose("exec", "-T", "node1", "kvorum", "member", "keep", *cluster.nodes)
+    compose("--profile", "five", "rm", "--stop", "--force", "node4", "node5")
+    assert voters() == list(cluster.nodes)
 
 
 def test_another_user_can_run_the_image(cluster: Cluster) -> None:

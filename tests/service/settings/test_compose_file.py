@@ -15,7 +15,7 @@ REFUSED = "KVORUM_SETTING_THAT_COMPOSE_SETS_ITSELF"
 def test_no_setting_is_ignored() -> None:
     """A variable that has no effect would leave a door open, such as KVORUM_ACL_ENABLED."""
     services = yaml.safe_load(COMPOSE_FILE.read_text())["services"]
-    for node in (services[name] for name in ("node1", "node2", "node3")):
+    for node in (services[name] for name in services if name.startswith("node")):
         listed = (COMPOSE_FILE.parent / node["env_file"]).read_text()
         assert listed == variables(), "run `make docs`"
         assert {row.variable for row in SETTINGS} <= set(listed.splitlines())
