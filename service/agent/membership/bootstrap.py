@@ -93,7 +93,7 @@ class Search(NamedTuple):
     name: str
     expect: int
     address: str
-    resolve: Callable[[], Awaitable[Sequence[str]]]
+    resolve: Callable[[], Awaitable[Collection[str]]]
     proposed: Collection[str]
     keep: Callable[[Collection[str]], None]
     votes: bool = True
