@@ -56,13 +56,14 @@ from service.agent.membership.trust import Trust
 from service.agent.node_context import NodeContext
 from service.agent.raft_lifecycle import DATA_DIRECTORY, LISTENER, RaftLifecycle
 from service.agent.reloading import Reloading
-from service.agent.report import create_report
+from service.agent.report import WorkerMetrics, create_report
 from service.agent.stores import Stores, open_stores
 from service.agent.tasks.acl_switch import AclSwitch
 from service.agent.worker_requests import WorkerRequests
 from service.errors import SettingsInvalid
 from service.features.state import REGISTRY
 from service.features.tasks import FEATURES
+from service.ipc.report import WorkerNumbers
 from service.ipc.worker_links import listen
 from service.process import logs
 from service.process.file_modes import keep_new_files_private, narrow
@@ -141,6 +142,7 @@ class Agent:
         self._config = config
         self._features = features
         self._registrations = Registrations()
+        self._registrations.handlers.add(WorkerNumbers, WorkerMetrics().exchange)
         self._state = Reader(settings.data_dir)  # for the features
         self._stop = asyncio.Event()
         self._certificates = Certificates(settings, self._server)

@@ -8,8 +8,21 @@ import msgspec
 from raft.runtime.server import RaftServer
 from service.agent.node_context import NodeContext
 from service.domain.levels import FEATURE_LEVEL
-from service.ipc.report import MemberReport, NodeReport, PeerReport
+from service.ipc.report import MemberReport, NodeReport, PeerReport, WorkerNumbers
 from service.process.logs import dropped_lines
+from service.process.memory import resident_bytes
+
+
+class WorkerMetrics:
+    """Keeps the last metrics of each web worker, because a scrape reaches only one of them."""
+
+    def __init__(self) -> None:
+        self._known: dict[str, WorkerNumbers] = {}
+
+    async def exchange(self, numbers: WorkerNumbers) -> list[WorkerNumbers]:
+        """Keep the metrics of one worker, and return those of all."""
+        self._known[numbers.worker] = numbers
+        return list(self._known.values())
 
 
 def create_report(node: NodeContext, numbers: Mapping[str, float]) -> dict[str, Any]:
@@ -42,6 +55,7 @@ def create_report(node: NodeContext, numbers: Mapping[str, float]) -> dict[str, 
         **fields.get("numbers", {}),
         "data_free_bytes": float(node.machine.free_bytes()),
         "agent_log_lines_dropped_total": float(dropped_lines()),
+        "agent_memory_bytes": float(resident_bytes()),
         "feature_level": float(store.level),
         **node.certificates.numbers,
         **numbers,

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 
+import gevent
 from flask import current_app, request
 from flask.sansio.app import App
 
@@ -11,19 +12,21 @@ from service.api.http.params import Params, parse
 from service.api.http.types import Answer, Environ
 from service.api.keys.endpoints import KeyValue
 from service.api.monitoring.log_stream import Monitoring
-from service.api.monitoring.metrics import Requests
+from service.api.monitoring.metrics import Requests, of_this_worker
 from service.api.monitoring.request_log import RequestLog
 from service.api.monitoring.security_log import SecurityLog
+from service.api.monitoring.sizes import Sizes
 from service.api.txn.endpoints import Transactions
 from service.domain.origin import Origin
 from service.ipc.client import AgentClient
 from service.ipc.protocol import Configured, NodeState
-from service.ipc.report import NodeReport, read
+from service.ipc.report import NodeReport, WorkerNumbers, read
 from service.settings import Settings
 from service.settings.reloadable import ReloadableSettings
 from service.store.reader import Reader
 
 EXTENSION = "kvorum"
+SHARE_SECONDS = 1.0
 
 
 class Services:
@@ -45,6 +48,7 @@ class Services:
         self.state = state
         self.live = ReloadableSettings(settings)
         self.requests = Requests()
+        self.sizes = Sizes(state)
         self.access = Access(backend, state, self.live)
         self.permissions = self.access.permissions
         self.security_log = SecurityLog(self.permissions)
@@ -53,7 +57,7 @@ class Services:
         self.monitoring = Monitoring(backend)
         self.compression = Compression()
         self.request_log = RequestLog(backend)
-        self.loops: list[Callable[[], None]] = []
+        self.loops: list[Callable[[], None]] = [self._share_numbers]
         self.file_servers: list[Callable[[Environ, str], Answer | None]] = []
         self.fast_puts: dict[str, Callable[[str, Environ], Answer]] = {}
         backend.on_configured = self._configure
@@ -70,6 +74,16 @@ class Services:
         :raises BackendError: when the agent can't be reached.
         """
         return read(self.backend.status())
+
+    def numbers(self) -> WorkerNumbers:
+        """The present metrics of this worker."""
+        return of_this_worker(self.requests, self.access.blocking.waiting)
+
+    def _share_numbers(self) -> None:
+        """Send this worker's metrics to the agent, for scrapes that reach another worker."""
+        while True:
+            gevent.sleep(SHARE_SECONDS)
+            self.backend.notify_feature(self.numbers())
 
     def _state_changed(self, state: NodeState) -> None:
         self.request_log.on = state.log_requests

@@ -33,6 +33,20 @@ class Durations(msgspec.Struct):
         self.seconds += seconds
 
 
+class WorkerNumbers(msgspec.Struct, frozen=True):
+    """The metrics of one web worker. As a request, it returns those of all workers of the node.
+
+    :param worker: the worker's number. A worker that replaces another one gets the same number.
+    :param responses: a method, a status code, and the number of such responses.
+    :param numbers: further values, by the names of their metrics.
+    """
+
+    worker: str
+    responses: list[tuple[str, int, int]]
+    durations: Durations
+    numbers: dict[str, float]
+
+
 class MemberReport(msgspec.Struct, frozen=True):
     """A member of the cluster.
 

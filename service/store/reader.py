@@ -91,11 +91,10 @@ class Sessions(NamedTuple):
 
 
 class Totals(NamedTuple):
-    """The number of keys, and the sizes of the state file and its write-ahead log in bytes, for
-    metrics.
-    """
+    """The numbers of keys and sessions, and the sizes of the state file and its write-ahead log."""
 
     keys: int
+    sessions: int
     file_bytes: int
     log_bytes: int
 
@@ -450,9 +449,13 @@ def _read_tables(read: Callable[[Connection], Result], opened: _Connections) -> 
 def _totals(opened: _Connections) -> Totals:
     with opened.borrow() as connection:
         _position(opened, connection)
-        keys = connection.execute("SELECT count(*) FROM kv").fetchone()[0]
+        keys, sessions = connection.execute(
+            "SELECT (SELECT count(*) FROM kv), (SELECT count(*) FROM sessions)"
+        ).fetchone()
     log = opened.path.with_name(opened.path.name + "-wal")
-    return Totals(keys, opened.path.stat().st_size, log.stat().st_size if log.exists() else 0)
+    return Totals(
+        keys, sessions, opened.path.stat().st_size, log.stat().st_size if log.exists() else 0
+    )
 
 
 def _applied(opened: _Connections) -> int:

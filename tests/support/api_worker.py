@@ -221,6 +221,9 @@ class FakeAgent:
         return True
 
     def _response(self, message: protocol.AskStatus | protocol.AskFeature) -> protocol.FromAgent:
+        if isinstance(message, protocol.AskFeature) and message.name.endswith(".WorkerNumbers"):
+            workers = [msgspec.Raw(message.body)]
+            return protocol.FeatureResponse(message.id, msgspec.msgpack.encode(workers))
         if isinstance(message, protocol.AskFeature):
             return protocol.FeatureResponse(message.id, msgspec.msgpack.encode(NEWS))
         return protocol.Status(message.id, msgspec.to_builtins(self.report()))

@@ -62,7 +62,7 @@ class FastPath:
         self._log = shared.request_log
         self._backend = shared.backend
         self._count = shared.requests.count
-        self._cache = ResponseCache(shared.access.reads.required, self._backend, self._count)
+        self._cache = ResponseCache(shared.access.reads.required, self._backend, shared.requests)
         self._plain_writes = PlainWrites(shared)
 
     def __call__(self, environ: dict[str, Any], start_response: StartResponse) -> Iterable[bytes]:

@@ -13,6 +13,7 @@ from service.api.openapi.annotations import (
 )
 from service.api.services import Services, services
 from service.errors import BackendError
+from service.ipc.report import WorkerNumbers
 
 BARRIER_SECONDS = 2.0
 """A node is ready only if the leader confirms a read within this time."""
@@ -55,11 +56,14 @@ def readyz() -> Answer:
 @documented(media=PLAIN)
 def metrics() -> Answer:
     """Show the metrics for Prometheus."""
+    node = services()
     try:
-        report = services().report()
+        report = node.report()
+        # Each value passes through the agent, so no later scrape can see a lower count.
+        workers = node.backend.ask_feature(node.numbers(), list[WorkerNumbers])
     except BackendError:
-        report = None
-    text = exposition(services().requests, services().access.blocking.waiting, report)
+        report, workers = None, [node.numbers()]
+    text = exposition(workers, node.sizes.numbers(), report)
     return text, 200, [("Content-Type", CONTENT_TYPE)]
 
 

@@ -26,6 +26,7 @@ METRICS = {
         "1 if this node is the leader and may serve reads without asking other nodes.",
     ),
     "raft_members": (GAUGE, "The number of members, including learners."),
+    "raft_voters": (GAUGE, "The number of members that have a vote."),
     "raft_spare_voters": (
         GAUGE,
         "How many more voters may fail. Negative if this node can't reach a quorum.",
@@ -88,6 +89,12 @@ METRICS = {
         GAUGE,
         "The number of batches of reads that wait for the leader's confirmation.",
     ),
+    "keys": (GAUGE, "The number of keys. In a large state, it is counted only every few seconds."),
+    "sessions": (GAUGE, "The number of sessions, counted together with the keys."),
+    "state_bytes": (GAUGE, "The size of the state on the disk, including the history."),
+    "history_bytes": (GAUGE, "The size of the history, as it counts towards its limit."),
+    "agent_memory_bytes": (GAUGE, "The resident memory of the agent."),
+    "worker_memory_bytes": (GAUGE, "The resident memory of one web worker."),
     "data_free_bytes": (
         GAUGE,
         "The free space in the file system that contains the data directory.",
@@ -120,6 +127,10 @@ METRICS = {
         HISTOGRAM,
         "The time to answer a request. Blocking queries are not included.",
     ),
+    "response_cache_hits_total": (
+        COUNTER,
+        "GET requests that one web worker has answered with a cached response.",
+    ),
     "agent_log_lines_dropped_total": (
         COUNTER,
         "Log lines that the agent has dropped, because standard error did not accept them.",
@@ -145,6 +156,7 @@ METRICS = {
         GAUGE,
         "The age of the last good backup, or of the first attempt. Absent if backups are off.",
     ),
+    "backup_interval_seconds": (GAUGE, "The setting `backup_every`. Absent if backups are off."),
     "backup_failures_total": (
         COUNTER,
         "Failed backups of the whole cluster. Absent if backups are off.",
@@ -155,11 +167,11 @@ METRICS = {
 
 _INTRODUCTION = """# Metrics
 
-Each node serves these metrics at `/metrics`. [Operations](operations.md#health-and-metrics) lists
-the recommended alerts. `make docs` creates this page from `service/api/monitoring/metric_names.py`.
+Each node serves these metrics at `/metrics`. [Monitoring](monitoring.md) has alerts and a
+dashboard for them. `make docs` creates this page from `service/api/monitoring/metric_names.py`.
 
-Some metrics describe one web worker. Their label `worker` contains the worker's number. If a node
-has several workers, each response contains only the values of the worker that sends it.
+Some metrics describe one web worker. Their label `worker` contains the worker's number. Each
+response has the values of all workers of the node, which can be a second old.
 
 | metric | type | meaning |
 | --- | --- | --- |

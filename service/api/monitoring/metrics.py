@@ -18,9 +18,10 @@ from prometheus_client.core import Metric
 from service.api.cluster.diagnosis import margin_of
 from service.api.http.errors import READ_METHODS
 from service.api.monitoring.metric_names import METRICS, PREFIX
-from service.ipc.report import BUCKETS_SECONDS, Durations, NodeReport
+from service.ipc.report import BUCKETS_SECONDS, Durations, NodeReport, WorkerNumbers
 from service.ipc.traffic import BOUNDS_SECONDS, Histogram, Traffic
 from service.process.logs import dropped_lines
+from service.process.memory import resident_bytes
 from service.settings.reloadable import WORKER_VARIABLE
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
@@ -49,6 +50,7 @@ class Requests:
 
     def __init__(self) -> None:
         self.counts: dict[tuple[str, int], int] = {}
+        self.cache_hits = 0
         self._reads, self._writes, self._others, self._reads_taken, self._writes_taken = (
             [0] * (len(BOUNDS_SECONDS) + 1) for _ in range(5)
         )
@@ -99,25 +101,47 @@ def _take(counts: list[int], taken: list[int]) -> Histogram:
     return added
 
 
-def exposition(requests: Requests, blocking_queries: int, report: NodeReport | None) -> bytes:
-    """The text of ``/metrics``.
+def of_this_worker(requests: Requests, blocking_queries: int) -> WorkerNumbers:
+    """The present metrics of this worker.
 
     :param blocking_queries: the number of blocking queries that wait in this worker.
+    """
+    return WorkerNumbers(
+        os.environ.get(WORKER_VARIABLE, "1"),
+        [(*key, number) for key, number in sorted(requests.counts.items())],
+        requests.durations,
+        {
+            "blocking_queries": blocking_queries,
+            "response_cache_hits_total": requests.cache_hits,
+            "worker_log_lines_dropped_total": dropped_lines(),
+            "worker_memory_bytes": resident_bytes(),
+        },
+    )
+
+
+def exposition(
+    workers: list[WorkerNumbers], sizes: dict[str, float], report: NodeReport | None
+) -> bytes:
+    """The text of ``/metrics``.
+
+    :param sizes: see :class:`service.api.monitoring.sizes.Sizes`.
     :param report: the agent's report; None if the agent does not respond.
     """
-    samples = [*_of_worker(requests, blocking_queries), ("agent_up", {}, float(report is not None))]
+    samples = [sample for worker in workers for sample in _of_worker(worker)]
+    samples += [(name, {}, value) for name, value in sizes.items()]
+    samples.append(("agent_up", {}, float(report is not None)))
     if report is not None:
         samples += [*_of_node(report), *_of_peers(report)]
     return generate_latest(_Collector(samples))
 
 
-def _of_worker(requests: Requests, blocking_queries: int) -> Iterator[Sample]:
-    worker = {"worker": os.environ.get(WORKER_VARIABLE, "1")}
-    for (method, status), number in sorted(requests.counts.items()):
+def _of_worker(found: WorkerNumbers) -> Iterator[Sample]:
+    worker = {"worker": found.worker}
+    for method, status, number in found.responses:
         yield "http_requests_total", worker | {"method": method, "code": str(status)}, number
-    yield "http_request_duration_seconds", worker, requests.durations
-    yield "blocking_queries", worker, blocking_queries
-    yield "worker_log_lines_dropped_total", worker, dropped_lines()
+    yield "http_request_duration_seconds", worker, found.durations
+    for name, value in found.numbers.items():
+        yield name, worker, value
 
 
 def _of_node(report: NodeReport) -> Iterator[Sample]:
@@ -127,6 +151,7 @@ def _of_node(report: NodeReport) -> Iterator[Sample]:
         "raft_is_leader": report.role == "leader",
         "raft_spare_voters": margin_of(report).spare_voters,
         "raft_members": len(report.members),
+        "raft_voters": margin_of(report).voters,
         "raft_term": report.term,
         "raft_last_log_index": report.last_index,
         "raft_commit_index": report.commit,

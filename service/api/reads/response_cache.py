@@ -14,7 +14,7 @@ parse every request, read the state and create the response again.
 """
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from functools import partial
 from time import monotonic
 from typing import NamedTuple
@@ -22,6 +22,7 @@ from typing import NamedTuple
 from service.api.http.errors import backend_failure
 from service.api.http.params import request_id
 from service.api.http.responses import complete
+from service.api.monitoring.metrics import Requests
 from service.api.reads.consistency import Freshness, contact
 from service.api.reads.required_index import RequiredIndex
 from service.errors import BackendError
@@ -94,19 +95,18 @@ class ResponseCache:
     when access control is turned on or off.
 
     :param required: finds the index of the log entry that the response to a request must include.
-    :param count: counts a request. Its arguments are the method, the status and the duration in
-        seconds.
+    :param requests: counts the responses.
     """
 
     def __init__(
         self,
         required: RequiredIndex,
         backend: AgentClient,
-        count: Callable[[str, int, float], None],
+        requests: Requests,
     ) -> None:
         self._required = required
         self._backend = backend
-        self._count = count
+        self._requests = requests
         self._epoch = 0
         self._by_head: dict[bytes, Entry] = {}
         self._clients: dict[int, Mapping[str, str]] = {}
@@ -179,7 +179,8 @@ class ResponseCache:
         """Return the cached response; None if it is outdated."""
         if required > entry.as_of:
             return None
-        self._count("GET", entry.status, monotonic() - began)
+        self._requests.cache_hits += 1
+        self._requests.count("GET", entry.status, monotonic() - began)
         if not entry.contact:
             return entry.response
         known, milliseconds = contact(self._backend)
@@ -187,7 +188,7 @@ class ResponseCache:
 
     def _failure(self, entry: Entry, error: BackendError, began: float) -> EncodedResponse:
         failed = backend_failure(error, "GET")
-        self._count("GET", failed[1], monotonic() - began)
+        self._requests.count("GET", failed[1], monotonic() - began)
         return EncodedResponse(*complete({"HTTP_X_REQUEST_ID": entry.request_id}, failed))
 
     def store(

@@ -93,7 +93,11 @@ class Schedule:
         """The values for ``/metrics``."""
         if (found := self._read()) is None:
             return {}
-        return {"backup_age_seconds": self._age(found), "backup_failures_total": found.failures}
+        return {
+            "backup_age_seconds": self._age(found),
+            "backup_interval_seconds": parse_interval(self._context.settings.backup_every),
+            "backup_failures_total": found.failures,
+        }
 
     def report(self) -> dict[str, Any]:
         """The field ``backup`` of the node's report."""

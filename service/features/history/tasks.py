@@ -2,11 +2,14 @@
 
 import time
 from functools import partial
+from sqlite3 import Connection
 
 from service.agent.feature_context import FeatureContext
 from service.domain.history import TrimHistory
 from service.domain.results import failure
+from service.errors import StateUnreadable
 from service.features.history import erasing, retention, rows
+from service.store.disk import engine
 
 PAUSE_SECONDS = 1.0
 
@@ -21,8 +24,20 @@ async def trim(context: FeatureContext) -> float | None:
     return 0 if is_behind and not failure(result) else None
 
 
+def _size(connection: Connection) -> int:
+    return rows.read_ledger(connection).bytes if engine.has(connection, rows.LEDGER) else 0
+
+
+def _numbers(context: FeatureContext) -> dict[str, float]:
+    try:
+        return {"history_bytes": context.read(_size)}
+    except (StateUnreadable, TimeoutError):
+        return {}
+
+
 def register(context: FeatureContext) -> None:
-    """Add the tasks."""
+    """Add the tasks and the metric."""
+    context.add_metrics(partial(_numbers, context))
     context.add_task(partial(erasing.run, context))
     context.add_leader_task(
         partial(trim, context),

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from service.api.monitoring.metrics import Requests
 from service.api.reads import response_cache
 from service.api.reads.response_cache import CacheDependencies, Entry, ResponseCache
 from service.ipc import protocol
@@ -59,7 +60,7 @@ def based_on(asked: bytes, connection: int) -> CacheDependencies:
 
 def make_cache() -> ResponseCache:
     """A cache for requests that all need the first entry."""
-    return ResponseCache(SimpleNamespace(known=lambda *_: 1), None, lambda *_: None)
+    return ResponseCache(SimpleNamespace(known=lambda *_: 1), None, Requests())
 
 
 @pytest.fixture
@@ -69,6 +70,22 @@ def reads(monkeypatch: pytest.MonkeyPatch) -> list[bytes]:
     plain = Reader.get
     monkeypatch.setattr(Reader, "get", lambda reader, key: read.append(key) or plain(reader, key))
     return read
+
+
+def test_metrics_count_hits_keys_and_sessions(worker: Any, reads: list[bytes]) -> None:
+    """Each GET that does not read the state is a hit. No metric contains the name of a key."""
+    worker.put("hidden")
+    worker.call("PUT", "/v1/session/create", b'{"Node": "n1", "Checks": []}')
+    reads.clear()
+    for _ in range(5):
+        get(worker, "/v1/kv/hidden")
+    hits = 5 - len(reads)
+    text = worker.call("GET", "/metrics").body.decode()
+    assert hits > 0
+    assert f'kvorum_response_cache_hits_total{{worker="1"}} {hits}.0\n' in text
+    assert "kvorum_keys 1.0\n" in text
+    assert "kvorum_sessions 1.0\n" in text
+    assert "hidden" not in text
 
 
 @pytest.mark.parametrize("uri", ["/v1/kv/a?raw", "/v1/kv/a?raw&consistent"])

@@ -77,7 +77,11 @@ def test_a_new_leader_continues_the_schedule(leader: Leader) -> None:
     """It knows the age, and waits for the rest of the interval."""
     assert [leader.tries_after(seconds) for seconds in (0, HOUR - 1, 1)] == [True, False, True]
     second = Leader(leader.node, leader.wall + 600)
-    assert second.schedule.numbers() == {"backup_age_seconds": 600, "backup_failures_total": 0}
+    assert second.schedule.numbers() == {
+        "backup_age_seconds": 600,
+        "backup_interval_seconds": 3600,
+        "backup_failures_total": 0,
+    }
     assert [second.tries_after(seconds) for seconds in (0, 2_999, 1)] == [False, False, True]
 
 
@@ -95,7 +99,11 @@ def test_failures_are_counted_and_retried_after_growing_pauses(leader: Leader) -
     leader.outcome = Outcome(failure="no room")
     tried = [leader.tries_after(seconds) for seconds in (0, 9, 1, 19, 1)]
     assert tried == [True, False, True, False, True]
-    assert leader.schedule.numbers() == {"backup_age_seconds": 30, "backup_failures_total": 3}
+    assert leader.schedule.numbers() == {
+        "backup_age_seconds": 30,
+        "backup_interval_seconds": 3600,
+        "backup_failures_total": 3,
+    }
     assert leader.schedule.report()["backup"]["failure"] == "no room"
     leader.outcome = Outcome("b.snap")
     assert leader.tries_after(40)

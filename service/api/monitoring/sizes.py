@@ -1,0 +1,51 @@
+"""Measures the state for ``/metrics``.
+
+To count the keys, SQLite reads their whole index, and ``/metrics`` needs no token. So a thread
+counts, and the result is reused for a time that grows with the cost of counting.
+"""
+
+import math
+import time
+from collections.abc import Callable
+
+import gevent
+
+from service.api.http.threads import call_in_thread
+from service.errors import StateUnreadable
+from service.store.reader import Reader
+
+PAUSE_FACTOR = 100
+"""However many requests arrive, a worker counts for about one percent of the time."""
+PAUSE_SECONDS_MAX = 60.0
+
+
+class Sizes:
+    """The last measurement of one worker.
+
+    :param clock: returns the time in seconds.
+    """
+
+    def __init__(self, state: Reader, clock: Callable[[], float] = time.monotonic) -> None:
+        self._state, self._clock = state, clock
+        self._numbers: dict[str, float] = {}
+        self._due = -math.inf
+
+    def numbers(self) -> dict[str, float]:
+        """The values by the names of their metrics; empty if the state can't be read."""
+        if (began := self._clock()) >= self._due:
+            self._due = began + PAUSE_SECONDS_MAX  # meanwhile, other requests get the old values
+            self._numbers = self._measure()
+            ended = self._clock()
+            self._due = ended + min(PAUSE_FACTOR * (ended - began), PAUSE_SECONDS_MAX)
+        return self._numbers
+
+    def _measure(self) -> dict[str, float]:
+        try:
+            totals = call_in_thread(gevent.get_hub().threadpool, self._state.totals)
+        except (StateUnreadable, OSError):
+            return {}
+        return {
+            "keys": totals.keys,
+            "sessions": totals.sessions,
+            "state_bytes": totals.file_bytes + totals.log_bytes,
+        }

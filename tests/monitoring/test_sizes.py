@@ -1,0 +1,35 @@
+"""However often ``/metrics`` is requested, the keys are counted rarely."""
+
+from types import SimpleNamespace
+
+import gevent
+
+from service.api.monitoring.sizes import Sizes
+from service.errors import StateUnreadable
+from service.store.reader import Totals
+
+
+def test_a_slow_count_is_reused_for_long() -> None:
+    """Requests during a count, and for a hundred times its duration, start no other count."""
+    now, counts = [0.0], []
+
+    def totals() -> Totals:
+        now[0] += 0.05
+        counts.append(1)
+        return Totals(len(counts), 2, 30, 4)
+
+    sizes = Sizes(SimpleNamespace(totals=totals), lambda: now[0])
+    gevent.joinall([gevent.spawn(sizes.numbers) for _ in range(10)], raise_error=True)
+    now[0] = 5.0
+    assert sizes.numbers() == {"keys": 1, "sessions": 2, "state_bytes": 34}
+    now[0] = 5.1
+    assert sizes.numbers()["keys"] == 2
+
+
+def test_an_unreadable_state_has_no_sizes() -> None:
+    """The other metrics are needed most at such a time."""
+
+    def totals() -> Totals:
+        raise StateUnreadable("damaged")
+
+    assert Sizes(SimpleNamespace(totals=totals)).numbers() == {}
