@@ -13,8 +13,8 @@ def test_the_page_is_up_to_date() -> None:
     assert (DOCS / "metrics.md").read_text() == page()
 
 
-def test_the_recommended_alerts_use_existing_metrics() -> None:
-    """An alert on a metric that does not exist would never fire."""
+def test_the_guide_names_existing_metrics() -> None:
+    """An operator would search in vain for any other."""
     named = set(re.findall(r"`kvorum_(\w+)", (DOCS / "operations.md").read_text()))
     assert named
     assert named <= METRICS.keys()

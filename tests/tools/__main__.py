@@ -47,6 +47,7 @@ COMMANDS = {
         "older-copies": (".faults.older_copies", "disks that return to an earlier state"),
         "renewals": (".faults.renewals", "certificates are replaced under load"),
         "greedy-client": (".faults.greedy_client", "one client opens 18,000 connections"),
+        "alerts": (".faults.alerts", "a real Prometheus must notice each fault"),
         "fleet": (".fleet", "thousands of applications watch their settings and report"),
         "upgrade": (".faults.upgrade", "clusters of earlier releases are upgraded under load"),
         "patroni": (".patroni.main", "Patroni's failovers on kvorum and on Consul"),

@@ -5,13 +5,12 @@
 groups:
   - name: kvorum
     rules:
-      # The first part finds the clusters, also those whose nodes are all down. A node's word that
-      # there is a leader counts only while this node reaches a quorum.
+      # The first part finds the clusters, also those whose nodes are all down.
       - alert: KvorumNoLeader
         expr: |
           group by (namespace, job) (up)
             and on (namespace, job) last_over_time(kvorum_agent_up[1w])
-            unless on (namespace, job) (kvorum_raft_has_leader == 1 and kvorum_raft_spare_voters >= 0)
+            unless on (namespace, job) kvorum_raft_has_leader == 1
         for: 1m
         labels:
           severity: critical

@@ -1,0 +1,214 @@
+"""A real Prometheus scrapes real nodes, and each fault must cause its alert.
+
+The rules are those of the chart, with shorter times `for`. Before the faults, every query of the
+dashboard must return data, and a rolling restart must cause no alert. The cluster has a learner,
+and a second cluster of one node must stay silent. Run the program as root, because it mounts a
+small file system.
+"""
+
+import argparse
+import tempfile
+from base64 import b64encode
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from datetime import timedelta
+from pathlib import Path
+
+import requests
+
+from service.certificates.authority import Authority
+from service.certificates.folder import forget, provide
+from tests.support.cluster import REQUEST_SECONDS, STEADY, Cluster, Node, running, wait_until
+from tests.support.live_shop import ACL, MANAGEMENT, Shop
+from tests.support.prometheus import MISSING, REASON, Prometheus, dashboard_queries, scraping
+from tests.support.small_disk import leave, small_disk
+
+JOB = "kvorum"
+ALERT_SECONDS = 180.0
+TOKEN = {"X-Consul-Token": MANAGEMENT}
+
+
+class Drill:
+    """Causes faults in a cluster, and compares them with the alerts.
+
+    :param strict: whether each alert without a fault is an error. On a very busy machine, scrapes
+        time out, and the short rules then rightly report an outage.
+    """
+
+    def __init__(
+        self, cluster: Cluster, shop: Shop, prometheus: Prometheus, *, strict: bool
+    ) -> None:
+        self.cluster, self.shop, self.prometheus = cluster, shop, prometheus
+        self._strict = strict
+        self._expected: set[str] = set()
+
+    def check_silence(self) -> None:
+        """Fail if an alert has fired without its fault."""
+        allowed = self._expected | (
+            set() if self._strict else {"NoLeader", "NoSpareVoter", "NodeDown", "DiskSlow"}
+        )
+        false = self.prometheus.ever_fired() - {(JOB, f"Kvorum{name}") for name in allowed}
+        assert not false, f"false alarms: {sorted(false)}"
+
+    @contextmanager
+    def expecting(self, *names: str) -> Iterator[None]:
+        """The faults in the ``with`` block must cause exactly one alert of each of these rules."""
+        full_names = [f"Kvorum{name}" for name in names]
+        wait_until(lambda: not any(map(self.prometheus.firing, full_names)), f"no {names} fires")
+        self.check_silence()
+        self._expected.update(names)
+        yield
+        for name in full_names:
+            alert = self._only_alert(name)
+            summary = alert["annotations"]["summary"]
+            assert "<" not in summary, summary  # an error in the template, or a missing value
+            print(f"{name}: {summary}", flush=True)
+        self.check_silence()
+
+    def _only_alert(self, name: str) -> dict[str, dict[str, str]]:
+        def only() -> object:
+            alerts = self.prometheus.firing(name)
+            return len(alerts) == 1 and alerts[0]
+
+        return dict(wait_until(only, f"{name} fires once", ALERT_SECONDS))
+
+    def check_dashboard(self) -> None:
+        """Every query returns data while a client works, and the sums include all workers."""
+        url = f"{self.shop.node.url}/v1/kv/other"
+        for _ in range(20):
+            requests.options(url, timeout=REQUEST_SECONDS)
+        queries = [
+            *dashboard_queries(JOB),
+            'sum(kvorum_http_requests_total{method="OPTIONS"}) == 20',
+            'count(kvorum_worker_memory_bytes{instance="n1"} > 1e7) == 2',
+            f'min(kvorum_keys{{job="{JOB}"}}) == 2',
+            f'min(kvorum_history_bytes{{job="{JOB}"}}) > 0',
+        ]
+
+        def has_data(query: str) -> bool:
+            if self.prometheus.query(query):
+                return True
+            requests.put(url, "v", headers=TOKEN, timeout=REQUEST_SECONDS)
+            return False
+
+        for query in queries:
+            wait_until(lambda query=query: has_data(query), f"{query} returns data")
+        print(f"{len(dashboard_queries(JOB))} queries of the dashboard return data", flush=True)
+
+    def restart_one_by_one(self) -> None:
+        """A rolling restart causes no alert."""
+        for node in self.cluster.nodes:
+            node.terminate()
+            node.start()
+            self.cluster.wait_ready()
+            spare = f'min(kvorum_raft_spare_voters{{job="{JOB}"}}) == 1'
+            wait_until(lambda spare=spare: self.prometheus.query(spare), "a voter is spare")
+        self.check_silence()
+        print("a rolling restart has caused no alert", flush=True)
+
+    def break_settings(self) -> None:
+        """Try a value that the application rejects, and then write it all the same."""
+        shop = self.shop
+        shop.start(MANAGEMENT)
+        shop.listed(State="current")
+        with self.expecting("RolloutWithdrawn"):
+            keys = [{"Key": f"{shop.prefix}pool_size", "New": b64encode(b"33").decode()}]
+            request = {"Prefix": shop.prefix, "Keys": keys, "Steps": ["1"], "Bake": "1h"}
+            wait_until(lambda: _post(shop.node, "/v1/rollouts", request), "a rollout starts")
+        with self.expecting("SettingsRejected"):
+            _write(shop, b"33")
+
+    def neglect(self) -> None:
+        """Install a certificate for a week, lose the place for backups, and mistype a setting."""
+        directory, first = self.cluster.directory, self.cluster.nodes[0]
+        with self.expecting("CertificateExpiring", "BackupOld", "ReloadRefused"):
+            place = directory / "tls" / first.name
+            forget(place)
+            provide(Authority.load(place.parent), first.name, place, timedelta(days=7))
+            (directory / "a-file").touch()
+            _configure(directory, f'backup_to = "{directory}/a-file/backups"\nbackup_every = "1s"')
+            for node in self.cluster.nodes:
+                _reload(node).raise_for_status()
+            _configure(directory, "backup_evry = 1")
+            assert not _reload(first).ok
+
+    def kill_voters(self) -> None:
+        """Kill two of the three voters, one after the other."""
+        with self.expecting("NodeDown", "NoSpareVoter"):
+            self.cluster.nodes[2].kill()
+        with self.expecting("NoLeader"):
+            self.cluster.nodes[1].kill()
+
+
+def _post(node: Node, path: str, body: object) -> requests.Response:
+    return requests.post(node.url + path, json=body, headers=TOKEN, timeout=REQUEST_SECONDS)
+
+
+def _write(shop: Shop, pool_size: bytes) -> None:
+    url = f"{shop.node.url}/v1/kv/{shop.prefix}pool_size"
+    wait_until(lambda: requests.put(url, pool_size, headers=TOKEN, timeout=REQUEST_SECONDS), url)
+
+
+def _reload(node: Node) -> requests.Response:
+    return requests.put(f"{node.url}/v1/agent/reload", headers=TOKEN, timeout=REQUEST_SECONDS)
+
+
+def _configure(directory: Path, text: str) -> None:
+    (directory / "settings.toml").write_text(text)
+
+
+def run(directory: Path, *, quick: bool) -> None:
+    """Cause all faults.
+
+    :param quick: leave out the learner, the second cluster, the restarts and the full disk.
+    :raises AssertionError: when an alert is missing or false, or a query has no data.
+    """
+    _configure(directory, f'backup_to = "{directory}/backups"')
+    settings = {"KVORUM_CONFIG_FILE": str(directory / "settings.toml"), **STEADY, **ACL}
+    cluster = Cluster(directory, 3, settings | {"KVORUM_ACL_DEFAULT_POLICY": "deny"})
+    first, _, third = cluster.nodes
+    first.environ["KVORUM_WORKERS"] = "2"
+    clusters = [({"job": JOB}, cluster.nodes)]
+    with ExitStack() as stack:
+        if not quick:
+            stack.enter_context(small_disk(third.data_dir, 340))
+            (directory / "alone").mkdir()
+            alone = stack.enter_context(running(directory / "alone", 1))
+            clusters.append(({"job": "alone", "namespace": "test"}, alone.nodes))
+        stack.callback(cluster.kill_all)
+        cluster.start_all()
+        if not quick:
+            _add_learner(cluster)
+        shop = Shop(first, directory, stack)
+        _write(shop, b"1")
+        prometheus = stack.enter_context(scraping(directory, clusters, 600 if quick else 15))
+        drill = Drill(cluster, shop, prometheus, strict=not quick)
+        drill.check_dashboard()
+        if not quick:
+            drill.restart_one_by_one()
+            with drill.expecting("DiskAlmostFull"):
+                leave(third.data_dir, 200)
+        drill.break_settings()
+        drill.neglect()
+        drill.kill_voters()
+        assert prometheus.rules_work()
+
+
+def _add_learner(cluster: Cluster) -> None:
+    first = cluster.nodes[0]
+    learner = cluster.newcomer("n4", first.peer, KVORUM_JOIN_AS="by-hand")
+    learner.start()
+    member = {"name": learner.name, "address": learner.peer, "voter": False}
+    wait_until(lambda: _post(first, "/v1/cluster/members", member), "the learner is added")
+    cluster.wait_ready()
+
+
+def main() -> str | None:
+    """Run the long form, which takes about four minutes."""
+    argparse.ArgumentParser(description=__doc__).parse_args()
+    if MISSING:
+        return REASON
+    with tempfile.TemporaryDirectory() as directory:
+        run(Path(directory), quick=False)
+    print("no other alert has fired")
+    return None
