@@ -112,6 +112,11 @@ def _size(instance: Instance) -> int:
     return 8 + len(instance.name.encode()) + 10 * len(instance.processes)
 
 
+def _cost_of_folders(keys: Iterable[str]) -> int:
+    """Merging makes the name of each folder of a key. So a very deep key counts as many keys."""
+    return sum(len(key) * key.count("/") // 200 for key in keys)
+
+
 class _Layers:
     """Says whether a change gets through the prefixes of a process, of which later ones win."""
 
@@ -137,8 +142,8 @@ class _Layers:
                 if key.startswith(one) and not key.startswith(longer)
             }
             later = [self._stored(other) for other in prefixes[place + 1 :]] if changed else []
-            self._budget -= sum(map(len, later))
-            if any(fields.merge([changed, *later]).values()):
+            self._budget -= sum(map(len, later)) + sum(map(_cost_of_folders, [changed, *later]))
+            if self._budget < 0 or any(fields.merge([changed, *later]).values()):
                 return True
         return False
 

@@ -15,7 +15,7 @@ from service.domain.rollouts import Instance
 from service.features.clients.model import LOST_SECONDS, Rejection, Report
 from service.features.clients.states import Seen, View
 from service.features.rollouts.choosing import digest
-from service.features.rollouts.rows import TRYING, Rollout
+from service.features.rollouts.rows import TRYING, Rollout, overlap
 
 APPLY_SECONDS = 60.0
 """The time in which a chosen process must apply the candidate."""
@@ -50,10 +50,15 @@ class Look:
         for seen in view.processes.values():
             self._by_name[seen.process.report.name].append(seen)
 
-    def processes(self, name: str) -> dict[bytes, Seen]:
-        """The processes of an instance, by their digests."""
-        found = self._by_name.get(name, ())
-        return {digest(one.process.accessor, one.process.id): one for one in found}
+    def processes(self, name: str, prefix: str) -> dict[bytes, Seen]:
+        """The processes of an instance that use keys below a prefix, by their digests. Any client
+        can choose any name, but only prefixes that it may read.
+        """
+        return {
+            digest(one.process.accessor, one.process.id): one
+            for one in self._by_name.get(name, ())
+            if any(overlap(prefix, own) for own in one.process.report.prefixes)
+        }
 
 
 @dataclass(slots=True)
@@ -124,7 +129,8 @@ class Judge:
         self._unreachable, self.misses_someone = look.unreachable, False
         for name, instance in self._instances.items():
             if not instance.failure:
-                instance.failure = self._follow(instance, look, look.processes(name), is_first)
+                found = look.processes(name, self._rollout.prefix.decode())
+                instance.failure = self._follow(instance, look, found, is_first)
         self._time_the_baking(look.now)
         unsure = [one for one in self._instances.values() if not self._is_settled(one)]
         if look.now >= self._began_at + self._bake_seconds + OVERDUE_SECONDS:

@@ -181,7 +181,14 @@ def _together(
     result = sorted({**stored.values, **(changes or {})}.items())
     values = [(key, value) for key, value in result if value is not None and key.startswith(folder)]
     # The keys of a longer prefix count as present, but only their own schema judges them.
-    inner = tuple(one for one in stored.checks.prefixes if len(one) > len(binding.prefix))
+    # A JSON value above such a prefix is not one of these keys.
+    present = {key for key, _ in values}
+    inner = tuple(
+        one
+        for one in stored.checks.prefixes
+        if len(one) > len(binding.prefix)
+        and not any(one[:place] in present for place, byte in enumerate(one) if byte == ord("/"))
+    )
     for one in _violations(binding, values, None if changes is None else folder, budget):
         if not one.key.startswith(inner):
             yield one

@@ -1,6 +1,7 @@
 """Limits the work of a check. Anyone who may write one folder can choose both schema and value."""
 
 import time
+from collections.abc import Iterable
 from functools import lru_cache
 from typing import Any
 
@@ -12,6 +13,8 @@ PATTERN_CHARACTERS_MAX = 1_000
 PATTERN_MEMORY_BYTES_MAX = 256 * 1024
 MATCH_STEPS_MAX = 50_000_000
 """Limits a pattern's size times a text's length, because nothing can interrupt a running match."""
+KEY_COPIES_CHARACTERS_MAX = 128_000_000
+"""Limits the keys' lengths times their depths, because each level copies the rest of its keys."""
 
 _OPTIONS = re2.Options()
 _OPTIONS.log_errors = False
@@ -54,6 +57,12 @@ class Budget:
         if expression.programsize * len(data) > MATCH_STEPS_MAX:
             raise TooCostly
         return expression.search(data) is not None
+
+
+def check_depths(keys: Iterable[str]) -> None:
+    """Raise :class:`TooCostly` if dividing keys into their folders would need too much memory."""
+    if sum(len(key) * key.count("/") for key in keys) > KEY_COPIES_CHARACTERS_MAX:
+        raise TooCostly
 
 
 @lru_cache(maxsize=256)

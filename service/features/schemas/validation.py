@@ -11,7 +11,7 @@ from kvorum.live import fields
 from kvorum.live.errors import Invalid
 from kvorum.live.options import TYPES, Schema
 from service.features.schemas.keywords import KeyReader
-from service.features.schemas.limits import TOO_COSTLY, Budget, TooCostly
+from service.features.schemas.limits import TOO_COSTLY, Budget, TooCostly, check_depths
 from service.features.schemas.parsing import Parsed, parse
 
 UNUSABLE = "can't be checked against this schema"
@@ -38,6 +38,7 @@ def problems(text: bytes, keys: fields.Keys, scope: str | None, budget: Budget) 
     """
     try:
         budget.spend()
+        check_depths(keys)
         parsed = _parsed(text)
         reader = KeyReader(parsed.root, scope, budget)
         read = reader.read_keys(keys)
@@ -56,6 +57,7 @@ def problems(text: bytes, keys: fields.Keys, scope: str | None, budget: Budget) 
 def describe(text: bytes, key: str, budget: Budget) -> tuple[str, str]:
     """The rule for a key in one sentence, and its description. Each is empty if there is none."""
     with suppress(Exception):  # as above
+        check_depths([key])
         reader = KeyReader(_parsed(text).root, None, budget)
         options = _options_of(reader, reader.options(reader.root), key)
         about = next((one["description"] for one in options if "description" in one), "")

@@ -107,7 +107,7 @@ def withdraw_rollout(rollout: str) -> Answer:
     :param rollout: its id.
     """
     local_params(parse_for_write)
-    return _respond(_withdraw(_id(rollout)))
+    return _respond_withdrawn([_withdraw(_id(rollout))])
 
 
 @blueprint.post("/v1/rollouts/withdraw")
@@ -130,7 +130,7 @@ def withdraw_active_rollouts() -> Answer:
 
     if not (ids := _read(query)):
         raise RequestRefused(404, f"no rollout is active below {quote_start(prefix)}")
-    return _respond([_withdraw(id_) for id_ in ids][-1])
+    return _respond_withdrawn([_withdraw(id_) for id_ in ids])
 
 
 @blueprint.post("/v1/rollouts/<text:rollout>/promote")
@@ -159,9 +159,14 @@ def _withdraw(id_: int) -> Rollout:
         reason = ": ".join(filter(None, (f"{who} asked for it", origin.reason)))
         return EndRollout(id_, withdraws=True, reason=reason, origin=origin)
 
-    if (found := _propose(id_, command)).state != WITHDRAWN:
-        raise _too_late(found)
-    return found
+    return _propose(id_, command)
+
+
+def _respond_withdrawn(rollouts: list[Rollout]) -> Answer:
+    """Show the newest of some rollouts that is withdrawn."""
+    if not (withdrawn := [one for one in rollouts if one.state == WITHDRAWN]):
+        raise _too_late(rollouts[-1])
+    return _respond(withdrawn[-1])
 
 
 def _propose(id_: int, command: Callable[[str], EndRollout | PromoteRollout]) -> Rollout:

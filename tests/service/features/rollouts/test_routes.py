@@ -208,3 +208,22 @@ def test_the_list_of_clients_shows_health_and_rollout(fleet: Fleet) -> None:
     ]
     assert listed["Summary"].endswith("; 1 is unhealthy")
     assert fleet.report_of(other)["Next"] == 1
+
+
+def test_an_alert_withdraws_the_other_rollouts_if_one_is_too_late(fleet: Fleet) -> None:
+    """The first one can't be reverted, because someone has written below its prefix."""
+    fleet.start("web-1")
+    fleet.until(fleet.begin(keys={"app/a/x": b"1"}, Prefix="app/a/"), "confirming")
+    second = fleet.begin(keys={"app/b/x": b"1"}, Prefix="app/b/")
+    fleet.put("app/a/y")
+    status, rollout = fleet.call("POST", "/v1/rollouts/withdraw?prefix=app/")
+    assert (status, rollout.get("ID"), fleet.shown(second)["State"]) == (200, second, "withdrawn")
+
+
+def test_a_longer_prefix_does_not_excuse_a_json_value(fleet: Fleet) -> None:
+    """The key ``app/db`` is not below ``app/db/``, so the schema of ``app/`` judges its fields."""
+    schema = {"properties": {"db": {"type": "object", "properties": {"port": {"type": "integer"}}}}}
+    assert fleet.call("PUT", "/v1/schema/app/", schema)[0] == 200
+    assert fleet.call("PUT", "/v1/schema/app/db/", {"type": "object"})[0] == 200
+    assert fleet.request({"app/db": b'{"port": "x"}'})[0] == 422
+    assert fleet.request({"app/db/port": b"x", "app/size": b"1"})[0] == 200

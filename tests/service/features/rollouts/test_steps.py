@@ -1,10 +1,11 @@
 """The course of a rollout, and each way in which it can fail."""
 
+import tracemalloc
 from typing import Any
 
 import pytest
 
-from service.domain.commands import RestoreBegin, RestoreCommit
+from service.domain.commands import KvPut, RestoreBegin, RestoreCommit
 from service.domain.rollouts import WriteRollout
 from tests.support.acl_keeper import Keeper
 from tests.support.simulated_fleet import BAKE_SECONDS, Fleet
@@ -322,3 +323,28 @@ def test_a_revert_that_is_impossible_is_not_called_withdrawn(fleet: Fleet) -> No
     rollout = fleet.until(id_)
     assert (rollout["State"], fleet.value()) == ("done", b"2")
     assert rollout["Reason"].endswith("could not be reverted: the old values are no longer kept")
+
+
+@pytest.mark.parametrize("state", ["trying", "confirming"])
+def test_a_process_with_other_keys_has_no_say(guarded: Fleet, acl: Keeper, state: str) -> None:
+    """It has the name of a chosen instance, but its token may not read the prefix."""
+    guarded.start("web-1")
+    guarded.until(id_ := guarded.begin(), state)
+    token = acl.token('key_prefix "other/" { policy = "read" }')["SecretID"]
+    said = {"Trial": {"Rollout": id_}, **FAILING}
+    guarded.start("web-1", prefixes=("other/",), token=token, fields=said)
+    assert (guarded.until(id_)["State"], guarded.value()) == ("done", b"2")
+
+
+@pytest.mark.parametrize("deep", ["app/", "own/"])
+def test_a_key_with_very_many_folders_costs_little_memory(fleet: Fleet, deep: str) -> None:
+    """The names of all its folders together would have 100 MB."""
+    fleet.start("web-1", prefixes=("app/", "own/"))
+    key = deep + "0/" * 10_000
+    fleet.apply(KvPut(key.encode(), b"old"))
+    tracemalloc.start()
+    try:
+        fleet.begin(keys={key if deep == "app/" else "app/a": b"new"})
+        assert tracemalloc.get_traced_memory()[1] < 30_000_000
+    finally:
+        tracemalloc.stop()

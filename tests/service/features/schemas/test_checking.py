@@ -5,6 +5,7 @@ import re
 import socket
 import subprocess
 import sys
+import tracemalloc
 from contextlib import closing
 from pathlib import Path
 from typing import Any
@@ -242,3 +243,16 @@ def test_a_longer_prefix_wins(state: State, monkeypatch: pytest.MonkeyPatch) -> 
     assert state.result(b"app/", changes) == [[], ["app/db/a must be at most 99"]]
     monkeypatch.setattr(checking, "KEYS_MAX", 1)
     assert state.result(b"app/", changes)[0] == [f"app/ {checking.TOO_LARGE}"]
+
+
+def test_a_key_with_very_many_folders_costs_little_memory() -> None:
+    """Each level would keep its own copy of the rest of the key."""
+    key = "a/" * 200_000 + "a"
+    assert not judged({"type": "object"}, "a", b"1")
+    tracemalloc.start()
+    try:
+        assert judged({"type": "object"}, key, b"1").endswith(TOO_COSTLY)
+        assert validation.describe(b"{}", key, Budget(60)) == ("", "")
+        assert tracemalloc.get_traced_memory()[1] < 30_000_000
+    finally:
+        tracemalloc.stop()
