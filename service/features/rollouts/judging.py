@@ -208,7 +208,8 @@ class Judge:
         """The failure that a report tells of."""
         if rejection := self._rejection(report):
             return f"rejected the change: {rejection}".removesuffix(": ")
-        if report.check and report.check.failing:
+        tries_another = report.trial and int(report.trial.rollout) != self._rollout.id
+        if report.check and report.check.failing and not tries_another:
             return f"turned unhealthy{self._after(now)}: {report.check.problem}".removesuffix(": ")
         return ""
 

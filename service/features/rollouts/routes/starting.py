@@ -19,7 +19,7 @@ from service.api.http.types import Answer
 from service.api.openapi.annotations import documented, note
 from service.api.reads.consistency import Freshness
 from service.api.services import local_params, request_origin, services
-from service.api.writes import Passed, Write
+from service.api.writes import IDEMPOTENCY_KEY, Passed, Write
 from service.domain.acl.authorizer import Authorizer, Range
 from service.domain.acl.rules import READ, WRITE
 from service.domain.codec import encode
@@ -29,6 +29,7 @@ from service.errors import BackendError
 from service.features.clients.routes.listing import current_view
 from service.features.clients.states import View
 from service.features.history import past
+from service.features.history.errors import CHANGED_SINCE, Refused
 from service.features.history.routes import common
 from service.features.history.routes.documents import KeyDifference
 from service.features.rollouts import choosing, plan, rows
@@ -41,6 +42,7 @@ from service.features.schemas import rows as schema_rows
 from service.features.schemas.checking import Violation
 from service.features.schemas.routes.refusals import refused, warning_headers
 
+ATTEMPTS = 5
 WRAPPERS_BYTES = 1024
 """The room in a log entry for the idempotency key and the guards."""
 
@@ -91,11 +93,18 @@ def _execute(planner: "_Planner", who: Authorizer, seen_index: int | None) -> An
     command = planner.command = replace(planner.command, origin=request_origin(who.accessor))
     # The digest of a repeated request must include everything that the client has asked for.
     requested = replace(command, total=int(planner.prune))
-    done = shared.access.writes.propose(
-        command, environ, seen_index=seen_index, requested=requested, check=planner.check
-    )
-    with refusals.converted():
-        result = common.outcome(done.result)
+    # Without Seen, a conflict only outdates the worker's plan. An idempotency key keeps its result.
+    may_repeat = command.seen is None and IDEMPOTENCY_KEY not in environ
+    for left in reversed(range(ATTEMPTS if may_repeat else 1)):
+        done = shared.access.writes.propose(
+            command, environ, seen_index=seen_index, requested=requested, check=planner.check
+        )
+        try:
+            result = common.outcome(done.result)
+            break
+        except Refused as error:
+            if error.kind != CHANGED_SINCE or not left:
+                raise refusals.Refusal(error) from None
     # The change has been made, so the request must not fail even if the state can't be read.
     rollout = plan.started(planner.last, result.index, time.time_ns() // 10**6, result.count)
     with suppress(BackendError):

@@ -5,7 +5,7 @@ from typing import Any
 import gevent
 import pytest
 
-from service.domain.commands import KvDelete
+from service.domain.commands import KvDelete, KvPut
 from service.domain.history import SetRetention
 from service.features.rollouts import rows
 from tests.support.acl_keeper import Keeper
@@ -50,6 +50,18 @@ def test_a_write_since_the_plan_refuses_the_change(fleet: Fleet) -> None:
 
     agent.on_command = write_first
     assert (kind(fleet.request(Seen=seen)), fleet.value()) == ((409, "changed-since"), b"20")
+
+
+def test_without_seen_a_concurrent_write_refuses_nothing(fleet: Fleet) -> None:
+    """The worker plans again, so the new key is pruned, too."""
+    agent = fleet.worker.agent
+
+    def write_once(_: object) -> None:
+        agent.on_command = lambda _: None
+        fleet.apply(KvPut(b"app/other", b"v"))
+
+    agent.on_command = write_once
+    assert (fleet.request(Prune=True)[1].get("Count"), fleet.value("app/other")) == (2, None)
 
 
 @pytest.mark.parametrize("steps", [[], ["1"]])

@@ -348,3 +348,13 @@ def test_a_key_with_very_many_folders_costs_little_memory(fleet: Fleet, deep: st
         assert tracemalloc.get_traced_memory()[1] < 30_000_000
     finally:
         tracemalloc.stop()
+
+
+def test_the_bad_candidate_of_another_rollout_reverts_nothing(fleet: Fleet) -> None:
+    """An instance is free for the next trial as soon as the keys are written."""
+    process = fleet.start("web-1", prefixes=("app/", "other/"))
+    fleet.until(good := fleet.begin(), "confirming")
+    fleet.live(2)
+    process.on_candidate = FAILING
+    bad = fleet.begin(keys={"other/a": b"1"}, Prefix="other/")
+    assert (fleet.until(bad)["State"], fleet.until(good)["State"]) == ("withdrawn", "done")
