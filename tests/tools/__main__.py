@@ -43,6 +43,7 @@ COMMANDS = {
         ),
         "watch-faults": (".faults.watch_faults", "blocking queries while leaders are killed"),
         "settings-faults": (".faults.settings_faults", "live settings while nodes fail"),
+        "rollout-faults": (".faults.rollout_faults", "bad changes, and good ones under faults"),
         "expiry": (".faults.expiry", "keys with TTLs while leaders are killed"),
         "older-copies": (".faults.older_copies", "disks that return to an earlier state"),
         "renewals": (".faults.renewals", "certificates are replaced under load"),
