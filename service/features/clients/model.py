@@ -1,5 +1,6 @@
 """What a node knows about its clients, and the messages that carry this knowledge."""
 
+from hashlib import blake2b
 from typing import Annotated, NamedTuple
 
 import msgspec
@@ -12,6 +13,11 @@ BATCH_MAX = 500
 """The most entries in a message to the agent, which handles them without a pause."""
 
 Number = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
+
+
+def digest(accessor: str, id_: str) -> bytes:
+    """Stands for a process in the log, and after its goodbye."""
+    return blake2b(f"{accessor}/{id_}".encode(), digest_size=8).digest()
 
 
 class Rejection(msgspec.Struct, rename="pascal", frozen=True, gc=False):
@@ -159,7 +165,12 @@ class AskSurvey(msgspec.Struct):
 
 
 class AskGoodbyes(msgspec.Struct):
-    """Feature to feature: list the accessor and the id of each process that has recently ended."""
+    """Feature to feature: which of some processes have said goodbye, as far as any member knows?
+
+    :param processes: their digests.
+    """
+
+    processes: list[bytes]
 
 
 class Survey(msgspec.Struct):

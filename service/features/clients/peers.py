@@ -35,6 +35,7 @@ class Request(msgspec.Struct):
     :param start: the start of the page that the sender asks for; None for no page.
     :param goodbyes: the goodbyes that the sender has received.
     :param silent: the last reports of processes that have fallen silent at the sender.
+    :param missing: the digests of processes of which the sender finds no report.
     """
 
     cluster_id: str
@@ -42,16 +43,19 @@ class Request(msgspec.Struct):
     start: Number | None = None
     goodbyes: Sequence[Mark] = ()
     silent: Sequence[Mark] = ()
+    missing: Sequence[bytes] = ()
 
 
 class Response(msgspec.Struct):
     """The response to a :class:`Request`.
 
     :param outdated: those of the silent reports that are not the last ones.
+    :param ended: those of the missing processes that have said goodbye.
     """
 
     page: Page | None = None
     outdated: Sequence[Mark] = ()
+    ended: Sequence[bytes] = ()
 
 
 class Peers:
@@ -76,7 +80,7 @@ class Peers:
             table.end(goodbye)
         page = None if request.start is None else table.page(own.name, request.start)
         outdated = [mark for mark in request.silent if table.is_outdated(mark)]
-        return 200, msgspec.msgpack.encode(Response(page, outdated))
+        return 200, msgspec.msgpack.encode(Response(page, outdated, table.ended(request.missing)))
 
     async def survey(self) -> Survey:
         """Collect the entries of all members. This needs neither a leader nor a quorum."""
@@ -94,6 +98,28 @@ class Peers:
         """Send reports to the members that respond, and forget those that turn out outdated."""
         others = self._node.others()
         await asyncio.gather(*(self._compare(member, goodbyes, silent) for member in others))
+
+    async def ended(self, processes: Sequence[bytes]) -> set[bytes]:
+        """Those of some digests that have said goodbye. This node knows only the goodbyes since
+        its own start, so it asks the members that respond about the others.
+        """
+        found = set(self._table.ended(processes))
+        if missing := [one for one in processes if one not in found]:
+            others = self._node.others()
+            found.update(*await asyncio.gather(*(self._ended(one, missing) for one in others)))
+        return found
+
+    async def _ended(self, member: Member, missing: Sequence[bytes]) -> list[bytes]:
+        found: list[bytes] = []
+        try:
+            async with self._node.calling(member, RESPONSE_SECONDS) as caller:
+                for at in range(0, len(missing), BATCH_MAX):
+                    some = missing[at : at + BATCH_MAX]
+                    request = Request(self._node.cluster_id, member.id, missing=some)
+                    found += (await _ask(caller, request)).ended
+        except _FAILURES as error:
+            log.debug("the node %s did not list its goodbyes: %s", member.name, error)
+        return found
 
     async def _collect(self, member: Member, survey: Survey) -> None:
         request = Request(self._node.cluster_id, member.id, start=0)

@@ -1,12 +1,12 @@
 """The entries that one node has received. They exist only in the memory of its agent."""
 
 from collections import Counter, OrderedDict
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, Iterable
 
 import msgspec
 from msgspec.structs import replace
 
-from service.features.clients.model import LOST_SECONDS, Entry, Fetcher, Mark, Page, Process
+from service.features.clients.model import LOST_SECONDS, Entry, Fetcher, Mark, Page, Process, digest
 
 KEPT_SECONDS = 3600.0
 """How long a node keeps a lost process, and a goodbye."""
@@ -58,7 +58,7 @@ class Table:
         self.heard = ListeningClock(clock)
         self._clock = clock
         self._shards: list[dict[Key, Entry]] = [{} for _ in range(SHARDS)]
-        self._goodbyes: OrderedDict[Key, tuple[int, float]] = OrderedDict()
+        self._goodbyes: OrderedDict[bytes, tuple[int, float]] = OrderedDict()
         self._used: Counter[Hashable] = Counter()
         self._free = BYTES_MAX
 
@@ -87,7 +87,7 @@ class Table:
     def is_outdated(self, mark: Mark) -> bool:
         """Whether this node knows a newer report of a process, or its goodbye."""
         key = mark[:2]
-        known, goodbye = self._shard(key).get(key), self._goodbyes.get(key)
+        known, goodbye = self._shard(key).get(key), self._goodbyes.get(digest(*key))
         if goodbye is not None and goodbye[0] >= mark.sequence:
             return True
         return isinstance(known, Process) and known.report.sequence > mark.sequence
@@ -97,14 +97,15 @@ class Table:
         if self.is_outdated(goodbye):
             return
         self.forget(goodbye)
-        self._goodbyes[goodbye[:2]] = goodbye.sequence, self._clock()
-        self._goodbyes.move_to_end(goodbye[:2])
+        process = digest(*goodbye[:2])
+        self._goodbyes[process] = goodbye.sequence, self._clock()
+        self._goodbyes.move_to_end(process)
         if len(self._goodbyes) > GOODBYES_MAX:
             self._goodbyes.popitem(last=False)
 
-    def goodbyes(self) -> list[Key]:
-        """The processes whose goodbyes this node remembers."""
-        return list(self._goodbyes)
+    def ended(self, processes: Iterable[bytes]) -> list[bytes]:
+        """Those of some digests whose goodbyes this node remembers."""
+        return [one for one in processes if one in self._goodbyes]
 
     def forget(self, mark: Mark) -> None:
         """Remove the entry of a process, unless it is newer than a report."""

@@ -22,7 +22,7 @@ from service.features.clients.model import (
     Survey,
 )
 from service.features.clients.states import STATES, Revisions, View, ranges_of
-from service.features.clients.table import GOODBYES_MAX, SHARDS, Key, Table
+from service.features.clients.table import GOODBYES_MAX, SHARDS, Table
 from service.features.history import rows
 from service.store.disk import engine
 
@@ -100,9 +100,9 @@ class Clients:
             raise NotLeader(None)
         return stored
 
-    async def goodbyes(self, _request: AskGoodbyes) -> list[Key]:
-        """The processes that have ended, at whichever node."""
-        return self._table.goodbyes()
+    async def goodbyes(self, request: AskGoodbyes) -> set[bytes]:
+        """See :class:`AskGoodbyes`."""
+        return await self.peers.ended(request.processes)
 
     async def keep_time(self) -> None:
         """Call :meth:`tick` regularly."""

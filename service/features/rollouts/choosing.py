@@ -4,13 +4,13 @@ import math
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Sequence
 from functools import cache
-from hashlib import blake2b
 from sqlite3 import Connection
 from typing import NamedTuple
 
 from kvorum.live import fields
 from service.domain.acl.authorizer import Range
 from service.domain.rollouts import Instance, NewValue
+from service.features.clients.model import digest
 from service.features.clients.states import Seen, View
 from service.features.history import past
 
@@ -36,11 +36,6 @@ class Member(NamedTuple):
         """What the log says about it."""
         found = (digest(one.process.accessor, one.process.id) for one in self.processes)
         return Instance(self.name, sorted(found))
-
-
-def digest(accessor: str, id_: str) -> bytes:
-    """Stands for a process in the log."""
-    return blake2b(f"{accessor}/{id_}".encode(), digest_size=8).digest()
 
 
 def audience(

@@ -12,9 +12,8 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from service.domain.rollouts import Instance
-from service.features.clients.model import LOST_SECONDS, Rejection, Report
+from service.features.clients.model import LOST_SECONDS, Rejection, Report, digest
 from service.features.clients.states import Seen, View
-from service.features.rollouts.choosing import digest
 from service.features.rollouts.rows import TRYING, Rollout, overlap
 
 APPLY_SECONDS = 60.0
@@ -101,11 +100,11 @@ class Judge:
 
     :param cluster: the id of this cluster.
     :param now: see :class:`Look`.
-    :ivar misses_someone: whether the last look has lacked a process that takes part.
+    :ivar missing: the digests of the processes that take part, but were not in the last look.
     """
 
     def __init__(self, rollout: Rollout, cluster: str, now: float) -> None:
-        self.misses_someone = False
+        self.missing: set[bytes] = set()
         self._rollout, self._cluster = rollout, cluster
         self._is_trial = rollout.state == TRYING
         self._bake_seconds = rollout.bake_ms / 1000
@@ -126,7 +125,7 @@ class Judge:
         is_first = self._unreachable is None
         if not look.unreachable <= (self._unreachable or set()):
             self._timers_since = look.now  # the clients of a dead node need time to find another
-        self._unreachable, self.misses_someone = look.unreachable, False
+        self._unreachable, self.missing = look.unreachable, set()
         for name, instance in self._instances.items():
             if not instance.failure:
                 found = look.processes(name, self._rollout.prefix.decode())
@@ -176,7 +175,7 @@ class Judge:
             if report.goodbye:
                 instance.ended.add(key)
                 del instance.running[key]
-        self.misses_someone |= not instance.running.keys() <= found.keys()
+        self.missing |= instance.running.keys() - found.keys()
         if self._is_trial and not instance.running:
             return f"stopped{self._after(look.now)}"
         return self._overdue(instance.running.values(), look.now)

@@ -77,11 +77,10 @@ class Driver:
         worked_at, term = time.process_time(), context.server.status().term
         # The moment comes first, so that no report seems newer than it is.
         now, view = self._clock(), await view_of_cluster(context)
-        misses = any(judge.misses_someone for judge in self._judges.values())
-        goodbyes = await context.ask(AskGoodbyes()) if misses else []
+        missing = [one for judge in self._judges.values() for one in judge.missing]
+        look = Look(view, now, await context.ask(AskGoodbyes(missing)))
 
         def decide(connection: Connection) -> list[RolloutCommand]:
-            look = Look(view, now, {choosing.digest(*one) for one in goodbyes})
             return self._decide(connection, term, view, look)
 
         for command in await asyncio.to_thread(context.read, decide):

@@ -314,6 +314,18 @@ def test_a_written_change_is_reverted_if_a_tenth_fails(
     assert newest["Summary"] == f"rollout {id_} was withdrawn, and reverted change {written}"
 
 
+def test_a_leader_that_has_restarted_learns_of_earlier_goodbyes(fleet: Fleet) -> None:
+    """Or else a deployment would look like a crash, and a good change would be reverted."""
+    process = fleet.start("web-1", "web-2", node=1)
+    id_ = fleet.begin()
+    fleet.until(id_, "confirming")
+    fleet.stop(process)
+    fleet.wait(40)
+    fleet.node.restart()
+    fleet.term += 1
+    assert (fleet.until(id_)["State"], fleet.value()) == ("done", b"2")
+
+
 def test_a_revert_that_is_impossible_is_not_called_withdrawn(fleet: Fleet) -> None:
     """Someone has purged the old value."""
     process = fleet.start("web-1")
