@@ -391,7 +391,9 @@ def main() -> int:
             began = time.monotonic()
             found = parts[name](cluster, options, Random(options.seed))
             seconds, count = time.monotonic() - began, count + len(found)
-            print(*found, f"{name}: {len(found)} violations in {seconds:.0f} s", sep="\n", flush=True)
+            print(
+                *found, f"{name}: {len(found)} violations in {seconds:.0f} s", sep="\n", flush=True
+            )
     return 1 if count else 0
 
 
