@@ -134,7 +134,8 @@ class Shop:
     def settle(self) -> None:
         """Start what has stopped, and wait until all processes run the stored keys."""
         self.fleet.tell("start", *self.fleet.names)
-        wait_until(lambda: self.fleet.all_run(self.stored), f"{self.prefix} runs {self.stored}")
+        what = f"all of {self.prefix} run change {self.stored}"
+        wait_until(lambda: self.fleet.all_run(self.stored), what, END_SECONDS)
 
     def healthy(self) -> int:
         """The number of instances that the cluster lists as healthy."""
@@ -311,10 +312,12 @@ def bad_part(cluster: Cluster, options: argparse.Namespace, dice: Random) -> lis
     with ExitStack() as stack, ThreadPoolExecutor(len(styles)) as pool:
         shops, work = [Shop(cluster, stack, 20, style) for style in styles], []
         for shop in shops:
+            shop.settle()
+        for shop in shops:
             # The crash loop is last, because its dead processes take part in rollouts for 15 s.
             *kinds, last = EXEC_REASONS if shop.style == "exec" else REASONS
             work.append(pool.submit(try_bad, shop, [*dice.sample(kinds, len(kinds)), last]))
-        found = _errors(work) or [text for shop in shops for text in violations(shop)]
+        found = _judge(shops, work)
     for kind in REASONS:
         tried = [(shop, one) for shop in shops for one in shop.attempts if one.fault == kind]
         firsts = [(shop.style, one.shown["Instances"][0]) for shop, one in tried]
@@ -334,12 +337,14 @@ def good_part(cluster: Cluster, options: argparse.Namespace, dice: Random) -> li
     with ExitStack() as stack, ThreadPoolExecutor(lanes) as pool:
         shops = [Shop(cluster, stack, options.instances, "library") for _ in range(lanes)]
         counts = [len(range(number, options.rollouts, lanes)) for number in range(lanes)]
+        for shop in shops:
+            shop.settle()
         work = [
             pool.submit(try_good, shop, count, Random(dice.random()))
             for shop, count in zip(shops, counts, strict=True)
         ]
         kills = kill_leaders(cluster, work, dice)
-        found = _errors(work) or [text for shop in shops for text in violations(shop)]
+        found = _judge(shops, work)
     attempts = [one for shop in shops for one in shop.attempts]
     withdrawn = [one.shown for one in attempts if one.shown["State"] == "withdrawn"]
     seconds = sorted(one.ended - one.began for one in attempts)
@@ -355,8 +360,12 @@ def good_part(cluster: Cluster, options: argparse.Namespace, dice: Random) -> li
     return found + ["too many were withdrawn"] * (len(withdrawn) > max(1, len(attempts) // 20))
 
 
-def _errors(work: Sequence[Future[None]]) -> list[str]:
-    return [repr(error) for one in work if (error := one.exception())]
+def _judge(shops: Sequence[Shop], work: Sequence[Future[None]]) -> list[str]:
+    """Wait for the work of each shop, and return its error or its violations."""
+    found = []
+    for shop, one in zip(shops, work, strict=True):
+        found += [repr(error)] if (error := one.exception()) else violations(shop)
+    return found
 
 
 @contextmanager
