@@ -46,6 +46,7 @@ _COMMANDS = {
     "snapshot": ("cluster.snapshot", "Save, inspect and restore the whole state."),
     "data": ("", "Inspect and repair the data directory of a stopped node."),
     "tls": ("", "Create and renew certificates."),
+    "kubernetes": ("", "Run the Jobs of the Helm chart."),
     "member": ("cluster.member", "List and change the members of the cluster."),
     "acl": ("cluster.acl", "Manage access control: tokens, policies and roles."),
     "reload": ("cluster.reload", "Make a node reload its settings."),

@@ -19,7 +19,7 @@ MEMBER_GROUP = "kvorum.member.commands"
 """The group for additional commands of ``kvorum member``."""
 CHECK_GROUP = "kvorum.snapshot.checks"
 """The group for functions that ``kvorum snapshot inspect`` calls with the ``read`` of a file."""
-OF_SERVER = frozenset({"server", "dev", "data", "tls"})
+OF_SERVER = frozenset({"server", "dev", "data", "tls", "kubernetes"})
 """The commands that the server adds."""
 
 

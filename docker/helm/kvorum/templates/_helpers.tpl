@@ -1,0 +1,128 @@
+{{/* The name of the StatefulSet and of the Service. All other names begin with it. */}}
+{{- define "kvorum.name" -}}
+{{- $name := contains "kvorum" .Release.Name | ternary .Release.Name (print .Release.Name "-kvorum") -}}
+{{- if gt (len $name) 46 -}}
+{{- fail (printf "the name %s has %d characters; the limit is 46, so choose a shorter name for the release" $name (len $name)) -}}
+{{- end -}}
+{{- $name -}}
+{{- end -}}
+
+{{- define "kvorum.tokenSecret" -}}
+{{- .Values.token.existingSecret | default (print (include "kvorum.name" .) "-token") -}}
+{{- end -}}
+
+{{- define "kvorum.tlsSecret" -}}
+{{- if and .Values.tls.existingSecret .Values.tls.issuerRef -}}
+{{- fail "tls.existingSecret and tls.issuerRef are both set; set only one of them" -}}
+{{- end -}}
+{{- .Values.tls.existingSecret | default (print (include "kvorum.name" .) "-tls") -}}
+{{- end -}}
+
+{{/* Not empty if the chart's own authority issues the certificate. */}}
+{{- define "kvorum.hasAuthority" -}}
+{{- if not (or .Values.tls.existingSecret .Values.tls.issuerRef) }}true{{ end -}}
+{{- end -}}
+
+{{/* The arguments of the command that creates or renews the certificate. */}}
+{{- define "kvorum.certificateArguments" -}}
+- --authority={{ include "kvorum.name" . }}-authority
+- --tls={{ include "kvorum.tlsSecret" . }}
+- --days={{ .Values.tls.days }}
+{{- range include "kvorum.hosts" . | fromYamlArray }}
+- --host={{ . }}
+{{- end }}
+{{- end -}}
+
+{{/* The names under which HTTPS clients reach the Service. */}}
+{{- define "kvorum.hosts" -}}
+{{- $name := include "kvorum.name" . -}}
+- {{ $name }}
+- {{ $name }}.{{ .Release.Namespace }}
+- {{ $name }}.{{ .Release.Namespace }}.svc
+{{- end -}}
+
+{{- define "kvorum.labels" -}}
+app.kubernetes.io/name: kvorum
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end -}}
+
+{{/* Selects the pods of the nodes, but not those of Jobs. */}}
+{{- define "kvorum.selector" -}}
+{{ include "kvorum.labels" . }}
+app.kubernetes.io/component: node
+{{- end -}}
+
+{{/* The metadata of an object. The argument is a list: the context, and the end of the name. */}}
+{{- define "kvorum.metadata" -}}
+{{- $ := first . -}}
+name: {{ include "kvorum.name" $ }}{{ last . }}
+namespace: {{ $.Release.Namespace | quote }}
+labels:
+  {{- include "kvorum.labels" $ | nindent 2 }}
+  app.kubernetes.io/managed-by: {{ $.Release.Service }}
+{{- end -}}
+
+{{/* A value as text. Helm would print a large number from a file as 1e+06. */}}
+{{- define "kvorum.text" -}}
+{{- kindIs "string" . | ternary . (toJson .) -}}
+{{- end -}}
+
+{{/* What all pods have in common. */}}
+{{- define "kvorum.pod" -}}
+enableServiceLinks: false
+securityContext: {{ toJson .Values.podSecurityContext }}
+{{- with .Values.image.pullSecrets }}
+imagePullSecrets:
+  {{- range . }}
+  - name: {{ quote . }}
+  {{- end }}
+{{- end }}
+{{- with .Values.nodeSelector }}
+nodeSelector: {{ toJson . }}
+{{- end }}
+{{- with .Values.tolerations }}
+tolerations: {{ toJson . }}
+{{- end }}
+{{- end -}}
+
+{{/* What all containers have in common. */}}
+{{- define "kvorum.container" -}}
+{{- if not (and .Values.image.repository .Values.image.tag) -}}
+{{- fail `
+
+image.repository and image.tag are required. Build the image at the top of kvorum's repository:
+
+    docker build --file docker/Dockerfile --tag kvorum:local .
+
+Push it to your registry, or load it into a local cluster:
+
+    kind load docker-image kvorum:local
+    docker save kvorum:local | sudo k3s ctr images import -
+
+Then add: --set image.repository=kvorum,image.tag=local` -}}
+{{- end -}}
+image: "{{ .Values.image.repository }}:{{ include "kvorum.text" .Values.image.tag }}"
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+terminationMessagePolicy: FallbackToLogsOnError
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
+{{- end -}}
+
+{{/* A container that runs one command. */}}
+{{- define "kvorum.command" -}}
+{{ include "kvorum.container" . }}
+resources:
+  requests: {cpu: 100m, memory: 64Mi}
+  limits: {memory: 256Mi}
+{{- end -}}
+
+{{/* The variables with which a command reaches the Service. Argo CD may create your Secret after the hook. */}}
+{{- define "kvorum.clientVariables" -}}
+- name: KVORUM_HTTP_ADDR
+  value: {{ include "kvorum.name" . }}:8500
+- name: KVORUM_HTTP_TOKEN
+  valueFrom:
+    secretKeyRef: {name: {{ include "kvorum.tokenSecret" . | quote }}, key: token, optional: true}
+{{- end -}}

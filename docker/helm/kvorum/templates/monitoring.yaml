@@ -1,0 +1,41 @@
+{{- $labels := .Values.monitoring.labels }}
+{{- if .Values.monitoring.serviceMonitor }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: ServiceMonitor
+metadata:
+  {{- include "kvorum.metadata" (list . "") | nindent 2 }}
+    {{- with $labels }}{{ toYaml . | nindent 4 }}{{ end }}
+spec:
+  selector:
+    matchLabels:
+      {{- include "kvorum.labels" . | nindent 6 }}
+      app.kubernetes.io/component: peers
+  endpoints:
+    - port: http
+      interval: 15s
+      relabelings:
+        - {action: replace, targetLabel: job, replacement: {{ include "kvorum.name" . }}}
+        # A pod keeps its name, but not its address.
+        - {action: replace, targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name]}
+{{- end }}
+{{- if .Values.monitoring.rules }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PrometheusRule
+metadata:
+  {{- include "kvorum.metadata" (list . "") | nindent 2 }}
+    {{- with $labels }}{{ toYaml . | nindent 4 }}{{ end }}
+spec:
+  {{- .Files.Get "files/alerts.yaml" | nindent 2 }}
+{{- end }}
+{{- if .Values.monitoring.dashboard }}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  {{- include "kvorum.metadata" (list . "-dashboard") | nindent 2 }}
+    grafana_dashboard: "1"
+data:
+  kvorum.json: {{ .Files.Get "files/dashboard.json" | toJson }}
+{{- end }}

@@ -1,0 +1,173 @@
+{{- $name := include "kvorum.name" . }}
+{{- $fixed := dict
+  "name" "$(POD_NAME)"
+  "data_dir" "/data"
+  "api_bind" "0.0.0.0:8500"
+  "api_tls_bind" "0.0.0.0:8501"
+  "peer_bind" "0.0.0.0:8300"
+  "peer_advertise" "$(POD_IP):8300"
+  "discover" (printf "%s-peers.%s.svc:8300" $name .Release.Namespace)
+  "peer_tls_shared" "true"
+  "peer_tls_cert" "/secrets/tls/tls.crt"
+  "peer_tls_key" "/secrets/tls/tls.key"
+  "peer_tls_ca" "/secrets/tls/ca.crt"
+  "acl_enabled" "true"
+  "acl_default_policy" "deny"
+  "acl_initial_management_file" "/secrets/token/token"
+}}
+{{- $reserved := list "expect" "initial_cluster" "join" "api_http" "acl_initial_management" "backup_to" "backup_every" "backup_keep" }}
+{{- range $setting, $_ := .Values.settings }}
+  {{- if not (regexMatch "^[a-z][a-z0-9_]*$" $setting) }}
+    {{- fail (printf "settings.%s is not a valid name; write names as in docs/settings.md, such as log_level" $setting) }}
+  {{- else if or (hasKey $fixed $setting) (has $setting $reserved) }}
+    {{- fail (printf "settings.%s can't be set, because the chart manages this setting; see values.yaml" $setting) }}
+  {{- end }}
+{{- end }}
+{{- with .Values.backup }}
+  {{- if .to }}
+    {{- $fixed = merge $fixed (dict "backup_to" .to "backup_every" .every "backup_keep" .keep) }}
+  {{- end }}
+{{- end }}
+# The number of replicas must not be part of the pod template, or each change would restart all pods.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  {{- include "kvorum.metadata" (list . "") | nindent 2 }}
+data:
+  expect: {{ quote .Values.replicas }}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  {{- include "kvorum.metadata" (list . "") | nindent 2 }}
+spec:
+  replicas: {{ .Values.replicas }}
+  serviceName: {{ $name }}-peers
+  podManagementPolicy: Parallel # no pod is ready before a majority runs
+  selector:
+    matchLabels:
+      {{- include "kvorum.selector" . | nindent 6 }}
+  template:
+    metadata:
+      labels: {{ merge (include "kvorum.selector" . | fromYaml) .Values.podLabels | toJson }}
+      {{- with .Values.podAnnotations }}
+      annotations: {{ toJson . }}
+      {{- end }}
+    spec:
+      {{- include "kvorum.pod" . | nindent 6 }}
+      serviceAccountName: {{ $name }}
+      automountServiceAccountToken: false
+      {{- with .Values.priorityClassName }}
+      priorityClassName: {{ quote . }}
+      {{- end }}
+      # Spreading is only preferred. A strict rule could lock a pod out of the machine that has its volume.
+      {{- if .Values.affinity }}
+      affinity: {{ toJson .Values.affinity }}
+      {{- else }}
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels: {{ include "kvorum.selector" . | fromYaml | toJson }}
+      {{- end }}
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {{ include "kvorum.selector" . | fromYaml | toJson }}
+      containers:
+        - name: kvorum
+          {{- include "kvorum.container" . | nindent 10 }}
+          args: [server]
+          resources: {{ toJson .Values.resources }}
+          ports:
+            - {name: http, containerPort: 8500}
+            - {name: https, containerPort: 8501}
+            - {name: peers, containerPort: 8300}
+          env:
+            - name: POD_NAME
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            # Peers use the IP address, because DNS repeats a pod's old address for a while.
+            - name: POD_IP
+              valueFrom: {fieldRef: {fieldPath: status.podIP}}
+            - name: KVORUM_EXPECT
+              valueFrom: {configMapKeyRef: {name: {{ $name }}, key: expect}}
+            # For commands in `kubectl exec`, which could read this file anyway.
+            - name: KVORUM_HTTP_TOKEN_FILE
+              value: /secrets/token/token
+            {{- range $setting, $value := merge $fixed .Values.settings }}
+            - name: KVORUM_{{ upper $setting }}
+              value: {{ include "kvorum.text" $value | quote }}
+            {{- end }}
+          {{- with compact (list .Values.backup.existingSecret .Values.settingsSecret) }}
+          envFrom:
+            {{- range . }}
+            - secretRef: {name: {{ quote . }}}
+            {{- end }}
+          {{- end }}
+          # A node verifies its data at the start, which can take minutes.
+          startupProbe:
+            httpGet: {path: /livez, port: http}
+            periodSeconds: 2
+            timeoutSeconds: 5
+            failureThreshold: 300
+          # With /readyz here, Kubernetes would restart the remaining nodes when the quorum is lost.
+          livenessProbe:
+            httpGet: {path: /livez, port: http}
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: {path: /readyz, port: http}
+            periodSeconds: 2
+            timeoutSeconds: 3
+            failureThreshold: 3
+          # The node serves until every machine has taken it out of the Service.
+          lifecycle:
+            preStop: {sleep: {seconds: 5}}
+          volumeMounts:
+            - {name: data, mountPath: /data}
+            - {name: tmp, mountPath: /tmp}
+            - {name: tls, mountPath: /secrets/tls, readOnly: true}
+            - {name: token, mountPath: /secrets/token, readOnly: true}
+      volumes:
+        - name: tmp # `kvorum snapshot` needs temporary files
+          emptyDir: {}
+        - name: tls
+          secret: {secretName: {{ include "kvorum.tlsSecret" . | quote }}, defaultMode: 288} # 0440
+        - name: token
+          secret: {secretName: {{ include "kvorum.tokenSecret" . | quote }}, defaultMode: 288}
+  volumeClaimTemplates:
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.storage.className }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources:
+          requests: {storage: {{ .Values.storage.size }}}
+---
+# This account has no permissions. A cloud can bind the access to a bucket to it.
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  {{- include "kvorum.metadata" (list . "") | nindent 2 }}
+---
+# One pod at a time, at any size: five nodes then still survive a failure during a drain, and a single
+# node does not block a drain forever.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  {{- include "kvorum.metadata" (list . "") | nindent 2 }}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      {{- include "kvorum.selector" . | nindent 6 }}

@@ -1,0 +1,18 @@
+# `helm test` sends an entry through the log, and requires that every member then has the same state.
+apiVersion: v1
+kind: Pod
+metadata:
+  {{- include "kvorum.metadata" (list . "-test") | nindent 2 }}
+  annotations:
+    helm.sh/hook: test
+    helm.sh/hook-delete-policy: before-hook-creation
+spec:
+  {{- include "kvorum.pod" . | nindent 2 }}
+  automountServiceAccountToken: false
+  restartPolicy: Never
+  containers:
+    - name: check
+      {{- include "kvorum.command" . | nindent 6 }}
+      args: [check]
+      env:
+        {{- include "kvorum.clientVariables" . | nindent 8 }}

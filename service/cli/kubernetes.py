@@ -1,0 +1,180 @@
+"""``kvorum kubernetes``: the commands that the Jobs of the Helm chart run."""
+
+import threading
+import time
+import uuid
+from base64 import b64decode, b64encode
+from datetime import timedelta
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import click
+
+from kvorum.cli.commands import Group
+from kvorum.cli.console import leave, say
+from kvorum.cli.main import run
+from service.certificates import folder
+from service.certificates.authority import KEY, NODE_LIFETIME, Authority, write
+from service.cli.kubernetes_api import Api, KubernetesError, Object
+from service.cli.tls import host_option
+
+SHARED_NAME = "kvorum"
+"""The name in the certificate that all nodes share."""
+DRAIN = "15s"
+"""How long surplus nodes still serve. The chart's readiness probe needs 6 s to notice."""
+PATIENCE_SECONDS = 30.0
+"""How long an upgrade waits for pods that are not ready."""
+_TLS_FILES = {"tls.crt": folder.CERTIFICATE, "tls.key": folder.KEY, "ca.crt": folder.AUTHORITY}
+
+
+@click.group(cls=Group, examples=["secrets --token kvorum-token", "prepare kvorum --replicas 3"])
+def kubernetes() -> None:
+    """Run the Jobs of the Helm chart.
+
+    These commands work only in a pod, and use its service account and its namespace.
+    """
+
+
+@kubernetes.command(examples=["--token kvorum-token --authority kvorum-authority --tls kvorum-tls"])
+@click.option("--token", metavar="SECRET", help="The Secret with the first management token.")
+@click.option("--authority", metavar="SECRET", help="The Secret with the key of the authority.")
+@click.option("--tls", metavar="SECRET", help="The Secret with the certificate of all nodes.")
+@click.option(
+    "--days",
+    type=click.IntRange(1, 3650),
+    default=NODE_LIFETIME.days,
+    show_default=True,
+    help="How long a new certificate is valid.",
+)
+@host_option
+def secrets(
+    token: str | None, authority: str | None, tls: str | None, days: int, hosts: tuple[str, ...]
+) -> None:
+    """Create the missing Secrets, and renew the certificate.
+
+    A token or an authority is never replaced. The certificate is replaced if it does not work, if
+    it lacks a host, or if less than a third of its lifetime remains.
+    """
+    if bool(authority) != bool(tls) or not (token or tls):
+        raise click.UsageError("expected --token, or --authority with --tls, or all three")
+    api = Api()
+    if token and api.get("secrets", token) is None:
+        _create(api, token, "Opaque", {"token": str(uuid.uuid4()).encode()})
+    if authority and tls:
+        with TemporaryDirectory() as directory:
+            present = api.get("secrets", tls)
+            signer = _authority(api, authority, Path(directory), may_create=present is None)
+            place = Path(directory, "node")
+            place.mkdir()
+            if present is not None:
+                _unpack(present, signer, place)
+            is_new = folder.provide(signer, SHARED_NAME, place, timedelta(days=days), hosts)
+            files = {key: (place / file).read_bytes() for key, file in _TLS_FILES.items()}
+        if present is None:
+            _create(api, tls, "kubernetes.io/tls", files)
+        elif is_new:
+            api.replace("secrets", present | {"data": present["data"] | _encoded(files)})
+            say(f"renewed the certificate in the Secret {tls}")
+        else:
+            say(f"the certificate in the Secret {tls} is still good")
+
+
+def _authority(api: Api, name: str, directory: Path, *, may_create: bool) -> Authority:
+    """Load the authority from its Secret, or create both."""
+    if (secret := api.get("secrets", name)) is not None:
+        write(directory / KEY, _content(secret, KEY))
+        authority = Authority.load(directory)
+    elif may_create:
+        authority = Authority.create(directory)
+        _create(api, name, "Opaque", {KEY: (directory / KEY).read_bytes()})
+    else:
+        raise KubernetesError(
+            f"the Secret {name} is missing, but the nodes have a certificate; restore the Secret,"
+            " or replace the authority as the chart's README describes"
+        )
+    if warning := authority.period.warning():
+        say(f"warning: {warning}")
+    return authority
+
+
+def _unpack(secret: Object, authority: Authority, place: Path) -> None:
+    """Write the files of the nodes' Secret into a directory.
+
+    :raises KubernetesError: when the nodes trust another authority. They would get the new files at
+        different times, and reject each other meanwhile.
+    """
+    if _content(secret, "ca.crt") != authority.trusted:
+        raise KubernetesError(
+            f"the Secret {secret['metadata']['name']} belongs to another authority; set"
+            " tls.existingSecret, or replace the authority as the chart's README describes"
+        )
+    for key, file in _TLS_FILES.items():
+        write(place / file, _content(secret, key))
+
+
+def _create(api: Api, name: str, kind: str, files: dict[str, bytes]) -> None:
+    """Create a Secret. It has no owner, so that it outlasts the release, as the volumes do."""
+    metadata = {"name": name, "labels": {"app.kubernetes.io/name": "kvorum"}}
+    api.create("secrets", {"metadata": metadata, "type": kind, "data": _encoded(files)})
+    say(f"created the Secret {name}")
+
+
+def _content(secret: Object, key: str) -> bytes:
+    return b64decode(secret.get("data", {}).get(key, ""))
+
+
+def _encoded(files: dict[str, bytes]) -> dict[str, str]:
+    return {key: b64encode(content).decode() for key, content in files.items()}
+
+
+@kubernetes.command(examples=["kvorum --replicas 3"])
+@click.argument("statefulset")
+@click.option(
+    "--replicas", type=click.IntRange(min=1), required=True, help="The future number of pods."
+)
+def prepare(statefulset: str, replicas: int) -> None:
+    """Make it safe to change a StatefulSet.
+
+    The command fails if a rolling update would cost the quorum. If the StatefulSet is about to
+    shrink, it removes the surplus members as 'kvorum member keep' does. Otherwise it does not
+    contact the nodes, so that an upgrade can repair a broken cluster.
+    """
+    api = Api()
+    if (found := api.get("statefulsets", statefulset)) is None:
+        say(f"the StatefulSet {statefulset} does not exist yet; there is nothing to prepare")
+        return
+    present = found["spec"]["replicas"]
+    pods = [f"{statefulset}-{number}" for number in range(min(present, replicas))]
+    deadline = time.monotonic() + PATIENCE_SECONDS
+    while down := _in_the_way({pod: _is_ready(api.get("pods", pod)) for pod in pods}):
+        if time.monotonic() >= deadline:
+            raise KubernetesError(
+                f"a restart of another pod would cost the quorum, because these are not ready:"
+                f" {', '.join(down)}; nothing was changed, so repair them and try again"
+            )
+        threading.Event().wait(1)
+    if replicas < present:
+        leave(run(["member", "keep", "--drain", DRAIN, *pods]))
+    say("no member has to be removed")
+
+
+def _is_ready(pod: Object | None) -> bool:
+    if pod is None or "deletionTimestamp" in pod["metadata"]:
+        return False
+    conditions = pod["status"].get("conditions", [])
+    return any(one["type"] == "Ready" and one["status"] == "True" for one in conditions)
+
+
+def _in_the_way(ready: dict[str, bool]) -> list[str]:
+    """The pods whose absence makes a rolling update cost the quorum.
+
+    Kubernetes restarts parallel pods from the last to the first, and waits only for those that it
+    has passed. So the last ready pod restarts while the pods before it may still be down.
+
+    :param ready: whether each pod is ready, in the order of their numbers.
+    """
+    names, up = list(ready), [name for name in ready if ready[name]]
+    if not up or len(up) < len(names) // 2 + 1:
+        return []  # there is no quorum to lose
+    down = [name for name in names[: names.index(up[-1])] if not ready[name]]
+    return down if len(down) >= (len(names) - 1) // 2 else []

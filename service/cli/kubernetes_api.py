@@ -1,0 +1,71 @@
+"""Reads and writes objects of Kubernetes from inside a pod, with the pod's service account."""
+
+import os
+from http import HTTPStatus
+from pathlib import Path
+from typing import Any
+
+import requests
+
+from kvorum.addresses import Address
+from kvorum.errors import KvorumError
+
+ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
+TIMEOUT_SECONDS = 30
+
+Object = dict[str, Any]
+
+
+class KubernetesError(KvorumError):
+    """Kubernetes can't be reached, has refused a request, or has objects that can't be used."""
+
+
+class Api:
+    """The objects in the namespace of this pod. A ``kind`` is a plural, such as ``secrets``.
+
+    :raises KubernetesError: when this process does not run in a pod, and from each method when a
+        request fails.
+    """
+
+    def __init__(self) -> None:
+        host = os.environ.get("KUBERNETES_SERVICE_HOST")
+        if not host or not (ACCOUNT / "token").exists():
+            raise KubernetesError("this command works only in a pod that has a service account")
+        self._url = f"https://{Address(host, int(os.environ['KUBERNETES_SERVICE_PORT']))}"
+        self._namespace = (ACCOUNT / "namespace").read_text()
+
+    def get(self, kind: str, name: str) -> Object | None:
+        """Read an object; None if it does not exist."""
+        response = self._request("GET", kind, name, None)
+        return response.json() if response.ok else None
+
+    def create(self, kind: str, content: Object) -> None:
+        """Create an object. This fails if the object exists."""
+        self._request("POST", kind, "", content)
+
+    def replace(self, kind: str, content: Object) -> None:
+        """Store an object from :meth:`get`. This fails if the object has changed since then."""
+        self._request("PUT", kind, content["metadata"]["name"], content)
+
+    def _request(self, method: str, kind: str, name: str, body: Object | None) -> requests.Response:
+        group = "apis/apps/v1" if kind == "statefulsets" else "api/v1"
+        path = f"/{group}/namespaces/{self._namespace}/{kind}/{name}".rstrip("/")
+        try:
+            with requests.Session() as session:
+                session.trust_env = False  # the token must not go to a proxy
+                response = session.request(
+                    method,
+                    self._url + path,
+                    json=body,
+                    headers={"Authorization": f"Bearer {(ACCOUNT / 'token').read_text()}"},
+                    verify=str(ACCOUNT / "ca.crt"),
+                    timeout=TIMEOUT_SECONDS,
+                )
+        except requests.RequestException as error:
+            raise KubernetesError(f"Kubernetes did not answer {method} {path}: {error}") from error
+        if response.ok or (method == "GET" and response.status_code == HTTPStatus.NOT_FOUND):
+            return response
+        raise KubernetesError(
+            f"Kubernetes has refused {method} {path} with status {response.status_code}:"
+            f" {response.text[:500]}"
+        )

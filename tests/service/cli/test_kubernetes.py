@@ -1,0 +1,176 @@
+"""The commands of the chart's Jobs, against a small stand-in for the API of Kubernetes."""
+
+import json
+import ssl
+import threading
+import time
+import uuid
+from base64 import b64decode
+from collections.abc import Callable, Iterator
+from copy import deepcopy
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trustme
+from cryptography import x509
+
+from service.certificates.folder import hosts_of
+from service.cli import kubernetes, kubernetes_api
+
+Objects = dict[str, Any]
+"""The objects of the namespace, by ``kind/name``. A number is the status of a refusal."""
+SECRETS = ("kubernetes", "secrets", "--token=token", "--authority=authority", "--tls=tls")
+
+
+@pytest.fixture
+def objects(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Objects]:
+    """Let this process look like a pod."""
+    stored: Objects = {}
+
+    class Handler(BaseHTTPRequestHandler):
+        def answer(self) -> None:
+            assert self.headers["Authorization"] == "Bearer account"
+            key = self.path.split("/namespaces/shop/")[1]
+            if self.command != "GET":
+                body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+                key += f"/{body['metadata']['name']}" if self.command == "POST" else ""
+                assert (key in stored) == (self.command == "PUT")
+                stored[key] = body
+            found = stored.get(key, 404)
+            content = json.dumps(found).encode()
+            self.send_response_only(found if isinstance(found, int) else 200)
+            self.send_header("Content-Length", str(len(content)))
+            self.end_headers()
+            self.wfile.write(content)
+
+        do_GET = do_POST = do_PUT = answer  # noqa: N815 - the names are given
+
+    authority, context = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    authority.issue_cert("127.0.0.1").configure_cert(context)
+    authority.cert_pem.write_to_path(tmp_path / "ca.crt")
+    (tmp_path / "token").write_text("account")
+    (tmp_path / "namespace").write_text("shop")
+    with HTTPServer(("127.0.0.1", 0), Handler) as server:
+        server.socket = context.wrap_socket(server.socket, server_side=True)
+        monkeypatch.setattr(kubernetes_api, "ACCOUNT", tmp_path)
+        monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "127.0.0.1")
+        monkeypatch.setenv("KUBERNETES_SERVICE_PORT", str(server.server_port))
+        threading.Thread(target=server.serve_forever, args=[0.01]).start()
+        yield stored
+        server.shutdown()
+
+
+def changed(before: Objects, after: Objects) -> set[str]:
+    """The keys of the objects that differ."""
+    return {key for key in before | after if before.get(key) != after.get(key)}
+
+
+def test_secrets_are_created_once(kvorum: Callable[..., Any], objects: Objects) -> None:
+    """Only the authority's Secret has its key, and the output shows no secret."""
+    ran = kvorum(*SECRETS, "--host=kvorum.shop.svc")
+    assert ran.code == 0
+    token = b64decode(objects["secrets/token"]["data"]["token"]).decode()
+    assert token == str(uuid.UUID(token))
+    assert token not in ran.out + ran.err
+    files = {key: b64decode(text) for key, text in objects["secrets/tls"]["data"].items()}
+    assert {key for key in files if b"PRIVATE" in files[key]} == {"tls.key"}
+    certificate = x509.load_pem_x509_certificate(files["tls.crt"])
+    certificate.verify_directly_issued_by(x509.load_pem_x509_certificate(files["ca.crt"]))
+    assert {"kvorum", "kvorum.shop.svc"} <= hosts_of(certificate)
+    before = deepcopy(objects)
+    assert kvorum(*SECRETS).code == 0
+    assert objects == before
+
+
+@pytest.mark.parametrize(("days", "expected"), [(59, set()), (61, {"secrets/tls"})])
+def test_only_an_old_certificate_is_renewed(
+    kvorum: Callable[..., Any],
+    objects: Objects,
+    monkeypatch: pytest.MonkeyPatch,
+    days: int,
+    expected: set[str],
+) -> None:
+    """The token and the authority stay."""
+    kvorum(*SECRETS)
+    before, later = deepcopy(objects), time.time() + days * 86_400
+    monkeypatch.setattr(time, "time", lambda: later)
+    assert kvorum(*SECRETS).code == 0
+    assert changed(before, objects) == expected
+    assert objects["secrets/tls"]["data"]["ca.crt"] == before["secrets/tls"]["data"]["ca.crt"]
+
+
+@pytest.mark.parametrize(
+    ("key", "replacement", "message"),
+    [
+        ("secrets/authority", 404, "the Secret authority is missing"),
+        ("secrets/authority", {"data": {}}, "is damaged"),
+        ("secrets/tls", {"metadata": {"name": "tls"}}, "belongs to another authority"),
+        ("secrets/token", 403, "with status 403"),
+    ],
+)
+def test_nothing_is_overwritten(
+    kvorum: Callable[..., Any], objects: Objects, key: str, replacement: object, message: str
+) -> None:
+    """A Secret that can't be read or used does not count as missing."""
+    kvorum(*SECRETS)
+    objects[key] = replacement
+    before = deepcopy(objects)
+    ran = kvorum(*SECRETS)
+    assert (ran.code, objects) == (1, before)
+    assert message in ran.err
+
+
+def test_outside_of_a_pod(kvorum: Callable[..., Any], monkeypatch: pytest.MonkeyPatch) -> None:
+    """The command never looks for other credentials."""
+    monkeypatch.delenv("KUBERNETES_SERVICE_HOST", raising=False)
+    assert "only in a pod" in kvorum(*SECRETS).err
+
+
+@pytest.mark.parametrize(
+    ("pods", "replicas", "outcome"),
+    [
+        ("", 3, "nothing"),
+        ("+++", 3, "nothing"),
+        ("+++", 5, "nothing"),
+        ("-", 1, "nothing"),
+        ("---", 3, "nothing"),
+        ("+--", 3, "nothing"),
+        ("++-", 3, "nothing"),
+        ("-++++", 5, "nothing"),
+        ("-+++-", 5, "nothing"),
+        ("-++", 3, "refused"),
+        ("+-+", 3, "refused"),
+        ("-+-++", 5, "refused"),
+        ("-++++", 3, "refused"),
+        ("+++++", 3, "shrunk"),
+        ("+++-+", 3, "shrunk"),
+    ],
+)
+def test_prepare(  # noqa: PLR0917  # parameters and fixtures
+    kvorum: Callable[..., Any],
+    objects: Objects,
+    monkeypatch: pytest.MonkeyPatch,
+    pods: str,
+    replicas: int,
+    outcome: str,
+) -> None:
+    """Each sign in ``pods`` is a pod that is ready or not. A failure to shrink fails the Job."""
+    commands: list[list[str]] = []
+
+    def fail(arguments: list[str]) -> int:
+        commands.append(arguments)
+        return 7
+
+    monkeypatch.setattr(kubernetes, "run", fail)
+    monkeypatch.setattr(kubernetes, "PATIENCE_SECONDS", 0)
+    if pods:
+        objects["statefulsets/kv"] = {"spec": {"replicas": len(pods)}}
+    for number, sign in enumerate(pods):
+        conditions = [{"type": "Ready", "status": str(sign == "+")}]
+        objects[f"pods/kv-{number}"] = {"metadata": {}, "status": {"conditions": conditions}}
+    ran = kvorum("kubernetes", "prepare", "kv", f"--replicas={replicas}")
+    assert ran.code == {"nothing": 0, "refused": 1, "shrunk": 7}[outcome]
+    keep = ["member", "keep", "--drain", "15s", "kv-0", "kv-1", "kv-2"]
+    assert commands == ([keep] if outcome == "shrunk" else [])
