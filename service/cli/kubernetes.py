@@ -20,7 +20,7 @@ from service.cli.tls import host_option
 
 SHARED_NAME = "kvorum"
 """The name in the certificate that all nodes share."""
-DRAIN = "15s"
+DRAIN_SECONDS = 15
 """How long surplus nodes still serve. The chart's readiness probe needs 6 s to notice."""
 PATIENCE_SECONDS = 30.0
 """How long an upgrade waits for pods that are not ready."""
@@ -154,7 +154,7 @@ def prepare(statefulset: str, replicas: int) -> None:
             )
         threading.Event().wait(1)
     if replicas < present:
-        leave(run(["member", "keep", "--drain", DRAIN, *pods]))
+        leave(run(["member", "keep", f"--drain={DRAIN_SECONDS}", *pods]))
     say("no member has to be removed")
 
 

@@ -172,5 +172,5 @@ def test_prepare(  # noqa: PLR0917  # parameters and fixtures
         objects[f"pods/kv-{number}"] = {"metadata": {}, "status": {"conditions": conditions}}
     ran = kvorum("kubernetes", "prepare", "kv", f"--replicas={replicas}")
     assert ran.code == {"nothing": 0, "refused": 1, "shrunk": 7}[outcome]
-    keep = ["member", "keep", "--drain", "15s", "kv-0", "kv-1", "kv-2"]
+    keep = ["member", "keep", "--drain=15", "kv-0", "kv-1", "kv-2"]
     assert commands == ([keep] if outcome == "shrunk" else [])

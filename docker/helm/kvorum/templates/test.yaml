@@ -5,7 +5,7 @@ metadata:
   {{- include "kvorum.metadata" (list . "-test") | nindent 2 }}
   annotations:
     helm.sh/hook: test
-    helm.sh/hook-delete-policy: before-hook-creation
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
   {{- include "kvorum.pod" . | nindent 2 }}
   automountServiceAccountToken: false

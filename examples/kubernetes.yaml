@@ -1,0 +1,56 @@
+# Three instances of the Flask shop, in the namespace of kvorum. docker/helm/kvorum/README.md has the commands.
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: shop
+spec:
+  replicas: 3
+  selector:
+    matchLabels: {app: shop}
+  template:
+    metadata:
+      labels: {app: shop}
+    spec:
+      automountServiceAccountToken: false
+      securityContext:
+        runAsNonRoot: true
+        seccompProfile: {type: RuntimeDefault}
+      containers:
+        - name: shop
+          image: kvorum:local # it contains the client, Flask and gunicorn
+          workingDir: /examples
+          command: [gunicorn, --no-control-socket, "--bind=0.0.0.0:8000", "flask_shop:app"]
+          env:
+            - name: KVORUM_HTTP_ADDR
+              value: kvorum:8500
+            - name: KVORUM_HTTP_TOKEN
+              valueFrom: {secretKeyRef: {name: shop-token, key: token}}
+            - name: KVORUM_COPY_DIR # with this copy, a container can restart while kvorum is down
+              value: /tmp/settings
+          ports:
+            - {name: http, containerPort: 8000}
+          readinessProbe:
+            httpGet: {path: /, port: http}
+            periodSeconds: 2
+          resources:
+            requests: {cpu: 10m, memory: 64Mi}
+            limits: {memory: 256Mi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: code, mountPath: /examples}
+            - {name: tmp, mountPath: /tmp}
+      volumes:
+        - {name: code, configMap: {name: shop-code}}
+        - {name: tmp, emptyDir: {}}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: shop
+spec:
+  selector: {app: shop}
+  ports:
+    - {name: http, port: 8000, targetPort: http}

@@ -1,0 +1,67 @@
+"""The image, and a namespace for each file of tests."""
+
+import os
+import shutil
+from collections.abc import Generator, Iterator
+from contextlib import ExitStack
+
+import pytest
+
+from tests.support.containers import TOP, built_image, run
+from tests.support.kubernetes import LOAD, Release, is_chosen
+
+_FAILED = pytest.StashKey[bool]()
+
+
+@pytest.fixture(scope="session")
+def image() -> Iterator[str]:
+    """An image in the cluster. It has a second tag, which ends with ``-next``."""
+    if not is_chosen():
+        pytest.skip("needs KUBECONFIG and KUBE_LOAD; see docs/testing.md")
+    with ExitStack() as stack:
+        source = os.environ.get("KUBE_IMAGE") or stack.enter_context(built_image("kubernetes"))
+        # The tag depends on the content, so the cluster can't use an image of an earlier run.
+        digest = run(["docker", "inspect", "--format", "{{.Id}}", source])[-12:]
+        name = f"{os.environ.get('KUBE_REPOSITORY', 'kvorum-test')}:v{digest}"
+        for tag in (name, f"{name}-next"):
+            run(["docker", "tag", source, tag])
+            stack.callback(run, ["docker", "rmi", "--no-prune", tag])
+        run([*LOAD, name, f"{name}-next"], 600)
+        yield name
+
+
+@pytest.fixture(scope="module")
+def release(image: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Release]:
+    """A release that is not installed yet, in a namespace with Pod Security ``restricted``."""
+    directory = tmp_path_factory.mktemp("kubernetes")
+    (directory / "docker").symlink_to(TOP / "docker")
+    manifest = shutil.copytree(TOP / "examples", directory / "examples") / "kubernetes.yaml"
+    manifest.write_text(manifest.read_text().replace("kvorum:local", image))
+    made = Release(directory, image)
+    made.kubectl(f"create namespace {made.namespace}")
+    try:
+        made.kubectl(
+            f"label namespace {made.namespace} pod-security.kubernetes.io/enforce=restricted"
+        )
+        yield made
+    finally:
+        made.kubectl(f"delete namespace {made.namespace} --wait=false")
+
+
+@pytest.fixture(autouse=True)
+def _stop_after_a_failure(request: pytest.FixtureRequest) -> None:
+    """The tests of a file share a release. In a broken one, each test would wait for minutes."""
+    if request.node.parent.stash.get(_FAILED, False):
+        pytest.skip("an earlier test of this release has failed")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(
+    item: pytest.Item,
+) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """Add the state of the pods to the report of a failure."""
+    report = yield
+    if report.failed and item.parent and (found := getattr(item, "funcargs", {}).get("release")):
+        item.parent.stash[_FAILED] = True
+        report.sections.append(("The pods", found.describe()))
+    return report

@@ -1,0 +1,184 @@
+"""Three nodes with the default values serve an application, through upgrades and failures."""
+
+import json
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import pytest
+
+from tests.support.containers import ClusterError, run
+from tests.support.kubernetes import (
+    CHART,
+    IS_FULL,
+    NODES,
+    TOOL,
+    Release,
+    Writer,
+    full_form,
+    needs_tool,
+    wait_for,
+)
+
+pytestmark = [pytest.mark.kubernetes, pytest.mark.timeout(900)]
+
+
+@pytest.fixture(scope="module")
+def writer(release: Release) -> Writer:
+    """Install the chart, and start to write."""
+    release.helm("install")
+    return Writer(release)
+
+
+@contextmanager
+def drained(release: Release, machine: str) -> Iterator[None]:
+    """Drain a machine, and uncordon it after the block. Only our nodes are evicted."""
+    if release.kubectl(f"get node {machine} --output jsonpath={{.spec.unschedulable}}"):
+        pytest.skip(f"someone has cordoned {machine}")
+    try:
+        release.kubectl(f"drain {machine} --pod-selector test={release.namespace} --timeout 300s")
+        yield
+    finally:
+        release.kubectl(f"uncordon {machine}")
+
+
+def machines(release: Release) -> dict[str, str]:
+    """The machine of each node."""
+    return {name: pod["spec"]["nodeName"] for name, pod in release.pods().items()}
+
+
+def leader(release: Release) -> str:
+    """The name of the leader."""
+    return str(next(one["name"] for one in release.members() if one["leader"]))
+
+
+def test_installation(release: Release, writer: Writer) -> None:
+    """The chart's test passes, requests need a token, and HTTPS has the name of the Service."""
+    release.run("helm", "test", "kvorum")
+    with pytest.raises(ClusterError, match="Forbidden"):
+        release.get("kvorum-0:8500", "/v1/kv/load/new/0")
+    https = f"--addr https://kvorum.{release.namespace}.svc:8501"
+    trust = "env KVORUM_CACERT=/secrets/tls/ca.crt"
+    release.kubectl(f"exec kvorum-0 -- {trust} kvorum kv put greeting hello {https}")
+    if TOOL:
+        assert len(set(machines(release).values())) == 3
+    writer.check()
+
+
+@pytest.mark.usefixtures("writer")
+def test_a_bad_rollout_is_withdrawn(release: Release) -> None:
+    """The commands of the README start the shop. No instance ever uses the bad value."""
+    release.follow("Connect an application")
+    shops = release.kubectl("get pods --selector app=shop --output jsonpath={..metadata.name}")
+    wait_for(
+        "all instances report",
+        lambda: all(map(release.kvorum("clients shop/prod/").count, shops.split())),
+    )
+    with pytest.raises(ClusterError, match=r"(?s)ended with 15.*withdrawn.*between 0 and 50"):
+        release.follow("Try a change first")
+    pages = [json.loads(release.get(f"{shop}:8000", "/")) for shop in shops.split()]
+    assert [page["cents"]["tea"] for page in pages] == [400] * 3
+    release.kubectl("delete deployment shop")
+
+
+def test_upgrade(release: Release, writer: Writer) -> None:
+    """No write fails."""
+    with writer.without_failures():
+        release.helm("upgrade", {"image.tag": f"{release.values['image.tag']}-next"})
+    images = {pod["spec"]["containers"][0]["image"] for pod in release.pods().values()}
+    assert images == {f"{release.image}-next"}
+
+
+def test_drains(release: Release, writer: Writer) -> None:
+    """No write fails. The short form drains only the leader's machine."""
+    places = machines(release)
+    if len(set(places.values())) < len(places):
+        pytest.skip("needs a machine for each node")
+    for pod in places if IS_FULL else [leader(release)]:
+        before = release.containers()[pod]
+        with writer.without_failures():
+            with drained(release, machines(release)[pod]):
+                writer.wait_for_writes()
+            release.wait_until_whole()
+        assert release.containers()[pod] != before
+
+
+@full_form
+@needs_tool
+def test_nothing_else_stops_while_a_pod_is_down(release: Release, writer: Writer) -> None:
+    """The budget refuses a second eviction, and the Job refuses an upgrade."""
+    places = machines(release)
+    with writer.without_failures():
+        with drained(release, places["kvorum-0"]):
+            eviction = {"apiVersion": "policy/v1", "kind": "Eviction"}
+            url = f"/api/v1/namespaces/{release.namespace}/pods/kvorum-1/eviction"
+            body = json.dumps(eviction | {"metadata": {"name": "kvorum-1"}})
+            with pytest.raises(ClusterError, match="disruption budget"):
+                release.kubectl(f"create --raw {url} --filename -", body)
+            with pytest.raises(ClusterError, match="pre-upgrade"):
+                release.helm("upgrade", {"settings.log_level": "debug"})
+            assert "not ready: kvorum-0" in release.kubectl("logs job/kvorum-prepare")
+        release.wait_until_whole()
+
+
+@full_form
+def test_a_bad_upgrade_is_rolled_back(release: Release, writer: Writer) -> None:
+    """A mistake stops only the last pod, and the Job lets the rollback pass."""
+    upgrade = ("helm", "upgrade", "kvorum", str(CHART), "--reset-then-reuse-values")
+    with writer.without_failures():
+        release.run(*upgrade, "--set=settings.log_level=info")  # the last revision may have failed
+        release.wait_until_whole()
+        release.run(*upgrade, "--set=settings.log_levl=debug")
+        wait_for("the error", lambda: "LOG_LEVL" in release.kubectl("describe pod kvorum-2"))
+        wait_for("a crash", lambda: "no such setting" in release.kubectl("logs kvorum-2"))
+        release.run("helm", "rollback", "kvorum", "--wait")
+        release.wait_until_whole()
+
+
+def test_all_pods_are_deleted(release: Release, writer: Writer) -> None:
+    """All nodes return with new addresses."""
+    release.kubectl(f"delete pods --selector {NODES}")
+    release.wait_until_whole()
+    writer.check()
+
+
+@needs_tool
+@pytest.mark.parametrize(("fault", "repair"), [("stop", "start"), ("cut", "heal")])
+def test_the_leaders_machine_fails(
+    release: Release, writer: Writer, fault: str, repair: str
+) -> None:
+    """The machine loses its power or its network. Writes continue without it. In the full form, the
+    failure lasts until Kubernetes notices it.
+    """
+    places = machines(release)
+    victim = next(pod for pod in places if places[pod] != writer.machine)
+    other = next(pod for pod in places if pod != victim)
+    wait_for(
+        f"{victim} leads",
+        lambda: leader(release) == victim or release.kvorum(f"member transfer {victim}"),
+    )
+    run([TOOL, fault, places[victim]], 300)
+    try:
+        wait_for(
+            "another leader",
+            lambda: any(one["leader"] and one["name"] != victim for one in release.members(other)),
+        )
+        writer.wait_for_writes()
+        if IS_FULL:
+            release.kubectl(f"wait pod/{victim} --for condition=Ready=false --timeout 300s")
+            writer.wait_for_writes()
+    finally:
+        run([TOOL, repair, places[victim]], 300)
+    release.wait_until_whole()
+    writer.check()
+
+
+def test_reinstallation(release: Release, writer: Writer) -> None:
+    """The Secrets and the volumes outlast the release, and all nodes have the same state."""
+    names = ("kvorum-token", "kvorum-tls", "kvorum-authority")
+    before = [release.secret(name) for name in names]
+    release.follow("Uninstall")
+    wait_for("the pods end", lambda: not release.pods())
+    release.helm("install")
+    assert [release.secret(name) for name in names] == before
+    writer.check()
+    release.kvorum("check")

@@ -1,0 +1,55 @@
+"""A change of ``replicas`` is all that it takes to grow or to shrink."""
+
+import uuid
+
+import pytest
+
+from tests.support.containers import ClusterError
+from tests.support.kubernetes import Release, Writer, full_form
+
+pytestmark = [pytest.mark.kubernetes, pytest.mark.timeout(900)]
+
+
+@pytest.fixture(scope="module")
+def writer(release: Release) -> Writer:
+    """Install a single node, and start to write."""
+    release.helm("install", {"replicas": 1})
+    return Writer(release)
+
+
+@pytest.mark.parametrize("replicas", [3, 5, 3, 5])
+def test_resizing(release: Release, writer: Writer, replicas: int) -> None:
+    """No other pod restarts, and no write fails. The last step uses old volumes."""
+    before = release.containers()
+    with writer.without_failures():
+        release.helm("upgrade", {"replicas": replicas})
+    after = release.containers()
+    assert {name for name in before.keys() & after if before[name] != after[name]} == set()
+
+
+def test_the_first_pod_loses_its_volume(release: Release, writer: Writer) -> None:
+    """The pod that has formed the cluster alone does not form a second one."""
+    release.lose_volumes("kvorum-0")
+    writer.check()
+
+
+@full_form
+@pytest.mark.usefixtures("writer")
+def test_a_failed_job_shrinks_nothing(release: Release) -> None:
+    """The Job has a token that the cluster does not know."""
+    before = release.containers()
+    release.kubectl(f"create secret generic wrong --from-literal token={uuid.uuid4()}")
+    with pytest.raises(ClusterError, match="pre-upgrade"):
+        release.helm("upgrade", {"replicas": 3, "token.existingSecret": "wrong"})
+    assert "ACL not found" in release.kubectl("logs job/kvorum-prepare")
+    release.wait_until_whole()
+    assert release.containers() == before
+
+
+@full_form
+def test_a_rollback_shrinks_safely(release: Release, writer: Writer) -> None:
+    """The first revision had a single node."""
+    with writer.without_failures():
+        release.run("helm", "rollback", "kvorum", "1", "--wait")
+        release.values["replicas"] = 1
+        release.wait_until_whole()

@@ -1,0 +1,146 @@
+"""What the chart renders. These tests need Helm, but no cluster."""
+
+import json
+import shutil
+import subprocess
+import tomllib
+from typing import Any
+
+import pytest
+import yaml
+
+from service.settings.sources import CLIENT_VARIABLES
+from tests.support.containers import TOP, run
+from tests.support.kubernetes import CHART
+
+pytestmark = pytest.mark.skipif(not shutil.which("helm"), reason="helm is not on PATH")
+
+IMAGE = "--set=image.repository=kvorum,image.tag=local"
+EVERYTHING = (
+    "monitoring.serviceMonitor=true,monitoring.rules=true,monitoring.dashboard=true",
+    "monitoring.labels.release=prometheus,backup.to=s3://bucket,backup.existingSecret=s3",
+    "settings.workers=2,settingsSecret=more,podLabels.team=a,podAnnotations.note=b",
+    "image.pullSecrets={pull},nodeSelector.disk=ssd,tolerations[0].operator=Exists",
+    "priorityClassName=high,storage.className=fast",
+)
+
+
+def render(*values: str) -> dict[str, Any]:
+    """The objects of a release, by ``kind/name``."""
+    options = [f"--set={value}" for value in values]
+    text = run(["helm", "template", "kvorum", str(CHART), "--namespace=shop", IMAGE, *options])
+    objects = filter(None, yaml.safe_load_all(text))
+    return {f"{one['kind']}/{one['metadata']['name']}": one for one in objects}
+
+
+def pod_of(objects: dict[str, Any], key: str = "StatefulSet/kvorum") -> Any:
+    """The specification of an object's pods."""
+    return objects[key]["spec"]["template"]["spec"]
+
+
+@pytest.mark.parametrize("values", [(), EVERYTHING, ("tls.issuerRef.name=internal",)])
+def test_rendering_is_repeatable(values: tuple[str, ...]) -> None:
+    """Helm's linter agrees, and no template contains a Secret or asks the cluster."""
+    run(["helm", "lint", "--strict", str(CHART), IMAGE, *(f"--set={one}" for one in values)])
+    objects = render(*values)
+    assert objects == render(*values)
+    assert [key for key in objects if key.startswith("Secret/")] == []
+    assert [path for path in CHART.glob("templates/*") if "lookup" in path.read_text()] == []
+
+
+def test_the_chart_has_the_version_of_the_server() -> None:
+    """The chart's Jobs use commands of this version."""
+    chart = yaml.safe_load((CHART / "Chart.yaml").read_text())
+    version = tomllib.loads((TOP / "service/pyproject.toml").read_text())["project"]["version"]
+    assert chart["version"] == chart["appVersion"] == version
+
+
+@pytest.mark.parametrize(
+    ("value", "message"),
+    [
+        ("image.tag=", "docker build --file docker/Dockerfile"),
+        ("replicas=2", "1, 3, 5, 7"),
+        ("replicaCount=3", "replicaCount"),
+        ("storage.size=8", "size"),
+        ("backup.to=/backups", "s3://"),
+        ("tls.issuerRef.kind=Issuer", "name"),
+        ("tls.issuerRef.name=a,tls.existingSecret=b", "set only one of them"),
+        ("settings.peer_tls_shared=false", "settings.peer_tls_shared can't be set"),
+        ("settings.KVORUM_WORKERS=2", "such as log_level"),
+    ],
+)
+def test_bad_values(value: str, message: str) -> None:
+    """The error says what is wrong."""
+    argv = ["helm", "template", "kvorum", str(CHART), IMAGE, f"--set={value}"]
+    done = subprocess.run(argv, capture_output=True, text=True, check=False)
+    assert done.returncode == 1
+    assert message in done.stderr
+
+
+def test_replicas_change_no_pod() -> None:
+    """The budget is also the same for each size."""
+    sizes = [render(f"replicas={replicas}") for replicas in (1, 3, 5)]
+    assert len({json.dumps(one["StatefulSet/kvorum"]["spec"]["template"]) for one in sizes}) == 1
+    assert {one["PodDisruptionBudget/kvorum"]["spec"]["maxUnavailable"] for one in sizes} == {1}
+    assert [one["ConfigMap/kvorum"]["data"]["expect"] for one in sizes] == ["1", "3", "5"]
+
+
+def test_all_variables_are_settings() -> None:
+    """An unknown variable would stop each node."""
+    page = (TOP / "docs/settings.md").read_text()
+    variables = pod_of(render(*EVERYTHING))["containers"][0]["env"]
+    names = {one["name"] for one in variables} - CLIENT_VARIABLES - {"POD_NAME", "POD_IP"}
+    settings = {name.removeprefix("KVORUM_").removesuffix("_FILE").lower() for name in names}
+    assert {"workers", "backup_to", "expect"} <= settings
+    assert [setting for setting in settings if f"| `{setting}` |" not in page] == []
+
+
+def test_permissions() -> None:
+    """Nodes can't reach the authority. Jobs change only the certificate, and list nothing."""
+    objects = render()
+    assert "authority" not in json.dumps(pod_of(objects))
+    assert pod_of(objects)["automountServiceAccountToken"] is False
+    for role, verbs in (("hooks", {"get", "create", "update"}), ("renew", {"get", "update"})):
+        rules = objects[f"Role/kvorum-{role}"]["rules"]
+        assert {verb for rule in rules for verb in rule["verbs"]} == verbs
+        assert all("resourceNames" in rule for rule in rules if rule["verbs"] != ["create"])
+        changed = [rule["resourceNames"] for rule in rules if "update" in rule["verbs"]]
+        assert changed == [["kvorum-tls"]]
+
+
+def test_existing_secrets() -> None:
+    """Nothing may then read or create Secrets."""
+    objects = render("token.existingSecret=my-token,tls.existingSecret=my-tls")
+    volumes = [one["secret"]["secretName"] for one in pod_of(objects)["volumes"] if "secret" in one]
+    assert volumes == ["my-tls", "my-token"]
+    assert "initContainers" not in pod_of(objects, "Job/kvorum-prepare")
+    assert "CronJob/kvorum-renew" not in objects
+    assert "secrets" not in json.dumps([objects[key] for key in objects if key.startswith("Role")])
+
+
+def test_cert_manager() -> None:
+    """The fields are those of ``CertificateSpec`` in the API cert-manager.io/v1."""
+    objects = render("tls.issuerRef.kind=ClusterIssuer,tls.issuerRef.name=internal")
+    assert objects["Certificate/kvorum"]["spec"] == {
+        "secretName": "kvorum-tls",
+        "issuerRef": {"kind": "ClusterIssuer", "name": "internal"},
+        "commonName": "kvorum",
+        "dnsNames": ["kvorum", "kvorum.shop", "kvorum.shop.svc"],
+        "duration": "2160h",
+        "usages": ["digital signature", "server auth", "client auth"],
+        "privateKey": {"algorithm": "ECDSA", "size": 256, "rotationPolicy": "Always"},
+    }
+    assert "authority" not in json.dumps(objects)
+
+
+def test_monitoring() -> None:
+    """The files arrive unchanged, and Prometheus scrapes each pod once, also if it is unready."""
+    objects = render(*EVERYTHING)
+    rules, monitor = objects["PrometheusRule/kvorum"], objects["ServiceMonitor/kvorum"]
+    assert rules["spec"] == yaml.safe_load((CHART / "files/alerts.yaml").read_text())
+    dashboard = objects["ConfigMap/kvorum-dashboard"]["data"]["kvorum.json"]
+    assert dashboard == (CHART / "files/dashboard.json").read_text()
+    assert {one["metadata"]["labels"]["release"] for one in (rules, monitor)} == {"prometheus"}
+    wanted = monitor["spec"]["selector"]["matchLabels"].items()
+    selected = [key for key in objects if wanted <= objects[key]["metadata"]["labels"].items()]
+    assert selected == ["Service/kvorum-peers"]

@@ -1,0 +1,267 @@
+"""A release of the Helm chart in a namespace of its own. docs/testing.md explains the variables."""
+
+import json
+import os
+import re
+import secrets
+import shlex
+import subprocess
+import time
+from base64 import b64decode
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from functools import cached_property
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.support.containers import TOP, ClusterError
+
+CHART = TOP / "docker" / "helm" / "kvorum"
+TOOL = os.environ.get("KUBE_TOOL", "")
+LOAD = shlex.split(os.environ.get("KUBE_LOAD", "")) or ([TOOL, "load"] if TOOL else [])
+IS_FULL = os.environ.get("KUBE_FORM") == "full"
+NODES = "app.kubernetes.io/component=node"
+PATIENCE_SECONDS = 300
+
+needs_tool = pytest.mark.skipif(not TOOL, reason="needs KUBE_TOOL, which controls the machines")
+full_form = pytest.mark.skipif(not IS_FULL, reason="runs only with KUBE_FORM=full")
+
+
+def is_chosen() -> bool:
+    """Whether someone has chosen a cluster for these tests. ``KUBECONFIG`` alone is not enough,
+    because it may name a cluster in production.
+    """
+    return bool(LOAD and os.environ.get("KUBECONFIG"))
+
+
+def wait_for(what: str, condition: Callable[[], object]) -> None:
+    """Wait until a condition holds. A command that fails counts as "not yet".
+
+    :raises ClusterError: after :data:`PATIENCE_SECONDS`.
+    """
+    deadline, failure = time.monotonic() + PATIENCE_SECONDS, ""
+    while time.monotonic() < deadline:
+        try:
+            if condition():
+                return
+        except ClusterError as error:
+            failure = str(error)
+        time.sleep(1)
+    raise ClusterError(f"{what}: not within {PATIENCE_SECONDS} s. {failure}")
+
+
+class Release:
+    """The release ``kvorum``. Each method raises :class:`ClusterError` when a command fails.
+
+    :param directory: an empty directory, in which all commands run.
+    :param image: ``repository:tag``.
+    """
+
+    def __init__(self, directory: Path, image: str) -> None:
+        self.directory, self.image = directory, image
+        self.namespace = f"kvorum-test-{secrets.token_hex(4)}"
+        repository, _, tag = image.rpartition(":")
+        self.values: dict[str, Any] = {
+            "image.repository": repository,
+            "image.tag": tag,
+            "podLabels.test": self.namespace,
+        }
+        if not IS_FULL:  # a busy machine must not cause elections
+            self.values["settings.time_scale"] = 3
+        self._environ = dict(os.environ)
+        # A context of our own lets commands without --namespace reach only our namespace.
+        config = json.loads(self.kubectl("config view --minify --output json"))
+        context = config["contexts"][0]["context"] | {"namespace": self.namespace}
+        contexts = [{"name": self.namespace, "context": context}]
+        own = directory / "kubeconfig"
+        own.touch(0o600)
+        own.write_text(json.dumps({"current-context": self.namespace, "contexts": contexts}))
+        paths = [Path(path).absolute() for path in os.environ["KUBECONFIG"].split(os.pathsep)]
+        self._environ["KUBECONFIG"] = os.pathsep.join(map(str, [own, *paths]))
+        self._environ.pop("HELM_NAMESPACE", None)
+        self._environ.pop("HELM_KUBECONTEXT", None)
+
+    def run(self, *argv: str, given: str = "") -> str:
+        """Run a program with the input ``given``, and return its output."""
+        done = subprocess.run(
+            argv,
+            cwd=self.directory,
+            env=self._environ,
+            input=given,
+            capture_output=True,
+            text=True,
+            timeout=2 * PATIENCE_SECONDS,
+            check=False,
+        )
+        if done.returncode:
+            output = (done.stdout + done.stderr)[-3000:]
+            raise ClusterError(f"{shlex.join(argv)} ended with {done.returncode}: {output}")
+        return done.stdout
+
+    def kubectl(self, words: str, given: str = "") -> str:
+        """Run kubectl. ``words`` are split as in a shell."""
+        return self.run("kubectl", *shlex.split(words), given=given)
+
+    def kvorum(self, words: str) -> str:
+        """Run the command line in the first pod."""
+        return self.kubectl(f"exec kvorum-0 -- kvorum {words}")
+
+    def helm(self, action: str, changes: dict[str, Any] | None = None) -> None:
+        """Install or upgrade, and wait for the result. The values stay if Helm succeeds."""
+        values = self.values | (changes or {})
+        options = [f"--set={name}={value}" for name, value in values.items()]
+        self.run("helm", action, "kvorum", str(CHART), "--wait", *options)
+        self.values = values
+        self.wait_until_whole()
+
+    def follow(self, heading: str, block: int = 0, **variables: str) -> str:
+        """Run a block of commands from a section of the chart's README, and return the output."""
+        section = (CHART / "README.md").read_text().split(f"# {heading}\n")[1].split("\n##")[0]
+        script = re.findall(r"```sh\n(.*?)```", section, re.DOTALL)[block]
+        assignments = [f"{name}={value}" for name, value in variables.items()]
+        return self.run("env", *assignments, "bash", "-euo", "pipefail", "-c", script)
+
+    def pods(self) -> dict[str, Any]:
+        """The pods of the nodes, by name."""
+        found = json.loads(self.kubectl(f"get pods --selector {NODES} --output json"))
+        return {pod["metadata"]["name"]: pod for pod in found["items"]}
+
+    def containers(self) -> dict[str, str]:
+        """The id of each node's container. It changes at each restart."""
+        pods = self.pods().items()
+        return {name: pod["status"]["containerStatuses"][0]["containerID"] for name, pod in pods}
+
+    def secret(self, name: str) -> dict[str, bytes]:
+        """The content of a Secret."""
+        data = json.loads(self.kubectl(f"get secret {name} --output json"))["data"]
+        return {key: b64decode(text) for key, text in data.items()}
+
+    @cached_property
+    def token(self) -> str:
+        """The first management token."""
+        return self.secret("kvorum-token")["token"].decode()
+
+    def get(self, pod: str, path: str) -> str:
+        """Send a GET request to a pod's port, such as ``kvorum-0:8500``."""
+        url = f"/api/v1/namespaces/{self.namespace}/pods/{pod}/proxy{path}"
+        return self.kubectl(f"get --request-timeout 15s --raw {url}")
+
+    def ask(self, path: str, pod: str = "kvorum-0") -> Any:
+        """Read JSON from a node, with the management token."""
+        separator = "&" if "?" in path else "?"
+        return json.loads(self.get(f"{pod}:8500", f"{path}{separator}token={self.token}"))
+
+    def members(self, pod: str = "kvorum-0") -> list[dict[str, Any]]:
+        """The members of the cluster."""
+        return list(self.ask("/v1/cluster/members", pod)["members"])
+
+    def wait_until_whole(self) -> None:
+        """Wait until all pods are ready and up to date, and the voters are exactly these pods."""
+        names = [f"kvorum-{number}" for number in range(self.values.get("replicas", 3))]
+
+        def is_whole() -> bool:
+            self.kubectl("rollout status statefulset/kvorum --timeout 20s")
+            pods = self.pods()
+            if list(pods) != names or not all(map(_is_ready, pods.values())):
+                return False
+            members = sorted((one["name"], one["suffrage"]) for one in self.members())
+            return members == [(name, "voter") for name in names] and all(
+                self.get(f"{name}:8500", "/readyz") for name in names
+            )
+
+        wait_for(f"the voters are {names}", is_whole)
+
+    def lose_volumes(self, *pods: str) -> None:
+        """Delete pods with their volumes, and wait until the cluster is whole again."""
+        claims = " ".join(f"data-{pod}" for pod in pods)
+        query = f"get pvc {claims} --output jsonpath={{..uid}}"
+        before = set(self.kubectl(query).split())
+        self.kubectl(f"delete pvc {claims} --wait=false")
+        self.kubectl(f"delete pods {' '.join(pods)}")
+        wait_for("new volumes", lambda: before.isdisjoint(self.kubectl(query).split()))
+        self.wait_until_whole()
+
+    def describe(self) -> str:
+        """The state and the last log lines of all pods, for the report of a failure."""
+        parts = []
+        for words in (
+            "get pods --output wide",
+            "get events --field-selector type=Warning",
+            "logs --selector app.kubernetes.io/name=kvorum --prefix --all-containers --tail 20",
+        ):
+            with suppress(ClusterError):
+                parts.append(self.kubectl(f"{words} --request-timeout 20s"))
+        return "\n".join(parts)
+
+
+def _is_ready(pod: dict[str, Any]) -> bool:
+    conditions = {one["type"]: one["status"] for one in pod["status"].get("conditions", [])}
+    return conditions.get("Ready") == "True" and "deletionTimestamp" not in pod["metadata"]
+
+
+class Writer:
+    """Starts ``kubernetes_writer.py`` in a pod, and reads its results."""
+
+    def __init__(self, release: Release) -> None:
+        self._release = release
+        token = {"secretKeyRef": {"name": "kvorum-token", "key": "token"}}
+        program = Path(__file__).with_name("kubernetes_writer.py").read_text()
+        container = {
+            "name": "writer",
+            "image": release.image,
+            "command": ["python", "-c", program],
+            "env": [{"name": "TOKEN", "valueFrom": token}],
+            "securityContext": {
+                "allowPrivilegeEscalation": False,
+                "capabilities": {"drop": ["ALL"]},
+                "runAsNonRoot": True,
+                "seccompProfile": {"type": "RuntimeDefault"},
+            },
+        }
+        spec = {
+            "containers": [container],
+            "restartPolicy": "Never",
+            "terminationGracePeriodSeconds": 1,
+        }
+        pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "writer"}, "spec": spec}
+        release.kubectl("create --filename -", json.dumps(pod))
+        self.wait_for_writes()
+        self.machine = release.kubectl("get pod writer --output jsonpath={.spec.nodeName}")
+
+    def lines(self, kind: str) -> list[str]:
+        """All results of a kind: ``ok``, ``failed`` or ``cluster``."""
+        return re.findall(f"^{kind} (.*)\n", self._release.kubectl("logs writer"), re.MULTILINE)
+
+    def wait_for_writes(self) -> None:
+        """Wait until a further write of each client is acknowledged."""
+        wait_for("the writer runs", lambda: self.lines("ok"))
+        count = len(self.lines("ok"))
+        wait_for(
+            "further writes",
+            lambda: {key.split("/")[1] for key in self.lines("ok")[count:]} == {"kept", "new"},
+        )
+
+    @contextmanager
+    def without_failures(self) -> Iterator[None]:
+        """Require that no write fails during the block."""
+        self.wait_for_writes()
+        count = len(self.lines("failed"))
+        yield
+        self.check()
+        assert self.lines("failed")[count:] == []
+
+    def check(self) -> None:
+        """Require that writes work, that all acknowledged writes are on each node, and that only
+        one cluster has ever answered.
+        """
+        self.wait_for_writes()
+        written, clusters = set(self.lines("ok")), set(self.lines("cluster"))
+        for pod in self._release.pods():
+            entries = self._release.ask("/v1/kv/load/?recurse&consistent", pod)
+            found = {b64decode(entry["Value"]).decode() for entry in entries}
+            assert written - found == set(), pod
+            clusters.add(self._release.ask("/v1/cluster/members?stale", pod)["cluster_id"])
+        assert len(clusters) == 1
+        print(f"so far {len(written)} writes acknowledged, {len(self.lines('failed'))} failed")
