@@ -32,6 +32,7 @@ def selects(stage: Stage, folder: str, markers: set[str]) -> bool:
     if program != "pytest" or f"--ignore={folder}" in words or (paths and folder not in paths):
         return False
     values = {name: name in markers for name in ("slow", "processes", "docker", "smoke")}
+    values["kubernetes"] = "kubernetes" in markers
     return "-m" not in words or eval(words[words.index("-m") + 1], values)
 
 
@@ -50,6 +51,7 @@ def test_each_test_belongs_to_one_stage() -> None:
     for (folder, markers), slow in itertools.product(kinds, (set(), {"slow"})):
         names = [stage.name for stage in stages if selects(stage, folder, markers | slow)]
         assert len(names) == 1, (folder, markers | slow, names)
+    assert not any(selects(stage, "tests/kubernetes", {"kubernetes"}) for stage in stages)
 
 
 @pytest.mark.parametrize(

@@ -10,8 +10,6 @@ import pytest
 from tests.support.containers import TOP, built_image, run
 from tests.support.kubernetes import LOAD, Release, is_chosen
 
-_FAILED = pytest.StashKey[bool]()
-
 
 @pytest.fixture(scope="session")
 def image() -> Iterator[str]:
@@ -48,20 +46,12 @@ def release(image: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Re
         made.kubectl(f"delete namespace {made.namespace} --wait=false")
 
 
-@pytest.fixture(autouse=True)
-def _stop_after_a_failure(request: pytest.FixtureRequest) -> None:
-    """The tests of a file share a release. In a broken one, each test would wait for minutes."""
-    if request.node.parent.stash.get(_FAILED, False):
-        pytest.skip("an earlier test of this release has failed")
-
-
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(
     item: pytest.Item,
 ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     """Add the state of the pods to the report of a failure."""
     report = yield
-    if report.failed and item.parent and (found := getattr(item, "funcargs", {}).get("release")):
-        item.parent.stash[_FAILED] = True
+    if report.failed and (found := getattr(item, "funcargs", {}).get("release")):
         report.sections.append(("The pods", found.describe()))
     return report

@@ -17,14 +17,14 @@ def writer(release: Release) -> Writer:
     return Writer(release)
 
 
-@pytest.mark.parametrize("replicas", [3, 5, 3, 5])
-def test_resizing(release: Release, writer: Writer, replicas: int) -> None:
+def test_resizing(release: Release, writer: Writer) -> None:
     """No other pod restarts, and no write fails. The last step uses old volumes."""
-    before = release.containers()
-    with writer.without_failures():
-        release.helm("upgrade", {"replicas": replicas})
-    after = release.containers()
-    assert {name for name in before.keys() & after if before[name] != after[name]} == set()
+    for replicas in (3, 5, 3, 5):
+        before = release.containers()
+        with writer.without_failures():
+            release.helm("upgrade", {"replicas": replicas})
+        after = release.containers()
+        assert {name for name in before.keys() & after if before[name] != after[name]} == set()
 
 
 def test_the_first_pod_loses_its_volume(release: Release, writer: Writer) -> None:

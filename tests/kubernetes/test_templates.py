@@ -21,7 +21,7 @@ EVERYTHING = (
     "monitoring.labels.release=prometheus,backup.to=s3://bucket,backup.existingSecret=s3",
     "settings.workers=2,settingsSecret=more,podLabels.team=a,podAnnotations.note=b",
     "image.pullSecrets={pull},nodeSelector.disk=ssd,tolerations[0].operator=Exists",
-    "priorityClassName=high,storage.className=fast",
+    "priorityClassName=high,storage.className=fast,serviceAccountAnnotations.role=backups",
 )
 
 

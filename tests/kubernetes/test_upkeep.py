@@ -98,7 +98,7 @@ def test_replacing_the_authority(release: Release, writer: Writer) -> None:
 def test_all_volumes_are_lost(release: Release, writer: Writer) -> None:
     """A scheduled backup has the keys, the history and the tokens."""
     release.follow("Back up")
-    release.kvorum("acl policy create app --rules 'key_prefix \"app/\" { policy = \"read\" }'")
+    release.kvorum('acl policy create app --rules \'key_prefix "app/" { policy = "read" }\'')
     token = json.loads(release.kvorum("acl token create --policy app --output json"))["SecretID"]
     release.kvorum("kv put app/colour red --reason 'the first colour'")
     release.kvorum("kv put app/colour blue")

@@ -21,6 +21,7 @@ from xml.etree import ElementTree as ET
 
 from tests.support.balancer import HAPROXY
 from tests.support.consul_server import find_consul
+from tests.support.kubernetes import is_chosen
 from tests.tools.patroni.databases import PATRONI, POSTGRES
 
 TOP = Path(__file__).resolve().parents[2]
@@ -42,8 +43,9 @@ NEEDS: dict[str, Callable[[], object]] = {
     "Consul (make consul)": find_consul,
     "a C compiler": lambda: shutil.which("cc") or shutil.which("gcc"),
     "Patroni, PostgreSQL and HAProxy": lambda: PATRONI and POSTGRES and HAPROXY,
+    "KUBECONFIG and KUBE_LOAD (docs/testing.md)": is_chosen,
 }
-DOCKER, CONSUL, COMPILER, DATABASES = NEEDS
+DOCKER, CONSUL, COMPILER, DATABASES, CLUSTER = NEEDS
 
 
 @dataclass(frozen=True)
@@ -87,7 +89,7 @@ class Outcome:
 # The stages with pytest select each test exactly once; tests/test_tools.py checks this.
 _CORE = "tests/raft/core tests/raft/scripts"
 _NOT_CORE = " ".join(f"--ignore={path}" for path in _CORE.split())
-_IN_PROCESS = "not processes and not docker"
+_IN_PROCESS = "not processes and not docker and not kubernetes"
 _SHARED = "--dist=worksteal --numprocesses"
 _COVERAGE = "--cov=raft.core --cov-branch --cov-fail-under=100 --cov-report=term-missing"
 
@@ -155,6 +157,9 @@ OTHERS = [
         COMPILER,
     ),
 ]
+
+# This stage runs only if it is named, because it changes a cluster that the tests have not started.
+KUBERNETES = Stage("kubernetes", "the Helm chart", "pytest tests/kubernetes --exitfirst", CLUSTER)
 
 
 def run(stage: Stage, *, echo: bool) -> Outcome:
@@ -243,16 +248,17 @@ def report(outcomes: Sequence[Outcome], seconds: float) -> None:
 def main(arguments: list[str] | None = None) -> int:
     """Run the chosen stages. The exit status is 1 if one of them has failed."""
     names = [stage.name for stage in (*basic_stages(coverage=False), *WITH_NODES, *OTHERS)]
+    known = [*names, KUBERNETES.name]
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--all", action="store_true", help="run all stages")
-    parser.add_argument("stages", nargs="*", metavar="STAGE", help=f"only: {', '.join(names)}")
+    parser.add_argument("stages", nargs="*", metavar="STAGE", help=f"only: {', '.join(known)}")
     options = parser.parse_args(arguments)
-    if unknown := sorted(set(options.stages) - set(names)):
-        parser.error(f"{unknown[0]!r} is not a stage; the stages are {', '.join(names)}")
+    if unknown := sorted(set(options.stages) - set(known)):
+        parser.error(f"{unknown[0]!r} is not a stage; the stages are {', '.join(known)}")
     basic = basic_stages(coverage=options.all)
     wanted = options.stages or (names if options.all else names[: len(basic)])
     stages = [*basic, *WITH_NODES, *OTHERS]
-    chosen = [stage for stage in stages if stage.name in wanted]
+    chosen = [stage for stage in (*stages, KUBERNETES) if stage.name in wanted]
     for title, listed in (
         ("These stages run:", chosen),
         ("These are skipped (make test-all runs them):", [s for s in stages if s not in chosen]),
@@ -260,8 +266,9 @@ def main(arguments: list[str] | None = None) -> int:
         if listed:
             print(title, *(f"  {stage.name:<13}{stage.summary}" for stage in listed), sep="\n")
 
-    shutil.rmtree(RESULTS, ignore_errors=True)
-    RESULTS.mkdir(parents=True)
+    if chosen != [KUBERNETES]:  # it follows `make test-all`, whose results must stay
+        shutil.rmtree(RESULTS, ignore_errors=True)
+    RESULTS.mkdir(parents=True, exist_ok=True)
     started = time.monotonic()
     alone = chosen if options.stages else basic
     outcomes = [run(stage, echo=True) for stage in alone]

@@ -61,5 +61,6 @@ tolerations: []
 # These apply to the pods of the nodes.
 podLabels: {}
 podAnnotations: {}
+serviceAccountAnnotations: {} # lets a cloud give access to the bucket without a key
 priorityClassName: ""
 affinity: {} # replaces the preference for different machines

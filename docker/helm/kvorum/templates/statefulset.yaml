@@ -159,6 +159,9 @@ apiVersion: v1
 kind: ServiceAccount
 metadata:
   {{- include "kvorum.metadata" (list . "") | nindent 2 }}
+  {{- with .Values.serviceAccountAnnotations }}
+  annotations: {{ toJson . }}
+  {{- end }}
 ---
 # One pod at a time, at any size: five nodes then still survive a failure during a drain, and a single
 # node does not block a drain forever.
