@@ -11,7 +11,7 @@ from tempfile import TemporaryDirectory
 import click
 
 from kvorum.cli.commands import Group
-from kvorum.cli.console import leave, say
+from kvorum.cli.console import leave, output_option, print_result, say
 from kvorum.cli.main import run
 from service.certificates import folder
 from service.certificates.authority import KEY, NODE_LIFETIME, Authority, write
@@ -35,7 +35,9 @@ def kubernetes() -> None:
     """
 
 
-@kubernetes.command(examples=["--token kvorum-token --authority kvorum-authority --tls kvorum-tls"])
+@kubernetes.command(
+    examples=["--token kvorum-token", "--authority kvorum-authority --tls kvorum-tls"]
+)
 @click.option("--token", metavar="SECRET", help="The Secret with the first management token.")
 @click.option("--authority", metavar="SECRET", help="The Secret with the key of the authority.")
 @click.option("--tls", metavar="SECRET", help="The Secret with the certificate of all nodes.")
@@ -47,8 +49,15 @@ def kubernetes() -> None:
     help="How long a new certificate is valid.",
 )
 @host_option
+@output_option
 def secrets(
-    token: str | None, authority: str | None, tls: str | None, days: int, hosts: tuple[str, ...]
+    *,
+    token: str | None,
+    authority: str | None,
+    tls: str | None,
+    days: int,
+    hosts: tuple[str, ...],
+    output: str,
 ) -> None:
     """Create the missing Secrets, and renew the certificate.
 
@@ -60,23 +69,31 @@ def secrets(
     api = Api()
     if token and api.get("secrets", token) is None:
         _create(api, token, "Opaque", {"token": str(uuid.uuid4()).encode()})
-    if authority and tls:
-        with TemporaryDirectory() as directory:
-            present = api.get("secrets", tls)
-            signer = _authority(api, authority, Path(directory), may_create=present is None)
-            place = Path(directory, "node")
-            place.mkdir()
-            if present is not None:
-                _unpack(present, signer, place)
-            is_new = folder.provide(signer, SHARED_NAME, place, timedelta(days=days), hosts)
-            files = {key: (place / file).read_bytes() for key, file in _TLS_FILES.items()}
-        if present is None:
-            _create(api, tls, "kubernetes.io/tls", files)
-        elif is_new:
-            api.replace("secrets", present | {"data": present["data"] | _encoded(files)})
-            say(f"renewed the certificate in the Secret {tls}")
-        else:
-            say(f"the certificate in the Secret {tls} is still good")
+    is_new = bool(authority and tls and _provide(api, authority, tls, timedelta(days=days), hosts))
+    print_result(output, {"new_certificate": is_new})
+
+
+def _provide(
+    api: Api, authority: str, tls: str, lifetime: timedelta, hosts: tuple[str, ...]
+) -> bool:
+    """Make sure that the Secret ``tls`` has a good certificate, and return whether it is new."""
+    with TemporaryDirectory() as directory:
+        present = api.get("secrets", tls)
+        signer = _authority(api, authority, Path(directory), may_create=present is None)
+        place = Path(directory, "node")
+        place.mkdir()
+        if present is not None:
+            _unpack(present, signer, place)
+        is_new = folder.provide(signer, SHARED_NAME, place, lifetime, hosts)
+        files = {key: (place / file).read_bytes() for key, file in _TLS_FILES.items()}
+    if present is None:
+        _create(api, tls, "kubernetes.io/tls", files)
+    elif is_new:
+        api.replace("secrets", present | {"data": present["data"] | _encoded(files)})
+        say(f"renewed the certificate in the Secret {tls}")
+    else:
+        say(f"the certificate in the Secret {tls} is still good")
+    return is_new
 
 
 def _authority(api: Api, name: str, directory: Path, *, may_create: bool) -> Authority:
@@ -127,12 +144,13 @@ def _encoded(files: dict[str, bytes]) -> dict[str, str]:
     return {key: b64encode(content).decode() for key, content in files.items()}
 
 
-@kubernetes.command(examples=["kvorum --replicas 3"])
+@kubernetes.command(examples=["kvorum --replicas 3", "prod-kvorum --replicas 5 -o json"])
 @click.argument("statefulset")
 @click.option(
     "--replicas", type=click.IntRange(min=1), required=True, help="The future number of pods."
 )
-def prepare(statefulset: str, replicas: int) -> None:
+@output_option
+def prepare(statefulset: str, replicas: int, output: str) -> None:
     """Make it safe to change a StatefulSet.
 
     The command fails if a rolling update would cost the quorum. If the StatefulSet is about to
@@ -140,10 +158,8 @@ def prepare(statefulset: str, replicas: int) -> None:
     contact the nodes, so that an upgrade can repair a broken cluster.
     """
     api = Api()
-    if (found := api.get("statefulsets", statefulset)) is None:
-        say(f"the StatefulSet {statefulset} does not exist yet; there is nothing to prepare")
-        return
-    present = found["spec"]["replicas"]
+    found = api.get("statefulsets", statefulset)
+    present = found["spec"]["replicas"] if found else 0
     pods = [f"{statefulset}-{number}" for number in range(min(present, replicas))]
     deadline = time.monotonic() + PATIENCE_SECONDS
     while down := _in_the_way({pod: _is_ready(api.get("pods", pod)) for pod in pods}):
@@ -155,7 +171,8 @@ def prepare(statefulset: str, replicas: int) -> None:
         threading.Event().wait(1)
     if replicas < present:
         leave(run(["member", "keep", f"--drain={DRAIN_SECONDS}", *pods]))
-    say("no member has to be removed")
+    print_result(output, {"shrunk": replicas < present})
+    say(f"the StatefulSet {statefulset} can now have {replicas} replicas")
 
 
 def _is_ready(pod: Object | None) -> bool:
