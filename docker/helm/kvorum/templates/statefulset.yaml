@@ -131,12 +131,10 @@ spec:
             preStop: {sleep: {seconds: 5}}
           volumeMounts:
             - {name: data, mountPath: /data}
-            - {name: tmp, mountPath: /tmp}
             - {name: tls, mountPath: /secrets/tls, readOnly: true}
             - {name: token, mountPath: /secrets/token, readOnly: true}
+      # An emptyDir would block `kubectl drain` and the cluster autoscaler. Temporary files go to /data.
       volumes:
-        - name: tmp # `kvorum snapshot` needs temporary files
-          emptyDir: {}
         - name: tls
           secret: {secretName: {{ include "kvorum.tlsSecret" . | quote }}, defaultMode: 288} # 0440
         - name: token
