@@ -80,7 +80,7 @@ class Drill:
         queries = [
             *dashboard_queries(JOB),
             'sum(kvorum_http_requests_total{method="OPTIONS"}) == 20',
-            'count(kvorum_worker_memory_bytes{instance="n1"} > 1e7) == 2',
+            f'count(kvorum_worker_memory_bytes{{job="{JOB}", instance="n1"}} > 1e7) == 2',
             f'min(kvorum_keys{{job="{JOB}"}}) == 2',
             f'min(kvorum_history_bytes{{job="{JOB}"}}) > 0',
         ]
@@ -204,7 +204,7 @@ def _add_learner(cluster: Cluster) -> None:
 
 
 def main() -> str | None:
-    """Run the long form, which takes about four minutes."""
+    """Run the long form, which takes about five minutes."""
     argparse.ArgumentParser(description=__doc__).parse_args()
     if MISSING:
         return REASON
