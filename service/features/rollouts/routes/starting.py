@@ -103,7 +103,7 @@ def _execute(planner: "_Planner", who: Authorizer, seen_index: int | None) -> An
             result = common.outcome(done.result)
             break
         except Refused as error:
-            if error.kind != CHANGED_SINCE or not left:
+            if error.kind not in (CHANGED_SINCE, plan.NO_INSTANCES) or not left:
                 raise refusals.Refusal(error) from None
     # The change has been made, so the request must not fail even if the state can't be read.
     rollout = plan.started(planner.last, result.index, time.time_ns() // 10**6, result.count)
