@@ -118,8 +118,9 @@ class Invitations(Admission):
                 return made if is_new or peer.proven or facts.invited else None
             if is_new or old.removed or not old.fits(peer):
                 return None if made == old else made
-            moved = msgspec.structs.replace(old, id=member.id, released=False)
-            return None if old.id == member.id else moved
+            # A release stays, because the node needs it again if the leader fails to add it now.
+            is_right = old.released or old.id == member.id
+            return None if is_right else msgspec.structs.replace(old, id=member.id)
 
         await self._trust.record(self._server, make)
         if not is_new and not (previous and previous.removed):

@@ -59,7 +59,8 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
     :param removed: whether an operator has removed the member. No certificate with the name counts
         from the moment when ``id`` leaves the configuration.
     :param released: whether ``kvorum member keep`` removes or has removed the member. The node may
-        then return (:mod:`service.agent.membership.returning`).
+        then return (:mod:`service.agent.membership.returning`). After its return, ``id`` is still
+        its old id.
     """
 
     name: str

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from raft.errors import OutcomeUnknown
 from raft.testing.servers import until
 from service.agent.integrity import quarantine
 from service.agent.integrity.repair import prepare_return
@@ -74,6 +75,29 @@ def test_three_become_one_and_three_again() -> None:
         [second] = set_aside(c)
         assert second != first
         assert returning.load(Path(c.flags["data_dir"])) is None
+
+    run(scenario)
+
+
+def test_a_node_returns_although_its_first_attempt_fails(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The leader admits its key, but can't add it. The node must not need an invitation then."""
+    submit = changes.MemberChanges._submit
+
+    async def fail_once(*_: object) -> None:
+        monkeypatch.setattr(changes.MemberChanges, "_submit", submit)
+        raise OutcomeUnknown("the leader has changed")
+
+    async def scenario(cluster: AgentCluster) -> None:
+        flags = cluster.certificate("a") | {"name": "a", "acl_enabled": "true"}
+        a = await settled(cluster.start(flags))
+        b = await settled(cluster.start(cluster.unpack(cluster.invite("b", a.address))))
+        await a.operate(ask.Keep(["a"]))
+        await b.stop()
+        monkeypatch.setattr(changes.MemberChanges, "_submit", fail_once)
+        b = await settled(cluster.start(b.flags))
+        assert changes.MemberChanges._submit is submit
+        assert names(a) == ["a", "b"]
+        assert set_aside(b)
 
     run(scenario)
 
