@@ -117,10 +117,9 @@ def test_a_change_is_prepared_withdrawn_or_refused(monkeypatch: pytest.MonkeyPat
         await settled(c)
 
         await a.operate(ask.Keep(["a", "b"], prepare=True))
+        gone = c.server.node_id
         await c.stop()
-        if not a.server.leads:
-            await a.operate(ask.Transfer("a"))
-        await until(lambda: is_silent(a), "c is silent")
+        await until(lambda: misses(a, gone) or misses(b, gone), "the leader misses c")
         for kept, reason in ((["a", "c"], "no response from c"), (["z"], "no voter would remain")):
             _, problem = await a.requests._ask_members(ask.encode(ask.Keep(kept)))
             assert reason in problem["detail"]
@@ -132,9 +131,11 @@ def test_a_change_is_prepared_withdrawn_or_refused(monkeypatch: pytest.MonkeyPat
         await until_it_says(c, "it can only return with an empty data directory")
         assert not set_aside(c)
 
-    def is_silent(leader: Node) -> bool:
-        ticks = leader.server.driver.node.config.election_ticks
-        return any(peer.contact_ticks >= ticks for peer in leader.server.status().peers)
+    def misses(node: Node, gone: str) -> bool:
+        ticks, peers = node.server.driver.node.config.election_ticks, node.server.status().peers
+        return node.server.leads and any(
+            one.peer == gone and one.contact_ticks >= ticks for one in peers
+        )
 
     run(scenario)
 
