@@ -42,6 +42,7 @@ monitoring:
   rules: false
   dashboard: false
   labels: {} # the labels by which your Prometheus selects such objects
+  repositoryUrl: "" # turns the runbook paths of alerts into links, e.g. https://git.example.com/kvorum/blob/main/
 
 # Any other setting of docs/settings.md, for example {workers: 2, log_level: debug}.
 settings: {}

@@ -27,7 +27,7 @@ metadata:
   {{- include "kvorum.metadata" (list . "") | nindent 2 }}
     {{- with $labels }}{{ toYaml . | nindent 4 }}{{ end }}
 spec:
-  {{- .Files.Get "files/alerts.yaml" | nindent 2 }}
+  {{- .Files.Get "files/alerts.yaml" | replace "runbook_url: " (print "runbook_url: " .Values.monitoring.repositoryUrl) | nindent 2 }}
 {{- end }}
 {{- if .Values.monitoring.dashboard }}
 ---
