@@ -5,7 +5,7 @@ import uuid
 import pytest
 
 from tests.support.containers import ClusterError
-from tests.support.kubernetes import Release, Writer, full_form
+from tests.support.kubernetes import IS_FULL, Release, Writer, full_form
 
 pytestmark = [pytest.mark.kubernetes, pytest.mark.timeout(900)]
 
@@ -19,7 +19,7 @@ def writer(release: Release) -> Writer:
 
 def test_resizing(release: Release, writer: Writer) -> None:
     """No other pod restarts, and no write fails. The last step uses old volumes."""
-    for replicas in (3, 5, 3, 5):
+    for replicas in (3, 5, 3, 5) if IS_FULL else (5, 3, 5):
         before = release.containers()
         with writer.without_failures():
             release.helm("upgrade", {"replicas": replicas})
@@ -41,7 +41,7 @@ def test_a_failed_job_shrinks_nothing(release: Release) -> None:
     release.kubectl(f"create secret generic wrong --from-literal token={uuid.uuid4()}")
     with pytest.raises(ClusterError, match="pre-upgrade"):
         release.helm("upgrade", {"replicas": 3, "token.existingSecret": "wrong"})
-    assert "ACL not found" in release.kubectl("logs job/kvorum-prepare")
+    assert "answered 403" in release.kubectl("logs job/kvorum-prepare")
     release.wait_until_whole()
     assert release.containers() == before
 

@@ -112,7 +112,9 @@ class Release:
         """Install or upgrade, and wait for the result. The values stay if Helm succeeds."""
         values = self.values | (changes or {})
         options = [f"--set={name}={value}" for name, value in values.items()]
-        self.run("helm", action, "kvorum", str(CHART), "--wait", *options)
+        if IS_FULL or action == "install":  # Helm notices the end several seconds late
+            options.append("--wait")
+        self.run("helm", action, "kvorum", str(CHART), *options)
         self.values = values
         self.wait_until_whole()
 
