@@ -142,7 +142,7 @@ def error_class(status: int, details: Mapping[str, Any]) -> type[ClientError]:
 
 def log_warning(response: requests.Response) -> None:
     """Log the warning of a schema about a written value. For an apply, the plan has it."""
-    if response.request.method == "PUT" and (warning := response.headers.get(WARNING_HEADER)):
+    if (warning := response.headers.get(WARNING_HEADER)) and response.request.method == "PUT":
         logging.getLogger("kvorum").warning("warning: %s", escaped(warning))
 
 
