@@ -113,23 +113,22 @@ class Repair:
             )
             return
         known = await asyncio.to_thread(_read_known, self._data_dir)
-        cluster_id = await self._ask(damage, known, report)
+        way = await self._ask(damage, known, report)
+        if self._settings.discover:  # otherwise the empty node could form a second cluster
+            await asyncio.to_thread(returning.store, self._data_dir, way)
         place = await asyncio.to_thread(set_aside, self._data_dir, Kind.DAMAGED)
         log.error("%s", damage)
         log.warning(
             "the damaged data were moved to %s; this node joins cluster %s again and copies the"
             " data from the other nodes",
             place,
-            cluster_id,
+            way.cluster_id,
         )
 
     async def _ask(
         self, damage: StorageCorrupt, known: _Known, report: Callable[[str], None]
-    ) -> str:
-        """Wait until a leader confirms that the cluster works without this node's data.
-
-        :returns: the id of the cluster.
-        """
+    ) -> returning.WayBack:
+        """Wait until a leader confirms that the cluster works without this node's data."""
         name = self._settings.name
         if known.identity is not None and known.identity.name != name:
             raise _refused(
@@ -156,7 +155,8 @@ class Repair:
                 status, answer = await ask(asking.Members())
                 problem = self._judge(damage, known, status, answer)
                 if not problem:
-                    return str(answer["cluster_id"])
+                    addresses = [str(one["address"]) for one in answer["members"]]
+                    return returning.WayBack(str(answer["cluster_id"]), addresses)
                 problems.append(f"{target}: {problem}")
             reason = (
                 f"waiting for a repair: {damage.operation}: {damage.cause}; the other nodes have no"

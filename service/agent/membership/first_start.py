@@ -96,7 +96,7 @@ async def _return(
     notify: Callable[[str], None],
     begin: Begin,
 ) -> Joined | None:
-    """Join the cluster that has released this node, and no other one.
+    """Join the cluster to which this node has belonged, and no other one.
 
     :param places: where the settings suggest other nodes.
     """

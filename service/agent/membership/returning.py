@@ -5,7 +5,7 @@ and stays out after its removal. A node that learns of its removal right after i
 data aside and joins again.
 
 Until it is a member again, a file names its cluster. While this file exists, the node forms no
-cluster and joins no other one.
+cluster and joins no other one. A repair also writes this file if the node uses ``discover``.
 """
 
 import asyncio

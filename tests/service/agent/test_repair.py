@@ -16,7 +16,7 @@ from raft.storage.sqlite import SqliteLog
 from service.agent.integrity import quarantine, repair
 from service.agent.integrity.repair import REPAIRS_MAX, Repair, RepairRefused
 from service.agent.machine import StateCorrupt
-from service.agent.membership import identity
+from service.agent.membership import identity, returning
 from service.agent.membership.identity import Cluster, FormedMember
 from service.agent.stores import open_stores
 from service.features.state import REGISTRY
@@ -28,7 +28,7 @@ STATE_DAMAGE = StateCorrupt("apply from index 7", "database disk image is malfor
 ANSWER = {
     "cluster_id": "c1",
     "committed": True,
-    "members": [{"name": "n1"}, {"name": "n2"}, {"name": "n3"}],
+    "members": [{"name": f"n{number}", "address": f"h{number}:8300"} for number in (1, 2, 3)],
 }
 
 
@@ -103,6 +103,13 @@ def test_the_whole_directory_is_set_aside(directory: Path) -> None:
     assert stores.state.generation == 8
     stores.log.close()
     stores.state.close()
+
+
+def test_a_repaired_node_remembers_its_cluster(directory: Path) -> None:
+    """Otherwise it would form a second cluster if DNS listed only the node itself."""
+    alone = {"KVORUM_INITIAL_CLUSTER": "", "KVORUM_DISCOVER": "nodes", "KVORUM_EXPECT": "1"}
+    heal(directory, LOG_DAMAGE, Peers(), KVORUM_PEER_ADVERTISE="h1:8300", **alone)
+    assert returning.load(directory) == returning.WayBack("c1", ["h1:8300", "h2:8300", "h3:8300"])
 
 
 @pytest.mark.parametrize(
