@@ -21,6 +21,8 @@ services:
   node1: *node
   node2: *node
   node3: *node
+  node4: *node
+  node5: *node
 
 volumes:
   backups:
