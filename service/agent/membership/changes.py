@@ -78,9 +78,9 @@ class Admission:
     async def release(self, _member: Member, *, is_released: bool) -> None:
         """Record whether a member is about to be removed in a way that lets it return."""
 
-    def released(self) -> list[str]:
-        """The names that :meth:`release` has recorded."""
-        return []
+    def released(self) -> dict[str, NodeId]:
+        """Maps each name that :meth:`release` has recorded to the id that the member had."""
+        return {}
 
 
 class MemberChanges:
@@ -130,11 +130,7 @@ class MemberChanges:
                 await self._step_aside(name)
                 return await self._change(name, lambda member: Demote(member.id)), ""
             case ask.Remove(name):
-                await self._step_aside(name)
-                notice = await self.admission.revoke(
-                    find(self._server.status().configuration, name)
-                )
-                return await self._change(name, lambda member: Remove(member.id)), notice
+                return await self._remove(name)
             case ask.Keep():
                 await self._keep(operation)
             case ask.Transfer(name):
@@ -145,6 +141,16 @@ class MemberChanges:
         member = find(self._server.status().configuration, name)
         await self._submit(lambda _: make(member))
         return member.id
+
+    async def _remove(self, name: str) -> tuple[NodeId, str]:
+        """Remove a member for good. If :meth:`_keep` has removed it already, end its release."""
+        members = self._server.status().configuration.members
+        is_member = any(name in {one.name, one.id} for one in members)
+        if not is_member and (former := self.admission.released().get(name)):
+            return former, await self.admission.revoke(Member(former, name, ""))
+        await self._step_aside(name)
+        notice = await self.admission.revoke(find(self._server.status().configuration, name))
+        return await self._change(name, lambda member: Remove(member.id)), notice
 
     async def _keep(self, wanted: ask.Keep) -> None:
         """Release all other members, and remove them in one change. So an interruption leaves

@@ -15,7 +15,7 @@ from typing import Any
 
 import msgspec
 
-from raft.core.model import Member
+from raft.core.model import Member, NodeId
 from raft.errors import RaftError
 from raft.runtime.server import RaftServer
 from raft.transport.security import Credential
@@ -138,23 +138,14 @@ class Invitations(Admission):
 
     async def revoke(self, member: Member) -> str:
         """See the base class."""
-        await self.release(member, is_released=False)
-        name, history = member.name, self._trust.history()
-        if self._settings.peer_tls == "off":
-            return ""
-        if self._settings.peer_tls_shared:
-            return f"the key of {name} is not revoked, because all nodes share one certificate"
-        if user := self._other_user(member, history.newest().get(name)):
-            return f"the key of {name} is not revoked, because the member {user} uses it, too"
-        if not history.is_kept:
-            return (
-                f"the key of {name} is not revoked, because the cluster is below feature level"
-                f" {LEVEL}; to revoke the key, replace the authority"
-            )
+        name = member.name
+        if (obstacle := self._obstacle_to_revoking(member)) is not None:
+            await self.release(member, is_released=False)
+            return obstacle and f"the key of {name} is not revoked, because {obstacle}"
 
         def make(history: History) -> Record:
             old = history.newest().get(name, Record(name, member.id))
-            return msgspec.structs.replace(old, id=member.id, removed=True)
+            return msgspec.structs.replace(old, id=member.id, removed=True, released=False)
 
         await self._trust.record(self._server, make)
         return f"the key of {name} is revoked, until you add or invite {name} again"
@@ -176,9 +167,26 @@ class Invitations(Admission):
         if make(history):
             await self._trust.record(self._server, make)
 
-    def released(self) -> list[str]:
+    def released(self) -> dict[str, NodeId]:
         """See the base class."""
-        return [name for name, one in self._trust.history().newest().items() if one.released]
+        records = self._trust.history().newest().values()
+        return {one.name: one.id for one in records if one.released}
+
+    def _obstacle_to_revoking(self, member: Member) -> str | None:
+        """Why the key of a member can't be revoked; empty without TLS, and None if it can."""
+        history = self._trust.history()
+        if self._settings.peer_tls == "off":
+            return ""
+        if self._settings.peer_tls_shared:
+            return "all nodes share one certificate"
+        if user := self._other_user(member, history.newest().get(member.name)):
+            return f"the member {user} uses it, too"
+        if not history.is_kept:
+            return (
+                f"the cluster is below feature level {LEVEL}; to revoke the key, replace the"
+                " authority"
+            )
+        return None
 
     def _check_uninvited(self, name: str, peer: Credential, record: Record | None) -> None:
         is_revoked = record is not None and (record.removed or not record.fits(peer))

@@ -209,7 +209,7 @@ class MemberRequests:
         try:
             changed, notice = await self._changes.execute(operation, applicant)
             is_asked = isinstance(operation, ask.Members) and operation.released
-            released = self._admission.released() if is_asked else []
+            released = list(self._admission.released()) if is_asked else []
         except Refused as refused:
             return refused.reply
         except (NotLeader, StateUnreadable) as error:

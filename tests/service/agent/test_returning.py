@@ -102,6 +102,28 @@ def test_a_node_returns_although_its_first_attempt_fails(monkeypatch: pytest.Mon
     run(scenario)
 
 
+def test_a_removal_ends_a_release() -> None:
+    """The node can't return with its data, and its key is refused without them."""
+
+    async def scenario(cluster: AgentCluster) -> None:
+        a = await settled(cluster.start(cluster.certificate("a"), name="a"))
+        b = await cluster.join("b", a)
+        await a.operate(ask.Keep(["a"]))
+        await b.stop()
+        await a.operate(ask.Remove("b"))
+        _, problem = await a.requests._ask_members(ask.encode(ask.Remove("b")))
+        assert "no member has the name" in problem["detail"]
+        b = cluster.start(b.flags)
+        await until(lambda: "removed" in b.waits_for, "b learns of its removal")
+        assert not set_aside(b)
+        await b.stop()
+        quarantine.set_aside(Path(b.flags["data_dir"]), quarantine.Kind.BY_HAND)
+        await until_it_says(cluster.start(b.flags), "its key is revoked")
+        assert names(a) == ["a"]
+
+    run(scenario)
+
+
 def test_a_change_is_prepared_withdrawn_or_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     """A removal by ``member remove`` stays final, even after an interrupted ``member keep``."""
     monkeypatch.setattr(changes, "CONTACT_SECONDS", 0.1)
