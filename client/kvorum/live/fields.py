@@ -20,6 +20,7 @@ Keys = Mapping[str, bytes]
 """Values by their keys, which are relative to a prefix."""
 
 MISSING = "is missing"
+KEY_AND_FOLDER = "must be either one key or a folder of keys, not both"
 WRONG_NAME = "has a name of the wrong type"
 HIDDEN = "*"
 """Stands for a name within a JSON value, because such a name is a part of the value."""
@@ -234,7 +235,7 @@ class Reader:
             found = [self._container(one, node, key) for one in containers if not _is_no_list(one)]
             return min(found, key=Result.misfit, default=_wrong(key, rule))
         if node.keys and containers:
-            return _wrong(key, "must be either one key or a folder of keys, not both")
+            return _wrong(key, KEY_AND_FOLDER)
         result = self._text(options, node.own, key)
         result.unknown += [below(key, one) for one in node.keys]
         return result

@@ -74,13 +74,22 @@ class Rules(NamedTuple):
         """The schema that governs one of the keys."""
         return self.bindings.get(_longest(self.checks, key))
 
-    def check_each(self, values: Iterable[tuple[bytes, bytes]]) -> Verdict:
-        """Check each value against the part of the schema for its key, without any other key."""
+    def check_each(
+        self, values: Iterable[tuple[bytes, bytes]], doubled: Iterable[bytes] = ()
+    ) -> Verdict:
+        """Check each value against the part of the schema for its key, without any other key.
+
+        :param doubled: keys that would also be folders. A list or a map must not be both.
+        """
         verdict, budget = Verdict([], []), Budget(WRITE_SECONDS)
         bound = [(binding, one) for one in values if (binding := self.of(one[0]))]
         # A costly schema that only warns must not use up the time of one that refuses.
         for binding, one in sorted(bound, key=lambda pair: not pair[0].enforce):
             verdict.add(binding, _violations(binding, [one], None, budget))
+        for key in doubled:
+            if binding := self.of(key):
+                found = _violations(binding, [(key, b""), (key + b"/0", b"")], None, budget)
+                verdict.add(binding, (one for one in found if one == (key, fields.KEY_AND_FOLDER)))
         return verdict
 
 

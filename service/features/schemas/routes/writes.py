@@ -1,6 +1,6 @@
 """Checks the values of writes, and of an editor that asks before it writes."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from sqlite3 import Connection
 from typing import Annotated, TypedDict, TypeVar
@@ -21,6 +21,7 @@ from service.api.services import local_params, services
 from service.api.writes import Passed, Write
 from service.domain.acl.authorizer import Authorizer
 from service.domain.acl.rules import READ
+from service.domain.commands import Txn
 from service.domain.effects import unchecked_values
 from service.features.history.routes import common
 from service.features.schemas import checking
@@ -29,6 +30,8 @@ from service.features.schemas.routes import refusals
 from service.features.schemas.routes.refusals import BrokenRule
 
 THREADS = 2
+_LEVELS_MAX = 16
+_BELOW = "SELECT key FROM kv WHERE key > ? AND key < ? LIMIT ?"
 _Result = TypeVar("_Result")
 
 blueprint = Blueprint("writes", __name__)
@@ -51,11 +54,40 @@ class Checker:
         """See :data:`service.api.writes.Check`."""
         values = unchecked_values(command)
         keys = [key for key, _ in values]
-        rules = self._reads.in_transaction(partial(Rules.read, keys=keys), freshness)
-        verdict = self.run(partial(rules.check_each, values))
+
+        def read(connection: Connection) -> tuple[Rules, list[bytes]]:
+            rules = Rules.read(connection, keys)
+            return rules, list(_newly_doubled(connection, rules, command))
+
+        rules, doubled = self._reads.in_transaction(read, freshness)
+        verdict = self.run(partial(rules.check_each, values, doubled))
         if verdict.refusals:
             raise RequestRefused(refusals.STATUS, refusals.sentence(verdict.refusals))
         return Passed(rules.checks, refusals.warning_headers(verdict.warnings))
+
+
+def _newly_doubled(connection: Connection, rules: Rules, command: Write) -> Iterator[bytes]:
+    """The names that a write would turn into both a key and a folder. A concurrent write can escape
+    this check. So can a key that the same transaction both deletes and writes.
+    """
+    operations = command.operations if isinstance(command, Txn) else []
+    deleted = {one.key for one in operations if one.verb in {"delete", "delete-cas"}}
+    trees = tuple(one.key for one in operations if one.verb == "delete-tree")
+
+    def staying(keys: Iterable[bytes]) -> set[bytes]:
+        return {key for key in keys if key not in deleted and not key.startswith(trees)}
+
+    values = unchecked_values(command)
+    written = staying(key for key, _ in values if rules.of(key) and not key.endswith(b"/"))
+    paths = [key.split(b"/", _LEVELS_MAX) for key in written]
+    folders = {b"/".join(path[:end]) for path in paths for end in range(1, len(path))}
+    for name in sorted(filter(rules.of, staying(written | folders))):
+        exists = connection.execute("SELECT 1 FROM kv WHERE key = ?", (name,)).fetchone()
+        if exists or name in written:
+            rows = connection.execute(_BELOW, (name + b"/", name + b"0", len(deleted) + 16))
+            below = [key for (key,) in rows if not key.endswith(b"/")]
+            if not (exists and below) and (name in folders or staying(below)):
+                yield name
 
 
 def checker() -> Checker:

@@ -291,3 +291,25 @@ def test_crafted_archives(node: Any, row: dict[str, Any], is_restored: bool) -> 
     assert node.call("POST", "/v1/schemas/check", b'{"Key": "app/a"}').status == 200
     assert json.loads(node.call("GET", "/v1/schema/app/").body)["Prefix"] == "app/"
     assert node.call("DELETE", "/v1/schema/app/").status == 200
+
+
+@pytest.mark.parametrize(("old", "new"), [("ports/0", "ports"), ("ports", "ports/0")])
+def test_a_list_is_not_both_a_key_and_a_folder(node: Any, old: str, new: str) -> None:
+    """A transaction can replace one form by the other, and an old conflict blocks no write."""
+    bind(node, "a/", {"properties": {"ports": {"type": "array"}}})
+    old, new = f"a/{old}", f"a/{new}"
+    both = node.call("PUT", "/v1/txn", transaction((old, b"[]"), (new, b"[]")))
+    for key in ("a/ports/", old, "a/other", "a/other/x"):
+        assert node.call("PUT", f"/v1/kv/{key}", b"" if key[-1] == "/" else b"[]").status == 200
+    for reply in (both, node.call("PUT", f"/v1/kv/{new}", b"[]")):
+        assert reply.status == 422
+        assert reply.body == b"a/ports must be either one key or a folder of keys, not both"
+    for verb, gone, added in (("delete", old, new), ("delete-tree", new, old)):
+        steps = json.loads(transaction((added, b"[]")))
+        steps.insert(0, {"KV": {"Verb": verb, "Key": gone}})
+        assert node.call("PUT", "/v1/txn", json.dumps(steps).encode()).status == 200
+    schema = {"properties": {"ports": {"type": "array"}}}
+    bind(node, "a/", schema, "warn")
+    assert node.call("PUT", f"/v1/kv/{new}", b"[]").status == 200
+    bind(node, "a/", schema)
+    assert node.call("PUT", f"/v1/kv/{new}", b"[1]").status == 200
