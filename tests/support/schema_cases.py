@@ -6,7 +6,7 @@ from decimal import Decimal
 from ipaddress import IPv4Address
 from typing import Annotated, Any, Literal, NamedTuple
 
-from pydantic import AnyUrl, BaseModel, ConfigDict, Field
+from pydantic import AnyUrl, BaseModel, Field
 
 from kvorum.live.exported import schema_of
 
@@ -34,8 +34,6 @@ class Cloud(BaseModel):
 
 class Shop(BaseModel):
     """A model with limits."""
-
-    model_config = ConfigDict(extra="forbid")
 
     pool_size: int = Field(5, ge=1, le=32, description="Connections of each process.")
     ratio: float = Field(0.5, lt=1, multiple_of=0.1)

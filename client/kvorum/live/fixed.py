@@ -2,7 +2,9 @@
 
 import dataclasses
 import json
+import sys
 from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from datetime import timedelta
 from enum import Enum
 from typing import Any, Self
@@ -11,6 +13,7 @@ from kvorum.live import fields
 from kvorum.live.fields import Keys, below
 
 _active: list["FixedSettings"] = []
+_stops: list[type[BaseException]] = []
 
 
 class FixedSettings:
@@ -43,8 +46,29 @@ def fixed_settings(values: Mapping[str, object] | None = None, /, **more: object
     return FixedSettings(as_keys({**(values or {}), **more}))
 
 
+class _Stopped(BaseException):  # the application's "except Exception" must not catch it
+    def __init__(self) -> None:
+        self.modules = dict(sys.modules)
+
+
+@contextmanager
+def until_settings() -> Iterator[None]:
+    """End the block where it first creates settings, before they connect. The modules that were
+    being imported stay in ``sys.modules``, with what they have defined so far.
+    """
+    _stops.append(_Stopped)
+    try:
+        yield
+    except _Stopped as stop:
+        sys.modules.update(stop.modules)
+    finally:
+        _stops.pop()
+
+
 def fixed_keys() -> Keys | None:
-    """The keys that replace the cluster; None outside of tests."""
+    """The keys that replace the cluster; None outside of tests. See also :func:`until_settings`."""
+    if _stops:
+        raise _stops[-1]
     return fields.merge(one.keys for one in _active) if _active else None
 
 

@@ -2,6 +2,7 @@
 
 import json
 import sys
+from contextlib import suppress
 from functools import reduce
 from importlib import import_module
 from pathlib import Path
@@ -22,6 +23,7 @@ from kvorum.cli.console import (
     writer,
 )
 from kvorum.live.exported import schema_of
+from kvorum.live.fixed import until_settings
 
 _mode_option = click.option(
     "--mode",
@@ -67,6 +69,7 @@ def set_schema(
 @click.option("--prefix", metavar="PREFIX", help="Bind the schema to this prefix.")
 @click.option("--print", "only_print", is_flag=True, help="Only print the schema.")
 @click.option("--required", is_flag=True, help="Let apply demand the fields that have no default.")
+@click.option("--strict", is_flag=True, help="Refuse keys for which a model has no field.")
 @_mode_option
 @output_option
 @write_options
@@ -76,6 +79,7 @@ def from_model(
     prefix: str | None,
     only_print: bool,
     required: bool,
+    strict: bool,
     mode: str,
     output: str,
     address: str | None,
@@ -83,13 +87,16 @@ def from_model(
 ) -> None:
     """Make a schema from a dataclass or a model of pydantic, and bind it.
 
-    The command imports MODULE from the current directory or from the installed packages. The schema
-    has the types and the limits of the fields, but not the model's own validators.
+    The command runs MODULE, from the current directory or from the installed packages, until it
+    creates its settings. The schema has the types and the limits of the fields, but not the model's
+    own validators. Unknown keys pass, unless the model forbids extra fields or --strict is given.
     """
     if prefix is None and not only_print:
         raise click.UsageError("give --prefix, or --print to only show the schema")
     try:
-        content = schema_of(_imported(model), required=required)
+        found = _imported(model)
+        closed = schema_of(found, required=required, strict=True)
+        content = closed if strict else schema_of(found, required=required)
     except TypeError as error:
         raise click.UsageError(str(error)) from None
     if only_print or prefix is None:
@@ -97,6 +104,10 @@ def from_model(
         return
     with writer(address, token) as client:
         _report(client.set_schema(prefix, content, mode=mode), output)
+    if content == closed:
+        say(f"unknown keys {'are refused' if mode == 'enforce' else 'cause a warning'}")
+    else:
+        say("unknown keys pass, unless their model forbids extra fields; --strict refuses them")
 
 
 @schema.command("get", examples=["shop/prod/", "shop/prod/ -o json"])
@@ -145,11 +156,15 @@ def _imported(name: str) -> Any:
         raise click.UsageError(f"the model is {name!r}; expected MODULE:CLASS, such as myapp:App")
     sys.path.insert(0, here := str(Path.cwd()))
     try:
-        return reduce(getattr, attribute.split("."), import_module(module))
+        with until_settings():
+            reduce(getattr, attribute.split("."), import_module(module))  # fails for a wrong name
+        with suppress(KeyError, AttributeError):
+            return reduce(getattr, attribute.split("."), sys.modules[module])
     except Exception as error:  # noqa: BLE001 - the module is the application's code
         raise ClientError(f"{name} can't be imported: {type(error).__name__}: {error}") from None
     finally:
         sys.path.remove(here)
+    raise ClientError(f"{name} is not defined before the program creates its settings")
 
 
 def _report(bound: Binding, output: str) -> None:

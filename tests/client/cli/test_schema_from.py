@@ -1,0 +1,60 @@
+"""``kvorum schema from``: what it runs of a program, and what it does with unknown keys."""
+
+import json
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+Run = Callable[..., Any]
+PROGRAM = """
+from __future__ import annotations
+from dataclasses import dataclass
+import kvorum, pydantic
+
+class Closed(pydantic.BaseModel, extra="forbid"):
+    size: int
+
+@dataclass
+class Pool:
+    size: int
+
+@dataclass
+class App:
+    pool: Pool
+    quotas: dict[str, int]
+
+settings = kvorum.settings(App, prefix="relay/")
+raise SystemExit("the program has gone on")
+"""
+
+
+@pytest.fixture(autouse=True)
+def _program(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    monkeypatch.chdir(tmp_path)
+    Path("relay.py").write_text(PROGRAM)
+    yield
+    sys.modules.pop("relay", None)
+
+
+def test_the_program_stops_before_it_connects(node: Any, kvorum: Run) -> None:
+    """Without --strict, a dataclass lets unknown keys pass."""
+    ran = kvorum("schema", "from", "relay:App", "--print")
+    assert (ran.code, node.requests) == (0, [])
+    assert "additionalProperties" not in json.loads(ran.out)["$defs"]["App0"]
+
+
+def test_a_model_that_comes_too_late(kvorum: Run) -> None:
+    """The error says why the model is missing."""
+    assert "is not defined before" in kvorum("schema", "from", "relay:Late", "--print").err
+
+
+def test_unknown_keys(kvorum: Run) -> None:
+    """--strict closes each model, but no dict."""
+    models = json.loads(kvorum("schema", "from", "relay:App", "--print", "--strict").out)["$defs"]
+    assert [one["additionalProperties"] for one in models.values()] == [False, False]
+    assert models["App0"]["properties"]["quotas"]["additionalProperties"] == {"type": "integer"}
+    closed = json.loads(kvorum("schema", "from", "relay:Closed", "--print").out)
+    assert closed["additionalProperties"] is False
