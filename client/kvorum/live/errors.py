@@ -1,5 +1,6 @@
 """Describes why settings were rejected, without showing a value."""
 
+import sysconfig
 import traceback
 from collections.abc import Iterable
 from pathlib import PurePath
@@ -9,6 +10,7 @@ from kvorum.text import escaped
 
 _TELLING_BYTES_MIN = 4
 """A shorter value, such as ``1`` or ``on``, is a part of many sentences by chance."""
+_PACKAGE_FOLDERS = frozenset({"site-packages", "dist-packages"})
 
 
 class Invalid(KvorumError, ValueError):  # pydantic notes the place only of a ValueError
@@ -47,18 +49,31 @@ def description(error: BaseException, values: Iterable[bytes]) -> str:
     """Say what the application's code has raised, without showing one of these values.
 
     A message can contain a value in any form. So the message is shown only if it stands literally
-    in the function that raised the error. Otherwise the result names this function and the line.
+    in the function that raised the error. Otherwise the result names the innermost line of the
+    application's own code, or else the line that raised the error.
     """
     text = type(error).__name__
     if frames := list(traceback.walk_tb(error.__traceback__)):
-        code, line = frames[-1][0].f_code, frames[-1][1]
+        own = [one for one in frames if _is_own(one[0].f_code.co_filename)]
+        frame, line = (own or frames)[-1]
+        code, constants = frame.f_code, frames[-1][0].f_code.co_consts
         text += f" in {code.co_name}, {PurePath(code.co_filename).name} line {line}"
         message = error.args[0] if len(error.args) == 1 else None
-        if isinstance(message, str) and message and any(message is one for one in code.co_consts):
+        if isinstance(message, str) and message and any(message is one for one in constants):
             encoded = message.encode(errors="replace")
             if not any(len(one) >= _TELLING_BYTES_MIN and one in encoded for one in values):
                 text = message
     return text
+
+
+def _is_own(file: str) -> bool:
+    """Whether a file is the application's: not generated, and no part of Python or of a library."""
+    path, libraries = (
+        PurePath(file),
+        [sysconfig.get_path("stdlib"), str(PurePath(__file__).parents[1])],
+    )
+    is_installed = _PACKAGE_FOLDERS.intersection(path.parts)
+    return not (file.startswith("<") or is_installed or any(map(path.is_relative_to, libraries)))
 
 
 def trace(error: BaseException) -> str:

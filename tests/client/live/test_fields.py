@@ -369,3 +369,17 @@ def test_an_unknown_key_gets_a_hint() -> None:
     """Only a key that resembles a field does."""
     for model in models(Db):
         assert (model.hint("x.host"), model.hint("colour")) == (" (did you mean x/host?)", "")
+
+
+def test_an_error_of_a_library_names_the_own_line() -> None:
+    """The library's line would not say which call has failed."""
+
+    @dataclass
+    class Host:
+        address: str
+
+        def __post_init__(self) -> None:
+            IPv4Address(self.address)
+
+    with pytest.raises(Invalid, match=r"AddressValueError in __post_init__, test_fields\.py line"):
+        Model(Host).parse({"address": b"nowhere"})
