@@ -35,7 +35,12 @@ def test_get_of_a_missing_key_is_exit_code_1(node: Any, kvorum: Run) -> None:
     ran = kvorum("kv", "get", "absent", "--consistent")
     assert (ran.code, ran.out) == (1, b"")
     assert "no such key: absent" in ran.err
-    assert node.requests == [("GET", "/v1/kv/absent?consistent")]
+    assert node.requests[0] == ("GET", "/v1/kv/absent?consistent")
+    assert "below" not in ran.err
+    node.store("absent/0", b"a")
+    assert kvorum("kv", "get", "absent").err.endswith(
+        "1 key below it; run: kvorum kv list absent/\n"
+    )
 
 
 def test_a_key_with_a_ttl(node: Any, kvorum: Run) -> None:

@@ -90,6 +90,8 @@ def log(
         else:
             if is_limited and next(changes, None):
                 say(f"these are the newest {SHOWN_BY_DEFAULT} changes; --since or -n shows more")
+            if "rollout" in kinds:
+                say("to see what a rollout has tried, run: kvorum rollout show ID")
             if "keys" in kinds:
                 say("to undo one change and keep the later ones, run: kvorum revert INDEX")
         _warn_if_filtered(client)

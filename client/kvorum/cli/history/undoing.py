@@ -161,7 +161,8 @@ def _revert_advice(
     if error.kind == "no-such-change":
         yield "only changes of keys can be reverted; 'kvorum log' lists them"
         if change is not None and change.kind == "rollout":
-            yield f"to find the rollout, run: kvorum rollout list {word(change.prefix)}"
+            yield f"change {index} belongs to a rollout, which writes its keys in a separate change"
+            yield f"to find that change, if there is one, run: kvorum log {word(change.prefix)}"
     if not isinstance(error, Conflict) or error.kind != _CHANGED_SINCE:
         return
     for key in error.keys[:_KEYS_EXPLAINED_MAX]:

@@ -7,6 +7,7 @@ import os
 import sys
 from base64 import b64encode
 from collections.abc import Iterable
+from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
 
@@ -33,7 +34,7 @@ from kvorum.cli.console import (
     yes_option,
 )
 from kvorum.cli.formats.sources import as_folder
-from kvorum.cli.history.common import MOMENT, MOMENTS, explained
+from kvorum.cli.history.common import MOMENT, MOMENTS, explained, word
 from kvorum.cli.history.display import counted
 from kvorum.cli.keys.export_command import export_command
 from kvorum.cli.keys.import_command import import_command
@@ -123,8 +124,14 @@ def get(
     """
     with Client(address, token) as client, explained():
         entry = client.get(_key(key), consistency, at=at)
+        folder, below = as_folder(key), []
+        if entry is None and at is None:
+            with suppress(ClientError):  # the hint must not hide the answer
+                below = client.keys(folder, consistency)
     if entry is None:
         say(f"no such key{'' if at is None else ' at that moment'}: {printable(key)}")
+        if below:
+            say(f"{counted(len(below), 'key')} below it; run: kvorum kv list {word(folder)}")
         print_result(output, None)
         leave(FAILED)
         return

@@ -26,7 +26,7 @@ _KINDS = {
         "An old value is not kept",
         "the old value of {keys} is not kept; the oldest index that works is {oldest}",
     ),
-    errors.NO_SUCH_CHANGE: (404, "The change does not exist", "no such change has this index"),
+    errors.NO_SUCH_CHANGE: (404, "The change does not exist", "no change of keys has this index"),
     errors.CHANGED_SINCE: (
         409,
         "A key has changed since",
