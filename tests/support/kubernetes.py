@@ -10,7 +10,7 @@ import time
 from base64 import b64decode
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from functools import cached_property
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any
 
@@ -36,16 +36,16 @@ def is_chosen() -> bool:
     return bool(LOAD and os.environ.get("KUBECONFIG"))
 
 
-def wait_for(what: str, condition: Callable[[], object]) -> None:
-    """Wait until a condition holds. A command that fails counts as "not yet".
+def wait_for(what: str, condition: Callable[[], Any]) -> Any:
+    """Wait until a condition holds, and return its value. A command that fails counts as "not yet".
 
     :raises ClusterError: after :data:`PATIENCE_SECONDS`.
     """
     deadline, failure = time.monotonic() + PATIENCE_SECONDS, ""
     while time.monotonic() < deadline:
         try:
-            if condition():
-                return
+            if value := condition():
+                return value
         except ClusterError as error:
             failure = str(error)
         time.sleep(1)
@@ -261,7 +261,9 @@ class Writer:
         self.wait_for_writes()
         written, clusters = set(self.lines("ok")), set(self.lines("cluster"))
         for pod in self._release.pods():
-            entries = self._release.ask("/v1/kv/load/?recurse&consistent", pod)
+            # After a machine's failure, the API server may still have dead connections to its pod.
+            read = partial(self._release.ask, "/v1/kv/load/?recurse&consistent", pod)
+            entries = wait_for(f"{pod} responds", read)
             found = {b64decode(entry["Value"]).decode() for entry in entries}
             assert written - found == set(), pod
             clusters.add(self._release.ask("/v1/cluster/members?stale", pod)["cluster_id"])
