@@ -404,6 +404,7 @@ class WorkerRequests:
             self._log_stream.debugging,
             self._node.has_diverged,
             self._node.cluster_id,
+            bool(self._node.leaving),
         )
 
 

@@ -227,6 +227,7 @@ class NodeState(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=15):
     :param has_diverged: whether the state contains writes that the cluster has lost. Workers then
         serve no ``?stale`` reads either.
     :param cluster_id: empty before the cluster has formed.
+    :param leaving: whether ``kvorum member keep`` is about to remove the node.
     """
 
     leader_known: bool
@@ -241,6 +242,7 @@ class NodeState(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=15):
     log_requests: bool = False
     has_diverged: bool = False
     cluster_id: str = ""
+    leaving: bool = False
 
 
 class Members(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=16):

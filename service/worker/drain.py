@@ -176,7 +176,8 @@ class DrainingWorker(GeventWorker):  # type: ignore[misc]  # gunicorn has no typ
     * ``release()`` responds to all waiting blocking queries, and makes later blocking queries
       return immediately;
     * ``abandon()`` responds to all remaining requests;
-    * ``stopping`` is True if the whole node stops, and not only this worker.
+    * ``stopping`` is True if the whole node stops, and not only this worker;
+    * ``leaving`` is True if the node is about to be removed from its cluster.
 
     :ivar open: the number of connections.
     :ivar https_files: the files for HTTPS. If they are set, the last listening socket is for HTTPS.
@@ -234,9 +235,10 @@ class DrainingWorker(GeventWorker):  # type: ignore[misc]  # gunicorn has no typ
     def is_last(self) -> bool:
         """Whether the worker must close each connection after the next response. This is the case
         while the worker or the whole node is stopping. The application may know earlier than the
-        worker that the node is stopping.
+        worker that the node is stopping. It is also the case before the node is removed, because a
+        load balancer moves only new connections to other nodes.
         """
-        return not self.alive or self._node_stops
+        return not self.alive or self._node_stops or getattr(self.wsgi, "leaving", False)
 
     def end_idle(self) -> None:
         """Stop reading from idle connections. Requests that have already arrived are

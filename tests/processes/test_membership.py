@@ -257,7 +257,8 @@ def test_members_without_a_quorum(cluster: Cluster) -> None:
 
 def test_five_become_three_and_five_again(tmp_path: Path) -> None:
     """All nodes share a certificate. The command goes to a surplus leader, and the other
-    surplus node is dead. An unready node still accepts writes until its removal.
+    surplus node is dead. An unready node still accepts writes until its removal, but closes each
+    connection, so that a load balancer gives the client another node.
     """
     shared = certificate(tmp_path, "all") | {"KVORUM_PEER_TLS_SHARED": "true"}
     cluster = Cluster(tmp_path, 3, STEADY | shared, secure=False)
@@ -276,6 +277,9 @@ def test_five_become_three_and_five_again(tmp_path: Path) -> None:
         assert requests.post(url, json=body, timeout=60).status_code == 200
         wait_until(lambda: "about to remove" in leading.unready(), "n4 is unready")
         leading.store("late", b"1")
+        for node, expected in ((leading, True), (first, False)):
+            response = requests.put(f"{node.url}/v1/kv/later", b"1", timeout=60)
+            assert (response.headers.get("Connection") == "close") == expected
         for node, said in ((leading, "removed: n4, n5"), (first, "there are no other members")):
             done = kvorum(node, "member", "keep", *VOTERS, "--drain", "0")
             assert (done.returncode, said in done.stderr) == (0, True), done.stderr

@@ -232,6 +232,11 @@ class FastPath:
         """Whether the whole node is stopping, and not only this worker."""
         return self._backend.node_state.quitting
 
+    @property
+    def leaving(self) -> bool:
+        """Whether the node is about to be removed from its cluster."""
+        return self._backend.node_state.leaving
+
 
 def _is_plain(path: str) -> bool:
     """Whether this is the path of a key and needs no decoding."""
