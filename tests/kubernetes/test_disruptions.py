@@ -142,7 +142,9 @@ def test_all_pods_are_deleted(release: Release, writer: Writer) -> None:
 
 
 @needs_tool
-@pytest.mark.parametrize(("fault", "repair"), [("stop", "start"), ("cut", "heal")])
+@pytest.mark.parametrize(
+    ("fault", "repair"), [("stop", "start"), pytest.param("cut", "heal", marks=full_form)]
+)
 def test_the_leaders_machine_fails(
     release: Release, writer: Writer, fault: str, repair: str
 ) -> None:
