@@ -17,6 +17,7 @@ from service.certificates import folder
 from service.certificates.authority import KEY, NODE_LIFETIME, Authority, write
 from service.cli.kubernetes_api import Api, KubernetesError, Object
 from service.cli.tls import host_option
+from service.settings import SETTINGS
 
 SHARED_NAME = "kvorum"
 """The name in the certificate that all nodes share."""
@@ -149,14 +150,18 @@ def _encoded(files: dict[str, bytes]) -> dict[str, str]:
 @click.option(
     "--replicas", type=click.IntRange(min=1), required=True, help="The future number of pods."
 )
+@click.option("--setting", "settings", metavar="NAME", multiple=True, help="A setting to be used.")
 @output_option
-def prepare(statefulset: str, replicas: int, output: str) -> None:
+def prepare(statefulset: str, replicas: int, settings: tuple[str, ...], output: str) -> None:
     """Make it safe to change a StatefulSet.
 
-    The command fails if a rolling update would cost the quorum. If the StatefulSet is about to
-    shrink, it removes the surplus members as 'kvorum member keep' does. Otherwise it does not
-    contact the nodes, so that an upgrade can repair a broken cluster.
+    The command fails if a setting does not exist, or if a rolling update would cost the quorum. If
+    the StatefulSet is about to shrink, it removes the surplus members as 'kvorum member keep' does.
+    Otherwise it does not contact the nodes, so that an upgrade can repair a broken cluster.
     """
+    known = {row.name for row in SETTINGS}
+    if unknown := [one for one in settings if known.isdisjoint({one, one.removesuffix("_file")})]:
+        raise KubernetesError(f"{', '.join(unknown)}: no such setting; docs/settings.md lists them")
     api = Api()
     found = api.get("statefulsets", statefulset)
     present = found["spec"]["replicas"] if found else 0

@@ -122,14 +122,19 @@ def test_nothing_else_stops_while_a_pod_is_down(release: Release, writer: Writer
 
 @full_form
 def test_a_bad_upgrade_is_rolled_back(release: Release, writer: Writer) -> None:
-    """A mistake stops only the last pod, and the Job lets the rollback pass."""
+    """A wrong name is refused. A wrong value stops only the last pod, and can be rolled back."""
     upgrade = ("helm", "upgrade", "kvorum", str(CHART), "--reset-then-reuse-values")
     with writer.without_failures():
-        release.run(*upgrade, "--set=settings.log_level=info")  # the last revision may have failed
+        with pytest.raises(ClusterError, match="pre-upgrade"):
+            release.run(*upgrade, "--set=settings.log_levl=debug")
+        assert "log_levl: no such setting" in release.kubectl("logs job/kvorum-prepare")
+        release.run(
+            *upgrade, "--set=settings.log_level=info,settings.log_levl=null"
+        )  # the last revision may have failed
         release.wait_until_whole()
-        release.run(*upgrade, "--set=settings.log_levl=debug")
-        wait_for("the error", lambda: "LOG_LEVL" in release.kubectl("describe pod kvorum-2"))
-        wait_for("a crash", lambda: "no such setting" in release.kubectl("logs kvorum-2"))
+        release.run(*upgrade, "--set=settings.log_level=loud")
+        wait_for("the error", lambda: "loud" in release.kubectl("describe pod kvorum-2"))
+        wait_for("a crash", lambda: "can't be used" in release.kubectl("logs kvorum-2"))
         release.run("helm", "rollback", "kvorum", "--wait")
         release.wait_until_whole()
 

@@ -174,3 +174,12 @@ def test_prepare(  # noqa: PLR0917  # parameters and fixtures
     assert ran.code == {"nothing": 0, "refused": 1, "shrunk": 7}[outcome]
     keep = ["member", "keep", "--drain=15", "kv-0", "kv-1", "kv-2"]
     assert commands == ([keep] if outcome == "shrunk" else [])
+
+
+@pytest.mark.usefixtures("objects")
+def test_a_misspelled_setting_fails_the_job(kvorum: Callable[..., Any]) -> None:
+    """Otherwise it would stop a node."""
+    prepare = "kubernetes", "prepare", "kv", "--replicas=3", "--setting=workers"
+    assert kvorum(*prepare, "--setting=redis_url_file").code == 0
+    ran = kvorum(*prepare, "--setting=wokers")
+    assert (ran.code != 0, "wokers: no such setting" in ran.err) == (True, True)

@@ -92,6 +92,13 @@ spec:
       containers:
         - name: members
           {{- include "kvorum.command" . | nindent 10 }}
-          args: [kubernetes, prepare, {{ $name }}, --replicas={{ .Values.replicas }}]
+          args:
+            - kubernetes
+            - prepare
+            - {{ $name }}
+            - --replicas={{ .Values.replicas }}
+            {{- range $setting, $_ := .Values.settings }}
+            - {{ print "--setting=" $setting | quote }}
+            {{- end }}
           env:
             {{- include "kvorum.clientVariables" . | nindent 12 }}
