@@ -70,7 +70,7 @@ class Node:
         self.machine = ObservedMachine(
             SimpleNamespace(applied_index=9, generation=4, level=2), Path()
         )  # type: ignore[arg-type]  # all that is asked of it
-        self.has_diverged, self.cluster_id = False, ""
+        self.has_diverged, self.cluster_id, self.leaving = False, "", ""
         self.waits_for = "the cluster is not formed yet"
         self.features = Registrations()
         self.reload: Any = None

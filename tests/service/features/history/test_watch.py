@@ -67,6 +67,14 @@ class Server:
         """Write a key without a token, and return the index."""
         return self.apply(commands.KvPut(key.encode(), value, 0))
 
+    def settle(self) -> None:
+        """Wait until the feeds rest. A feed can send a change before the agent's message about it
+        has arrived, and then reads once more.
+        """
+        self.worker.app.extensions["kvorum"].access.reads.barrier()  # it follows that message
+        found = self.feeds._feeds.values()
+        self.worker.until(lambda: all(one._resting and not one._dirty for one in found))
+
     def trim(self) -> None:
         """Keep only 64 KiB of history."""
         self.apply(SetRetention(None, 64 * KIB), *[TrimHistory(0)] * 10)
@@ -196,6 +204,7 @@ def test_streams_share_one_read(guarded: Server, acl: Keeper, reads: list[Any]) 
     secrets = [acl.token(APP, f"p{number}")["SecretID"] for number in range(3)]
     watchers = [guarded.watch("prefix=app/", X_Consul_Token=one) for one in secrets * 100]
     for value in (b"joins them", b"counts"):
+        guarded.settle()
         reads.clear()
         index = guarded.put("app/a", value)
         assert {watcher.next().id for watcher in watchers} == {index}
@@ -310,6 +319,7 @@ def test_hidden_keys_leave_no_trace(guarded: Server, acl: Keeper, reads: list[An
     assert watcher.response.headers["X-Consul-Results-Filtered-By-ACLs"] == "true"
     acl.token(APP, "another")
     assert (guarded.put("app/a"), ["app/a"]) == ((event := watcher.event()).id, event.keys)
+    guarded.settle()
     reads.clear()
     guarded.put("app/secret")
     assert acl.get("/v1/changes")[0] == 200
