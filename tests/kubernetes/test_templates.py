@@ -85,6 +85,11 @@ def test_replicas_change_no_pod() -> None:
     assert [one["ConfigMap/kvorum"]["data"]["expect"] for one in sizes] == ["1", "3", "5"]
 
 
+def test_null_removes_a_setting() -> None:
+    """This is how Helm takes back a value of an earlier upgrade."""
+    assert render("settings.workers=null") == render()
+
+
 def test_all_variables_are_settings() -> None:
     """An unknown variable would stop each node."""
     page = (TOP / "docs/settings.md").read_text()

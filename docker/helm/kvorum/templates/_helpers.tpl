@@ -62,6 +62,15 @@ labels:
   app.kubernetes.io/managed-by: {{ $.Release.Service }}
 {{- end -}}
 
+{{/* The settings as JSON. Helm's way to remove one is to set it to null. */}}
+{{- define "kvorum.settings" -}}
+{{- $settings := dict -}}
+{{- range $name, $value := .Values.settings -}}
+{{- if not (kindIs "invalid" $value) }}{{ $_ := set $settings $name $value }}{{ end -}}
+{{- end -}}
+{{- toJson $settings -}}
+{{- end -}}
+
 {{/* A value as text. Helm would print a large number from a file as 1e+06. */}}
 {{- define "kvorum.text" -}}
 {{- kindIs "string" . | ternary . (toJson .) -}}

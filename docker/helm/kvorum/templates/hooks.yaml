@@ -97,7 +97,7 @@ spec:
             - prepare
             - {{ $name }}
             - --replicas={{ .Values.replicas }}
-            {{- range $setting, $_ := .Values.settings }}
+            {{- range $setting, $_ := include "kvorum.settings" . | fromJson }}
             - {{ print "--setting=" $setting | quote }}
             {{- end }}
           env:

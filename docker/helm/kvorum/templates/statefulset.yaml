@@ -99,7 +99,7 @@ spec:
             # For commands in `kubectl exec`, which could read this file anyway.
             - name: KVORUM_HTTP_TOKEN_FILE
               value: /secrets/token/token
-            {{- range $setting, $value := merge $fixed .Values.settings }}
+            {{- range $setting, $value := merge $fixed (include "kvorum.settings" . | fromJson) }}
             - name: KVORUM_{{ upper $setting }}
               value: {{ include "kvorum.text" $value | quote }}
             {{- end }}
