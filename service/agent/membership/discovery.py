@@ -379,7 +379,9 @@ class Discovery:
             and (response.id, response.address) == (node, address)
         }
         seen_at = [one.reached.get(own.id) for one in filter(None, responses.values())]
-        if own.address in seen_at or not self._others():
+        # The only voter can't wait for a learner, which may need this address to finish joining.
+        is_alone = not seen_at and len(self._server.status().configuration.voter_ids) == 1
+        if own.address in seen_at or is_alone:
             confirmed[own.id] = own.address
         for member in self._server.status().configuration.members:
             if confirmed.get(member.id, member.address) != member.address:

@@ -129,3 +129,24 @@ def test_a_removed_node_returns_although_all_addresses_have_changed() -> None:
         assert await pods.settle() == first
 
     run(scenario)
+
+
+def test_the_only_voter_records_its_address_while_its_learner_is_silent() -> None:
+    """A joining learner can't confirm the address, and needs it to finish joining."""
+
+    async def scenario(cluster: AgentCluster) -> None:
+        pods = Pods(cluster)
+        old = pods.start("a", expect="1")
+        await pods.settle()
+        learner = pods.start("b", expect="1", join_as="learner")
+        await until(lambda: len(old.server.status().peers) == 1, "b was added")
+        for node in (learner, old):
+            await node.stop()
+        del pods.running["b"]
+        a = await settled(pods.start("a", expect="1", data_dir=old.flags["data_dir"]))
+        await until(
+            lambda: a.server.status().configuration.voters[0].address == a.address,
+            "the configuration has the new address",
+        )
+
+    run(scenario)
