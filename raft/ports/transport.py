@@ -1,7 +1,7 @@
 """The interface for messages between nodes."""
 
 from collections.abc import Mapping
-from typing import Protocol
+from typing import Protocol, runtime_checkable
 
 from raft.core.messages import InstallSnapshot, Message
 from raft.core.model import NodeId
@@ -83,4 +83,18 @@ class Transport(Protocol):
 
     async def stop(self) -> None:
         """Stop listening, and drop all queued messages."""
+        ...
+
+
+@runtime_checkable
+class Connecting(Protocol):
+    """An optional part of a :class:`Transport` that uses connections."""
+
+    def ensure_connection(self, peer: NodeId) -> bool:
+        """Return whether the connection for bulk messages to a peer is open. If it is not, begin to
+        open it. This method never blocks.
+
+        A follower forwards proposals only over an open connection. So if the leader has failed,
+        they have certainly not left the node, and can wait for the next leader.
+        """
         ...

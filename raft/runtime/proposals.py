@@ -2,9 +2,9 @@
 
 Each batch is in one of three states:
 
-* *held*: the batch was not sent yet, because no leader is known, the leader is transferring its
-  leadership, or too many forwarded batches are unanswered. The node can still send the batch until
-  the batch's deadline.
+* *held*: the batch was not sent yet, because no leader is known or connected, the leader is
+  transferring its leadership, or too many forwarded batches are unanswered. The node can still send
+  the batch until the batch's deadline.
 * *forwarded*: the batch was sent to the leader. The leader may already have appended the batch. So
   the node sends the batch a second time only if the leader has refused it and allows another
   attempt.
@@ -22,6 +22,7 @@ further limits for the number and the total size of forwarded batches, because a
 transport would drop batches.
 """
 
+import math
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -79,6 +80,8 @@ class Batch:
     :ivar deadline: the time at which the caller gets an error if there is still no result.
         ``began`` is the time of the call. Both times are in seconds of the event loop's clock.
     :ivar size: the size of the batch in bytes, including the overhead of each entry.
+    :ivar attempt_deadline: an earlier deadline after a change of leader. It ends if the batch is
+        held again.
     """
 
     context: int
@@ -87,6 +90,11 @@ class Batch:
     deadline: float
     began: float
     size: int = 0
+    attempt_deadline: float = math.inf
+
+    def is_late(self, now: float) -> bool:
+        """Whether the node stops waiting for the results of this batch."""
+        return self.deadline <= now or self.attempt_deadline <= now
 
 
 @dataclass(slots=True)
@@ -153,6 +161,7 @@ class Proposals:
         :param first: whether to put the batch before all other held batches.
         """
         self._held_bytes += batch.size
+        batch.attempt_deadline = math.inf
         if first:
             self._held.appendleft(batch)
         else:
@@ -293,7 +302,7 @@ class Proposals:
             *(pair[1] for pair in self._forwarded.values()),
             *(waiting.batch for waiting in self._in_log),
         ):
-            batch.deadline = min(batch.deadline, now + self._patience)
+            batch.attempt_deadline = min(batch.attempt_deadline, now + self._patience)
 
     def unreachable(self, peer: NodeId) -> None:
         """Report an error for the batches that were forwarded to ``peer``, because the connection
@@ -318,18 +327,18 @@ class Proposals:
             for batch in late:
                 batch.settle(too_late(batch, now, leader))
         for context in [
-            context for context, (_, batch) in self._forwarded.items() if batch.deadline <= now
+            context for context, (_, batch) in self._forwarded.items() if batch.is_late(now)
         ]:
             if (forwarded := self._back(context)) is not None:
                 self._give_up(forwarded, now)
         for context in [
-            context for context, batch in self._submitted.items() if batch.deadline <= now
+            context for context, batch in self._submitted.items() if batch.is_late(now)
         ]:
             self._give_up(self._submitted.pop(context), now)
-        if any(waiting.batch.deadline <= now for waiting in self._in_log):
-            expired = [waiting for waiting in self._in_log if waiting.batch.deadline <= now]
+        if any(waiting.batch.is_late(now) for waiting in self._in_log):
+            expired = [waiting for waiting in self._in_log if waiting.batch.is_late(now)]
             self._in_log = deque(
-                waiting for waiting in self._in_log if waiting.batch.deadline > now
+                waiting for waiting in self._in_log if not waiting.batch.is_late(now)
             )
             for waiting in expired:
                 self._give_up(waiting.batch, now)
@@ -369,5 +378,5 @@ def too_late(batch: Batch, now: float, leader: NodeId | None) -> Rejected:
         return NotLeader()
     return DeadlinePassed(
         f"the batch was not sent in {round(now - batch.began, 1):g} s, because the leader {leader}"
-        " accepted no more proposals"
+        " accepted no more proposals, or could not be reached"
     )

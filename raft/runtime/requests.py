@@ -21,7 +21,7 @@ from raft.errors import (
     Rejected,
     TransferInProgress,
 )
-from raft.ports.transport import Transport
+from raft.ports.transport import Connecting, Transport
 from raft.runtime.admission import (
     Precede,
     Stamp,
@@ -82,6 +82,7 @@ class Requests:
         self.stamp = stamp
         self._precede = precede
         self._transport = transport
+        self._connecting = transport if isinstance(transport, Connecting) else None
         self._holds_lease = holds_lease
         self._apply_now = apply_now
         self._schedule = schedule
@@ -249,9 +250,7 @@ class Requests:
         if not leads and not config.forwarding:
             batch.settle(NotLeader(self._node.leader))
             return True
-        if self._contact.is_lost(self._node.leader) or (
-            not leads and not self._proposals.may_forward(batch.size, config.inflight_bytes_max)
-        ):
+        if not leads and not self._may_forward(batch):
             return False
         try:
             commands = batch.commands
@@ -269,3 +268,13 @@ class Requests:
             self._proposals.forwarded(batch, self._node.leader)
         self._schedule()
         return True
+
+    def _may_forward(self, batch: Batch) -> bool:
+        """Whether a batch would probably reach the leader. A lost one has an unknown outcome."""
+        leader = self._node.leader
+        return (
+            leader is not None
+            and not self._contact.is_lost(leader)
+            and self._proposals.may_forward(batch.size, self._node.config.inflight_bytes_max)
+            and (self._connecting is None or self._connecting.ensure_connection(leader))
+        )

@@ -122,6 +122,11 @@ class HttpTransport:
                     spawn=self._spawn,
                 )
 
+    def ensure_connection(self, peer: NodeId) -> bool:
+        """See :class:`raft.ports.transport.Connecting`."""
+        known = self._peers.get(peer)
+        return known is not None and known.bulk.ensure_connection() is not None
+
     def send(self, messages: tuple[Message, ...]) -> None:
         """Queue messages for their recipients. The messages are sent at the end of this turn of the
         event loop.

@@ -185,6 +185,12 @@ class Lane:
             self._flush_due = True
             self._loop.call_soon(self._flush)
 
+    def ensure_connection(self) -> ClientConnection | None:
+        """Return the connection. If there is none, begin to open one, and return None."""
+        if self._connection is None and self._dial_task is None:
+            self._dial_task = self._spawn(self._dial())
+        return self._connection
+
     def silent_seconds(self, now: float) -> float:
         """How long the lane has been waiting for a response, in seconds. 0 if all requests were
         answered.
@@ -245,10 +251,7 @@ class Lane:
         self._flush_due = False
         if self._closed or not self._queue:
             return
-        connection = self._connection
-        if connection is None:
-            if self._dial_task is None:
-                self._dial_task = self._spawn(self._dial())
+        if (connection := self.ensure_connection()) is None:
             return
         while (
             self._queue
@@ -304,6 +307,9 @@ class Lane:
         finally:
             self._dial_task = None
         self._redial_seconds = 0.0
+        if not connection.is_open:  # it has ended together with the first response
+            self._fail("connection lost: closed by the peer")
+            return
         self._connection, self._version = connection, version
         self._used = self._loop.time()
         self._flush()

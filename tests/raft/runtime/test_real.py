@@ -191,6 +191,23 @@ def test_a_stopped_leader_is_replaced_and_catches_up(scenario: Tell) -> None:
     scenario(story)
 
 
+def test_a_proposal_after_the_leader_has_died_waits_for_the_next(scenario: Tell) -> None:
+    """The follower still believes in the old leader, but its proposal can't have left the node."""
+
+    async def story(servers: RealServers) -> None:
+        leader = await servers.led()
+        follower = servers.running[next(name for name in NAMES if name != leader)]
+        dead, own = servers.running[leader].driver, follower.driver._transport
+        dead.stop()  # without a handover
+        await dead._transport.stop()
+        await until(lambda: not own._peers[leader].bulk._connection, "the connection has ended")
+        await follower.propose([b"once"])
+        await servers.stop(leader)
+        await servers.hold([b"once"])
+
+    scenario(story)
+
+
 def test_a_follower_far_behind_gets_a_snapshot_over_http(scenario: Tell) -> None:
     """A follower that missed more than the log holds gets the state in pieces, then the rest, and
     keeps both.

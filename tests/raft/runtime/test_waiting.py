@@ -157,6 +157,18 @@ def test_deadlines_in_every_place() -> None:
     assert proposals.waiting == 1
 
 
+def test_a_batch_that_the_old_leader_refuses_gets_its_full_time_again() -> None:
+    """The shorter wait after a change of leader applies only to the attempt that was under way."""
+    proposals, told = Proposals(1.0), Told()
+    proposals.forwarded(refused := batch(1, told), "b")
+    proposals.leadership_moved(5.0)
+    assert proposals.answered(ProposeResponse("b", "a", 1, 1, (), retry=True)) is refused
+    proposals.hold(refused)
+    proposals.forwarded(proposals.next_held(), "c")
+    proposals.expire(9.9)
+    assert told.outcomes == []
+
+
 def test_a_broken_connection_ends_what_was_sent_over_it() -> None:
     """Only batches forwarded to that peer are unknown."""
     proposals, gone, there = Proposals(1.0), Told(), Told()

@@ -17,10 +17,12 @@ from raft.testing.contracts.transport_doubles import (
     snapshot_message,
     until,
 )
+from raft.transport.client_connection import frame_request
 from raft.transport.dialer import Dialer
 from raft.transport.http_client import Caller, call
 from raft.transport.http_server import MESSAGES_PATH
 from raft.transport.resolver import Resolver
+from raft.transport.versions import answer_versions
 
 
 def open_files() -> int:
@@ -84,6 +86,25 @@ def test_bad_addresses_are_reported(address: str, single: Any) -> None:
         await transport.stop()
 
     asyncio.run(scenario(), debug=True)
+
+
+def test_a_connection_that_ends_with_its_handshake_is_not_used(single: Any) -> None:
+    """Otherwise proposals would be forwarded into it until a time limit has passed."""
+
+    async def greet_and_close(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.readuntil(b"\r\n\r\n")
+        head = b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: "
+        writer.write(frame_request(head, answer_versions()))
+        writer.close()
+
+    async def scenario() -> None:
+        async with await asyncio.start_server(greet_and_close, "127.0.0.1", 0) as peer:
+            transport, recorder = await single(f"127.0.0.1:{peer.sockets[0].getsockname()[1]}")
+            assert not transport.ensure_connection("b")
+            await until(lambda: recorder.lost, "the loss is reported")
+            await transport.stop()
+
+    asyncio.run(scenario())
 
 
 def test_call_reports_every_failure_as_oserror(raw_peer: Any) -> None:
