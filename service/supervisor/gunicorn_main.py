@@ -4,10 +4,38 @@ gunicorn's own command adds the current directory to the module path, even with 
 file in this directory could then replace a module of kvorum or of the standard library.
 """
 
+import math
+import time
+
+from gunicorn.app.base import BaseApplication
 from gunicorn.app.wsgiapp import WSGIApplication
+from gunicorn.arbiter import Arbiter
+
+PAUSE_SECONDS_MIN = 5.0
+"""gunicorn checks its workers every second. After such a gap, it has itself stood still."""
 
 
-class Application(WSGIApplication):  # type: ignore[misc]  # gunicorn has no types
+class PauseAwareArbiter(Arbiter):  # type: ignore[misc]  # gunicorn has no types
+    """gunicorn's main process. It kills no worker for a pause of the whole container or machine."""
+
+    _checked_at = math.inf
+
+    def murder_workers(self) -> None:
+        """Kill the workers that are blocked. After a pause, their time limits begin again."""
+        now = time.monotonic()
+        if now - self._checked_at >= PAUSE_SECONDS_MIN:
+            for worker in self.WORKERS.values():
+                worker.tmp.notify()
+        self._checked_at = now
+        super().murder_workers()
+
+
+class _Runner(BaseApplication):  # type: ignore[misc]  # gunicorn has no types
+    def run(self) -> None:
+        PauseAwareArbiter(self).run()
+
+
+class Application(WSGIApplication, _Runner):  # type: ignore[misc]  # gunicorn has no types
     """gunicorn's command, without the change of the module path."""
 
     def chdir(self) -> None:

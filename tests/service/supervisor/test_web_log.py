@@ -1,12 +1,16 @@
-"""The web server's log: its own lines, and none for a request. Its module path."""
+"""The web server's log: its own lines, and none for a request. Its module path and watchdog."""
 
 import subprocess
+import time
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from gunicorn import glogging
 from gunicorn.config import Config
+from gunicorn.workers.workertmp import WorkerTmp
 
+from service.supervisor.gunicorn_main import PauseAwareArbiter
 from service.supervisor.node import WEB_ARGV
 
 
@@ -37,3 +41,16 @@ def test_the_current_directory_is_not_on_the_module_path(tmp_path: Path) -> None
         [*WEB_ARGV, "--check-config"], cwd=tmp_path, env=environ, capture_output=True, check=False
     )
     assert done.returncode == 0, done.stderr
+
+
+def test_a_pause_of_the_machine_kills_no_worker(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A worker that stays silent while the watchdog runs is still killed."""
+    arbiter, now = object.__new__(PauseAwareArbiter), 0
+    worker = Mock(tmp=WorkerTmp(Config()), aborted=False)
+    vars(arbiter).update(WORKERS={1: worker}, timeout=30, log=Mock(), kill_worker=Mock())
+    monkeypatch.setattr(time, "monotonic", lambda: now)
+    worker.tmp.notify()
+    for now in (1, *range(41, 73)):
+        arbiter.murder_workers()
+        assert arbiter.kill_worker.called == (now == 72)
+    worker.tmp.close()
