@@ -46,7 +46,7 @@ class DiskSpace:
             else 0
         )
         if self._times:
-            await asyncio.sleep(min(POLL_SECONDS * 2**self._times, PAUSE_SECONDS_MAX))
+            await asyncio.sleep(min(POLL_SECONDS * 2 ** min(self._times, 16), PAUSE_SECONDS_MAX))
         while not await asyncio.to_thread(has_room, self._directory):  # noqa: ASYNC110 - there is no event for free disk space
             await asyncio.sleep(POLL_SECONDS)
         self._went_on = loop.time()

@@ -105,8 +105,10 @@ def test_failures_are_counted_and_retried_after_growing_pauses(leader: Leader) -
         "backup_failures_total": 3,
     }
     assert leader.schedule.report()["backup"]["failure"] == "no room"
-    leader.outcome = Outcome("b.snap")
     assert leader.tries_after(40)
+    assert all(leader.tries_after(tasks.RETRY_SECONDS_MAX) for _ in range(1_030))
+    leader.outcome = Outcome("b.snap")
+    assert leader.tries_after(tasks.RETRY_SECONDS_MAX)
     expected = {"last": "/backups/b.snap", "age_seconds": 0, "failure": ""}
     assert leader.schedule.report() == {"backup": expected}
 

@@ -1,0 +1,141 @@
+"""Each loop that reconnects works again after many failures in a row, and leaks no file.
+
+The tests of the Redis cache and of the backup schedule do the same for their loops.
+"""
+
+import asyncio
+import os
+import socket
+from collections.abc import Callable
+from dataclasses import replace
+from itertools import count, islice
+from pathlib import Path
+from threading import current_thread
+from typing import Any
+
+import pytest
+
+import kvorum
+from kvorum.history import watch
+from raft.testing.contracts.transport_doubles import control
+from raft.transport.http_client import call
+from raft.transport.versions import VERSIONS_PATH
+from service.agent.integrity import full_disk
+from service.ipc import client as agent_client
+from tests.raft.transport.conftest import PATIENT, HttpWorld, opened
+from tests.support.cluster import wait_until
+from tests.support.live_shop import QUICK, App
+from tests.support.trial_node import PREFIX, TrialNode
+
+pytestmark = pytest.mark.slow
+
+FAILURES = 1_030
+"""Enough for a pause that doubles without a limit to overflow a float."""
+
+
+def open_files() -> int:
+    """The number of files and sockets of this process."""
+    return len(os.listdir("/proc/self/fd"))  # noqa: PTH208 - only the number matters
+
+
+def failing_lookups(port: int) -> Callable[..., Any]:
+    """Replace ``getaddrinfo``: at first, the name is unknown or leads to a closed port, in turn."""
+    real, attempts = socket.getaddrinfo, count()
+
+    def look_up(host: str, asked: int, *others: Any, **options: Any) -> Any:
+        if asked == port and (attempt := next(attempts)) < 2 * FAILURES:
+            if attempt % 2:
+                raise socket.gaierror(socket.EAI_AGAIN, "no name server")
+            asked = 1
+        return real(host, asked, *others, **options)
+
+    return look_up
+
+
+@pytest.mark.parametrize("outside_raft", [False, True])
+def test_a_peer_is_reached_again(monkeypatch: pytest.MonkeyPatch, outside_raft: bool) -> None:
+    """This covers Raft's messages, other calls between nodes, and their name lookups."""
+    limits = replace(PATIENT, control=replace(PATIENT.control, redial_seconds_max=0))
+
+    async def scenario() -> None:
+        async with opened(HttpWorld(limits)) as world:
+            address, files = world.addresses["b"], open_files()
+            monkeypatch.setattr(socket, "getaddrinfo", failing_lookups(int(address.split(":")[1])))
+            if outside_raft:
+                for _ in range(2 * FAILURES):
+                    with pytest.raises((socket.gaierror, ConnectionRefusedError)):
+                        await call(address, VERSIONS_PATH, b"", 60)
+                assert (await call(address, VERSIONS_PATH, b"", 60))[0] == 200
+            else:
+                send, message = world.transports["a"].send, control("a", "b", 1)
+                arrived = asyncio.Event()
+                world.recorders["b"].receive = lambda _messages: arrived.set()
+                world.recorders["a"].unreachable = lambda _peer: send((message,))
+                send((message,))
+                await asyncio.wait_for(arrived.wait(), 120)
+            assert open_files() <= files + 2  # both ends of one connection
+
+    asyncio.run(scenario())
+
+
+def test_a_worker_reaches_its_agent_again(worker: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The socket is missing meanwhile."""
+    real, attempts, files = agent_client.connect, count(), open_files()
+    monkeypatch.setattr(agent_client, "RECONNECT_SECONDS_MAX", 0)
+    monkeypatch.setattr(
+        agent_client, "connect", lambda path: real(path if next(attempts) >= FAILURES else "/gone")
+    )
+    worker.agent.drop()
+    worker.until(lambda: worker.client.connection == 2)
+    assert worker.client.barrier()
+    assert open_files() <= files
+
+
+def test_a_watch_continues(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A node refuses it meanwhile."""
+    monkeypatch.setattr(watch, "PAUSE_SECONDS_MAX", 0)
+    with TrialNode(pool_size=1) as node, kvorum.Client(node.url, environ={}) as client:
+        node.refused, files, changes = ("/",), open_files(), client.watch(since=1)
+        events = changes.events()
+        assert {type(event) for event in islice(events, FAILURES)} == {kvorum.Disconnected}
+        node.refused = ()
+        assert next(events) == kvorum.Heartbeat(1)
+        wait_until(lambda: open_files() <= files + 3, "only the stream is open")
+        events.close()
+
+
+def test_live_settings_follow_and_report_again(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    """The connections of both loops are refused meanwhile."""
+    real, failures = socket.getaddrinfo, {"kvorum-settings": 0, "kvorum-reports": 0}
+
+    def look_up(host: str, port: int, *others: Any) -> Any:
+        if failures.get(thread := current_thread().name, FAILURES) < FAILURES:
+            failures[thread], port = failures[thread] + 1, 1
+        return real(host, port, *others)
+
+    monkeypatch.setattr(socket, "getaddrinfo", look_up)
+    timings = replace(QUICK, pause_seconds=0, report_seconds=0.001)
+    with TrialNode(pool_size=1) as node, kvorum.Client(node.url, environ={}) as client:
+        files = open_files()
+        with kvorum.settings(App, PREFIX, client=client, copy_dir=tmp_path, timings=timings):
+            index = node.write(pool_size=2)
+            wait_until(lambda: set(failures.values()) == {FAILURES}, "the outage ends", 120)
+            node.reported(lambda report: report["Index"] == index)
+            wait_until(lambda: open_files() <= files + 5, "only a stream and a report are open")
+
+
+def test_a_disk_may_be_full_again_and_again(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    """The growing pause does not overflow."""
+    monkeypatch.setattr(full_disk, "PAUSE_SECONDS_MAX", 0)
+    monkeypatch.setattr(full_disk, "has_room", lambda _directory: True)
+
+    async def scenario() -> None:
+        space = full_disk.DiskSpace(tmp_path)
+        for _ in range(FAILURES):
+            await space.wait()
+
+    asyncio.run(scenario())
