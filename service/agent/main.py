@@ -213,6 +213,8 @@ class Agent:
             self._certificates,
             self._config.tick_ms,
         )
+        for handler in logging.getLogger().handlers:
+            handler.addFilter(node.raft_log)
         context = FeatureContext(node, self._reloading, self._state, registered)
         for register in self._features:
             register(context)

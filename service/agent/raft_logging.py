@@ -54,15 +54,29 @@ class RaftEventLog:
     def __init__(self, clock: Callable[[], float] = time.time) -> None:
         self._clock = clock
         self._latest: dict[type, tuple[float, str]] = {}
+        self._names: dict[str, str] = {}
 
     def note(self, observation: Observation, configuration: Configuration) -> None:
         """Log an event; see :func:`describe`."""
+        self._names |= {member.id: member.name for member in configuration.members}
         text = describe(observation, configuration)
         if isinstance(observation, CommitStalled | OlderCopyNoticed):
             self._latest[type(observation)] = self._clock(), text
             log.warning("%s", text)
         else:
             log.info("%s", text)
+
+    def with_names(self, text: str) -> str:
+        """Replace the ids of present and former members in a text of the library by their names."""
+        for node, name in tuple(self._names.items()):
+            text = text.replace(node, name)
+        return text
+
+    def filter(self, record: logging.LogRecord) -> bool:
+        """A filter for a log handler. It passes all lines, those of the library with names."""
+        if record.name.startswith("raft."):
+            record.msg, record.args = self.with_names(record.getMessage()), ()
+        return True
 
     @property
     def warnings(self) -> list[str]:

@@ -16,7 +16,8 @@ from service.agent.apply_batching import ApplyBatching
 from service.agent.feature_context import Registrations
 from service.agent.log_stream import LogStream
 from service.agent.node_context import NodeContext
-from service.agent.pacing import SHORT_BYTES_MAX, Pacing, is_long_log
+from service.agent.writes import resending
+from service.agent.writes.pacing import SHORT_BYTES_MAX, Pacing, is_long_log
 from service.domain.levels import FIRST
 from service.domain.results import failure
 from service.ipc import membership, protocol
@@ -279,27 +280,50 @@ class WorkerRequests:
         commands: list[bytes],
         done: Callable[[], None] | None = None,
     ) -> None:
+        since, deadline = self._machine.store.data_index, time.monotonic() + self._patience
+
         def settle(outcome: Sequence[bytes] | RaftError) -> None:
             if done is not None:
                 done()
-            if isinstance(outcome, RaftError):
-                worker.send(protocol.Failed(ids, _kind(outcome), self._explain(str(outcome))))
-                return
-            for id_, result in zip(ids, outcome, strict=True):
-                if (failed := failure(result)) is not None:
-                    text = (
-                        f"the command at index {failed.index} failed, nothing was changed:"
-                        f" {failed.reason}"
-                    )
-                    worker.send(protocol.Failed([id_], FAILED, text))
-            # The list includes results of failed commands. The worker ignores these results,
-            # because it has already completed the requests with the error.
-            worker.send(protocol.Results(ids, list(outcome)))
+            if isinstance(outcome, RaftError) and outcome.outcome is Outcome.UNKNOWN:
+                again = resending.guarded(dict(zip(ids, commands, strict=True)), since)
+                if again:
+                    self._keep(self._resend(worker, again, outcome, deadline))
+                if others := [id_ for id_ in ids if id_ not in again]:
+                    self._respond(worker, others, outcome)
+            else:
+                self._respond(worker, ids, outcome)
 
         try:
             self._running.driver.requests.propose(commands, settle)
         except RaftError as error:
             settle(error)
+
+    async def _resend(
+        self, worker: WorkerLink, commands: dict[int, bytes], doubt: RaftError, deadline: float
+    ) -> None:
+        results = await resending.resend(self._server, commands, deadline) if self._server else {}
+        if results:
+            self._respond(worker, [*results], [*results.values()])
+        if unknown := [id_ for id_ in commands if id_ not in results]:
+            self._respond(worker, unknown, doubt)
+
+    def _respond(
+        self, worker: WorkerLink, ids: list[int], outcome: Sequence[bytes] | RaftError
+    ) -> None:
+        if isinstance(outcome, RaftError):
+            worker.send(protocol.Failed(ids, _kind(outcome), self._explain(str(outcome))))
+            return
+        for id_, result in zip(ids, outcome, strict=True):
+            if (failed := failure(result)) is not None:
+                text = (
+                    f"the command at index {failed.index} failed, nothing was changed:"
+                    f" {failed.reason}"
+                )
+                worker.send(protocol.Failed([id_], FAILED, text))
+        # The list includes results of failed commands. The worker ignores these results, because it
+        # has already completed the requests with the error.
+        worker.send(protocol.Results(ids, list(outcome)))
 
     def _barrier(self, worker: WorkerLink, id_: int, *, lease: bool) -> None:
         def settle(outcome: int | RaftError) -> None:
@@ -367,7 +391,10 @@ class WorkerRequests:
         worker.send(protocol.Reloaded(id_, list(await self._reload_settings())))
 
     def _explain(self, error: str) -> str:
-        """If no leader is known, add the likely cause to an error: the unreachable members."""
+        """Name the members in an error. If no leader is known, add the likely cause: the
+        unreachable members.
+        """
+        error = self._node.raft_log.with_names(error)
         if self._server is not None and self._server.leader is not None:
             return error
         return "; ".join([error, *self._node.warnings()])

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from service.agent import pacing
+from service.agent.writes import pacing
 from service.ipc import protocol
 from tests.support.agent.fake_workers import Node, run
 

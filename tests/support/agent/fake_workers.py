@@ -10,6 +10,7 @@ from raft.errors import NotLeader, RaftError
 from service.agent.feature_context import Registrations
 from service.agent.machine import ObservedMachine
 from service.agent.node_context import NodeContext
+from service.agent.raft_logging import RaftEventLog
 from service.agent.worker_requests import WorkerRequests
 from service.ipc import protocol
 
@@ -68,10 +69,11 @@ class Node:
 
     def __init__(self, patience: float = 5.0) -> None:
         self.machine = ObservedMachine(
-            SimpleNamespace(applied_index=9, generation=4, level=2), Path()
+            SimpleNamespace(applied_index=9, data_index=109, generation=4, level=2), Path()
         )  # type: ignore[arg-type]  # all that is asked of it
         self.has_diverged, self.cluster_id, self.leaving = False, "", ""
         self.waits_for = "the cluster is not formed yet"
+        self.raft_log = RaftEventLog()
         self.features = Registrations()
         self.reload: Any = None
         self.requests = WorkerRequests(

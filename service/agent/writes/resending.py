@@ -1,0 +1,65 @@
+"""Sends writes with an idempotency key again if their outcome is unknown, so that a failed leader
+costs their clients only a wait. No other write is ever sent twice (decision 5).
+"""
+
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+
+from msgspec.structs import replace
+
+from raft.errors import Outcome, RaftError
+from raft.runtime.server import RaftServer
+from service.domain import codec
+from service.domain.commands import Checked, Command, Once, Permitted
+from service.domain.results import UNCHECKED, acl_moved, failure
+from service.errors import CommandInvalid, CommandUnknown
+
+ATTEMPTS_MAX = 4
+"""Limits the log entries of a write whose result can't arrive, for example because of its size."""
+
+
+def guarded(commands: Mapping[int, bytes], since: int) -> dict[int, bytes]:
+    """Select the commands with an idempotency key, and add the guard of ``X-Kvorum-Since``.
+
+    :param commands: encoded commands, by the ids of their requests.
+    :param since: the data index that this node had applied before the first attempt.
+    """
+    found = {}
+    for id_, encoded in commands.items():
+        with suppress(CommandInvalid, CommandUnknown):
+            if command := _with_guard(codec.decode(codec.stamp(encoded, 0))[1], since):
+                found[id_] = codec.encode(command)
+    return found
+
+
+def _with_guard(command: Command, since: int) -> Command | None:
+    if isinstance(command, Once):
+        return replace(command, since=since if command.since is None else min(since, command.since))
+    if isinstance(command, Permitted | Checked) and (inner := _with_guard(command.command, since)):
+        return replace(command, command=inner)
+    return None
+
+
+async def resend(
+    server: RaftServer, commands: Mapping[int, bytes], deadline: float
+) -> dict[int, bytes]:
+    """Propose the commands from :func:`guarded`, and return the results that decide their writes.
+
+    A refusal says nothing about the first attempt, so the outcome of such a write stays unknown.
+
+    :param deadline: in seconds of the monotonic clock.
+    """
+    for _ in range(ATTEMPTS_MAX):
+        try:
+            results = await server.propose([*commands.values()], deadline - time.monotonic())
+        except RaftError as error:
+            if error.outcome is not Outcome.UNKNOWN:
+                break
+        else:
+            return {
+                id_: result
+                for id_, result in zip(commands, results, strict=True)
+                if not (acl_moved(result) or result == UNCHECKED or failure(result))
+            }
+    return {}
