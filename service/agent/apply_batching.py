@@ -59,16 +59,9 @@ class ApplyBatching:
     """See the module's docstring. All methods run on the event loop's thread.
 
     :param clock: returns the time in seconds.
-    :param is_urgent: returns whether a feature needs each change at once, as a cache does. The node
-        then does not gather, because a feature learns of a change only when it is applied.
     """
 
-    def __init__(
-        self,
-        clock: Callable[[], float] = time.monotonic,
-        is_urgent: Callable[[], bool] = lambda: False,
-    ) -> None:
-        self._is_urgent = is_urgent
+    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
         self._backlog: Backlog | None = None
         self._subscribed: set[Hashable] = set()
@@ -113,6 +106,6 @@ class ApplyBatching:
         for watched in self._watched.values():
             if watched.includes_any(keys):
                 return 0.0
-        if self._streamed <= STREAM_ENTRIES or self._is_urgent():
+        if self._streamed <= STREAM_ENTRIES:
             return usual
         return GATHER_SECONDS

@@ -7,8 +7,8 @@ cluster. All functions of a feature run on the event loop's thread, and must not
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterator
-from contextlib import ExitStack, contextmanager
+from collections.abc import Awaitable, Callable, Collection, Coroutine
+from contextlib import ExitStack
 from dataclasses import dataclass, field
 from sqlite3 import Connection
 from typing import Any, TypeVar
@@ -46,7 +46,6 @@ class Registrations:
     peer_routes: dict[str, SyncRoute] = field(default_factory=dict)
     metrics: list[Callable[[], dict[str, float]]] = field(default_factory=list)
     reports: list[Callable[[], dict[str, Any]]] = field(default_factory=list)
-    urgent: list[Callable[[], bool]] = field(default_factory=list)
 
     def numbers(self) -> dict[str, float]:
         """The values of all features for ``/metrics``."""
@@ -55,10 +54,6 @@ class Registrations:
     def report(self) -> dict[str, Any]:
         """The fields that features add to the node's report."""
         return {name: value for read in self.reports for name, value in read().items()}
-
-    def is_urgent(self) -> bool:
-        """Whether a feature needs each change at once."""
-        return any(needs() for needs in self.urgent)
 
 
 class FeatureContext:
@@ -102,7 +97,7 @@ class FeatureContext:
                 return
             loop, wakeup, names = asyncio.get_running_loop(), asyncio.Event(), frozenset(tables)
 
-            def notice(changes: Changes, _stamp_ms: int) -> None:
+            def notice(changes: Changes) -> None:
                 if not wakeup.is_set() and (
                     changes.everything or not names.isdisjoint(changes.tables)
                 ):
@@ -111,7 +106,8 @@ class FeatureContext:
             with ExitStack() as stack:
                 stack.callback(server.observe(lambda _: wakeup.set()))
                 if names:
-                    stack.enter_context(self.subscribe(notice))
+                    self.node.machine.listeners.append(notice)
+                    stack.callback(self.node.machine.listeners.remove, notice)
                 await repeat_on_leader(
                     server,
                     step,
@@ -197,32 +193,6 @@ class FeatureContext:
         A task that compares stored times with the clock must do nothing while this is False.
         """
         return self.node.discovery is not None and self.node.discovery.clock_agrees()
-
-    @contextmanager
-    def subscribe(
-        self,
-        on_changes: Callable[[Changes, int], None],
-        *,
-        on_reload: Callable[[Settings], None] = lambda _: None,
-        is_urgent: Callable[[], bool] = lambda: False,
-    ) -> Iterator[None]:
-        """Follow the changes of the state during a ``with`` block in a task.
-
-        :param on_changes: called **on the apply thread** after each batch; see
-            :attr:`service.agent.machine.ObservedMachine.listeners`.
-        :param on_reload: called with the new settings after each reload.
-        :param is_urgent: while this function returns True, the node does not gather puts before it
-            applies them (decision 44).
-        """
-        self.node.machine.listeners.append(on_changes)
-        self._reloading.listeners.append(on_reload)
-        self._registrations.urgent.append(is_urgent)
-        try:
-            yield
-        finally:
-            self.node.machine.listeners.remove(on_changes)
-            self._reloading.listeners.remove(on_reload)
-            self._registrations.urgent.remove(is_urgent)
 
 
 Register = Callable[[FeatureContext], None]

@@ -17,7 +17,7 @@ from raft.errors import EntryUnknown, MachineFailed, StorageCorrupt, StorageFull
 from raft.ports.machine import Capture, StateMachine
 from raft.storage.driver_failures import DRIVER_ERRORS, from_driver
 from raft.storage.failures import RESTORE_HINT
-from service.domain.codec import STAMP_BYTES, is_check
+from service.domain.codec import is_check
 from service.domain.results import CommandFailed
 from service.errors import StateDamaged, StateUnreadable, UpgradeNeeded
 from service.store.changes import Changes
@@ -100,9 +100,7 @@ class ObservedMachine(StateMachine):
     :ivar changes: the queue through which the event loop receives the changes. The thread that
         applies log entries adds the changes to this queue.
     :ivar digests: computes a digest of the state for each check in the log.
-    :ivar listeners: functions that are called after each applied batch of log entries. Their
-        arguments are the changes and the leader's timestamp of the last command (0 if the batch has
-        no command).
+    :ivar listeners: functions that the apply thread calls with the changes of each batch.
     """
 
     def __init__(
@@ -116,7 +114,7 @@ class ObservedMachine(StateMachine):
         self._data_dir = data_dir
         self.changes: deque[Changes] = deque()
         self.digests = Digests()
-        self.listeners: list[Callable[[Changes, int], None]] = []
+        self.listeners: list[Callable[[Changes], None]] = []
 
     def replace(self, machine: KvMachine) -> None:
         """Use a new state machine, because the agent has opened the files again. All blocking
@@ -195,7 +193,7 @@ class ObservedMachine(StateMachine):
         """See the base class."""
         with translate_errors("install a snapshot", self._data_dir, foreign=True):
             self.store.restore(index, term, read)
-        self._notify([])
+        self._notify()
 
     def adopt(self) -> None:
         """See :meth:`service.store.machine.KvMachine.adopt`.
@@ -207,7 +205,7 @@ class ObservedMachine(StateMachine):
                 self.store.adopt()
         except _OF_THE_DISK as error:
             raise MachineFailed(self.store.applied_index, error) from error
-        self._notify([])
+        self._notify()
 
     def _apply(
         self, entries: Sequence[tuple[int, int, bytes | None]], *, awaited: bool
@@ -216,17 +214,14 @@ class ObservedMachine(StateMachine):
             try:
                 return self.store.apply(entries, awaited=awaited)
             finally:
-                self._notify(entries)
+                self._notify()
 
     def _use(self, machine: KvMachine) -> None:
         self.store = machine
         machine.on_failed = self._on_failed
 
-    def _notify(self, entries: Sequence[tuple[int, int, bytes | None]]) -> None:
+    def _notify(self) -> None:
         changes = self.store.take_changes()
         self.changes.append(changes)
-        if self.listeners:
-            last = next((data for _, _, data in reversed(entries) if data is not None), b"")
-            stamp_ms = int.from_bytes(last[:STAMP_BYTES], "big")
-            for listener in self.listeners:
-                listener(changes, stamp_ms)
+        for listener in self.listeners:
+            listener(changes)

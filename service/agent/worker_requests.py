@@ -86,11 +86,12 @@ class WorkerRequests:
         self._quitting = False
         self._awaits_level = True
         self._contact = 0.0
+        self._acknowledgements = 0
         self._timer: asyncio.TimerHandle | None = None
         self._log_stream = LogStream()
         self._pacing = Pacing(self._log_is_long)
         self.lease = LeasePage()
-        self.batching = ApplyBatching(is_urgent=features.is_urgent)
+        self.batching = ApplyBatching()
 
     def configure(self, settings: Settings) -> None:
         """Use new settings. Send them to all connected workers, and also to each worker that
@@ -314,6 +315,8 @@ class WorkerRequests:
         if isinstance(outcome, RaftError):
             worker.send(protocol.Failed(ids, _kind(outcome), self._explain(str(outcome))))
             return
+        self._acknowledgements += 1
+        self.lease.settle(0)
         for id_, result in zip(ids, outcome, strict=True):
             if (failed := failure(result)) is not None:
                 text = (
@@ -326,10 +329,14 @@ class WorkerRequests:
         worker.send(protocol.Results(ids, list(outcome)))
 
     def _barrier(self, worker: WorkerLink, id_: int, *, lease: bool) -> None:
+        acknowledgements = self._acknowledgements
+
         def settle(outcome: int | RaftError) -> None:
             if isinstance(outcome, RaftError):
                 worker.send(protocol.Failed([id_], NO_LEADER, self._explain(str(outcome))))
             else:
+                if acknowledgements == self._acknowledgements:
+                    self.lease.settle(outcome)
                 worker.send(protocol.BarrierPassed(id_, outcome, self._machine.store.generation))
 
         try:

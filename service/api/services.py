@@ -34,6 +34,7 @@ class Services:
 
     :ivar backend: the agent of this node.
     :ivar state: the local copy of the replicated state.
+    :ivar counters: the metrics of features, by their names.
     :ivar loops: functions that never return. The worker runs each of them in its own greenlet.
     :ivar file_servers: functions that serve static files, which need no token. Each gets a request
         and its undecoded target before the router does, and returns None to decline.
@@ -48,6 +49,7 @@ class Services:
         self.state = state
         self.live = ReloadableSettings(settings)
         self.requests = Requests()
+        self.counters: dict[str, float] = {}
         self.sizes = Sizes(state)
         self.access = Access(backend, state, self.live)
         self.permissions = self.access.permissions
@@ -77,7 +79,7 @@ class Services:
 
     def numbers(self) -> WorkerNumbers:
         """The present metrics of this worker."""
-        return of_this_worker(self.requests, self.access.blocking.waiting)
+        return of_this_worker(self.requests, self.access.blocking.waiting, self.counters)
 
     def _share_numbers(self) -> None:
         """Send this worker's metrics to the agent, for scrapes that reach another worker."""

@@ -200,6 +200,10 @@ class AgentClient:
         """
         return 0 if self._lease is None else self._lease.answered(place)
 
+    def settled_index(self) -> int:
+        """See :meth:`service.ipc.shared_memory.LeaseView.settled`."""
+        return 0 if self._lease is None else self._lease.settled()
+
     def suspect(self) -> None:
         """Ask the agent to verify the state, because a read of the state has failed. After a call,
         further calls have no effect for :data:`SUSPICION_SECONDS`.

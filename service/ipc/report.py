@@ -96,6 +96,18 @@ class BackupReport(msgspec.Struct, frozen=True):
     failure: str
 
 
+class CacheReport(msgspec.Struct, frozen=True):
+    """Whether this node can use the cache in Redis.
+
+    :param state: ``working``, ``failing``, ``not checked yet``, or ``not found`` if the host name
+        has never resolved.
+    :param cause: why the last check failed; empty if it did not.
+    """
+
+    state: str
+    cause: str
+
+
 class NodeReport(msgspec.Struct, frozen=True):
     """A node's report on itself and on the cluster.
 
@@ -114,6 +126,7 @@ class NodeReport(msgspec.Struct, frozen=True):
     :param warnings: one sentence for each other member that has a problem.
     :param unreachable: the names of the members that don't respond to this node.
     :param backup: None if backups are off.
+    :param cache: None if the node has no URL of a Redis.
     """
 
     name: str = ""
@@ -145,6 +158,7 @@ class NodeReport(msgspec.Struct, frozen=True):
     warnings: list[str] = []
     unreachable: list[str] = []
     backup: BackupReport | None = None
+    cache: CacheReport | None = None
 
     @property
     def leader(self) -> MemberReport | None:

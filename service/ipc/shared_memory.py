@@ -25,6 +25,10 @@ A leader can acknowledge simple writes before they are applied (decision 30). So
 contains the index of the last write that this node may have acknowledged. Every read must wait
 until this write is applied, even if the node holds no lease (:meth:`LeaseView.answered`).
 
+A follower acknowledges forwarded writes without knowing their indexes. So one word, the settled
+index, holds the index of a barrier that began after this node's last acknowledgement. Unlike the
+other words, it returns to 0, before each acknowledgement. Only ``?cached`` reads use it.
+
 The memory is created with memfd_create(2), and not from a file on a disk. Writing to a file on a
 disk can block, and the agent's event loop must not block. Workers open the memory as
 ``/proc/<pid>/fd/<number>``. The kernel frees the memory when no process uses it any more.
@@ -37,7 +41,7 @@ import time
 from pathlib import Path
 from zlib import crc32
 
-_LAST, _FLOOR, _HEAD_WORDS = 4, 5, 6
+_LAST, _FLOOR, _SETTLED, _HEAD_WORDS = 4, 5, 6, 7
 PLACES = 4_096
 _BYTES = (_HEAD_WORDS + PLACES) * 8
 _MFD_CLOEXEC = 1
@@ -86,6 +90,11 @@ class LeasePage:
             words[_FLOOR] = index - 1
         words[_FLOOR if key is None else place_of(key)] = index
         words[_LAST] = index
+
+    def settle(self, index: int) -> None:
+        """Set the result of :meth:`LeaseView.settled`."""
+        if not self._memory.closed:
+            self._words[_SETTLED] = index
 
     def forget(self) -> None:
         """Clear all indexes. The agent calls this method when the node stops taking part in the
@@ -156,6 +165,10 @@ class LeaseView:
         """
         words = self._words
         return words[_LAST] if place is None else max(words[_FLOOR], words[place])
+
+    def settled(self) -> int:
+        """An applied index that includes all writes that this node acknowledged; 0 if unknown."""
+        return self._words[_SETTLED]
 
     def close(self) -> None:
         """Close the memory."""

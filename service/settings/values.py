@@ -10,6 +10,7 @@ from typing import NamedTuple
 from kvorum.addresses import parse_address
 from service.settings.addresses import NAME, NAME_RULE, PEER_PORT, parse_targets
 from service.settings.backups import check_place, parse_interval, parse_keep
+from service.settings.redis_url import check_redis_url
 from service.settings.sources import PREFIX
 
 Value = str | int | float | Path
@@ -67,7 +68,10 @@ _FORMS = {
     "host": "a host name, or host:port; the default is the port of peer_bind",
     "members": "name=http://host:port, with commas between the members",
     "targets": "http://host:port of an HTTP API or host:port of a peer, with commas between them",
-    "url": "redis://host:port/database, rediss://… or unix://…",
+    "url": (
+        "redis://:password@host:port/database, rediss://… or unix:///path, with the options in"
+        " docs/cache.md; percent-encode the password, such as %2F for /"
+    ),
     "word": "letters, digits, '_' and '-' (64 at most)",
     "uuid": "a UUID in lower case",
     "site": "https://host or http://host:port, with or without a path",
@@ -81,13 +85,13 @@ _PARSERS: dict[str, Callable[[str], object]] = {
     "address": parse_address,
     "host": lambda text: parse_address(text, PEER_PORT),
     "targets": parse_targets,
+    "url": check_redis_url,
     "place": check_place,
     "interval": parse_interval,
     "keep": parse_keep,
 }
 _PATTERNS = {
     "name": NAME,
-    "url": re.compile(r"((rediss?|unix)://\S+)?"),
     "word": re.compile(r"[A-Za-z0-9_-]{1,64}"),
     "site": re.compile(r"https?://[^/?#\s][^?#\s]*"),
     "origins": re.compile(r"(https?://[^/,\s]+(,https?://[^/,\s]+)*)?"),

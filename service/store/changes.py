@@ -8,10 +8,6 @@ REPLACED = "*"
 """The table name that stands for all tables. It is reported when a restore has replaced the whole
 state. After a restore, indexes can be lower than before.
 """
-REWRITTEN = "*rewritten"
-"""The table name that is reported when the state file was rewritten to erase removed data. A cache
-outside of the node must then remove its outdated entries, too.
-"""
 
 KEYS_MAX = 8_192
 """The maximum number of changed keys to report one by one. If more keys have changed, the batch
@@ -122,7 +118,7 @@ class ChangeLog:
     def add_everything(self, *reasons: str) -> None:
         """Record that anything in the state may have changed.
 
-        :param reasons: :data:`REPLACED` or :data:`REWRITTEN`.
+        :param reasons: :data:`REPLACED`, if a restore is the cause.
         """
         self._keys.clear()
         self._prefixes.clear()

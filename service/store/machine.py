@@ -24,7 +24,7 @@ from service.errors import (
     UpgradeNeeded,
 )
 from service.store import batches, failures, index_offset, statements
-from service.store.changes import REPLACED, REWRITTEN, ChangeLog, Changes, Timer
+from service.store.changes import REPLACED, ChangeLog, Changes, Timer
 from service.store.disk import engine, files, page_checksums, schema, snapshots
 from service.store.disk.creation import find_or_create
 from service.store.disk.digest import Digest, Held
@@ -344,7 +344,7 @@ class KvMachine(StateMachine):
         with self._checkpoint_lock:
             self._switch(self._generation + 1, check=False)
             self._durable_index = self._index
-        self._changes.add_everything(REWRITTEN)
+        self._changes.add_everything()
 
     def timers(self) -> list[Timer]:
         """Return all running timers of sessions and lock delays. Call this method after creating

@@ -63,7 +63,7 @@ class LockDelays:
         self._delays: dict[bytes, _Delay] = {}
         self._news: deque[_News] = deque([(now_ns(), True, machine.timers())])
 
-    def publish(self, changes: Changes, _stamp_ms: int) -> None:
+    def publish(self, changes: Changes) -> None:
         """Record which lock delays the applied changes have started or removed. The thread that
         applied the changes calls this method before any client receives the result.
         """

@@ -120,7 +120,7 @@ class SessionExpiry:
         self._clock = 0.0
         self._ticked: float | None = None
 
-    def publish(self, changes: Changes, _stamp_ms: int) -> None:
+    def publish(self, changes: Changes) -> None:
         """Queue the session timers that applied entries or an installed snapshot have changed. The
         thread that applied the entries calls this method. The method never blocks.
         """

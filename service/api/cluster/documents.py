@@ -5,7 +5,7 @@ from typing import Annotated, Any, NotRequired, TypedDict
 from service.api.cluster.diagnosis import Problem
 from service.api.openapi.annotations import note, one_of
 from service.ipc import membership
-from service.ipc.report import BackupReport
+from service.ipc.report import BackupReport, CacheReport
 
 
 class NodeStatus(TypedDict):
@@ -56,6 +56,7 @@ class Status(TypedDict):
     warnings: list[str]
     problems: list[Problem]
     backup: BackupReport | None
+    cache: CacheReport | None
     peers: list[Peer]
 
 

@@ -155,6 +155,7 @@ def _status(report: NodeReport) -> Status:
             report.unreachable, margin_of(report), services().settings.start_command
         ),
         "backup": report.backup,
+        "cache": report.cache,
         "peers": [
             {
                 "id": peer.id,

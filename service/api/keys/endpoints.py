@@ -40,7 +40,7 @@ from service.domain.origin import Origin
 from service.domain.results import WriteResult, decode
 from service.errors import BackendError
 from service.settings.reloadable import ReloadableSettings
-from service.store.reader import Found, Reader
+from service.store.reader import Reader
 
 _OfKeys = KvPut | KvDelete | KvDeleteTree | KvLock
 
@@ -140,9 +140,7 @@ class KeyValue:
         parameters.check_namespace(environ, params)
         self._access.check_datacenter(params)
 
-    def show(
-        self, found: Found | Result, headers: Headers, params: Params, environ: Environ
-    ) -> Answer:
+    def show(self, found: Result, headers: Headers, params: Params, environ: Environ) -> Answer:
         """Create the response to a read of one key."""
         row = found.row
         if row is None:

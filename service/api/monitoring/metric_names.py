@@ -161,6 +161,10 @@ METRICS = {
         COUNTER,
         "Failed backups of the whole cluster. Absent if backups are off.",
     ),
+    "redis_up": (GAUGE, "1 if the cache in Redis works. Absent if the node has no `redis_url`."),
+    "redis_hits_total": (COUNTER, "One web worker's `?cached` reads that found a valid entry."),
+    "redis_misses_total": (COUNTER, "Such reads that found none."),
+    "redis_bypasses_total": (COUNTER, "Such reads for which Redis failed, or was slow or busy."),
     "ui_watched": (GAUGE, "1 while this node collects live data for the web UI of any node."),
     "blocking_queries": (GAUGE, "The blocking queries and watch streams of one web worker."),
 }

@@ -101,10 +101,13 @@ def _take(counts: list[int], taken: list[int]) -> Histogram:
     return added
 
 
-def of_this_worker(requests: Requests, blocking_queries: int) -> WorkerNumbers:
+def of_this_worker(
+    requests: Requests, blocking_queries: int, counters: dict[str, float]
+) -> WorkerNumbers:
     """The present metrics of this worker.
 
     :param blocking_queries: the number of blocking queries that wait in this worker.
+    :param counters: the metrics of features.
     """
     return WorkerNumbers(
         os.environ.get(WORKER_VARIABLE, "1"),
@@ -115,6 +118,7 @@ def of_this_worker(requests: Requests, blocking_queries: int) -> WorkerNumbers:
             "response_cache_hits_total": requests.cache_hits,
             "worker_log_lines_dropped_total": dropped_lines(),
             "worker_memory_bytes": resident_bytes(),
+            **counters,
         },
     )
 

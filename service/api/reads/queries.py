@@ -35,7 +35,7 @@ from service.domain.redaction import Redacted, summary
 from service.errors import BackendError, NoLeader, RequestRejected, StateUnreadable
 from service.ipc.client import REQUEST_SECONDS_MAX, AgentClient
 from service.ipc.shared_memory import place_of
-from service.store.reader import Collect, Found, Reader, Sessions
+from service.store.reader import Collect, Reader, Sessions
 from service.worker.spool import Spool
 
 OWN_WRITES_SECONDS = 1.0
@@ -361,14 +361,6 @@ class StateReads:
         with suppress(BackendError):
             self._backend.barrier(timeout=OWN_WRITES_SECONDS, lease=True)
         return local()
-
-    def read_one(self, key: bytes) -> Found:
-        """Read a key after a barrier. The result contains the applied index of the state.
-
-        :raises BackendError: when the barrier failed, or the state can't be read.
-        """
-        result = self.read(Query(KEY, key), fresh=True)
-        return Found(result.row, result.index, result.applied, result.extras)
 
     def _catch_up(self, local: Callable[[], Answered], index: int) -> Answered:
         # The agent confirms a barrier after the COMMIT, so this only happens when the state file is

@@ -1,166 +1,123 @@
-"""Implements ``?cached``. The result of a read with this parameter may come from a cache in Redis.
-The response then has a header with the age of the result.
-:mod:`service.features.redis_cache.entries` defines which cached results may be returned.
+"""Implements ``?cached`` (docs/cache.md).
 
-Reads without this parameter don't use Redis. If Redis fails, the worker reads the key from the
-state, as for any other request.
+A read first takes the key from this node's own state, which must include every write that the node
+has acknowledged. If Redis has the same version of the key, the leader has recently confirmed this
+version, and the read is a hit. Otherwise the worker asks the leader, and stores the result in
+Redis. So Redis decides only whether the leader is asked.
 """
 
-import logging
-from collections.abc import Callable
-from functools import partial
+from dataclasses import replace
+from functools import cache, partial
+from time import time_ns
 
-import gevent
-
+from service.api.http.errors import RequestRefused
 from service.api.http.params import Params, max_age_seconds
-from service.api.http.types import Answer, Environ, Headers
+from service.api.http.types import Answer, Environ
+from service.api.reads.consistency import Freshness, as_available, contact
+from service.api.reads.queries import KEY, Query, Result
 from service.api.services import Services
-from service.domain.acl.rules import READ
 from service.domain.entries import Row
-from service.errors import StateUnreadable
-from service.features.redis_cache.entries import (
-    MILLISECONDS,
-    CacheUnavailable,
-    Entry,
-    Links,
-    Space,
-    now_ms,
-    space_of,
-)
-from service.store.reader import Found
-from service.store.rows import internal_values
+from service.features.redis_cache.calls import CacheUnavailable, Calls
+from service.features.redis_cache.entries import Entries
 
-log = logging.getLogger(__name__)
-
-CONNECTIONS_MAX = 16
-HIT, MISS, BYPASS = "HIT", "MISS", "BYPASS"
+METRICS = {
+    "HIT": "redis_hits_total",
+    "MISS": "redis_misses_total",
+    "BYPASS": "redis_bypasses_total",
+}
 
 
 class Cache:
-    """A worker's access to the cache in Redis. The cache is not used until the cluster's id and the
-    secret that signs the entries are known.
-    """
+    """A worker's side of the cache."""
 
     def __init__(self, shared: Services) -> None:
-        live = shared.live
-        seconds = live.now.cache_timeout_ms / MILLISECONDS
-        self._links = Links(
-            live.now.redis_url,
-            seconds,
-            CONNECTIONS_MAX,
-            limit=lambda: gevent.Timeout(2 * seconds, TimeoutError),
-        )
-        self._live = live
         self._shared = shared
-        self._state = shared.state
-        self._space: Space | None = None
-        self._floor = 0
+        self._backend = shared.backend
+        self._reads = shared.access.reads
+        self._calls = Calls(shared.settings.cache_timeout_ms / 1000)
+        self._entries_of = cache(partial(Entries, shared.settings.redis_url))
+        shared.counters.update(dict.fromkeys(METRICS.values(), 0))
 
     def get(self, key: bytes, params: Params, environ: Environ) -> Answer | None:
-        """Respond to a read of one key. Decline listings, stale reads and blocking queries."""
-        if params.keys or params.recurse or params.stale or params.index or self._has_extras(key):
+        """Respond to a read of one key. Decline listings, stale reads, blocking queries, and keys
+        about which another feature has data, such as a TTL.
+        """
+        if params.keys or params.recurse or params.stale or params.index:
             return None
-        kv, access = self._shared.kv, self._shared.access
-        kv.check_read(key, params, environ)
-        require = partial(access.permissions.require_local, environ, READ, "key", key)
-        require()
-        found, headers = self._read(
-            key, max_age_seconds(environ), partial(access.reads.read_one, key)
-        )
-        require()  # the result may be newer than the permissions of the first check
-        hit = len(headers) > 1
-        return kv.show(found, access.index_headers(found.index, hit) + headers, params, environ)
-
-    def _has_extras(self, key: bytes) -> bool:
-        """Whether another feature has data about a key. The entries in Redis lack these data."""
+        shared = self._shared
+        shared.kv.check_read(key, params, environ)
+        query = Query(KEY, key, token=shared.permissions.token(environ))
+        began_ms, age_ms_max = time_ns() // 1_000_000, self._age_ms_max(environ)
         try:
-            return any(value is not None for value in self._state.get(key).extras)
-        except StateUnreadable:
-            return False
+            result, local = self._read_own(query, age_ms_max)
+        except RequestRefused:
+            return None  # the leader may know a newer permission
+        if _has_extras(result):
+            return None
+        source, age_ms = self._look_up(key, result.row, age_ms_max)
+        if source != "HIT" and local:
+            result, local = self._confirm(query, result, replace(params, max_stale_ms=age_ms_max))
+        if source == "MISS" and not local and not _has_extras(result):
+            source = self._fill(key, result.row, began_ms)
+        shared.counters[METRICS[source]] += 1
+        headers = [*shared.access.index_headers(result.index, local), ("X-Cache", source)]
+        if source == "HIT":
+            headers.append(("Age", str(age_ms // 1000)))
+        return shared.kv.show(result, headers, params, environ)
 
-    def _read(
-        self, key: bytes, age_seconds_max: float | None, fresh: Callable[[], Found]
-    ) -> tuple[Found, Headers]:
-        """Read a key from Redis. If Redis has no result that is new enough, read the key from the
-        state, and store the result in Redis in the background.
+    def _age_ms_max(self, environ: Environ) -> int:
+        ttl, wanted = self._shared.settings.cache_ttl_seconds, max_age_seconds(environ)
+        return int(1000 * (ttl if wanted is None else min(ttl, wanted)))
 
-        :param age_seconds_max: the maximum age that the client accepts; None for no limit.
-        :param fresh: a function that reads the key after a barrier.
-        :returns: the result, and the headers that describe its source.
+    def _read_own(self, query: Query, age_ms_max: int) -> tuple[Result, bool]:
+        """Read a state that includes all writes that this node has acknowledged.
+
+        :returns: the result, and whether it was read without a barrier.
         """
-        whole_ttl_ms = self._live.now.cache_ttl_seconds * MILLISECONDS
-        ttl_ms = (
-            whole_ttl_ms
-            if age_seconds_max is None
-            else min(whole_ttl_ms, int(age_seconds_max * MILLISECONDS))
-        )
+        backend = self._backend
+        # The time in an entry can be forged. So the node's own contact limits the age, too.
+        usable = contact(backend).milliseconds < age_ms_max and not backend.node_state.has_diverged
+        settled = backend.settled_index() if usable else 0
+        required = settled or self._reads.required.confirmed(Freshness(fresh=True))
+        return self._reads.read(query, fresh=True, required=required), bool(settled)
+
+    def _look_up(self, key: bytes, row: Row | None, age_ms_max: int) -> tuple[str, int]:
+        """Return the value for the header X-Cache, and the age of a hit in milliseconds."""
         try:
-            space = self._known_space()
-            with self._links.borrow() as link:
-                entry = link.get(space, key, ttl_ms)
-        except CacheUnavailable as reason:
-            log.debug("a read did not use the cache: %s", reason)
-            found = fresh()
-            self._distrust_before(found.applied)
-            return found, [("X-Cache", BYPASS)]
-        if entry is not None and entry.as_of >= self._floor:
-            age = max(0, now_ms() - entry.written_ms) // MILLISECONDS
-            return _found(key, entry), [("X-Cache", HIT), ("Age", str(age))]
-        began_ms = now_ms()
-        found = fresh()
-        row = found.row
-        gevent.spawn(
-            self._fill,
-            space,
-            key,
-            Entry(row and row[1:], found.index, found.applied, began_ms),
-            whole_ttl_ms,
-        )
-        return found, [("X-Cache", MISS)]
+            confirmed_ms = self._calls.run(lambda: self._entries.confirmed_ms(key, row))
+        except CacheUnavailable:
+            return "BYPASS", 0
+        age_ms = time_ns() // 1_000_000 - (confirmed_ms or 0)
+        return "HIT" if confirmed_ms and abs(age_ms) < age_ms_max else "MISS", max(0, age_ms)
 
-    def _known_space(self) -> Space:
-        if self._space is None:
-            cluster_id = self._shared.backend.node_state.cluster_id
-            try:
-                secret, _ = self._state.tables(internal_values.find_cache_secret)
-            except StateUnreadable as error:
-                raise CacheUnavailable(str(error)) from error
-            if not cluster_id or secret is None:
-                raise CacheUnavailable("the cluster's id or its secret is not known yet")
-            self._space = space_of(cluster_id, secret)
-        return self._space
-
-    def _fill(self, space: Space, key: bytes, entry: Entry, ttl_ms: int) -> None:
-        """Store a result in Redis.
-
-        The agents update only keys that Redis contains. So if the key has changed just before it
-        was stored, no agent has stored the change. Therefore read the key again afterwards.
+    def _confirm(self, query: Query, own: Result, params: Params) -> tuple[Result, bool]:
+        """Read again after a barrier. Without a leader, keep the node's own result. Otherwise the
+        loss of an entry would fail a read that a hit would have served.
         """
+
+        def read(freshness: Freshness) -> Result:
+            return self._reads.read(query, **freshness._asdict()) if freshness.fresh else own
+
+        return as_available(self._backend, params, read)
+
+    def _fill(self, key: bytes, row: Row | None, confirmed_ms: int) -> str:
+        """Store an entry, and return the value for the header X-Cache."""
+
+        def store() -> None:
+            self._entries.store(key, row, confirmed_ms, self._shared.settings.cache_ttl_seconds)
+            if self._shared.state.get(key).row != row:
+                self._entries.remove(key)  # a purge of this value may have overtaken the call
+
         try:
-            with self._links.borrow() as link:
-                if command := link.put_command(space, key, entry, ttl_ms):
-                    link.ask(*command)
-                later = self._state.get(key)
-                if later.index != entry.index:
-                    row = later.row
-                    entry = Entry(row and row[1:], later.index, later.applied, entry.written_ms)
-                    if command := link.put_command(space, key, entry, ttl_ms):
-                        link.ask(*command)
-        except StateUnreadable as error:
-            log.debug("a cached value could not be compared with the state: %s", error)
-        except CacheUnavailable as reason:
-            log.debug("a value could not be cached: %s", reason)
-            self._distrust_before(entry.as_of)
+            self._calls.run(store)
+        except CacheUnavailable:
+            return "BYPASS"
+        return "MISS"
 
-    def _distrust_before(self, applied: int) -> None:
-        """From now on, ignore all cached results from before the log index ``applied``. This is
-        necessary while Redis can't be updated, because a client that has received a newer value
-        must not get an older value afterwards.
-        """
-        if self._links.pausing:
-            self._floor = max(self._floor, applied)
+    @property
+    def _entries(self) -> Entries:
+        return self._entries_of(self._backend.node_state.cluster_id)
 
 
-def _found(key: bytes, entry: Entry) -> Found:
-    row = None if entry.row is None else Row(key, *entry.row)
-    return Found(row, entry.index, entry.as_of)
+def _has_extras(result: Result) -> bool:
+    return any(value is not None for value in result.extras)

@@ -1,53 +1,47 @@
-"""The agent's side of the cache in Redis: it updates the entries, and creates their secret."""
+"""The agent's side of the cache in Redis: it runs the monitor, and reports the monitor's result."""
 
 import asyncio
-import logging
-from functools import partial
-from secrets import token_bytes
+import threading
+from contextlib import suppress
 
-from raft.errors import RaftError
+import msgspec
+
 from service.agent.feature_context import FeatureContext
-from service.domain.commands import KeepNote
 from service.errors import StateUnreadable
-from service.store.rows import internal_values
+from service.features.history.rows import read_last_purge
+from service.ipc.report import CacheReport
 
-log = logging.getLogger(__name__)
-
-PASS_SECONDS = 0.25
-SECRET_BYTES = 32
+POLL_SECONDS = 1.0
 
 
 def register(context: FeatureContext) -> None:
-    """Update the cache, if the settings contain the URL of a Redis server."""
-    if not context.settings.redis_url:
+    """Monitor the cache, if the settings contain the URL of a Redis server."""
+    settings = context.settings
+    if not settings.redis_url:
         return
-    from service.features.redis_cache.writer import CacheWriter  # noqa: PLC0415 - this import takes a twelfth of the start time, and only nodes with Redis need it
+    from service.features.redis_cache.monitor import Monitor  # noqa: PLC0415 - this import takes a twelfth of the start time, and only nodes with Redis need it
 
-    async def update_entries() -> None:
-        writer = CacheWriter(context.settings, context.node.cluster_id)
-        with context.subscribe(
-            writer.publish, on_reload=writer.configure, is_urgent=lambda: writer.met
-        ):
-            writer.start()
-            try:
-                await asyncio.Event().wait()
-            finally:
-                await asyncio.to_thread(writer.stop)
+    monitor: Monitor | None = None
 
-    context.add_task(update_entries)
-    context.add_task(partial(_provide_secret, context))
-
-
-async def _provide_secret(context: FeatureContext) -> None:
-    """Create the secret with which all nodes sign the entries, unless it exists. This is no leader
-    task, because the leader may be a node without Redis.
-    """
-    wanted = KeepNote(internal_values.CACHE_SECRET, token_bytes(SECRET_BYTES))
-    while True:
+    async def run() -> None:
+        nonlocal monitor
+        monitor = Monitor(settings.redis_url, context.node.cluster_id, settings.cache_timeout_ms)
+        stopping = threading.Event()
+        # The node's stop does not wait for a daemon thread, which may hang in a name lookup.
+        threading.Thread(target=monitor.run, args=(stopping,), name="cache", daemon=True).start()
         try:
-            if context.read(internal_values.find_cache_secret) is not None:
-                return
-            await context.propose(wanted)
-        except (RaftError, StateUnreadable, TimeoutError) as error:
-            log.debug("the key that signs cache entries could not be created yet: %s", error)
-        await asyncio.sleep(PASS_SECONDS)
+            while True:
+                with suppress(StateUnreadable):
+                    if index := context.read(read_last_purge):
+                        # After a restore, which begins a generation, an index can occur again.
+                        monitor.purge = (index, context.node.machine.store.generation)
+                await asyncio.sleep(POLL_SECONDS)
+        finally:
+            stopping.set()
+
+    def report() -> CacheReport:
+        return (monitor.report if monitor else None) or CacheReport("not checked yet", "")
+
+    context.add_task(run)
+    context.add_report(lambda: {"cache": msgspec.to_builtins(report())})
+    context.add_metrics(lambda: {"redis_up": int(report().state == "working")})

@@ -1,14 +1,11 @@
 """Reads and writes the values that only the nodes use."""
 
-from functools import partial
 from sqlite3 import Connection
 
 from service.store.disk import engine
 
 LEVEL = 2
 """The feature level that creates the table."""
-CACHE_SECRET = "cache-secret"  # noqa: S105 - a name, not a secret
-"""The name of the secret that signs the entries of the cache in Redis."""
 INVITATION = "invitation/"
 """The name of a used invitation begins with this text. The value identifies the new member."""
 NODE_KEY = "node-key/"
@@ -21,10 +18,6 @@ def find(name: str, connection: Connection) -> bytes | None:
         return None
     row = connection.execute("SELECT value FROM notes WHERE name = ?", (name,)).fetchone()
     return None if row is None else bytes(row[0])
-
-
-find_cache_secret = partial(find, CACHE_SECRET)
-"""Returns the secret that signs the entries of the cache."""
 
 
 def numbered(prefix: str, connection: Connection) -> dict[int, bytes]:

@@ -102,10 +102,8 @@ def test_a_transaction_of_puts_counts_as_puts(streaming: ApplyBatching) -> None:
     assert streaming.delay([puts], USUAL) == 0
 
 
-def test_redis_and_many_prefixes_end_gathering(streaming: ApplyBatching) -> None:
-    """Neither the cache nor the queries get a change later than without gathering."""
-    streaming._is_urgent = lambda: True
-    assert streaming.delay([PUT], USUAL) == USUAL
+def test_many_prefixes_end_gathering(streaming: ApplyBatching) -> None:
+    """No query gets a change later than without gathering."""
     for number in range(RANGES_MAX + 1):
         streaming.note("worker", Interest(b"%d" % number, b"%d~" % number, on=True))
     assert streaming.delay([PUT], USUAL) == 0

@@ -67,7 +67,7 @@ class Leader:
         stamped = [stamp(encode(command), 1) for command in log]
         entries = [(index + number, 1, data) for number, data in enumerate(stamped, 1)]
         results = list(self.machine.apply(entries))
-        self.delays.publish(self.machine.take_changes(), 1)
+        self.delays.publish(self.machine.take_changes())
         return results
 
     def lose(self, *keys: bytes, delay_ns: int = DELAY) -> None:
@@ -184,7 +184,7 @@ def test_a_snapshot_replaces_the_delays(leader: Leader, tmp_path: Path) -> None:
     pieces.append(b"")
     leader.now_ns += DELAY
     leader.machine.restore(giver.machine.applied_index, 1, lambda _: pieces.pop(0))
-    leader.delays.publish(leader.machine.take_changes(), 0)
+    leader.delays.publish(leader.machine.take_changes())
     assert leader.ends_before(lock(b"new"), lock(b"old")) == []
     leader.now_ns += DELAY
     since = giver.machine.applied_index

@@ -67,7 +67,7 @@ class Node:
                 for number, command in enumerate(log, 1)
             ]
         )
-        self.expiry.publish(self.machine.take_changes(), 1)
+        self.expiry.publish(self.machine.take_changes())
 
     def pass_time(self, seconds: float, *, has_leader: bool = True) -> None:
         """Tick as often as it takes."""
@@ -176,7 +176,7 @@ def test_a_snapshot_replaces_what_was_known(node: Node, tmp_path: Path) -> None:
     capture.close()
     pieces.append(b"")
     node.machine.restore(3, 1, lambda _: pieces.pop(0))
-    node.expiry.publish(node.machine.take_changes(), 0)
+    node.expiry.publish(node.machine.take_changes())
     node.pass_time(1.5 * TTL)
     assert node.due() == []
     node.pass_time(0.6 * TTL)

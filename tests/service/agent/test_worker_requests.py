@@ -19,6 +19,7 @@ from service.domain.results import CommandFailed, encode
 from service.features.state import REGISTRY
 from service.ipc import protocol
 from service.ipc.membership import Reply
+from service.ipc.shared_memory import LeaseView
 from service.process.logs import Listener
 from service.settings import load
 from service.settings.reloadable import reloadable_values
@@ -106,6 +107,29 @@ def test_barriers() -> None:
         node.server.refuse = NotLeader()
         node.ask(protocol.Barrier(5))
         assert node.worker.last() == protocol.Failed([5], "no-leader", str(NotLeader()))
+
+    run(scenario)
+
+
+def test_only_a_barrier_that_began_after_the_last_acknowledgement_is_settled() -> None:
+    """An earlier barrier may lack the write, so a cached read must not rely on it."""
+
+    async def scenario(node: Node) -> None:
+        node.serve()
+        view = LeaseView(node.requests.lease.path)
+        for message in (protocol.Barrier(1), protocol.Barrier(2), protocol.Propose([3], [b"a"])):
+            node.ask(message)
+        node.server.reads[0](12)
+        assert view.settled() == 12
+        node.server.proposed[0][1]((b"1",))
+        node.server.reads[1](12)
+        assert view.settled() == 0
+        node.ask(protocol.Barrier(4))
+        node.server.reads[2](13)
+        assert view.settled() == 13
+        node.requests.retire()
+        assert view.settled() == 0
+        view.close()
 
     run(scenario)
 
@@ -437,14 +461,12 @@ def test_status_and_frames_without_meaning() -> None:
 
 
 def test_the_machine_passes_on_what_changed(tmp_path: Path) -> None:
-    """Every batch's changes are laid aside for the loop, and told to listeners with the stamp of
-    its last command; Raft's own entries have none.
-    """
+    """Every batch's changes are laid aside for the loop, and told to listeners."""
     from service.store.machine import KvMachine  # noqa: PLC0415 - the real machine is used here only
 
     machine = ObservedMachine(KvMachine(tmp_path, REGISTRY), tmp_path)
-    heard: list[tuple[Changes, int]] = []
-    machine.listeners.append(lambda changes, stamp_ms: heard.append((changes, stamp_ms)))
+    heard: list[Changes] = []
+    machine.listeners.append(heard.append)
     machine.apply([(1, 1, None)])
     machine.apply(
         [
@@ -454,10 +476,10 @@ def test_the_machine_passes_on_what_changed(tmp_path: Path) -> None:
         ]
     )
     assert heard == [
-        (Changes(1, [], [], everything=False), 0),
-        (Changes(4, [b"a", b"b"], [], everything=False), 600),
+        Changes(1, [], [], everything=False),
+        Changes(4, [b"a", b"b"], [], everything=False),
     ]
-    assert list(machine.changes) == [changes for changes, _ in heard]
+    assert list(machine.changes) == heard
     machine.store.close()
 
 

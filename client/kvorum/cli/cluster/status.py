@@ -75,6 +75,8 @@ def status(address: str | None, token: str | None, output: str) -> None:
     own, backup = content.get("problems") or [], content.get("backup") or {}
     if backup.get("failure"):
         warnings = [*warnings, f"the last backup failed: {backup['failure']}"]
+    if (cache := content.get("cache")) and cache["state"] == "failing":
+        warnings = [*warnings, f"the cache does not work: {cache['cause']}"]
     problems = list({(one["title"], one["detail"]): one for one in (*found, *own)}.values())
     is_cut_off = any(one["kind"] == "down" and one["node"] == node["leader_name"] for one in own)
     if output == "json":
@@ -85,6 +87,8 @@ def status(address: str | None, token: str | None, output: str) -> None:
             click.echo("This node is not ready, because it can't connect to its leader.")
         _show_problems(problems, warnings)
         _show_details(node, content.get("peers") or [])
+        if cache:
+            click.echo("\n" + printable(f"cache in Redis: {cache['state']}"))
         if backup:
             click.echo("\n" + _backup_text(backup))
         if lacks_values:

@@ -109,7 +109,7 @@ def responses_with(prefix: str, node: Node, index: int) -> list[str]:
 def in_redis(prefix: str, redis: RedisServer) -> bool:
     """Whether any entry contains the secret, even an invalid one."""
     client: Any = redis.client
-    return any(has_secret(prefix, b"".join(client.hvals(key))) for key in client.scan_iter())
+    return any(has_secret(prefix, client.get(key) or b"") for key in client.scan_iter())
 
 
 def wait_until_gone(prefix: str, node: Node, purge: int) -> None:

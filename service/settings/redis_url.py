@@ -1,0 +1,36 @@
+"""Checks the URL of Redis. The client library is slow to import, and finds most mistakes only when
+it connects.
+"""
+
+import re
+from urllib.parse import parse_qsl, urlsplit
+
+_OPTION = re.compile(
+    r"db=[0-9]{1,9}|(username|password|client_name)=.+|protocol=[23]"
+    r"|socket_(connect_)?timeout=(?=.*[1-9])[0-9]{1,4}(\.[0-9]+)?"
+)
+_TLS_OPTION = re.compile(
+    r"ssl_(ca_certs|ca_path|certfile|keyfile|password|ciphers)=.+"
+    r"|ssl_cert_reqs=(none|optional|required)|ssl_check_hostname=(?i:true|false)"
+)
+
+
+def check_redis_url(text: str) -> None:
+    """Refuse a URL that can't work.
+
+    :raises ValueError: its text may quote a part of the password, so it must not be shown.
+    """
+    if not re.fullmatch(r"(rediss?|unix)://[^\s#]+", text):
+        raise ValueError("the scheme is unknown, or a character is not escaped")
+    url = urlsplit(text)
+    if url.scheme == "unix":
+        if url.netloc.rpartition("@")[2] or not url.path.strip("/"):
+            raise ValueError("the path of the socket is not absolute")
+    elif not (url.hostname or "").encode("idna") or url.port == 0:
+        raise ValueError("the host or the port is missing")
+    elif not re.fullmatch(r"(/[0-9]{1,9})?/?", url.path):
+        raise ValueError("the database is not a number")
+    for option in map("=".join, parse_qsl(url.query, keep_blank_values=True)):
+        is_for_tls = url.scheme == "rediss" and _TLS_OPTION.fullmatch(option)
+        if not (is_for_tls or _OPTION.fullmatch(option)):
+            raise ValueError("an option is unknown or invalid")

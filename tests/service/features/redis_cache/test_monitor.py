@@ -1,0 +1,69 @@
+"""What the agent reports about a real Redis, and what it removes there."""
+
+import socket
+from typing import Any
+from unittest import mock
+
+import pytest
+import redis
+
+from service.features.redis_cache.entries import Entries
+from service.features.redis_cache.monitor import SLOW_CHECKS_MAX, Monitor
+
+pytestmark = pytest.mark.processes
+
+
+def check(monitor: Monitor) -> str:
+    """Run a check, and return the state."""
+    monitor.check()
+    assert monitor.report
+    return monitor.report.state
+
+
+def test_each_new_cause_is_a_warning(redis_server: Any, caplog: pytest.LogCaptureFixture) -> None:
+    """This includes a Redis that responds, but is of no use."""
+    monitor = Monitor(redis_server.url.replace("//", "//node:S3cret%2Fx@"), "c1", 0)
+    for command, cause in (
+        ("PING", "invalid username-password pair"),
+        ("ACL SETUSER node on >S3cret/x ~*", "no permissions"),
+        ("ACL SETUSER node +@all", "needs more than 0 ms"),
+        ("CONFIG SET maxmemory 1", "maxmemory"),
+    ):
+        redis_server.client.execute_command(*command.split())
+        assert [check(monitor) for _ in range(SLOW_CHECKS_MAX)][-1] == "failing"
+        assert caplog.text.count(cause) == 1
+
+
+def test_a_password_in_an_error_is_hidden() -> None:
+    """A server that does not know a command quotes its arguments."""
+    error = redis.ResponseError("unknown command AUTH\nS3cret/x")
+    assert Entries("redis://:S3cret%2Fx@h", "c1").explain(error) == "unknown command AUTH ********"
+
+
+def test_an_unknown_name_is_a_fault_only_after_it_has_resolved(
+    redis_server: Any, caplog: pytest.LogCaptureFixture
+) -> None:
+    """Compose sets a URL even if it starts no Redis."""
+    monitor = Monitor(redis_server.url, "c1", 10_000)
+    unknown = mock.patch("socket.getaddrinfo", side_effect=socket.gaierror(-2, "unknown"))
+    with unknown:
+        assert [check(monitor), check(monitor)] == ["not found"] * 2
+    assert "WARNING" not in caplog.text
+    assert check(monitor) == "working"
+    redis_server.kill()
+    with unknown:
+        assert [check(monitor), check(monitor)] == ["failing"] * 2
+
+
+def test_a_purge_removes_the_own_entries_also_from_an_old_dump(redis_server: Any) -> None:
+    """The entries of other clusters stay."""
+    monitor, client = Monitor(redis_server.url, "c1", 10_000), redis_server.client
+    client.mset({"kvorum:c1:kv:a": 1, "kvorum:c1:0:kv:a": 1, "kvorum:c2:kv:a": 1})
+    client.save()
+    assert (check(monitor), client.dbsize()) == ("working", 3)
+    monitor.purge = 7
+    assert (check(monitor), client.keys()) == ("working", [b"kvorum:c2:kv:a"])
+    redis_server.kill()
+    assert check(monitor) == "failing"
+    redis_server.start()
+    assert (check(monitor), client.keys()) == ("working", [b"kvorum:c2:kv:a"])
