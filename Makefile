@@ -71,7 +71,7 @@ logs: ## follow the logs of the containers
 	@docker/compose.sh --profile cache --profile five --profile shop logs --follow --tail=100
 
 chaos: $(RUN_STAMP) ## faults in containers of its own, and a report on what survived (MINUTES, SEED, NODES); needs Docker
-	@docker/base-image.sh python >/dev/null
+	@docker/base-image.sh python redis >/dev/null
 	@$(TOOLS) chaos --minutes $(MINUTES) --nodes $(NODES) --seed $(SEED)
 
 bench: $(STAMP) ## compare the speed with Consul and etcd, 15 minutes; BENCH=--help lists the other benchmarks

@@ -64,9 +64,9 @@ def compose(*arguments: str, timeout_seconds: float = 120) -> str:
     return run([str(TOP / "docker" / "compose.sh"), *arguments], timeout_seconds)
 
 
-def base_image() -> str:
-    """The name of the image on which the nodes are built. It is pulled if it is missing."""
-    return run([str(TOP / "docker" / "base-image.sh"), "python"], BUILD_SECONDS_MAX)
+def base_image(kind: str = "python") -> str:
+    """The name of the base image for ``python`` or ``redis``. It is pulled if it is missing."""
+    return run([str(TOP / "docker" / "base-image.sh"), kind], BUILD_SECONDS_MAX)
 
 
 @contextmanager

@@ -12,6 +12,7 @@ from tests.support.containers import PROJECT_LABEL, STOP_GRACE_SECONDS, ClusterE
 
 MACHINE_IMAGE = "kvorum-chaos-machine:local"
 DISCOVER = "kvorum-nodes"
+REDIS = "redis"
 KNOBS = ("sync_ms", "disk_full", "clock_seconds")
 """The fields of ``knobs`` in image/faults.c."""
 SIGNAL_PROCESS = """
@@ -66,6 +67,10 @@ class Cluster:
     def signal(self, node: str, process: str, signal: str) -> None:
         """Send a signal, such as ``STOP``, to the node's ``agent`` or to its web ``worker``."""
         docker("exec", self.container(node), "sh", "-c", SIGNAL_PROCESS, "sh", process, signal)
+
+    def ask_redis(self, *words: str) -> None:
+        """Send a command to Redis."""
+        docker("exec", self.container(REDIS), "redis-cli", "-e", *words)
 
     def on_machine(self, node: str, script: str, *arguments: str) -> None:
         """Run a shell script as root on the node's machine, where the data are in /data."""

@@ -11,7 +11,7 @@ from enum import Enum, auto
 from random import Random
 
 from tests.support.containers import run
-from tests.tools.chaos.cluster import Cluster
+from tests.tools.chaos.cluster import REDIS, Cluster
 
 EMPTY_DISK = "find /data -mindepth 1 -delete"
 
@@ -192,6 +192,40 @@ def rolling_restart(aim: Aim) -> Iterator[str]:
         aim.await_ready(node)
 
 
+def kill_redis(aim: Aim) -> Iterator[str]:
+    """Redis is killed."""
+    yield from kill(_at_redis(aim))
+
+
+def pause_redis(aim: Aim) -> Iterator[str]:
+    """Redis is paused."""
+    yield from pause(_at_redis(aim))
+
+
+def full_redis(aim: Aim) -> Iterator[str]:
+    """Redis is full."""
+    cluster = _at_redis(aim).cluster
+    cluster.ask_redis("SETRANGE", "ballast", str(16 * 2**20), "x")
+    cluster.ask_redis("CONFIG", "SET", "maxmemory", "16mb")
+    yield f"{REDIS} is full, and refuses writes"
+    cluster.ask_redis("CONFIG", "SET", "maxmemory", "0")
+    cluster.ask_redis("DEL", "ballast")
+
+
+def older_redis(aim: Aim) -> Iterator[str]:
+    """Redis starts from an old dump."""
+    cluster = _at_redis(aim).cluster
+    cluster.ask_redis("SAVE")
+    yield f"{REDIS} saves a dump, and later restarts from it"
+    cluster.control("kill", REDIS)
+    cluster.control("start", REDIS)
+
+
+def _at_redis(aim: Aim) -> Aim:
+    aim.node, aim.hit[:] = REDIS, [REDIS]
+    return aim
+
+
 def _end_process(aim: Aim, signal: str, verb: str) -> Iterator[str]:
     process = aim.random.choice(("agent", "worker"))
     aim.cluster.signal(aim.node, process, signal)
@@ -210,6 +244,7 @@ class Claim(Enum):
     """What a fault takes for itself, so that the schedule combines no others with it."""
 
     NOTHING = auto()
+    REDIS = auto()
     NODE = auto()
     """No other fault may start or stop the same node."""
     VOTE = auto()
@@ -244,6 +279,7 @@ _CLAIMS = {
     Claim.VOTE: (members, wiped_disk),
     Claim.ALL_NODES: (kill_all,),
     Claim.NODE: (stop, kill, pause, stop_process, kill_process, pause_process, full_disk),
+    Claim.REDIS: (kill_redis, pause_redis, full_redis, older_redis),
     Claim.NOTHING: (*_NETWORK, slow_disk, clock),
 }
 _ALL = [Kind(cause, claim) for claim, causes in _CLAIMS.items() for cause in causes]

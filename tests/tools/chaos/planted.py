@@ -133,6 +133,16 @@ BUGS: tuple[Bug, ...] = (
         "        _write(transaction, index, stamp_ms, rollout.prefix, keys)\n",
         "kill",
     ),
+    # The cache
+    Bug(
+        "early-hit",
+        Promise.CACHED,
+        "A cached read does not wait for the writes that its node has acknowledged.",
+        "service/agent/worker_requests.py",
+        "self.lease.settle(0)",
+        "pass",
+        "older-redis",
+    ),
     # Recovery
     Bug(
         "endless-wait",

@@ -15,7 +15,7 @@ from typing import Any
 
 from tests.support import containers
 from tests.support.containers import BUILD_SECONDS_MAX, PROJECT_LABEL
-from tests.tools.chaos.cluster import DISCOVER, MACHINE_IMAGE, Cluster, docker
+from tests.tools.chaos.cluster import DISCOVER, MACHINE_IMAGE, REDIS, Cluster, docker
 from tests.tools.chaos.planted import Bug
 
 CONFINED = {"read_only": True, "cap_drop": ["ALL"], "tmpfs": ["/tmp:size=64m,mode=1777"]}
@@ -79,9 +79,14 @@ def _project(name: str, ports: dict[str, int], planted: list[str]) -> dict[str, 
             "command": ["tls", "keep", "--dir", "/authority", *folders],
             "network_mode": "none",
             "volumes": ["authority:/authority", "tls:/tls"],
-        }
+        },
+        REDIS: {
+            "image": containers.base_image("redis"),
+            "command": ["redis-server", "--save", "", "--protected-mode", "no"],
+            "volumes": ["redis:/data"],
+        },
     }
-    volumes = ["authority", "tls"]
+    volumes = ["authority", "tls", "redis"]
     for node, port in ports.items():
         volumes += [f"{node}-data", f"{node}-faults"]
         mounts = [f"{node}-data:/data", f"{node}-faults:/faults"]
@@ -118,6 +123,8 @@ def _environment(node: str, ports: dict[str, int]) -> dict[str, str]:
         "KVORUM_PEER_TLS_CERT": f"/tls/{node}/node.pem",
         "KVORUM_PEER_TLS_KEY": f"/tls/{node}/node.key",
         "KVORUM_PEER_TLS_CA": f"/tls/{node}/authority.pem",
+        "KVORUM_REDIS_URL": f"redis://{REDIS}",
+        "KVORUM_CACHE_TTL_SECONDS": "3600",  # so that the entries of an old dump have not expired
         # With a short log, a node that was away often needs a snapshot.
         "KVORUM_RAFT_SNAPSHOT_THRESHOLD_ENTRIES": "1000",
         "KVORUM_RAFT_TRAILING_ENTRIES": "300",

@@ -18,6 +18,7 @@ class Promise(Enum):
     EXPIRY = "No key expires early while the clocks are right."
     SETTINGS = "Live settings are never invalid or half-changed."
     ROLLOUTS = "A rollout that was withdrawn while trying wrote no key."
+    CACHED = "A cached read is never older than its node's state or acknowledged writes."
     RECOVERY = "The cluster recovers from each fault by itself."
     EQUAL = "All nodes hold equal state."
 

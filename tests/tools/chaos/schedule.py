@@ -54,6 +54,7 @@ def episodes(seed: int, kinds: Sequence[Kind], nodes: int) -> Iterator[list[Plan
 
 def _fit(kind: Kind, victim: int, other: Kind, other_victim: int) -> bool:
     claims = {kind.claim, other.claim}
-    if Claim.CLUSTER in claims or claims == {Claim.VOTE}:
+    if Claim.CLUSTER in claims or claims in ({Claim.VOTE}, {Claim.REDIS}):
         return False
-    return Claim.NOTHING in claims or (Claim.ALL_NODES not in claims and victim != other_victim)
+    spares_nodes = Claim.NOTHING in claims or Claim.REDIS in claims
+    return spares_nodes or (Claim.ALL_NODES not in claims and victim != other_victim)

@@ -3,6 +3,7 @@
 from collections.abc import Callable
 
 from tests.tools.chaos.run import Run, Workload
+from tests.tools.chaos.workloads.cached import Cached
 from tests.tools.chaos.workloads.equal import Equal
 from tests.tools.chaos.workloads.expiry import Expiry
 from tests.tools.chaos.workloads.keys import Keys
@@ -18,5 +19,6 @@ WORKLOADS: dict[str, Callable[[Run], Workload]] = {
     "expiry": Expiry,
     "settings": Settings,
     "rollouts": Rollouts,
+    "cached": Cached,
     "equal": Equal,  # last, because the other checks write
 }
