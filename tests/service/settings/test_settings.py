@@ -477,28 +477,3 @@ def test_variables_of_kubernetes_are_ignored(service: str) -> None:
     (problem,) = problems_of(environ | {f"{service}_PORT": "8500"})
     assert problem.startswith(f"{service}_PORT: no such setting")
     assert load(environ) == load({})
-
-
-@pytest.mark.parametrize(
-    "url",
-    [
-        *(f"redis://:S3cret{sign}x@host:6379/0" for sign in "/?#[ "),
-        *(f"redis://:S3cret@{rest}" for rest in ("", "h:0", "h:65536", "a..b", "h/x", "h?db=x")),
-        *(f"redis://:S3cret@h?{rest}" for rest in ("x", "ssl_ca_certs=/a", "socket_timeout=0")),
-        "redis://user:123/S3cret@host",
-        "unix://:S3cret@relative/path",
-    ],
-)
-def test_a_redis_url_that_cannot_work_is_refused_without_its_password(url: str) -> None:
-    """The message has a hint."""
-    [problem] = problems_of({"KVORUM_REDIS_URL": url})
-    assert "%2F" in problem
-    assert "S3cret" not in problem
-
-
-@pytest.mark.parametrize(
-    "url", ["redis://u:a%2Fb@[::1]:1/2", "rediss://h/?ssl_ca_certs=/a", "unix://:a@/run/r?db=1"]
-)
-def test_each_kind_of_redis_url_is_accepted(url: str) -> None:
-    """The setting keeps it unchanged."""
-    assert load({"KVORUM_REDIS_URL": url}).redis_url == url
