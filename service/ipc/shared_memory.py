@@ -19,7 +19,8 @@ the floor. They form a seqlock: the sequence number is odd while the agent chang
 words. If these words change while a worker reads them, the worker asks the agent, as if there were
 no lease. All words after the first four are written atomically. Their values never decrease while
 the node takes part in the cluster. After each change, the agent updates these words before the
-first four.
+first four. Decision 23 explains for each word why it is safe on a processor that reorders loads and
+stores. A new word needs a row in its table.
 
 A leader can acknowledge simple writes before they are applied (decision 30). So this memory also
 contains the index of the last write that this node may have acknowledged. Every read must wait
@@ -40,6 +41,8 @@ import os
 import time
 from pathlib import Path
 from zlib import crc32
+
+from service.ipc.fence import fence
 
 _LAST, _FLOOR, _SETTLED, _HEAD_WORDS = 4, 5, 6, 7
 PLACES = 4_096
@@ -110,9 +113,11 @@ class LeasePage:
         """
         words = self._words
         words[0] += 1
+        fence()
         words[1] = end_ns
         words[2] = commit
         words[3] = words[_FLOOR] if commit <= words[_LAST] else commit
+        fence()
         words[0] += 1
 
     def close(self) -> None:
@@ -149,8 +154,11 @@ class LeaseView:
             The read then does not have to wait for entries that change only keys in other places.
         """
         words = self._words
-        number, end_ns = words[0], words[1]
+        number = words[0]
+        fence()
+        end_ns = words[1]
         index = words[2] if place is None else max(words[3], words[place])
+        fence()
         # Read the memory first and then the clock. If the lease is valid at the later time, it was
         # also valid when the memory was read.
         whole = number == words[0] and not number % 2

@@ -5,9 +5,11 @@ import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
+from service.ipc import fence, shared_memory
 from service.ipc.shared_memory import PLACES, LeasePage, LeaseView, place_of
 
 FAR = 2**62
@@ -94,6 +96,36 @@ def test_a_change_while_it_is_read_is_noticed(page: LeasePage) -> None:
     words, view._words = view._words, Watched()  # type: ignore[assignment]  # stands in for it
     assert view.index() is None
     assert view.index() == 8
+
+
+def test_fences_separate_the_sequence_number_from_the_other_words(page: LeasePage) -> None:
+    """A processor may reorder the accesses between two fences, so word 0 must be alone there."""
+    groups: list[set[int]] = [set()]
+
+    def access(number: int, _value: int = 0) -> int:
+        groups[-1].add(number)
+        return 0
+
+    view = LeaseView(page.path)
+    view._words = words = mock.MagicMock()
+    words.__getitem__.side_effect = words.__setitem__.side_effect = access
+    with (
+        mock.patch.object(page, "_words", words),
+        mock.patch.object(shared_memory, "fence", side_effect=lambda: groups.append(set())),
+    ):
+        page.publish(FAR, 7)
+        view.index()
+        view.index(A)
+    assert groups == [{0}, {1, 2, 3, 4}, {0}, {1, 2}, {0}, {1, 3, A}, {0}]
+
+
+def test_a_fence_on_arm_releases_and_then_acquires(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Only this order keeps accesses on their side of the fence."""
+    libc = mock.Mock(wraps=fence._libc)
+    monkeypatch.setattr(fence, "_libc", libc)
+    monkeypatch.setattr(fence, "_REORDERS", True)
+    fence.fence()
+    assert [name for name, *_ in libc.mock_calls] == ["sem_post", "sem_trywait"]
 
 
 def test_a_reader_of_one_key_need_not_see_the_others(page: LeasePage) -> None:

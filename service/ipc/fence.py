@@ -1,0 +1,24 @@
+"""A memory fence, which Python does not offer. Decision 23 explains why it is needed."""
+
+import ctypes
+import os
+
+_REORDERS = os.uname().machine != "x86_64"
+
+# gevent replaces Python's locks with objects that use no atomic instructions, so the semaphore
+# comes from the C library. Unlike CDLL, PyDLL keeps the interpreter lock during a call.
+_libc = ctypes.PyDLL(None)
+_semaphore = ctypes.byref((ctypes.c_long * 4)())  # a sem_t
+_libc.sem_init(_semaphore, 0, 0)
+
+
+def fence() -> None:
+    """Order earlier loads before later loads, and earlier stores before later stores.
+
+    x86-64 always keeps this order. On arm64, ``sem_post`` is a store-release, which stays behind
+    all earlier accesses. ``sem_trywait`` is a load-acquire, which stays ahead of all later ones.
+    The processor never swaps these two (Arm Architecture Reference Manual, section B2.3).
+    """
+    if _REORDERS:
+        _libc.sem_post(_semaphore)
+        _libc.sem_trywait(_semaphore)
