@@ -1,14 +1,34 @@
 #!/usr/bin/env bash
 # Make the virtual environment with exactly the locked packages: tests/tools/setup-venv.sh DIRECTORY [LOCK_FILE]
-# PYTHON names the interpreter; otherwise the first that fits is taken of the distribution's python3, and python3, 3.14, 3.13, 3.12 and 3.11 on PATH.
+# PYTHON names the interpreter; otherwise the script takes the distribution's python3 if it is supported, or else one from PATH.
 # Distributions build theirs with optimization by profile, pyenv does not unless told to: everything here takes half as long again with such a one.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 readonly directory=${1:?usage: tests/tools/setup-venv.sh DIRECTORY [LOCK_FILE]}
 readonly lock_file=${2:-requirements/dev.lock}
 
-fits() {
-  "$1" -c 'import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1
+# The locked packages have wheels for these versions; tests/test_platforms.py checks this.
+readonly supported=(3.14 3.13 3.12 3.11)
+
+fail() { echo "setup: $*" >&2; exit 1; }
+
+# Print the first supported Python that can create a virtual environment, or end with the reason.
+choose_python() {
+  local candidate version found='' incomplete=''
+  for candidate in ${PYTHON:-/usr/bin/python3 python3 ${supported[@]/#/python}}; do
+    # The flag "t" marks a free-threaded build, which needs other wheels.
+    version=$("$candidate" -c 'import sys; print(sys.implementation.name, "%d.%d" % sys.version_info[:2] + sys.abiflags)' 2>/dev/null) || continue
+    if [[ " ${supported[*]} " != *" ${version#cpython } "* ]]; then
+      found=${found:-"$candidate is ${version#cpython }"}
+    elif "$candidate" -c 'import venv, ensurepip' 2>/dev/null; then
+      echo "$candidate"
+      return
+    else
+      incomplete=$candidate
+    fi
+  done
+  [[ -z $incomplete ]] || fail "$incomplete can't create a virtual environment; on Debian and Ubuntu, run: apt-get install python3-venv"
+  fail "kvorum needs CPython ${supported[-1]} to ${supported[0]} (${found:-found no ${PYTHON:-python3}}); install one, or add PYTHON=/path/to/python${supported[0]} to your make command."
 }
 
 # step TITLE COMMAND...: runs the command, and prints a line every few seconds while it is silent.
@@ -28,21 +48,12 @@ step() {
   done
 }
 
-readonly candidates=${PYTHON:-/usr/bin/python3 python3 python3.14 python3.13 python3.12 python3.11}
+if [[ ! $(uname -sm) =~ ^Linux\ (x86_64|aarch64)$ ]] || ! getconf GNU_LIBC_VERSION >/dev/null 2>&1; then
+  fail "kvorum needs Linux with glibc on x86-64 or arm64 (this is $(uname -sm)); 'docker compose up' runs it in containers."
+fi
 
 if [[ ! -x $directory/bin/python ]]; then
-  found=
-  for candidate in $candidates; do
-    if fits "$candidate"; then
-      found=$candidate
-      break
-    fi
-  done
-  if [[ -z $found ]]; then
-    echo "setup: no Python 3.11 or later with venv and ensurepip (tried: $candidates)." >&2
-    echo "setup: on Debian and Ubuntu: apt-get install python3-venv; elsewhere name one: make setup PYTHON=/path/to/python3.13" >&2
-    exit 1
-  fi
+  found=$(choose_python)
   step "creating $directory with $("$found" --version)" "$found" -m venv "$directory"
 fi
 
@@ -50,8 +61,8 @@ echo "setup: this can take two minutes, and is repeated only if other packages a
 export PIP_DISABLE_PIP_VERSION_CHECK=1
 # The lock files name everything, so nothing is left to resolve: pip would look at versions newer than the locked ones, and refuse those without a hash.
 step "installing the build tools, step 1 of 3" "$directory/bin/pip" install --quiet --no-deps \
-  --require-hashes --requirement requirements/build.lock
+  --only-binary :all: --require-hashes --requirement requirements/build.lock
 step "installing the packages, step 2 of 3" "$directory/bin/pip" install --quiet --no-deps \
-  --require-hashes --requirement "$lock_file"
+  --only-binary :all: --require-hashes --requirement "$lock_file"
 step "installing kvorum, step 3 of 3" "$directory/bin/pip" install --quiet --no-deps \
   --no-build-isolation --editable ./client --editable ./raft --editable ./service
