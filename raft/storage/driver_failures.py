@@ -3,10 +3,10 @@
 import os
 from pathlib import Path
 
-from pysqlite3 import dbapi2
 from sqlalchemy.exc import DBAPIError
 
 from raft.errors import DirectoryLocked, StorageCorrupt, StorageError, StorageFailed, StorageFull
+from raft.storage.dbapi import dbapi2
 from raft.storage.failures import DISK_HINT, RESTORE_HINT, access_hint, from_os, space_hint
 
 _ERROR, _PERM, _BUSY, _LOCKED, _READONLY, _CORRUPT, _FULL, _CANTOPEN, _NOTADB = (

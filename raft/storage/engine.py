@@ -11,6 +11,7 @@ pragmas and verifies them.
   (:data:`raft.storage.sqlite.CHECKPOINT_PAGES`).
 * ``journal_size_limit``: if a huge batch has made the file of the write-ahead log very long, SQLite
   shortens the file again.
+* ``cache_size``: 2,000 KiB with both drivers, whose defaults differ.
 * ``cell_size_check=ON``: SQLite notices damage early.
 * ``trusted_schema=OFF``: if somebody has manipulated the schema, SQLite does not run functions that
   the schema contains.
@@ -23,11 +24,11 @@ single statement needs neither, because SQLite runs it as a transaction of its o
 from pathlib import Path
 from typing import Any
 
-from pysqlite3 import dbapi2
 from sqlalchemy import Engine, create_engine, event
 from sqlalchemy.pool import QueuePool
 
 from raft.errors import StorageFailed, StorageVersion
+from raft.storage.dbapi import dbapi2
 from raft.storage.schema import ROWS_A_STATEMENT
 
 dbapi2.register_adapter(
@@ -51,6 +52,7 @@ PRAGMAS: tuple[tuple[str, str, str | int], ...] = (
     ("synchronous", "FULL", 2),
     ("wal_autocheckpoint", "0", 0),
     ("journal_size_limit", str(16 * MIB), 16 * MIB),
+    ("cache_size", "-2000", -2000),
     ("cell_size_check", "ON", 1),
     ("trusted_schema", "OFF", 0),
 )
@@ -70,7 +72,7 @@ def require_library(found: tuple[int, int, int]) -> None:
             "opening the log",
             f"the SQLite library is {_dotted(found)}; at least {_dotted(LIBRARY_VERSION_MIN)} is"
             " needed",
-            "install the pysqlite3 wheel, which brings its own library",
+            "install the pysqlite3 wheel (on arm64: sqlcipher3), which brings its own library",
         )
 
 

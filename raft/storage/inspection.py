@@ -16,13 +16,12 @@ from struct import error as StructError  # noqa: N812 - the module names its exc
 from typing import Any, NamedTuple
 from urllib.parse import quote
 
-from pysqlite3 import dbapi2
-
 from raft.core.membership import decode_configuration
 from raft.core.model import Boundary, Configuration, EntryKind, HardState
 from raft.errors import DirectoryLocked, RaftError, StorageError
 from raft.storage import schema
 from raft.storage.checksums import boundary_checksum, record_checksum, row_checksum
+from raft.storage.dbapi import dbapi2
 from raft.storage.directory import FILE_NAME as LOCK_NAME
 from raft.storage.driver_failures import from_driver
 from raft.storage.failures import from_os

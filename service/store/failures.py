@@ -8,9 +8,9 @@ repairs its state. See decision 32.
 """
 
 import msgspec
-from pysqlite3 import dbapi2
 
 from service.errors import CommandInvalid
+from service.store.dbapi import dbapi2
 
 OF_COMMANDS: tuple[type[Exception], ...] = (
     CommandInvalid,

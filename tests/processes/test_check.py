@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 import requests
-from pysqlite3 import dbapi2
 
+from raft.storage.dbapi import dbapi2
 from service.domain.levels import FEATURE_LEVEL
 from service.store.disk import page_checksums
 from tests.support.cluster import Cluster, Node, wait_until

@@ -122,7 +122,7 @@ def new_disk(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[[], Dis
         return Disk(log, FileSnapshots(directory / "snapshots"), reopen)
 
     if request.param == "sqlite":
-        pytest.importorskip("pysqlite3")
+        pytest.importorskip("raft.storage.dbapi")
         return on_disk
     return in_memory
 

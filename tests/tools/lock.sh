@@ -9,8 +9,7 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 readonly environment=${1:?usage: tests/tools/lock.sh VIRTUAL_ENVIRONMENT}
 export UV_PYTHON=$environment/bin/python
-uv=$(command -v uv || echo "$environment/bin/uv")
-[[ -x $uv ]] || "$environment/bin/pip" install --quiet uv
+readonly uv=$environment/bin/uv
 
 lock() {
   "$uv" pip compile --quiet --upgrade --universal --python-version 3.11 --generate-hashes --no-header --no-emit-package kvorum --no-emit-package kvorum-raft "$@"

@@ -16,13 +16,12 @@ from pathlib import Path
 from sqlite3 import Connection
 from typing import TYPE_CHECKING
 
-from pysqlite3 import dbapi2
-
 from kvorum.archive.errors import ArchiveInvalid, unreadable
 from kvorum.archive.state_bin import Header, Piece
 from service import features
 from service.domain.levels import FEATURE_LEVEL
 from service.features.backup import table_rows
+from service.store.dbapi import dbapi2
 from service.store.disk import engine
 
 if TYPE_CHECKING:  # web workers import this module, and must not load SQLAlchemy

@@ -1,7 +1,7 @@
 """Opens the state file: checks the version of the SQLite library, sets the pragmas of every
 connection, and verifies that SQLite has accepted these pragmas.
 
-kvorum uses the SQLite library in the ``pysqlite3`` wheel, because the system's library can be too
+kvorum uses the SQLite library in the wheel of its driver, because the system's library can be too
 old. In SQLite versions before 3.51.3, a checkpoint could corrupt the file if another connection
 committed at the same time.
 """
@@ -15,10 +15,9 @@ from tempfile import NamedTemporaryFile
 from typing import cast
 from urllib.parse import quote
 
-from pysqlite3 import dbapi2
-
 from service.errors import StateDamaged, StateUnreadable
 from service.store import statements
+from service.store.dbapi import dbapi2
 from service.store.disk.wal import PAGE_BYTES
 from service.store.file_format import check_version, level_of
 
@@ -175,7 +174,7 @@ def _connect(path: Path, query: str, pragmas: dict[str, int | str]) -> Connectio
         needed = ".".join(map(str, SQLITE_MINIMUM))
         raise StateUnreadable(
             f"SQLite {dbapi2.sqlite_version} can lose data; {needed} or newer is needed: install"
-            " the pysqlite3 wheel"
+            " the pysqlite3 wheel (on arm64: sqlcipher3)"
         )
     connection = dbapi2.connect(
         f"file:{quote(str(path.absolute()))}?{query}",

@@ -6,12 +6,12 @@ from pathlib import Path
 from sqlite3 import Connection
 from typing import cast
 
-from pysqlite3 import dbapi2
 from sqlalchemy import Table
 
 from service.domain.levels import FIRST
 from service.errors import StateUnreadable
 from service.store import index_offset
+from service.store.dbapi import dbapi2
 from service.store.disk import engine
 from service.store.file_format import APPLICATION_ID, format_of
 from service.store.tables import StateTable, creation, meta

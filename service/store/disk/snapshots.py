@@ -8,10 +8,9 @@ from pathlib import Path
 from sqlite3 import Connection
 from typing import cast
 
-from pysqlite3 import dbapi2
-
 from service.errors import StateUnreadable
 from service.store import index_offset, statements
+from service.store.dbapi import dbapi2
 from service.store.disk import engine, files, schema
 from service.store.tables import StateTable
 

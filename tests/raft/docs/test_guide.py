@@ -21,7 +21,7 @@ from raft.testing.contracts.machine import StateMachineContract
 
 pytestmark = pytest.mark.slow
 
-pytest.importorskip("pysqlite3")
+pytest.importorskip("raft.storage.dbapi")
 pytest.importorskip("httptools")
 
 PAGES = [Path(raft.__file__).parent / name for name in ("README.md", "DESIGN.md", "DIVERGENCES.md")]

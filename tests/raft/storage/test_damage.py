@@ -5,11 +5,11 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from pysqlite3 import dbapi2
 
 from raft.core.model import Boundary, HardState
 from raft.errors import IdentityMismatch, StorageCorrupt, StorageFailed, StorageVersion
 from raft.ports import WriteBatch
+from raft.storage.dbapi import dbapi2
 from raft.storage.sqlite import SqliteLog
 from raft.testing.contracts.storage import CONFIGURATION, entries_of, raised
 

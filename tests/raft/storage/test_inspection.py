@@ -8,12 +8,12 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from pysqlite3 import dbapi2
 
 from raft.core.membership import encode_configuration
 from raft.core.model import Boundary, Configuration, Entry, EntryKind, HardState, Member
 from raft.errors import DirectoryLocked, StorageFailed
 from raft.ports import WriteBatch
+from raft.storage.dbapi import dbapi2
 from raft.storage.directory import DirectoryLock
 from raft.storage.inspection import Damage, hold_for_reading, inspect_log, read_entries
 from raft.storage.snapshots import FileSnapshots, inspect_snapshots

@@ -9,7 +9,6 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from pysqlite3 import dbapi2
 from sqlalchemy import create_engine, event, text
 from sqlalchemy.exc import OperationalError
 
@@ -22,6 +21,7 @@ from raft.errors import (
     StorageVersion,
 )
 from raft.ports import WriteBatch
+from raft.storage.dbapi import dbapi2
 from raft.storage.engine import PRAGMAS, open_engine, require_library
 from raft.storage.sqlite import SqliteLog
 from raft.testing.contracts.storage import entries_of, raised

@@ -9,7 +9,6 @@ from pathlib import Path
 from sqlite3 import Connection
 
 import pytest
-from pysqlite3 import dbapi2
 
 from raft.errors import StorageFailed, StorageFull
 from service.agent.integrity import full_disk
@@ -20,6 +19,7 @@ from service.domain.codec import encode, stamp
 from service.domain.commands import KvPut
 from service.errors import StateUnreadable
 from service.features.state import REGISTRY
+from service.store.dbapi import dbapi2
 from service.store.disk import files
 from service.store.machine import KvMachine
 

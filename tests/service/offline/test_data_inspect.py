@@ -7,13 +7,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from pysqlite3 import dbapi2
 
 from kvorum.cli.main import run
 from raft.core.model import Boundary, Configuration
 from raft.storage.directory import DirectoryLock
 from raft.storage.snapshots import FileSnapshots
 from service.features.state import REGISTRY
+from service.store.dbapi import dbapi2
 from service.store.disk.page_checksums import seal
 from service.store.machine import KvMachine
 from tests.support.data_directories import contents, data_directory

@@ -11,7 +11,6 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from pysqlite3 import dbapi2
 
 from kvorum.cli.main import run
 from raft.core.membership import decode_configuration
@@ -23,6 +22,7 @@ from service.agent.membership.bootstrap import Hello
 from service.agent.membership.identity import Cluster, load_cluster, load_identity
 from service.offline.directory import inspect
 from service.offline.survivors import best, check_comparable, lacks
+from service.store.dbapi import dbapi2
 from tests.support.data_directories import cluster_of, contents, data_directory, member
 
 

@@ -8,7 +8,6 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from pysqlite3 import dbapi2
 
 from raft.core.model import Boundary, Entry, EntryKind, HardState
 from raft.ports import WriteBatch
@@ -19,6 +18,7 @@ from raft.storage.sqlite import SqliteLog
 from service.domain.codec import encode, stamp
 from service.domain.commands import KvPut
 from service.features.state import REGISTRY
+from service.store.dbapi import dbapi2
 from service.store.disk.page_checksums import seal
 from service.store.machine import KvMachine
 from tests.service.offline.test_data_recover import peer, recover, unchanged

@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING
 from unittest.mock import patch
 
 import pytest
-from pysqlite3 import dbapi2
 
 from service.domain.commands import KvDeleteTree, KvPut
 from service.errors import StateDamaged, StateUnreadable
 from service.features.state import REGISTRY
+from service.store.dbapi import dbapi2
 from service.store.disk import files, page_checksums, wal
 from service.store.disk.page_checksums import PageSums
 from service.store.machine import KvMachine

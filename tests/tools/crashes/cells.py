@@ -12,9 +12,8 @@ from hashlib import sha256
 from pathlib import Path
 from unittest.mock import patch
 
-from pysqlite3 import dbapi2
-
 from raft.errors import StorageFailed
+from raft.storage.dbapi import dbapi2
 
 FILE_NAME = "cells.db"
 _CELLS = 16

@@ -1,0 +1,13 @@
+"""Imports the SQLite driver: ``pysqlite3``, or ``sqlcipher3`` on arm64 (decision 6).
+
+This module repeats :mod:`raft.storage.dbapi`, because web workers don't load the Raft library.
+"""
+
+from importlib.util import find_spec
+
+if find_spec("sqlcipher3") and not find_spec("pysqlite3"):
+    from sqlcipher3 import dbapi2
+else:
+    from pysqlite3 import dbapi2
+
+__all__ = ["dbapi2"]
