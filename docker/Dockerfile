@@ -17,7 +17,10 @@ COPY LICENSE ./
 COPY client client
 COPY raft raft
 COPY service service
-COPY docker/contents.py docker/
+COPY docker/contents.py docker/healthcheck.sh docker/
+# A checkout may have Windows line ends, any file modes, and text files in place of symbolic links.
+RUN tr -d '\r' < docker/healthcheck.sh > /opt/kvorum/healthcheck.sh && chmod 755 /opt/kvorum/healthcheck.sh \
+ && ln -sf ../LICENSE client/ && ln -sf ../LICENSE service/
 # The wheels are made with the locked build tools. The final image compiles nothing and installs nothing: bytecode
 # is written here, pip leaves, and what is imported is what the lock says (pip check).
 RUN /opt/build/bin/pip wheel --quiet --no-deps --no-build-isolation --wheel-dir /wheels ./client ./raft ./service \
@@ -45,7 +48,6 @@ RUN groupadd --gid 10001 kvorum \
  && python3 -m compileall -q -x '/(site-packages|test|tests|idlelib|tkinter|turtledemo|lib2to3)/' \
     "$(python3 -c 'import sysconfig; print(sysconfig.get_path("stdlib"))')"
 COPY --from=build /opt/kvorum /opt/kvorum
-COPY docker/healthcheck.sh /opt/kvorum/
 ENV PATH=/opt/kvorum/bin:${PATH} \
     PYTHONUNBUFFERED=1 \
     PYTHONDONTWRITEBYTECODE=1 \
