@@ -1,4 +1,5 @@
 # The daily commands; `make help` lists them. Plain POSIX make: anything longer is a script.
+# Scripts are started with `bash`, because a checkout may have lost its execute bits.
 # The test programs have their own list: .venv/bin/python -m tests.tools --help
 
 VENV = .venv
@@ -24,16 +25,16 @@ help: ## list every target
 setup: $(STAMP) ## make the virtual environment in .venv with the locked packages (done by others when needed)
 
 $(STAMP): requirements/dev.lock requirements/build.lock $(PROJECTS)
-	@tests/tools/setup-venv.sh $(VENV)
+	@bash tests/tools/setup-venv.sh $(VENV)
 	@touch $(STAMP) $(RUN_STAMP)
 
 # `make demo`, `make run` and `make chaos` need none of the tools of the tests, which are most of the download.
 $(RUN_STAMP): requirements/run.lock requirements/build.lock $(PROJECTS)
-	@tests/tools/setup-venv.sh $(VENV) requirements/run.lock
+	@bash tests/tools/setup-venv.sh $(VENV) requirements/run.lock
 	@touch $(RUN_STAMP)
 
 consul: ## a real Consul in .consul, for the tests that compare with one (from Debian's mirror; nothing is installed)
-	@tests/tools/get-consul.sh .consul
+	@bash tests/tools/get-consul.sh .consul
 
 demo: $(RUN_STAMP) ## a temporary cluster and ten shops, with a good and a bad rollout (PORT); Ctrl-C removes them
 	@$(BIN)/python -u examples/demo.py --port $(PORT)
@@ -59,19 +60,19 @@ format: $(STAMP) ## bring the code into the house format
 	$(BIN)/ruff check --fix-only .
 
 up: ## three nodes in containers on 127.0.0.1:8501-8503, ready when it returns
-	@docker/up.sh
+	@bash docker/up.sh
 
 upgrade: ## rebuild the image, and replace the containers of `make up` one by one; the cluster stays available
-	@docker/up.sh --replace
+	@bash docker/up.sh --replace
 
 down: ## stop and remove the containers; their data stay
-	@docker/compose.sh --profile cache --profile five --profile shop down --remove-orphans
+	@bash docker/compose.sh --profile cache --profile five down --remove-orphans
 
 logs: ## follow the logs of the containers
-	@docker/compose.sh --profile cache --profile five --profile shop logs --follow --tail=100
+	@bash docker/compose.sh --profile cache --profile five logs --follow --tail=100
 
 chaos: $(RUN_STAMP) ## faults in containers of its own, and a report on what survived (MINUTES, SEED, NODES); needs Docker
-	@docker/base-image.sh python redis >/dev/null
+	@bash docker/base-image.sh python redis >/dev/null
 	@$(TOOLS) chaos --minutes $(MINUTES) --nodes $(NODES) --seed $(SEED)
 
 bench: $(STAMP) ## compare the speed with Consul and etcd, 15 minutes; BENCH=--help lists the other benchmarks
@@ -83,7 +84,7 @@ build: $(STAMP) ## the wheels of client/, raft/ and service/, in dist/
 	@ls -l dist
 
 lock: $(STAMP) ## refresh the lock files (needs uv, which it installs into .venv)
-	@tests/tools/lock.sh $(VENV)
+	@bash tests/tools/lock.sh $(VENV)
 
 docs: $(STAMP) ## the reference pages that are generated from the code
 	@$(BIN)/python -m service.settings.page > docs/settings.md
@@ -99,5 +100,5 @@ clean: ## remove what was built and cached; data and .venv stay
 	@docker volume rm kvorum-test-environment >/dev/null 2>&1 || true
 
 clean-data: ## remove the DATA of `make run` and of the containers: every key is gone
-	@docker/compose.sh --profile cache --profile five --profile shop down --volumes --remove-orphans
+	@bash docker/compose.sh --profile cache --profile five down --volumes --remove-orphans
 	@rm -rf $(DATA)

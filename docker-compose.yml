@@ -23,12 +23,16 @@ x-node: &node
   env_file: docker/settings.env # passes every setting from .env or from the shell to the node
   tmpfs: ["/tmp:size=64m,mode=1777"]
   stop_grace_period: 15s # a node stops within 8 s
+  # A node creates /data/snapshots when it joins. Until then, the check fails, and so does `up --wait`.
+  # A member only has to answer, so it stays healthy without a quorum.
+  healthcheck: {test: "/opt/kvorum/healthcheck.sh $$(test -d /data/snapshots || echo --ready)"}
 
 x-environment: &environment
   KVORUM_DISCOVER: kvorum-nodes
   KVORUM_JOIN_ALLOWED: ${KVORUM_JOIN_ALLOWED:-node1,node2,node3,node4,node5}
   KVORUM_DATA_DIR: /data
   KVORUM_API_BIND: 0.0.0.0:8500
+  KVORUM_API_ADVERTISE: "" # each node takes the host of its KVORUM_PEER_ADVERTISE
   KVORUM_PEER_BIND: 0.0.0.0:8300
   KVORUM_PEER_TLS_CERT: /tls/node.pem
   KVORUM_PEER_TLS_KEY: /tls/node.key
@@ -40,34 +44,12 @@ x-environment: &environment
     ${KVORUM_PEER_BIND:-}${KVORUM_PEER_TLS_CERT:-}${KVORUM_PEER_TLS_KEY:-}${KVORUM_PEER_TLS_CA:-}\
     ${KVORUM_NAME:-}${KVORUM_API_ADVERTISE:-}${KVORUM_PEER_ADVERTISE:-}${KVORUM_BROWSER_URL:-}"
 
-x-shop: &shop
-  <<: *confined
-  profiles: [shop]
-  image: ${NODE_IMAGE:-kvorum:local} # it contains the client, Flask and gunicorn
-  pull_policy: never
-  depends_on: {shop-settings: {condition: service_completed_successfully}}
-  working_dir: /examples
-  # Process 1 ignores signals without a handler, and gunicorn installs its handlers late. So `timeout 0`, which sets no
-  # time limit, is process 1 and passes signals on. Unlike `init: true`, this also works on Kubernetes.
-  # A worker can miss the signal just after its fork, so gunicorn kills it before the engine loses patience.
-  entrypoint: [timeout, --foreground, "0", gunicorn, --preload, --workers=2, --graceful-timeout=5, --no-control-socket,
-               "--bind=0.0.0.0:8000", "flask_shop:app"]
-  volumes: ["./examples:/examples:ro", "shop-copy:/data"]
-  tmpfs: ["/tmp:size=8m,mode=1777"]
-  healthcheck: {test: [CMD, bash, -c, ": </dev/tcp/127.0.0.1/8000"], interval: 5s}
-
-x-shop-environment: &shop-environment
-  KVORUM_HTTP_ADDR: node1:8500,node2:8500,node3:8500
-  KVORUM_HTTP_TOKEN: ${SHOP_TOKEN:-}
-  KVORUM_COPY_DIR: /data
-
 services:
   node1:
     <<: *node
     environment:
       <<: *environment
       KVORUM_NAME: node1
-      KVORUM_API_ADVERTISE: node1:8500
       KVORUM_PEER_ADVERTISE: node1:8300
       KVORUM_BROWSER_URL: http://127.0.0.1:${NODE1_PORT:-8501}
     ports: ["127.0.0.1:${NODE1_PORT:-8501}:8500"]
@@ -78,7 +60,6 @@ services:
     environment:
       <<: *environment
       KVORUM_NAME: node2
-      KVORUM_API_ADVERTISE: node2:8500
       KVORUM_PEER_ADVERTISE: node2:8300
       KVORUM_BROWSER_URL: http://127.0.0.1:${NODE2_PORT:-8502}
     ports: ["127.0.0.1:${NODE2_PORT:-8502}:8500"]
@@ -89,7 +70,6 @@ services:
     environment:
       <<: *environment
       KVORUM_NAME: node3
-      KVORUM_API_ADVERTISE: node3:8500
       KVORUM_PEER_ADVERTISE: node3:8300
       KVORUM_BROWSER_URL: http://127.0.0.1:${NODE3_PORT:-8503}
     ports: ["127.0.0.1:${NODE3_PORT:-8503}:8500"]
@@ -101,7 +81,6 @@ services:
     environment:
       <<: *environment
       KVORUM_NAME: node4
-      KVORUM_API_ADVERTISE: node4:8500
       KVORUM_PEER_ADVERTISE: node4:8300
       KVORUM_BROWSER_URL: http://127.0.0.1:${NODE4_PORT:-8504}
     ports: ["127.0.0.1:${NODE4_PORT:-8504}:8500"]
@@ -113,7 +92,6 @@ services:
     environment:
       <<: *environment
       KVORUM_NAME: node5
-      KVORUM_API_ADVERTISE: node5:8500
       KVORUM_PEER_ADVERTISE: node5:8300
       KVORUM_BROWSER_URL: http://127.0.0.1:${NODE5_PORT:-8505}
     ports: ["127.0.0.1:${NODE5_PORT:-8505}:8500"]
@@ -151,40 +129,5 @@ services:
     tmpfs: ["/tmp:size=8m", "/data:size=8m"]
     healthcheck: {test: [CMD, redis-cli, ping], interval: 3s, timeout: 3s, retries: 4, start_period: 10s}
 
-  # An example application, three times: `docker compose --profile shop up`. See examples/README.md.
-  web1:
-    <<: *shop
-    environment: {<<: *shop-environment, SHOP_NAME: shop@web-1}
-    ports: ["127.0.0.1:${WEB1_PORT:-8001}:8000"]
-
-  web2:
-    <<: *shop
-    environment: {<<: *shop-environment, SHOP_NAME: shop@web-2}
-    ports: ["127.0.0.1:${WEB2_PORT:-8002}:8000"]
-
-  web3:
-    <<: *shop
-    environment: {<<: *shop-environment, SHOP_NAME: shop@web-3}
-    ports: ["127.0.0.1:${WEB3_PORT:-8003}:8000"]
-
-  shop-settings:
-    <<: *shop
-    depends_on: [node1, node2, node3]
-    restart: "no"
-    entrypoint: [sh, first-settings.sh]
-    environment: *shop-environment
-    healthcheck: {disable: true}
-
-volumes:
-  authority:
-  node1-data:
-  node1-tls:
-  node2-data:
-  node2-tls:
-  node3-data:
-  node3-tls:
-  node4-data:
-  node4-tls:
-  node5-data:
-  node5-tls:
-  shop-copy:
+volumes: {authority: {}, node1-data: {}, node2-data: {}, node3-data: {}, node4-data: {}, node5-data: {},
+          node1-tls: {}, node2-tls: {}, node3-tls: {}, node4-tls: {}, node5-tls: {}}

@@ -4,6 +4,7 @@
 #   echo COMPOSE_FILE=docker-compose.yml:docker/backups.yml >> .env
 #   docker compose up --detach
 #
+# If .env already has COMPOSE_FILE, append :docker/backups.yml to that line instead.
 # All nodes share the volume. It is external, so `docker compose down --volumes` does not delete it.
 # For S3, also write KVORUM_BACKUP_TO and the variables AWS_… into .env.
 

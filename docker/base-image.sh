@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Provide the base images, and print their names: docker/base-image.sh [--yes] [python] [redis]
 #
-# A missing image is pulled. If no registry answers, this script offers to build the images kvorum-python:local and
+# A missing image is pulled. If no registry answers, this script offers to build kvorum-python:local or
 # kvorum-redis:local from Debian's packages; --yes accepts the offer. This needs root and debootstrap, and takes about
-# two minutes. The script then writes both names into .env, where Compose finds them.
+# a minute for each image. The script then writes the name into .env, where Compose finds it.
 #
 # Only these local images hold the certificates that this machine trusts, and point pip at them: behind a
 # proxy with a certificate of its own, a build could not reach the package index otherwise.
@@ -12,13 +12,12 @@ cd "$(dirname "$0")/.."
 
 readonly suite=trixie
 readonly public_mirror=http://deb.debian.org/debian
-readonly pull_seconds_max=300
 
 say() { printf 'base-image: %s\n' "$*" >&2; }
 fail() { say "$*"; exit 1; }
 
 usage() {
-  sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' docker/base-image.sh
+  sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p;}' docker/base-image.sh
   exit "$1"
 }
 
@@ -27,12 +26,15 @@ official() { case $1 in python) echo python:3.13-slim-trixie ;; redis) echo redi
 own() { echo "kvorum-$1:local"; }
 present() { docker image inspect "$1" >/dev/null 2>&1; }
 
-# configured NAME: the image that Compose would use, from the environment or from .env.
+# Print "NAME=IMAGE" for both images. Compose fills them in, because only Compose knows all the rules of .env.
 configured() {
-  local variable kept=
-  variable=$(variable_of "$1")
-  if [[ -f .env ]]; then kept=$(sed -n "s/^$variable=//p" .env | tail -n 1 | tr -d "\"'\r"); fi
-  printf '%s\n' "${!variable:-${kept:-$(official "$1")}}"
+  bash docker/compose.sh --file - --project-directory . config <<END | sed -n 's/^ *image: //p'
+services:
+  python:
+    image: python=\${BASE_IMAGE:-$(official python)}
+  redis:
+    image: redis=\${REDIS_IMAGE:-$(official redis)}
+END
 }
 
 # obtain IMAGE NAME: succeed if IMAGE is present or can be pulled.
@@ -40,7 +42,7 @@ obtain() {
   present "$1" && return
   [[ $1 != "$(own "$2")" ]] || return 1
   say "pulling $1"
-  timeout "$pull_seconds_max" docker pull --quiet "$1" >&2
+  docker pull --quiet "$1" >&2
 }
 
 # The mirror that this machine's own apt uses, Debian's public one otherwise.
@@ -53,16 +55,16 @@ debian_mirror() {
 
 # get_consent IMAGE...: end the script unless the images can and may be built.
 get_consent() {
-  local answer
+  local answer command="bash docker/base-image.sh --yes ${wanted[*]}"
   say "no registry provides the base images; these can be built from Debian's packages instead: $*"
-  say "this needs root and the program debootstrap, takes about two minutes, and adds their names to .env"
-  if [[ -z $agreed ]]; then
-    [[ -t 0 ]] || fail "to build them, run this as root, and then repeat your command: docker/base-image.sh --yes"
-    read -r -p "Build them now? [y/N] " answer
-    [[ $answer == [yY]* ]] || fail "nothing was built"
-  fi
-  [[ $(id -u) -eq 0 ]] || fail "you are not root: run 'sudo docker/base-image.sh --yes', and then repeat your command"
+  say "this needs root and the program debootstrap, takes about a minute for each image, and adds its name to .env"
+  PATH+=:/usr/sbin # Debian leaves it out for ordinary users
   command -v debootstrap >/dev/null || fail "debootstrap is missing: install it (apt-get install debootstrap), and repeat your command"
+  [[ $(id -u) -eq 0 ]] || fail "you are not root: run 'sudo $command', and then repeat your command"
+  [[ -z $agreed ]] || return 0
+  [[ -t 0 ]] || fail "to build them, run '$command', and then repeat your command"
+  read -r -p "Build them now? [y/N] " answer
+  [[ $answer == [yY]* ]] || fail "nothing was built"
 }
 
 # What a slim image leaves out: manuals, translations, package lists and archives. Copyright files stay.
@@ -96,11 +98,12 @@ make_image() {
 }
 
 # build_missing NAME...
-build_missing() {
+build_missing() (
   local name image images=()
   for name in "$@"; do present "$(own "$name")" || images+=("$(own "$name")"); done
   [[ ${#images[@]} -gt 0 ]] || return 0
   get_consent "${images[@]}"
+  umask 022 # the nodes run as an ordinary user, and must be able to read the image
   mirror=$(debian_mirror)
   host_certificates=${SSL_CERT_FILE:-/etc/ssl/certs/ca-certificates.crt}
   work=$(mktemp -d)
@@ -112,7 +115,7 @@ build_missing() {
       *redis*) make_image "$image" redis-server 'WORKDIR /data' 'EXPOSE 6379' 'CMD ["redis-server", "--protected-mode", "no"]' ;;
     esac
   done
-}
+)
 
 # remember NAME: tell Compose to use the local image.
 remember() {
@@ -141,21 +144,20 @@ done
 [[ ${#wanted[@]} -gt 0 ]] || wanted=(python redis)
 docker version >/dev/null 2>&1 || fail "no Docker engine answers (docker version fails): start it, or add yourself to its group"
 
+chosen=$(configured)
+provided=() missing=()
 for name in "${wanted[@]}"; do
-  image=$(configured "$name")
-  if obtain "$image" "$name"; then continue; fi
-  [[ $image == "$(official "$name")" || $image == "$(own "$name")" ]] ||
-    fail "the image $image is missing and can't be pulled; check $(variable_of "$name")"
-  # Replace every missing image now, so that a later `docker compose --profile cache up` needs no registry either.
-  replaced=()
-  for other in python redis; do
-    image=$(configured "$other")
-    if [[ $image == "$(official "$other")" || $image == "$(own "$other")" ]] && ! present "$image"; then replaced+=("$other"); fi
-  done
-  build_missing "${replaced[@]}"
-  for other in "${replaced[@]}"; do
-    remember "$other"
-    unset "$(variable_of "$other")"
-  done
+  image=$(sed -n "s/^$name=//p" <<<"$chosen")
+  if ! obtain "$image" "$name"; then
+    [[ $image == "$(official "$name")" || $image == "$(own "$name")" ]] ||
+      fail "the image $image is missing and can't be pulled; check $(variable_of "$name")"
+    image=$(own "$name")
+    missing+=("$name")
+  fi
+  provided+=("$image")
 done
-for name in "${wanted[@]}"; do configured "$name"; done
+if [[ ${#missing[@]} -gt 0 ]]; then
+  build_missing "${missing[@]}"
+  for name in "${missing[@]}"; do remember "$name"; done
+fi
+printf '%s\n' "${provided[@]}"

@@ -8,6 +8,7 @@
 #   echo COMPOSE_FILE=docker-compose.yml:docker/secrets.yml >> .env
 #   docker compose up --detach
 #
+# If .env already has COMPOSE_FILE, append :docker/secrets.yml to that line instead.
 # The containers run as another user, so the files must be readable for all. Their directory protects them.
 
 secrets:

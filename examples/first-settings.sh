@@ -1,5 +1,5 @@
 #!/bin/sh
-# Wait for the cluster, and import the shop's settings unless it already has some. The Compose profile `shop` runs this.
+# Wait for the cluster, and import the shop's settings unless it already has some. compose.yml runs this.
 set -eu
 attempts=30
 until keys=$(kvorum kv list shop/prod/); do

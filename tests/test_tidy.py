@@ -444,6 +444,13 @@ def test_make_lists_every_target() -> None:
     assert [name for name, rest in targets.items() if "## " not in rest] == []
 
 
+def test_make_works_in_any_checkout() -> None:
+    """Git converts no line ends, and no script of `make` needs an execute bit."""
+    assert "* text=auto eol=lf" in text(".gitattributes").splitlines()
+    for name in ("Makefile", "docker/up.sh", "docker/base-image.sh"):
+        assert re.findall(r"(?m)(?:^|[@({|&;])\s*[\w/-]+\.sh\b", text(name)) == []
+
+
 def test_decisions_are_numbered() -> None:
     """Decisions are numbered without a gap, and each begins with its title."""
     names = [

@@ -13,6 +13,7 @@ OWN = ["kvorum-python:local", "kvorum-redis:local"]
 PROGRAMS = {
     "docker": """
         case $1 in
+          compose) [[ $2 == version ]] || { . ./.env 2>/dev/null; eval "echo \\"$(cat)\\""; } ;;
           image) grep -qxF "${@: -1}" images ;;
           pull) [[ -e registry ]] && echo "${@: -1}" >>images ;;
           import) cat >/dev/null; echo "${@: -1}" >>images ;;
@@ -20,7 +21,7 @@ PROGRAMS = {
     "unshare": 'mkdir -p "${@: -2:1}"/{etc/apt,usr/share/doc}',
     "debootstrap": "",
     "apt-get": "touch installed",
-    "id": "echo 0",
+    "id": "[[ -e ordinary-user ]] && echo 1000 || echo 0",
 }
 
 
@@ -32,7 +33,8 @@ class Machine:
         self.env_file = top / ".env"
         (top / "docker").mkdir()
         (top / "images").touch()
-        shutil.copy(SCRIPT, top / "docker")
+        for script in (SCRIPT, SCRIPT.with_name("compose.sh")):
+            shutil.copyfile(script, top / "docker" / script.name)
         (top / "bin").mkdir()
         for name, text in PROGRAMS.items():
             (top / "bin" / name).write_text(f"#!/usr/bin/env bash\n{text}\n")
@@ -80,15 +82,25 @@ def test_nothing_changes_without_consent(machine: Machine, typed: bytes) -> None
 
 @pytest.mark.parametrize(("options", "typed"), [(["--yes"], b""), ([], b"y\n")])
 def test_own_images_have_own_names(machine: Machine, options: list[str], typed: bytes) -> None:
-    """Redis is built too. Compose finds both names in .env, and a second run changes nothing."""
+    """Only the wanted image is built, and only once. Compose finds its name in .env."""
     machine.env_file.write_text("NODE1_PORT=9001")
     assert machine.run(*options, "python", typed=typed).stdout.split() == OWN[:1]
-    assert machine.run().stdout.split() == machine.images() == OWN
+    assert machine.images() == OWN[:1]
+    assert machine.run("--yes").stdout.split() == machine.images() == OWN
     assert machine.env_file.read_text().split() == [
         "NODE1_PORT=9001",
         f"BASE_IMAGE={OWN[0]}",
         f"REDIS_IMAGE={OWN[1]}",
     ]
+
+
+def test_a_user_who_cannot_build_is_not_asked(machine: Machine) -> None:
+    """The script checks what it needs before its question."""
+    (machine.top / "ordinary-user").touch()
+    done = machine.run("python", typed=b"y\n")
+    assert done.returncode == 1
+    assert "you are not root" in done.stderr
+    assert "Build them now" not in done.stderr
 
 
 def test_a_registry_comes_first(machine: Machine) -> None:

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import signal
 from collections.abc import Iterator
 from pathlib import Path
@@ -19,6 +20,7 @@ from tests.support.containers import (
     Cluster,
     ClusterError,
     compose,
+    remove_all,
     run,
     wait_until,
 )
@@ -39,13 +41,19 @@ def succeeds(argv: list[str]) -> bool:
     return True
 
 
+def check_health(container: str) -> str:
+    """Run the health check that Compose has given to a container, and return what it prints."""
+    check = run(["docker", "inspect", "--format={{index .Config.Healthcheck.Test 1}}", container])
+    return run(["docker", "exec", container, "sh", "-c", f"{check} || true"])
+
+
 with_one_compose = pytest.mark.parametrize("cluster", [0], ids=["first"], indirect=True)
 """For long tests of the nodes, whose result does not depend on the version of Compose."""
 
 
 @pytest.fixture(scope="module", params=[0, 1], ids=["first", "second"])
 def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
-    """Three nodes and Redis, started by docker/up.sh as a project of their own; docker-compose 1.29
+    """Three nodes, started by `make up` as a project of their own; docker-compose 1.29
     builds with the classic builder.
     """
     known = ("docker compose", "docker-compose")
@@ -56,17 +64,16 @@ def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
     with pytest.MonkeyPatch.context() as environment:
         environment.setenv("COMPOSE", command)
         environment.setenv("COMPOSE_PROJECT_NAME", f"kvorum-test-{os.getpid()}")
-        environment.setenv("COMPOSE_PROFILES", "cache")
+        environment.setenv("COMPOSE_PROFILES", "")
         # Otherwise a pause of a busy machine causes an election, in which requests may fail.
         environment.setenv("KVORUM_RAFT_ELECTION_TIMEOUT_MS", "2000")
         for number, port in enumerate(free_ports(3), start=1):
             environment.setenv(f"NODE{number}_PORT", str(port))
         try:
-            run([str(TOP / "docker" / "up.sh")], UP_SECONDS_MAX)
+            run(["make", "up"], UP_SECONDS_MAX)
             yield Cluster()
         finally:
-            profiles = ("--profile=cache", "--profile=five", "--profile=shop")
-            compose(*profiles, "down", "--volumes", "--remove-orphans")
+            remove_all(f"{PROJECT_LABEL}={os.environ['COMPOSE_PROJECT_NAME']}")
 
 
 def test_containers_are_confined(cluster: Cluster) -> None:
@@ -107,6 +114,20 @@ def test_health_check(cluster: Cluster) -> None:
         run(["docker", "exec", *elsewhere, "/opt/kvorum/healthcheck.sh"])
 
 
+@pytest.mark.usefixtures("cluster")
+@with_one_compose
+def test_a_node_that_has_never_joined_is_unhealthy() -> None:
+    """So `docker compose up --wait` fails if no cluster forms."""
+    lost = ["-e", "KVORUM_DISCOVER=nowhere.invalid"]
+    node = compose("run", "--detach", "--no-deps", *lost, "node4")
+    try:
+        live = ["docker", "exec", node, "/opt/kvorum/healthcheck.sh"]
+        wait_until("the node answers", lambda: succeeds(live), 120)
+        assert check_health(node) == "/readyz: 503"
+    finally:
+        run(["docker", "rm", "--force", node])
+
+
 @with_one_compose
 def test_the_port_for_nodes_refuses_strangers(cluster: Cluster) -> None:
     """Each route of each node refuses six kinds of strangers before it reads a body.
@@ -125,24 +146,28 @@ def test_the_port_for_nodes_refuses_strangers(cluster: Cluster) -> None:
     assert int(refused) == 3 * len(peer_port.ROUTES) * 6
 
 
-def test_cached_read(cluster: Cluster) -> None:
-    """With the profile `cache`, a cached read comes from Redis, and stopping Redis takes nothing
-    but the cache.
+def test_the_commands_of_the_readme_print_their_comments(cluster: Cluster) -> None:
+    """The block works with the changes that the README names. The last node stays healthy without
+    a quorum, and the nodes use a Redis that starts after them.
     """
-    url = f"{next(iter(cluster.nodes.values())).url}/v1/kv/compose/cached"
-    assert requests.put(url, data=b"value", timeout=60).text == "true"
-
-    def is_hit() -> bool:
-        answer = requests.get(f"{url}?cached&raw", timeout=60)
-        assert answer.content == b"value"
-        return answer.headers.get("X-Cache") == "HIT"
-
-    wait_until("a read comes from Redis", is_hit, 60)
-    compose("stop", "redis")
-    assert requests.get(f"{url}?cached&raw", timeout=60).content == b"value"
-    assert requests.put(url, data=b"other", timeout=60).text == "true"
-    assert requests.get(f"{url}?cached&raw", timeout=60).content == b"other"
-    compose("start", "redis")
+    leader = cluster.leader()
+    nodes = dict(zip("123", [leader, *cluster.others(leader)], strict=True))
+    block = re.findall(r"(?s)```sh\n(docker compose.*?)```", (TOP / "README.md").read_text())[0]
+    block = re.sub(r"node(\d)", lambda found: nodes[found[1]].name, block)
+    block = re.sub(r"http://127.0.0.1:850(\d)", lambda found: nodes[found[1]].url, block)
+    if os.environ["COMPOSE"] == "docker-compose":
+        block = block.replace("docker compose up --detach --wait", "make up")
+    # The fixture has started the cluster, so the first line is left out.
+    for line in block.replace("docker compose", os.environ["COMPOSE"]).splitlines()[1:]:
+        command, _, comment = line.partition("  # ")
+        printed = run(["bash", "-c", command], UP_SECONDS_MAX)
+        assert not comment or printed == comment.partition(" (")[0], line
+        if "stale" in command:
+            assert check_health(nodes["2"].container) == "/livez: 200"
+    url = f"{nodes['2'].url}/v1/kv/greeting?raw&cached"
+    wait_until("a hit", lambda: requests.get(url, timeout=60).headers.get("X-Cache") == "HIT", 60)
+    cluster.nodes = Cluster().nodes
+    cluster.wait_ready(cluster.nodes.values())
 
 
 def test_settings_reach_the_nodes(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -213,6 +238,32 @@ def test_data_outlive_containers_and_one_volume(cluster: Cluster) -> None:
     assert requests.get(f"{node.url}/v1/kv/outlives?raw&stale", timeout=30).content == value
 
 
+@with_one_compose
+def test_five_nodes_and_back(
+    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The commands of the operations guide grow the cluster, and shrink it again. `make up`
+    covers the services of a quoted profile, and those that `--profile` has started.
+    """
+
+    def voters() -> list[str]:
+        found = requests.get(f"{cluster.leader().url}/v1/cluster/members", timeout=60).json()
+        return sorted(one["name"] for one in found["members"] if one["suffrage"] == "voter")
+
+    for number, port in enumerate(free_ports(2), start=4):
+        monkeypatch.setenv(f"NODE{number}_PORT", str(port))
+    kept = (TOP / ".env").read_text() if (TOP / ".env").exists() else ""
+    (tmp_path / ".env").write_text(f'{kept}\nCOMPOSE_PROFILES="five" # quoted\r\n')
+    quoted = f"COMPOSE={os.environ['COMPOSE']} --env-file {tmp_path / '.env'}"
+    compose("--profile", "cache", "up", "--detach", "--no-recreate")
+    up = ["env", "-u", "COMPOSE_PROFILES", quoted, "bash", "-c", "make up 2>&1"]
+    assert "node3 node4 node5 redis\n" in run(up, UP_SECONDS_MAX)
+    wait_until("five nodes vote", lambda: len(voters()) == 5, 120)
+    compose("exec", "-T", "node1", "kvorum", "member", "keep", *cluster.nodes)
+    compose("--profile", "five", "rm", "--stop", "--force", "node4", "node5")
+    assert voters() == list(cluster.nodes)
+
+
 def test_changed_settings_restart_one_node_at_a_time(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -241,23 +292,6 @@ def test_changed_settings_restart_one_node_at_a_time(
     assert Cluster().nodes == cluster.nodes
 
 
-@with_one_compose
-def test_five_nodes_and_back(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The commands of the operations guide grow the cluster, and shrink it again."""
-
-    def voters() -> list[str]:
-        found = requests.get(f"{cluster.leader().url}/v1/cluster/members", timeout=60).json()
-        return sorted(one["name"] for one in found["members"] if one["suffrage"] == "voter")
-
-    for number, port in enumerate(free_ports(2), start=4):
-        monkeypatch.setenv(f"NODE{number}_PORT", str(port))
-    compose("--profile", "five", "up", "--detach", "--no-recreate")
-    wait_until("five nodes vote", lambda: len(voters()) == 5, 120)
-    compose("exec", "-T", "node1", "kvorum", "member", "keep", *cluster.nodes)
-    compose("--profile", "five", "rm", "--stop", "--force", "node4", "node5")
-    assert voters() == list(cluster.nodes)
-
-
 def test_another_user_can_run_the_image(cluster: Cluster) -> None:
     """OpenShift runs an image as an arbitrary user of the group 0. This user can write each of the
     image's volumes.
@@ -277,28 +311,14 @@ def test_another_user_can_run_the_image(cluster: Cluster) -> None:
         run(["docker", "rm", "--force", "--volumes", node])
 
 
-def test_the_start_of_the_readme(cluster: Cluster) -> None:
-    """The block with the containers works as printed, apart from the ports."""
-    if os.environ["COMPOSE"] != "docker compose":
-        pytest.skip("the README names `docker compose`")
-    blocks = (TOP / "README.md").read_text().split("```sh\n")
-    block = next(one for one in blocks if one.startswith("docker compose")).split("```")[0]
-    for port, node in enumerate(cluster.nodes.values(), start=8501):
-        block = block.replace(f"http://127.0.0.1:{port}", node.url)
-    compose("down")
-    printed = run(["bash", "-ec", block], UP_SECONDS_MAX)
-    cluster.nodes = Cluster().nodes
-    cluster.wait_ready(cluster.nodes.values())
-    assert printed == "truehello"
-
-
 @with_one_compose
 def test_the_shop(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The profile `shop` imports the settings, and starts three instances that follow them."""
+    """examples/compose.yml imports the settings, and starts three instances that follow them."""
     ports = free_ports(3)
     for number, port in enumerate(ports, start=1):
         monkeypatch.setenv(f"WEB{number}_PORT", str(port))
-    compose("--profile", "shop", "up", "--detach", "--no-recreate")
+    monkeypatch.setenv("COMPOSE_FILE", "docker-compose.yml:examples/compose.yml")
+    compose("up", "--detach", "--no-recreate")
     url = cluster.leader().url
     assert requests.put(f"{url}/v1/kv/shop/prod/banner", data=b"Sale", timeout=60).text == "true"
 
@@ -312,7 +332,7 @@ def test_the_shop(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
         assert requests.get(f"http://127.0.0.1:{port}/", timeout=60).json()["banner"] == "Sale"
 
 
-def test_down_stops_redis_too(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_down_stops_redis_too(cluster: Cluster) -> None:
     """`make down` removes Redis and the shop although no profile is set, and the keys stay. The
     nodes end on SIGTERM, so the engine does not have to kill them.
     """
@@ -320,7 +340,6 @@ def test_down_stops_redis_too(cluster: Cluster, monkeypatch: pytest.MonkeyPatch)
     assert requests.put(url, data=b"kept", timeout=60).text == "true"
     label = f"label={PROJECT_LABEL}={os.environ['COMPOSE_PROJECT_NAME']}"
     assert 128 + signal.SIGKILL not in cluster.stop(list(cluster.nodes.values()))
-    monkeypatch.delenv("COMPOSE_PROFILES")
     run(["make", "down"])
     assert run(["docker", "ps", "--all", "--quiet", "--filter", label]) == ""
     compose("--profile", "cache", "up", "--detach")

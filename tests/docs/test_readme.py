@@ -2,7 +2,6 @@
 
 import os
 import re
-import shutil
 import signal
 import subprocess
 import sys
@@ -15,16 +14,9 @@ from kvorum import Client
 from tests.support.cluster import Cluster, running, wait_until
 
 TOP = Path(__file__).parents[2]
-pytestmark = [
-    pytest.mark.processes,
-    pytest.mark.skipif(
-        shutil.which("curl") is None,
-        reason="curl is not installed: the commands of README.md can't be typed",
-    ),
-]
+pytestmark = pytest.mark.processes
 
 README = (TOP / "README.md").read_text(encoding="utf-8")
-MARK = "-- done --"
 BLOCK = re.compile(r"^```sh\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 
 
@@ -48,34 +40,16 @@ def plain_environ() -> dict[str, str]:
     return {k: v for k, v in os.environ.items() if not k.startswith(("KVORUM_", "CONSUL_"))}
 
 
-def follow(word: str, cluster: Cluster, prelude: str, **variables: str) -> None:
-    """Run the first block that contains a word, at the top of the repository. Each command must
-    succeed, and print what its comment says.
-    """
-    block = block_with(word, cluster).replace(".venv/bin/kvorum", f"{sys.executable} -P -m kvorum")
-    lines = [line.partition("  # ") for line in block.splitlines()]
-    script = "\n".join(f"{command}\necho {MARK}" for command, _, _ in lines)
-    done = subprocess.run(
-        ["bash", "-ec", f"{prelude}\n{script}"],
+def test_the_import(cluster: Cluster) -> None:
+    """The example is imported. ``tests/docker/test_compose.py`` runs the block with containers."""
+    block = block_with("kv import", cluster)
+    printed = subprocess.check_output(
+        ["bash", "-ec", block.replace(".venv/bin/kvorum", f"{sys.executable} -P -m kvorum")],
         cwd=TOP,
-        env=plain_environ() | variables,
-        capture_output=True,
+        env=plain_environ() | {"KVORUM_HTTP_ADDR": cluster.nodes[0].url},
         text=True,
-        check=False,
     )
-    assert done.returncode == 0, done.stdout + done.stderr
-    printed = zip(done.stdout.split(MARK), lines, strict=False)
-    pairs = [(output.strip(), comment) for output, (_, _, comment) in printed if comment]
-    assert pairs
-    assert [output for output, _ in pairs] == [comment for _, comment in pairs]
-
-
-def test_the_commands(cluster: Cluster) -> None:
-    """The requests work, and so does the import of the example. Processes take the place of the
-    containers here; ``tests/docker/test_compose.py`` runs their block with containers.
-    """
-    follow("curl", cluster, "docker() { :; }")
-    follow("kv import", cluster, "", KVORUM_HTTP_ADDR=cluster.nodes[0].url)
+    assert printed.splitlines()[-1] == block.rpartition("  # ")[2].strip()
 
 
 def test_the_own_application(cluster: Cluster, tmp_path: Path) -> None:

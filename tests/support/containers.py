@@ -61,12 +61,12 @@ def run(argv: Sequence[str], timeout_seconds: float = 120) -> str:
 
 def compose(*arguments: str, timeout_seconds: float = 120) -> str:
     """Run this machine's Compose on the project of this folder."""
-    return run([str(TOP / "docker" / "compose.sh"), *arguments], timeout_seconds)
+    return run(["bash", "docker/compose.sh", *arguments], timeout_seconds)
 
 
 def base_image(kind: str = "python") -> str:
     """The name of the base image for ``python`` or ``redis``. It is pulled if it is missing."""
-    return run([str(TOP / "docker" / "base-image.sh"), kind], BUILD_SECONDS_MAX)
+    return run(["bash", "docker/base-image.sh", kind], BUILD_SECONDS_MAX)
 
 
 @contextmanager

@@ -31,6 +31,12 @@ def test_no_start_waits_for_a_health_check() -> None:
         assert "service_healthy" not in str(service.get("depends_on"))
 
 
+def test_the_example_sets_each_variable_once() -> None:
+    """A user may uncomment all lines of .env.example, and no line then replaces another."""
+    names = re.findall(r"(?m)^# (\w+)=", COMPOSE_FILE.with_name(".env.example").read_text())
+    assert sorted(names) == sorted({*names, "COMPOSE_PROFILES"})
+
+
 def test_secrets_come_from_files() -> None:
     """With the additional file, no node has a secret in its environment."""
     services = yaml.safe_load(COMPOSE_FILE.read_text())["services"]
