@@ -1,5 +1,7 @@
 """What a node knows about its clients, and the messages that carry this knowledge."""
 
+import math
+from functools import lru_cache
 from hashlib import blake2b
 from typing import Annotated, NamedTuple
 
@@ -18,6 +20,11 @@ Number = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
 def digest(accessor: str, id_: str) -> bytes:
     """Stands for a process in the log, and after its goodbye."""
     return blake2b(f"{accessor}/{id_}".encode(), digest_size=8).digest()
+
+
+@lru_cache(maxsize=256)
+def _group_id(prefixes: tuple[str, ...], group: str) -> bytes:
+    return blake2b(msgspec.msgpack.encode((prefixes, group)), digest_size=12).digest()
 
 
 class Rejection(msgspec.Struct, rename="pascal", frozen=True, gc=False):
@@ -60,7 +67,7 @@ class Trial(msgspec.Struct, rename="pascal", frozen=True, gc=False):
 class Report(msgspec.Struct, rename="pascal", omit_defaults=True, gc=False):
     """What a process says about itself.
 
-    :param name: all processes with one name are one instance.
+    :param name: all processes with one name in one group are one instance.
     :param sequence: rises with each report of the process.
     :param index: the revision in use; 0 if there is none.
     :param cluster: the id of the cluster from which this revision comes.
@@ -68,6 +75,12 @@ class Report(msgspec.Struct, rename="pascal", omit_defaults=True, gc=False):
     :param unknown: the keys that the process has no use for.
     :param check: None if the process has no health check.
     :param goodbye: whether the process ends normally.
+    :param crash: in the last report of a process that ends with an error: how it has ended.
+    :param group: processes with the same prefixes and the same text here should react alike.
+    :param rollouts: False if no rollout may choose or count the process.
+    :param restarts: whether the program restarts for each change.
+    :param start_period: the seconds that the program may need to turn healthy after a change.
+    :param worker: whether a parent process replaces this one when it ends.
     """
 
     name: str
@@ -81,6 +94,27 @@ class Report(msgspec.Struct, rename="pascal", omit_defaults=True, gc=False):
     check: HealthCheck | None = None
     trial: Trial | None = None
     goodbye: bool = False
+    crash: str = ""
+    group: str = ""
+    rollouts: bool = True
+    restarts: bool = False
+    start_period: Annotated[float, msgspec.Meta(ge=0)] = 0.0
+    worker: bool = False
+
+    @property
+    def group_id(self) -> bytes:
+        """Stands for the group. It covers the prefixes, so only their readers can join a group."""
+        return _group_id(self.prefixes, self.group)
+
+    @property
+    def group_name(self) -> str:
+        """The group, for people."""
+        return self.group or ", ".join(self.prefixes)
+
+    @property
+    def instance_id(self) -> bytes:
+        """Stands for the instance."""
+        return blake2b(self.group_id + self.name.encode(), digest_size=12).digest()
 
     @property
     def is_failing(self) -> bool:
@@ -113,9 +147,24 @@ class _Entry(msgspec.Struct, array_like=True, gc=False):
 
 
 class Process(_Entry, tag=0):
-    """A process with its newest report."""
+    """A process with its newest report.
+
+    :param failed_from: when it last turned unhealthy, on the clock of ``received_at``.
+    :param failed_until: when it last said that it was unhealthy.
+    """
 
     report: Report
+    failed_from: float = -math.inf
+    failed_until: float = -math.inf
+
+    def record_failure(self, earlier: "Process | None") -> None:
+        """Set the times of the last failure from the report and from the entry before it."""
+        if earlier is not None:
+            self.failed_from, self.failed_until = earlier.failed_from, earlier.failed_until
+        if self.report.is_failing:
+            self.failed_until = self.received_at
+            if earlier is None or not earlier.report.is_failing:
+                self.failed_from = self.received_at
 
     @property
     def mark(self) -> Mark:

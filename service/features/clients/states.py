@@ -92,7 +92,7 @@ class Revisions:
 
         :param revision: the last change of the keys that it is compared with.
         """
-        if silent_seconds >= LOST_SECONDS:
+        if silent_seconds >= LOST_SECONDS or report.crash:
             return LOST
         # An older rejection says nothing about this revision.
         if report.rejected and not 0 < report.rejected.index < revision:

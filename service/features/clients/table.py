@@ -77,6 +77,8 @@ class Table:
         entry.received_at, entry.heard_at = self._clock(), self.heard()
         if old is not None:
             entry.address = old.address  # the first address keeps paying for the entry
+        if isinstance(entry, Process):
+            entry.record_failure(old if isinstance(old, Process) else None)
         growth = _size(entry) - (0 if old is None else _size(old))
         if growth > 0 and not self._has_room(entry, growth):
             return is_goodbye

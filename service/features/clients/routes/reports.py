@@ -154,7 +154,9 @@ def _parse(body: bytes) -> Report:
     for prefix in report.prefixes:
         _check_size("a prefix", len(prefix.encode()), "bytes", 0, PREFIX_BYTES_MAX)
     report.name, report.source = _plain(report.name), _plain(report.source)
-    report.cluster = _plain(report.cluster)
+    report.cluster, report.group = _plain(report.cluster), _plain(report.group)
+    report.crash = _plain(report.crash)
+    report.goodbye = report.goodbye and not report.crash
     report.unknown = tuple(map(_plain, report.unknown[:UNKNOWN_MAX]))
     report.rejected = _plain_rejection(report.rejected)
     if trial := report.trial:
