@@ -90,6 +90,7 @@ class _Process:
         self.dependents: WeakSet[Closable] = WeakSet()
         self.adapter = adapter
         self.session = requests.Session()
+        self.session.headers["User-Agent"] = "kvorum"
         self.session.trust_env = False  # ignore proxies and ~/.netrc
         # Threads can't share a cookie jar that changes.
         self.session.cookies.set_policy(DefaultCookiePolicy(allowed_domains=[]))

@@ -96,6 +96,7 @@ def effects(command: Command) -> Effects:  # noqa: C901, PLR0911, PLR0912 - a ca
             | history.SetRetention()
             | history.TrimHistory()
             | rollouts.AdvanceRollout()
+            | rollouts.UpdateRollout()
             | rollouts.PromoteRollout()
             | commands.RestoreBegin()
             | commands.RestorePart()

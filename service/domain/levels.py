@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 FIRST = 1
-FEATURE_LEVEL = 4
+FEATURE_LEVEL = 5
 """The highest level that this version supports."""
 
 COMMANDS = {
@@ -40,6 +40,13 @@ COMMANDS = {
     "PromoteRollout": 4,
     "EndRollout": 4,
     "RecordBackup": 4,
+    "UpdateRollout": 5,
+    "Progress": 5,
+    "WitnessRecord": 5,
+    "TrialRole": 5,
+    "Standing": 5,
+    "GroupRecord": 5,
+    "GroupState": 5,
 }
 """Maps the name of a command's class, or of a class that is used in commands or results, to the
 level that added the class.
@@ -50,6 +57,10 @@ FIELDS = {
     "RestoreCommit.members": 2,
     "RestoreCommit.tables": 4,
     "RestoreCommit.saved_ms": 4,
+    "StartRollout.confirm_ms": 5,
+    "StartRollout.first": 5,
+    "StartRollout.withdraws": 5,
+    "EndRollout.confirms": 5,
 }
 """Maps a field that was added to an existing class, as ``Class.field``, to the level that added it.
 

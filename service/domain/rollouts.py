@@ -2,6 +2,8 @@
 index of its :class:`StartRollout`.
 """
 
+import enum
+
 import msgspec
 
 from service.domain.history import Natural
@@ -32,6 +34,89 @@ class Instance(Redacted, msgspec.Struct, array_like=True, frozen=True):
     processes: list[bytes]
 
 
+class TrialRole(enum.IntEnum):
+    """Whether an instance gets the candidate, and whether it is the first one of its group."""
+
+    NONE = 0
+    CHOSEN = 1
+    FIRST = 2
+
+
+class Standing(enum.IntEnum):
+    """Whether the failures of an instance count."""
+
+    NEW = 0  # it has been neither healthy nor unhealthy yet
+    COUNTS = 1
+    SICK = 2  # it counts once it has been healthy
+    OLD_FAILURE = 3  # it counts once it has been healthy with the change
+
+
+class WitnessRecord(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=0):
+    """An instance that uses the changed keys.
+
+    :param group: the id of its group.
+    :param process: the digest of its oldest process; empty if none runs. So a new leader misses the
+        instance even if the node with its reports has died too.
+    :param failure: why it is failing, as a sentence without the name; empty if it is not.
+    :param failures: how often it has recently begun to fail.
+    :param crashes: how often it has crashed with the change.
+    """
+
+    id: bytes
+    name: str
+    group: bytes
+    process: bytes
+    role: TrialRole
+    standing: Standing
+    failure: str = ""
+    failures: Natural = 0
+    crashes: Natural = 0
+
+
+class GroupState(enum.IntEnum):
+    """How far the first instance of a group is. The last four say why the group was skipped."""
+
+    PENDING = 0
+    TRYING = 1
+    BAKED = 2
+    EMPTY = 3
+    UNHEALTHY = 4
+    SHORT_LIVED = 5
+    LATE = 6
+
+
+class GroupRecord(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=1):
+    """Instances that should react alike.
+
+    :param tries: how many first instances it has had.
+    """
+
+    id: bytes
+    name: str
+    state: GroupState
+    tries: Natural = 0
+
+
+FleetRecord = WitnessRecord | GroupRecord
+
+
+class Progress(Redacted, msgspec.Struct, array_like=True, frozen=True):
+    """How far a rollout is.
+
+    :param confirm_ms: how long it watches the instances after the write.
+    :param baseline: the number of healthy instances at its start; None before the first look.
+    :param passed: the number of steps that have passed.
+    :param total: the number of instances that use the changed keys now.
+    :param waiting: continues "waiting for".
+    """
+
+    confirm_ms: Natural
+    baseline: Natural | None = None
+    passed: Natural = 0
+    total: Natural = 0
+    waiting: str = ""
+
+
 class StartRollout(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=79):
     """Begin the first step of a rollout. Without steps, write the keys at once.
 
@@ -39,6 +124,9 @@ class StartRollout(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=7
     :param seen: change nothing if a key below the prefix has changed after this index.
     :param chosen: the instances of the first step.
     :param total: the number of instances that could have been chosen.
+    :param confirm_ms: see :class:`Progress`; 0 for the bake time.
+    :param first: the chosen instance, from level 5 on.
+    :param withdraws: the ids of rollouts whose candidates contradict this change.
     """
 
     prefix: bytes
@@ -49,10 +137,27 @@ class StartRollout(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=7
     chosen: list[Instance] = []
     total: Natural = 0
     origin: Origin = NOBODY
+    confirm_ms: Natural = 0
+    first: WitnessRecord | None = None
+    withdraws: list[Natural] = []
+
+
+class UpdateRollout(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=84):
+    """Store what the leader has found and chosen. Only the leader proposes this command.
+
+    :param version: change nothing unless the rollout has had exactly this number of updates.
+    :param removed: the ids of records.
+    """
+
+    id: Natural
+    version: Natural
+    progress: Progress
+    changed: list[FleetRecord] = []
+    removed: list[bytes] = []
 
 
 class AdvanceRollout(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=80):
-    """Begin the step after ``step``. Only the leader proposes this command.
+    """Begin the step after ``step``. Only the leader proposes this command, and only at level 4.
 
     :param chosen: all instances of the new step, including those of earlier steps.
     """
@@ -66,7 +171,7 @@ class AdvanceRollout(Redacted, msgspec.Struct, array_like=True, frozen=True, tag
 class WriteRollout(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=81):
     """Write the keys of a rollout that is at ``step``. Only the leader proposes this command.
 
-    :param watched: the healthy instances that use the keys.
+    :param watched: at level 4, the healthy instances that use the keys.
     :param acl_index: change nothing unless this is still the index of the ACL's last change.
     :param checks_version: the same for the rules for values.
     :param origin: that of the rollout.
@@ -94,6 +199,7 @@ class EndRollout(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=83)
     :param reason: continues a sentence that begins with "withdrawn:".
     :param failed: the names of the instances that have caused this.
     :param expected: change nothing unless the rollout still has this state and this step.
+    :param confirms: False ends it as unconfirmed instead of done.
     """
 
     id: Natural
@@ -102,6 +208,7 @@ class EndRollout(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=83)
     failed: list[str] = []
     expected: tuple[str, Natural] | None = None
     origin: Origin = NOBODY
+    confirms: bool = True
 
 
-RolloutCommand = AdvanceRollout | WriteRollout | PromoteRollout | EndRollout
+RolloutCommand = UpdateRollout | AdvanceRollout | WriteRollout | PromoteRollout | EndRollout

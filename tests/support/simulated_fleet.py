@@ -9,6 +9,7 @@ from typing import Any
 
 from service.domain import codec
 from service.domain.commands import Command
+from service.domain.levels import FEATURE_LEVEL
 from service.features.clients.model import AskSurvey
 from service.features.rollouts.tasks import Driver
 from tests.support.api_worker import Worker
@@ -49,8 +50,8 @@ class Fleet(Agents):
     :ivar proposed: the commands of the leader.
     """
 
-    def __init__(self, worker: Worker, token: str = "") -> None:
-        super().__init__(worker)
+    def __init__(self, worker: Worker, token: str = "", level: int = FEATURE_LEVEL) -> None:
+        super().__init__(worker, level)
         self.token, self.term = token, 1
         self.processes: list[Process] = []
         self.proposed: list[Command] = []
@@ -172,7 +173,7 @@ class Fleet(Agents):
         """Let time pass until a rollout has one of some states, or has ended. Return the document
         with the field ``Seconds``.
         """
-        states += ("done", "withdrawn")
+        states += ("done", "withdrawn", "unconfirmed")
         seconds = self.live(1_000, lambda: self.shown(id_)["State"] in states)
         return self.shown(id_) | {"Seconds": seconds}
 

@@ -83,7 +83,7 @@ class Rollout:
     @property
     def is_active(self) -> bool:
         """Whether the rollout has not ended yet."""
-        return self.state not in {"done", "withdrawn"}
+        return self.state in {"trying", "confirming"}
 
 
 class Rollouts(Base):

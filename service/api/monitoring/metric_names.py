@@ -152,6 +152,10 @@ METRICS = {
         GAUGE,
         "When a rollout was last withdrawn; 0 if none was.",
     ),
+    "rollout_last_unconfirmed_timestamp_seconds": (
+        GAUGE,
+        "When a rollout last ended as unconfirmed; 0 if none did.",
+    ),
     "backup_age_seconds": (
         GAUGE,
         "The age of the last good backup, or of the first attempt. Absent if backups are off.",

@@ -1,7 +1,7 @@
 """Applies the commands that begin, advance and end a rollout.
 
-The leader decides from the reports, which are not in the log. Its commands name the step that it
-has seen, so a late or repeated command changes nothing.
+The leader decides from the reports, which are not in the log. Its commands name the step or the
+version that it has seen, so a late or repeated command changes nothing.
 """
 
 from collections.abc import Sequence
@@ -12,16 +12,19 @@ from service.domain.history import Revert
 from service.domain.rollouts import (
     AdvanceRollout,
     EndRollout,
+    Instance,
     NewValue,
     PromoteRollout,
     StartRollout,
+    UpdateRollout,
+    WitnessRecord,
     WriteRollout,
 )
 from service.features.history import rows as history_rows
 from service.features.history.apply import refusable, shown, write_old_values
 from service.features.history.errors import LOCKED, Refused
 from service.features.rollouts import plan, rows
-from service.features.rollouts.rows import CONFIRMING, DONE, TRYING, WITHDRAWN, Rollout
+from service.features.rollouts.rows import CONFIRMING, DONE, TRYING, UNCONFIRMED, WITHDRAWN, Rollout
 from service.features.rollouts.tables import TABLES
 from service.store.changes import Notice
 from service.store.registry import StatePart
@@ -35,8 +38,18 @@ def start(transaction: Transaction, index: int, stamp_ms: int, command: StartRol
     keys = plan.changing(connection, command.prefix, command.keys)
     plan.check_start(connection, command, keys)
     rollout = plan.started(command, index, stamp_ms, len(keys))
+    # No instance can notice that a deadline is removed, so this needs no trial.
+    expiring = plan.expiring(connection, command.prefix, command.keys)
+    for other in rows.active(connection) if command.withdraws else ():
+        if other.id in command.withdraws and other.state == TRYING:
+            reason = f"someone applied the old values again, in change {index}"
+            ended = other.ended(WITHDRAWN, reason, stamp_ms)
+            kind = history_rows.KEYS if rollout.written else "rollout"
+            _store(transaction, index, ended, "was withdrawn", kind)
+    _write(transaction, index, stamp_ms, rollout.prefix, expiring)
     if rollout.is_active:
         rows.store_candidate(connection, index, keys)
+        rows.store_fleet(connection, index, [command.first] if command.first else [])
         _store(transaction, index, rollout, f"began, with the steps {', '.join(rollout.steps)}")
     else:
         _write(transaction, index, stamp_ms, rollout.prefix, keys)
@@ -45,12 +58,33 @@ def start(transaction: Transaction, index: int, stamp_ms: int, command: StartRol
 
 
 @refusable
+def update(transaction: Transaction, index: int, stamp_ms: int, command: UpdateRollout) -> int:
+    """Store the progress, and give the candidate to the instances that the leader has chosen."""
+    rollout, connection = _active(transaction, command.id), transaction.open()
+    if command.version != rollout.version or transaction.level < rows.EVIDENCE_LEVEL:
+        return 0
+    if rollout.state == TRYING:
+        chosen = [one for one in command.changed if isinstance(one, WitnessRecord) and one.role]
+        others = (one for one in rows.active(connection) if one.id != rollout.id)
+        if chosen and not plan.busy(connection, others).isdisjoint(one.id for one in chosen):
+            return 0  # another rollout has just begun, so the leader chooses again
+        names = dict.fromkeys([one.name for one in rollout.chosen] + [one.name for one in chosen])
+        rollout = replace(rollout, chosen=[Instance(name, []) for name in names])
+        if (step := min(command.progress.passed + 1, len(rollout.steps))) != rollout.step:
+            rollout = replace(rollout, step=step, step_ms=stamp_ms)
+    rows.store_fleet(connection, rollout.id, command.changed, command.removed)
+    rollout = replace(rollout, progress=command.progress, version=command.version + 1)
+    _store(transaction, index, replace(rollout, total=command.progress.total or rollout.total))
+    return 0
+
+
+@refusable
 def advance(transaction: Transaction, index: int, stamp_ms: int, command: AdvanceRollout) -> int:
-    """Begin the next step."""
+    """Begin the next step, at level 4."""
     rollout = _active(transaction, command.id, (TRYING, command.step))
     if rollout.step < len(rollout.steps) and not _gives_way(transaction, index, stamp_ms, rollout):
         others = (one for one in rows.active(transaction.open()) if one.id != rollout.id)
-        busy = plan.busy(others)
+        busy = plan.busy_names(others)
         chosen = [one for one in command.chosen if one.name not in busy]
         step = rollout.step + 1
         rollout = replace(rollout, step=step, step_ms=stamp_ms, chosen=chosen, total=command.total)
@@ -76,6 +110,8 @@ def write(transaction: Transaction, index: int, stamp_ms: int, command: WriteRol
     rollout = replace(
         rollout, state=CONFIRMING, step_ms=stamp_ms, watched=command.watched, written=index
     )
+    if progress := rollout.progress:
+        rollout = replace(rollout, progress=replace(progress, waiting=rows.CONFIRM_TIME))
     _store(transaction, index, rollout, "wrote its keys", history_rows.KEYS)
     return len(keys)
 
@@ -97,9 +133,11 @@ def end(transaction: Transaction, index: int, stamp_ms: int, command: EndRollout
     rollout = _active(transaction, command.id, command.expected)
     if _gives_way(transaction, index, stamp_ms, rollout):
         return 0
-    state = DONE if rollout.written and not command.withdraws else WITHDRAWN
+    state = WITHDRAWN
+    if rollout.written and not command.withdraws:
+        state = DONE if command.confirms else UNCONFIRMED
     ended = replace(rollout, failed=command.failed).ended(state, command.reason, stamp_ms)
-    if state == DONE or not rollout.written:
+    if state != WITHDRAWN or not rollout.written:
         _end(transaction, index, ended)
         return 0
     try:
@@ -107,7 +145,8 @@ def end(transaction: Transaction, index: int, stamp_ms: int, command: EndRollout
     except Refused as refused:
         why = "a key is locked" if refused.kind == LOCKED else "the old values are no longer kept"
         reason = f"{command.reason}, but the change could not be reverted: {why}"
-        _end(transaction, index, replace(ended, state=DONE, reason=reason))
+        state = rows.cut_short(rollout, transaction.level)
+        _end(transaction, index, replace(ended, state=state, reason=reason))
         return 0
     text = f"was withdrawn, and reverted change {rollout.written}"
     _store(transaction, index, ended, text, history_rows.KEYS)
@@ -124,16 +163,16 @@ def _active(transaction: Transaction, id_: int, expected: tuple[str, int] | None
 
 
 def _gives_way(transaction: Transaction, index: int, stamp_ms: int, rollout: Rollout) -> bool:
-    """End a rollout if someone has written below its prefix. That write wins."""
+    """End a rollout if someone has written one of its keys. That write wins."""
     if (key := plan.overwritten(transaction.open(), rollout)) is None:
         return False
-    state = DONE if rollout.written else WITHDRAWN
+    state = rows.cut_short(rollout, transaction.level)
     _end(transaction, index, rollout.ended(state, f"someone changed {shown(key)}", stamp_ms))
     return True
 
 
 def _end(transaction: Transaction, index: int, rollout: Rollout) -> None:
-    outcome = "is done" if rollout.state == DONE else "was withdrawn"
+    outcome = "was withdrawn" if rollout.state == WITHDRAWN else f"is {rollout.state}"
     _store(transaction, index, rollout, ": ".join(filter(None, (outcome, rollout.reason))))
 
 
@@ -165,6 +204,7 @@ STATE = StatePart(
     tables=TABLES,
     commands={
         StartRollout: start,
+        UpdateRollout: update,
         AdvanceRollout: advance,
         WriteRollout: write,
         PromoteRollout: promote,

@@ -4,17 +4,19 @@ A worker uses these functions to refuse a request early. The nodes use them agai
 the entry, because another write may have come in between.
 """
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from sqlite3 import Connection
 
 from service.domain.acl.authorizer import Range
-from service.domain.rollouts import NewValue, StartRollout
+from service.domain.rollouts import NewValue, Progress, StartRollout
 from service.features.history import past, undo
 from service.features.history import rows as history_rows
 from service.features.history.errors import Refused
 from service.features.history.past import Content, Difference
 from service.features.rollouts import rows
 from service.features.rollouts.rows import Rollout
+from service.features.ttl import rows as ttl_rows
+from service.store.disk import engine
 
 ACTIVE_MAX = 100
 
@@ -27,14 +29,19 @@ NO_SUCH_ROLLOUT = "no-such-rollout"
 ROLLOUT_ENDED = "rollout-ended"
 
 
+def stored(connection: Connection, key: bytes) -> Content | None:
+    """The value and the flags of a key; None if it does not exist."""
+    row = connection.execute("SELECT value, flags FROM kv WHERE key = ?", (key,)).fetchone()
+    return past.content(*row) if row else None
+
+
 def differences(
     connection: Connection, prefix: bytes, keys: Iterable[NewValue]
 ) -> Iterator[Difference]:
     """Compare new values with the stored ones. Keys that would stay as they are are left out."""
     for one in keys:
         key = prefix + one.name
-        row = connection.execute("SELECT value, flags FROM kv WHERE key = ?", (key,)).fetchone()
-        old = past.content(*row) if row else None
+        old = stored(connection, key)
         flags = (old.flags if old else 0) if one.flags is None else one.flags
         if (new := None if one.value is None else Content(one.value, flags)) != old:
             yield Difference(key, old, new)
@@ -48,6 +55,35 @@ def changing(connection: Connection, prefix: bytes, keys: Iterable[NewValue]) ->
     ]
 
 
+def expiring(connection: Connection, prefix: bytes, keys: Iterable[NewValue]) -> list[NewValue]:
+    """Those new values that are already stored, but have a deadline; each with its flags."""
+    if engine.level(connection) < rows.EVIDENCE_LEVEL:
+        return []
+    dated = (one for one in keys if ttl_rows.has_deadline(connection, prefix + one.name))
+    return [
+        NewValue(one.name, *(stored(connection, prefix + one.name) or (None,)))
+        for one in dated
+        if not changing(connection, prefix, [one])
+    ]
+
+
+def contradicted(
+    connection: Connection, is_kept: Callable[[bytes], bool], prefix: bytes
+) -> dict[int, list[Difference]]:
+    """Find the candidates on trial that would change keys which a request wants to keep.
+
+    :returns: by the id of each such rollout, the way back from its candidate to the stored values.
+    """
+    found: dict[int, list[Difference]] = {}
+    for rollout in rows.active(connection):
+        if rollout.state == rows.TRYING and rows.overlap(rollout.prefix, prefix):
+            tried = rows.candidate(connection, rollout.id) or []
+            kept = (one for one in tried if is_kept(rollout.prefix + one.name))
+            for key, old, new in differences(connection, rollout.prefix, kept):
+                found.setdefault(rollout.id, []).append(Difference(key, new, old))
+    return found
+
+
 def check_start(connection: Connection, command: StartRollout, keys: Sequence[NewValue]) -> None:
     """Raise :class:`service.features.history.errors.Refused` unless a rollout may begin.
 
@@ -58,7 +94,7 @@ def check_start(connection: Connection, command: StartRollout, keys: Sequence[Ne
         undo.refuse_later_changes(connection, prefix, Range.below(prefix), command.seen)
     if not (command.steps and keys):
         return
-    others = rows.active(connection)
+    others = [one for one in rows.active(connection) if one.id not in command.withdraws]
     for other in others:
         if rows.overlap(other.prefix, prefix):
             raise Refused(ROLLOUT_ACTIVE, oldest=other.id)
@@ -66,12 +102,21 @@ def check_start(connection: Connection, command: StartRollout, keys: Sequence[Ne
         raise Refused(TOO_MANY_ROLLOUTS)
     if (key := without_old_value(connection, prefix, keys)) is not None:
         raise Refused(VALUES_NOT_KEPT, [key])
-    if not command.chosen or not busy(others).isdisjoint(one.name for one in command.chosen):
+    if command.first is not None:
+        is_free = command.first.id not in busy(connection, others)
+    else:
+        is_free = busy_names(others).isdisjoint(one.name for one in command.chosen)
+    if not (command.chosen and is_free):
         raise Refused(NO_INSTANCES)
 
 
-def busy(rollouts: Iterable[Rollout]) -> set[str]:
-    """The names of the instances that try a candidate. Each can try only one at a time."""
+def busy(connection: Connection, rollouts: Iterable[Rollout]) -> set[bytes]:
+    """The ids of the instances that try a candidate. Each can try only one at a time."""
+    return {id_ for one in rollouts for id_ in rows.trying(connection, one)}
+
+
+def busy_names(rollouts: Iterable[Rollout]) -> set[str]:
+    """Like :func:`busy`, for the commands of level 4."""
     return {one.name for other in rollouts if other.state == rows.TRYING for one in other.chosen}
 
 
@@ -88,14 +133,22 @@ def without_old_value(
 
 
 def overwritten(connection: Connection, rollout: Rollout) -> bytes | None:
-    """A key below the prefix of a rollout that someone else has changed in the meantime."""
-    since = rollout.written or rollout.id
-    return next(iter(undo.changed_since(connection, [Range.below(rollout.prefix)], since)), None)
+    """A key of a rollout that someone else has changed in the meantime. At level 4, all keys below
+    its prefix count.
+    """
+    since, prefix = rollout.written or rollout.id, rollout.prefix
+    if engine.level(connection) < rows.EVIDENCE_LEVEL:
+        return next(iter(undo.changed_since(connection, [Range.below(prefix)], since)), None)
+    keys = (prefix + one.name for one in rows.candidate(connection, rollout.id) or ())
+    query = "SELECT 1 FROM heads WHERE key = ? AND at > ?"
+    return next((key for key in keys if connection.execute(query, (key, since)).fetchall()), None)
 
 
 def started(command: StartRollout, index: int, stamp_ms: int, count: int) -> Rollout:
     """The record of a new rollout that changes ``count`` keys."""
     steps, chosen = (command.steps, command.chosen) if count else ([], [])
+    waiting = f"{', '.join(one.name for one in chosen)} to apply the change"
+    progress = Progress(command.confirm_ms or command.bake_ms, total=command.total, waiting=waiting)
     rollout = Rollout(
         *(index, command.prefix, steps, command.bake_ms, count, command.origin, stamp_ms),
         state=rows.TRYING,
@@ -103,6 +156,7 @@ def started(command: StartRollout, index: int, stamp_ms: int, count: int) -> Rol
         step_ms=stamp_ms,
         chosen=chosen,
         total=command.total,
+        progress=progress if steps and command.first else None,
         written=index if count and not steps else 0,
     )
     return rollout if steps else rollout.ended(rows.DONE, "", stamp_ms)

@@ -3,6 +3,7 @@
 The *candidate* of a rollout is its change, which lies beside the keys until it is written.
 """
 
+from collections.abc import Iterable
 from sqlite3 import Connection
 from typing import AnyStr
 
@@ -11,12 +12,17 @@ from msgspec.structs import replace
 
 from service.domain.origin import Origin
 from service.domain.redaction import Redacted
-from service.domain.rollouts import Instance, NewValue
+from service.domain.rollouts import FleetRecord, Instance, NewValue, Progress, WitnessRecord
 from service.features.history.rows import LEVEL
 from service.store.disk import engine
 
 TABLE = "rollouts"
-STATES = TRYING, CONFIRMING, DONE, WITHDRAWN = "trying", "confirming", "done", "withdrawn"
+EVIDENCE_LEVEL = 5
+"""The feature level from which the state has the witnesses and the groups of a rollout."""
+STATES = "trying", "confirming", "done", "withdrawn", "unconfirmed"
+TRYING, CONFIRMING, DONE, WITHDRAWN, UNCONFIRMED = STATES
+CONFIRM_TIME = "the end of the confirm time"
+"""What a rollout waits for after the write."""
 ENDED_MAX = 1_000
 """The number of ended rollouts that are kept. As many again are kept of those without steps."""
 CANDIDATES_MAX = 32
@@ -31,10 +37,12 @@ class Rollout(Redacted, msgspec.Struct, array_like=True, frozen=True):
     :param step_ms: when the step, or the state ``confirming``, began.
     :param chosen: the instances that try the candidate, or have tried it.
     :param total: the number of instances that use the keys.
-    :param watched: while ``confirming``, the instances that were healthy before.
+    :param watched: while ``confirming`` at level 4, the instances that were healthy before.
     :param promoted: whether the remaining steps shall be skipped.
     :param written: the index of the change that has written the keys; 0 if there is none.
-    :param failed: the names of the instances that have caused the withdrawal.
+    :param failed: the names of the instances that have caused the outcome.
+    :param progress: None for a rollout of level 4. Its record then ends before this field.
+    :param version: the number of its updates.
     """
 
     id: int
@@ -55,6 +63,8 @@ class Rollout(Redacted, msgspec.Struct, array_like=True, frozen=True):
     reason: str = ""
     failed: list[str] = []
     ended_ms: int = 0
+    progress: Progress | None = None
+    version: int = 0
 
     @property
     def is_active(self) -> bool:
@@ -67,6 +77,13 @@ class Rollout(Redacted, msgspec.Struct, array_like=True, frozen=True):
         return replace(
             self, state=state, reason=reason, ended_ms=stamp_ms, chosen=chosen, watched=[]
         )
+
+
+def cut_short(rollout: Rollout, level: int) -> str:
+    """The outcome of a rollout that ends without evidence, and leaves the keys as they are."""
+    if not rollout.written:
+        return WITHDRAWN
+    return UNCONFIRMED if level >= EVIDENCE_LEVEL else DONE
 
 
 def overlap(one: AnyStr, other: AnyStr) -> bool:
@@ -85,6 +102,7 @@ def purge(connection: Connection, name: bytes, _tree: bool) -> None:
 
 _ACTIVE = f"state IN ('{TRYING}', '{CONFIRMING}')"
 _RECORD = msgspec.msgpack.Decoder(Rollout)
+_FLEET_RECORD = msgspec.msgpack.Decoder(FleetRecord)
 _KEYS = msgspec.msgpack.Decoder(list[NewValue])
 
 
@@ -114,15 +132,50 @@ def with_steps(connection: Connection) -> list[tuple[int, bytes]]:
     return connection.execute(query).fetchall()
 
 
-def numbers(connection: Connection) -> tuple[int, int]:
-    """The number of active rollouts, and the time of the last withdrawal."""
+def failed_since(connection: Connection, prefix: bytes, since_ms: int) -> list[Rollout]:
+    """The rollouts on some keys that were withdrawn or unconfirmed after a time."""
+    found = connection.execute(
+        "SELECT prefix, record FROM rollouts WHERE state IN (?, ?) AND ended_ms >= ?",
+        (WITHDRAWN, UNCONFIRMED, since_ms),
+    )
+    return [_RECORD.decode(record) for own, record in found if overlap(own, prefix)]
+
+
+def numbers(connection: Connection) -> tuple[int, ...]:
+    """The number of active rollouts, and when the last withdrawn and unconfirmed ones ended."""
     if engine.level(connection) < LEVEL:
-        return 0, 0
-    count, withdrawn_ms = connection.execute(
-        f"SELECT (SELECT count(*) FROM rollouts WHERE {_ACTIVE}),"
-        f" (SELECT coalesce(max(ended_ms), 0) FROM rollouts WHERE state = '{WITHDRAWN}')"
-    ).fetchone()
-    return count, withdrawn_ms
+        return 0, 0, 0
+    last = "(SELECT coalesce(max(ended_ms), 0) FROM rollouts WHERE state = ?)"
+    query = f"SELECT (SELECT count(*) FROM rollouts WHERE {_ACTIVE}), {last}, {last}"
+    return tuple(connection.execute(query, (WITHDRAWN, UNCONFIRMED)).fetchone())
+
+
+def fleet(connection: Connection, rollout: Rollout) -> dict[bytes, FleetRecord]:
+    """The groups and the witnesses of an active rollout, by their ids."""
+    query = "SELECT record FROM rollout_fleets WHERE rollout = ?"
+    found = connection.execute(query, (rollout.id,)) if rollout.progress else ()
+    return {one.id: one for one in (_FLEET_RECORD.decode(record) for (record,) in found)}
+
+
+def trying(connection: Connection, rollout: Rollout) -> set[bytes]:
+    """The ids of the instances that shall run a candidate. A rollout of level 4 has only names."""
+    if rollout.state != TRYING or rollout.progress is None:
+        return set()
+    query = "SELECT substr(key, 9) FROM rollout_fleets WHERE rollout = ? AND is_chosen = 1"
+    return {id_ for (id_,) in connection.execute(query, (rollout.id,))}
+
+
+def store_fleet(
+    connection: Connection, id_: int, changed: Iterable[FleetRecord], removed: Iterable[bytes] = ()
+) -> None:
+    """Add, replace and remove groups and witnesses of a rollout."""
+    start = id_.to_bytes(8)
+    for one in changed:
+        is_chosen = isinstance(one, WitnessRecord) and bool(one.role)
+        row = start + one.id, id_, is_chosen, msgspec.msgpack.encode(one)
+        connection.execute("REPLACE INTO rollout_fleets VALUES (?, ?, ?, ?)", row)
+    for gone in removed:
+        connection.execute("DELETE FROM rollout_fleets WHERE key = ?", (start + gone,))
 
 
 def candidate(connection: Connection, id_: int) -> list[NewValue] | None:
@@ -138,7 +191,9 @@ def store_candidate(connection: Connection, id_: int, keys: list[NewValue]) -> N
 
 def store(connection: Connection, index: int, rollout: Rollout) -> None:
     """Add or replace a rollout. If it has ended, remove what is no longer kept."""
-    has_steps, record = bool(rollout.steps), msgspec.msgpack.encode(rollout)
+    fields = msgspec.structs.astuple(rollout)
+    record = msgspec.msgpack.encode(fields if rollout.progress else fields[:-2])
+    has_steps = bool(rollout.steps)
     connection.execute(
         "REPLACE INTO rollouts VALUES (?, ?, ?, ?, ?, ?)",
         (rollout.id, rollout.prefix, rollout.state, has_steps, rollout.ended_ms, record),
@@ -146,6 +201,8 @@ def store(connection: Connection, index: int, rollout: Rollout) -> None:
     connection.execute("REPLACE INTO table_indexes VALUES ('rollouts', ?)", (index,))
     if rollout.is_active:
         return
+    if rollout.progress:
+        connection.execute("DELETE FROM rollout_fleets WHERE rollout = ?", (rollout.id,))
     if rollout.written:  # the history has the values, and its rules apply to them
         connection.execute("DELETE FROM candidates WHERE id = ?", (rollout.id,))
     connection.execute(

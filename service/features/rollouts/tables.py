@@ -1,4 +1,4 @@
-"""Declares the tables of rollouts and of their candidates."""
+"""Declares the tables of rollouts, of their candidates and of their fleets."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -16,13 +16,14 @@ from sqlalchemy import (
 
 from service.features.history.rows import LEVEL
 from service.features.rollouts import rows
+from service.store.disk import engine
 from service.store.tables import OnRestore, Restore, StateTable
 
 
 @contextmanager
 def _around_restore(connection: Connection, restore: Restore) -> Iterator[None]:
     for rollout in rows.active(connection):
-        state = rows.DONE if rollout.written else rows.WITHDRAWN
+        state = rows.cut_short(rollout, engine.level(connection))
         ended = rollout.ended(state, "a restore has replaced the keys", restore.stamp_ms)
         rows.store(connection, restore.index, ended)
     yield
@@ -58,6 +59,21 @@ CANDIDATES = StateTable(
     on_restore=OnRestore.EMPTY,
     purge=rows.purge,
 )
+FLEETS = StateTable(
+    Table(
+        "rollout_fleets",
+        _tables,
+        Column("key", LargeBinary, primary_key=True),  # the ids of the rollout and of the record
+        Column("rollout", Integer, nullable=False),
+        Column("is_chosen", Integer, nullable=False),
+        Column("record", LargeBinary, nullable=False),  # a FleetRecord
+        Index("rollout_fleets_by_rollout", "rollout", "is_chosen"),
+        sqlite_with_rowid=False,
+        sqlite_strict=True,
+    ),
+    level=rows.EVIDENCE_LEVEL,
+    on_restore=OnRestore.EMPTY,
+)
 
 
-TABLES = [ROLLOUTS, CANDIDATES]
+TABLES = [ROLLOUTS, CANDIDATES, FLEETS]

@@ -13,18 +13,23 @@ from service.domain.acl.authorizer import EVERYTHING, Authorizer
 from service.domain.acl.records import ANONYMOUS_ID
 from service.domain.acl.rules import WRITE
 from service.domain.origin import Origin
-from service.domain.rollouts import AdvanceRollout, EndRollout, RolloutCommand, WriteRollout
+from service.domain.quoting import quote_start
+from service.domain.rollouts import EndRollout, NewValue, RolloutCommand, WriteRollout
 from service.errors import StateUnreadable
 from service.features.clients.model import AskGoodbyes
 from service.features.clients.states import View
 from service.features.clients.tasks import view_of_cluster
 from service.features.history.rows import LEVEL
-from service.features.rollouts import choosing, plan, rows
-from service.features.rollouts.judging import Judge, Look, Verdict
-from service.features.rollouts.rows import CONFIRMING, Rollout
+from service.features.rollouts import audience, plan, rows
+from service.features.rollouts.audience import Audience
+from service.features.rollouts.evaluation import Decision, Evaluator
+from service.features.rollouts.fleet import FleetSnapshot
+from service.features.rollouts.recording import Recorder
+from service.features.rollouts.rows import CONFIRMING, DONE, TRYING, UNCONFIRMED, WITHDRAWN, Rollout
 from service.features.schemas import checking
 from service.features.schemas import rows as schema_rows
 from service.settings import Settings
+from service.store.disk import engine
 from service.store.rows import acl as acl_rows
 from service.store.rows import grants
 
@@ -35,6 +40,9 @@ PAUSE_SECONDS = 0.25
 PAUSE_SECONDS_MAX = 3.0
 BUSY_SHARE = 0.1
 """With many instances the pause is longer, so that the looks take only this share of the time."""
+GAP_SECONDS_MAX = 15.0
+"""A leader that has not looked for longer was paused, so it begins again like a new leader."""
+REASON_CHARACTERS_MAX, FAILED_NAMED_MAX = 10_000, 250
 
 
 def register(context: FeatureContext) -> None:
@@ -51,14 +59,17 @@ def register(context: FeatureContext) -> None:
 
 def _numbers(context: FeatureContext) -> dict[str, float]:
     with suppress(StateUnreadable, TimeoutError):
-        active, withdrawn_ms = context.read(rows.numbers)
-        seconds = withdrawn_ms / 1000
-        return {"rollouts_active": active, "rollout_last_withdrawn_timestamp_seconds": seconds}
+        active, withdrawn_ms, unconfirmed_ms = context.read(rows.numbers)
+        return {
+            "rollouts_active": active,
+            "rollout_last_withdrawn_timestamp_seconds": withdrawn_ms / 1000,
+            "rollout_last_unconfirmed_timestamp_seconds": unconfirmed_ms / 1000,
+        }
     return {}
 
 
 class Driver:
-    """Looks at the reports, and proposes the next command of each rollout.
+    """Looks at the reports, and proposes the next commands of each rollout.
 
     :param clock: returns the time in seconds.
     """
@@ -67,80 +78,119 @@ class Driver:
         self, context: FeatureContext, clock: Callable[[], float] = time.monotonic
     ) -> None:
         self._context, self._clock = context, clock
-        self._judges: dict[tuple[int, int, str, int], Judge] = {}
+        self._recorders: dict[int, Recorder] = {}
+        self._term, self._looked_at = 0, 0.0
 
     async def step(self) -> float | None:
         """Take one look. Return the seconds until the next one."""
         context = self._context
         if not context.read(rows.numbers)[0]:
-            self._judges = {}
+            self._recorders = {}
             return None
         worked_at, term = time.process_time(), context.server.status().term
         # The moment comes first, so that no report seems newer than it is.
-        now, view = self._clock(), await view_of_cluster(context)
-        missing = [one for judge in self._judges.values() for one in judge.missing]
-        look = Look(view, now, await context.ask(AskGoodbyes(missing)))
-
-        def decide(connection: Connection) -> list[RolloutCommand]:
-            return self._decide(connection, term, view, look)
-
+        now, now_ms = self._clock(), time.time_ns() // 10**6
+        if term != self._term or now - self._looked_at > GAP_SECONDS_MAX:
+            self._term, self._recorders = term, {}
+        view = await view_of_cluster(context)
+        missing = [key for one in self._recorders.values() for key in one.evaluator.fleet.missing]
+        goodbyes = await context.ask(AskGoodbyes(missing))
+        common = FleetSnapshot(now, {}, goodbyes, frozenset(view.unreachable))
+        decide = partial(self._decide, view, common, now_ms)
         for command in await asyncio.to_thread(context.read, decide):
             await context.propose(command)
-            if isinstance(command, EndRollout) and command.reason:
-                log.warning("the leader withdraws rollout %d: %s", command.id, command.reason)
-        pause = (time.process_time() - worked_at) / BUSY_SHARE
-        return max(PAUSE_SECONDS, pause)
+            if isinstance(command, EndRollout) and (command.withdraws or not command.confirms):
+                log.warning("the leader ends rollout %d: %s", command.id, command.reason)
+        self._looked_at = self._clock()
+        return max(PAUSE_SECONDS, (time.process_time() - worked_at) / BUSY_SHARE)
 
     def _decide(
-        self, connection: Connection, term: int, view: View, look: Look
+        self, view: View, common: FleetSnapshot, now_ms: int, connection: Connection
     ) -> list[RolloutCommand]:
-        known, self._judges, commands = self._judges, {}, list[RolloutCommand]()
-        for rollout in rows.active(connection):
-            phase = term, rollout.id, rollout.state, rollout.step
-            judge = known.get(phase) or Judge(rollout, self._context.node.cluster_id, look.now)
-            self._judges[phase] = judge
-            verdict = judge.judge(look)
+        active, known = rows.active(connection), audience.by_prefixes(view)
+        self._recorders = {
+            one.id: self._recorder(connection, one, common.now, now_ms) for one in active
+        }
+        # A process that is known but not in a rollout's audience no longer uses its keys.
+        gone = set(common.goodbyes).union(*known.values())
+        busy, commands = plan.busy(connection, active), list[RolloutCommand]()
+        level, room = engine.level(connection), self._context.settings.raft_proposal_bytes_max // 2
+        for rollout in active:
+            recorder = self._recorders[rollout.id]
+            keys = rows.candidate(connection, rollout.id) or []
+            users = Audience(connection, known, rollout.prefix, keys)
+            others = busy - rows.trying(connection, rollout)
+            snapshot = common._replace(processes=users.processes, goodbyes=gone, busy=others)
+            decision = recorder.evaluator.evaluate(rollout, snapshot)
             if plan.overwritten(connection, rollout) is not None:
-                commands.append(_end(rollout, Verdict()))  # the nodes find the reason themselves
-            elif verdict is not None and (verdict.reason or rollout.state == CONFIRMING):
-                commands.append(_end(rollout, verdict))
-            elif rollout.state != CONFIRMING and (verdict is not None or rollout.promoted):
-                commands.append(self._next(connection, rollout, judge, view))
+                decision = Decision(UNCONFIRMED, "someone changed one of its keys")
+            if decision is None or decision.state == CONFIRMING:
+                commands += recorder.updates(rollout, level, room)
+                if rollout.state == TRYING:
+                    busy |= {one.id for one in recorder.chosen()}
+                if decision is not None:
+                    commands.append(self._write(connection, rollout, keys, room))
+            else:
+                commands.append(_end(rollout, _with_limits(decision, users, view), level))
         return commands
 
-    def _next(
-        self, connection: Connection, rollout: Rollout, judge: Judge, view: View
+    def _recorder(
+        self, connection: Connection, rollout: Rollout, now: float, now_ms: int
+    ) -> Recorder:
+        """Begin again from the state if an update was lost, or came from another leader."""
+        known = self._recorders.get(rollout.id)
+        if known is not None and known.version == rollout.version:
+            return known
+        stored, cluster = rows.fleet(connection, rollout), self._context.node.cluster_id
+        background = audience.background(connection, rollout, cluster, now, now_ms)
+        return Recorder(Evaluator(rollout, stored, background, now), stored, rollout.version)
+
+    def _write(
+        self, connection: Connection, rollout: Rollout, keys: list[NewValue], room: int
     ) -> RolloutCommand:
-        """The command after a step that has passed."""
-        keys = rows.candidate(connection, rollout.id) or []
-        members = choosing.audience(connection, view, rollout.prefix, keys)
-        room = self._context.settings.raft_proposal_bytes_max // 2
-        if rollout.step < len(rollout.steps) and not rollout.promoted:
-            busy, step = plan.busy(rows.active(connection)), rollout.steps[rollout.step]
-            chosen, total = choosing.choose(step, members, judge.instances(), busy, room)
-            return AdvanceRollout(rollout.id, rollout.step, chosen, total)
+        """The command after the last stage of a trial."""
         changes = {rollout.prefix + one.name: one.value for one in keys}
         who = _permissions(connection, rollout.origin.actor, self._context.settings)
+        level, problem = engine.level(connection), ""
         if who is None or not all(who.may(WRITE, "key", key) for key in changes):
-            return _end(rollout, Verdict("its token may no longer write the keys"))
-        if refusals := checking.check_result(connection, rollout.prefix, changes).refusals:
-            return _end(rollout, Verdict(f"the schema has changed: {refusals[0]}"))
+            problem = "its token may no longer write the keys"
+        elif refusals := checking.check_result(connection, rollout.prefix, changes).refusals:
+            problem = f"the schema now refuses the result: {refusals[0]}"
+        if problem:
+            return _end(rollout, Decision(WITHDRAWN, problem), level)
         return WriteRollout(
             rollout.id,
             rollout.step,
-            choosing.fitting((one.instance for one in choosing.healthy(members)), room),
+            self._recorders[rollout.id].watched(room) if level < rows.EVIDENCE_LEVEL else [],
             acl_rows.indexes(connection).get(acl_rows.TABLE, 0),
             schema_rows.checks(connection).version,
             rollout.origin,
         )
 
 
-def _end(rollout: Rollout, verdict: Verdict) -> EndRollout:
-    reason = verdict.reason.encode(errors="replace").decode()[:1_000]
-    expected = rollout.state, rollout.step
+def _with_limits(decision: Decision, users: Audience, view: View) -> Decision:
+    """Add to an outcome what no instance could try."""
+    parts = [decision.reason]
+    if decision.state != WITHDRAWN and (count := users.count_untried(view)):
+        clients = "1 more client" if count == 1 else f"{count} more clients"
+        parts.append(f"the change reached {clients} without a trial")
+    if decision.state == DONE and (unread := users.unread_keys()):
+        more = f" and {len(unread) - 1} more" if len(unread) > 1 else ""
+        parts.append(f"no running program reads {quote_start(unread[0])}{more}")
+    return decision._replace(reason="; ".join(filter(None, parts)))
+
+
+def _end(rollout: Rollout, decision: Decision, level: int) -> EndRollout:
+    reason = decision.reason.encode(errors="replace").decode()[:REASON_CHARACTERS_MAX]
+    withdraws, confirms = decision.state == WITHDRAWN, decision.state != UNCONFIRMED
+    failed = list(decision.failed[:FAILED_NAMED_MAX])
+    if not confirms and level < rows.EVIDENCE_LEVEL:  # there, this is "done" with failed instances
+        confirms, failed = True, failed or [one.name for one in rollout.chosen[:1]]
     # For the list of changes. The summary of a revert is shown to more clients than the rollout.
-    origin = Origin(reason="too many instances have failed" * bool(reason and rollout.written))
-    return EndRollout(rollout.id, bool(reason), reason, list(verdict.failed), expected, origin)
+    is_revert = withdraws and rollout.written
+    origin = Origin(reason="too many instances have failed" if is_revert else "")
+    expected = rollout.state, rollout.step
+    return EndRollout(rollout.id, withdraws, reason, failed, expected, origin, confirms)
 
 
 def _permissions(connection: Connection, accessor: str, settings: Settings) -> Authorizer | None:

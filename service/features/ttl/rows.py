@@ -22,3 +22,8 @@ def due(connection: Connection, until_ms: int, limit: int) -> list[bytes]:
     """The first keys whose deadlines are not later than ``until_ms``."""
     query = "SELECT key FROM deadlines WHERE at_ms <= ? ORDER BY at_ms, key LIMIT ?"
     return [key for (key,) in connection.execute(query, (until_ms, limit))]
+
+
+def has_deadline(connection: Connection, key: bytes) -> bool:
+    """Whether a key will expire."""
+    return bool(connection.execute("SELECT 1 FROM deadlines WHERE key = ?", (key,)).fetchall())

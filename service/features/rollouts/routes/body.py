@@ -36,7 +36,8 @@ class RolloutRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, re
 
     :param Steps: for each step, how many instances try the change in all, such as 1 or 25%. Without
         steps, the keys are written at once.
-    :param Bake: the duration of each step, and of the time in which the written keys are watched.
+    :param Bake: the duration of each step.
+    :param Confirm: how long the instances are watched after the write; by default, Bake.
     :param Seen: the Index of a dry run. Nothing happens if a key below the prefix has changed.
     :param Prune: also delete the keys below the prefix that Keys lacks.
     """
@@ -45,6 +46,7 @@ class RolloutRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, re
     keys: list[KeyRequest]
     steps: list[str | int] | None = None
     bake: str = "2m"
+    confirm: str | None = None
     seen: Annotated[int, msgspec.Meta(ge=0, le=common.INDEX_MAX)] | None = None
     prune: bool = False
     dry_run: bool = False
@@ -65,9 +67,12 @@ def command_of(asked: RolloutRequest, value_bytes_max: int) -> StartRollout:
         if keys.setdefault(new.name, new) is not new:
             raise RequestRefused(400, f"Keys contains {quote_start(one.key)} twice")
     steps = _steps(list(map(str, asked.steps or [])))
-    return StartRollout(
-        prefix, [keys[name] for name in sorted(keys)], steps, _bake_ms(asked.bake), asked.seen
-    )
+    if asked.confirm is not None and not steps:
+        raise RequestRefused(400, "Confirm needs Steps; without steps, no instance is watched")
+    bake_ms = _duration_ms("Bake", asked.bake)
+    confirm_ms = 0 if asked.confirm is None else _duration_ms("Confirm", asked.confirm)
+    values = [keys[name] for name in sorted(keys)]
+    return StartRollout(prefix, values, steps, bake_ms, asked.seen, confirm_ms=confirm_ms)
 
 
 def check_count(count: int, what: str = "Keys has") -> None:
@@ -99,9 +104,9 @@ def _steps(steps: list[str]) -> list[str]:
     return steps
 
 
-def _bake_ms(text: str) -> int:
+def _duration_ms(name: str, text: str) -> int:
     with suppress(ValueError):
         if len(text) < 100 and BAKE_MS_MIN <= (ms := parse_duration(text) // 10**6) <= BAKE_MS_MAX:
             return ms
     expected = "expected a duration from 1s to 24h, such as 30s or 2m"
-    raise RequestRefused(400, f"Bake is {quote_start(text)}; {expected}")
+    raise RequestRefused(400, f"{name} is {quote_start(text)}; {expected}")

@@ -5,9 +5,12 @@ from contextlib import suppress
 from sqlite3 import Connection
 from typing import Annotated, NotRequired, TypedDict
 
+from msgspec.structs import replace
+
 from service.api.go.numbers import format_duration
 from service.api.openapi.annotations import note, one_of
 from service.domain.acl.authorizer import Range
+from service.domain.rollouts import Progress
 from service.features.history import changes, past
 from service.features.history.errors import Refused
 from service.features.history.past import Content, Difference
@@ -19,7 +22,7 @@ from service.features.history.routes.documents import (
     time_text,
 )
 from service.features.rollouts import rows
-from service.features.rollouts.rows import CONFIRMING, DONE, STATES, TRYING, Rollout
+from service.features.rollouts.rows import CONFIRMING, DONE, STATES, TRYING, UNCONFIRMED, Rollout
 
 KEYS_MAX = 10_000
 
@@ -31,14 +34,16 @@ class RolloutDocument(TypedDict):
     State: Annotated[str, one_of(*STATES)]
     Step: Annotated[int, note("Counts from 1; 0 without steps.")]
     Instances: Annotated[list[str], note("The names of the instances that were chosen so far.")]
-    Reason: Annotated[str, note("Why the rollout has ended early.")]
+    Reason: Annotated[str, note("Why the rollout has ended, and what it could not try.")]
+    Waiting: Annotated[str, note('Continues "waiting for"; empty after the end.')]
     Index: Annotated[int, note("The change that has written the keys; 0 if there is none.")]
     Prefix: str
     Steps: list[str]
     Bake: str
+    Confirm: str
     Promoted: Annotated[bool, note("Whether someone has cut the steps short.")]
     Total: Annotated[int, note("The number of instances that use the keys.")]
-    Failed: Annotated[list[str], note("The instances that have caused the withdrawal.")]
+    Failed: Annotated[list[str], note("The instances that have caused the outcome.")]
     Count: Annotated[int, note("The number of changed keys.")]
     Summary: Annotated[str, note("The state or the outcome, for people.")]
     Started: str
@@ -52,16 +57,21 @@ class RolloutDocument(TypedDict):
 
 def describe(rollout: Rollout) -> RolloutDocument:
     """Describe a rollout without its keys."""
+    progress = rollout.progress or Progress(rollout.bake_ms, waiting="the reports of the instances")
+    if rollout.state == DONE and rollout.failed:  # level 4 has no other way to say this
+        rollout = replace(rollout, state=UNCONFIRMED)
     return RolloutDocument(
         ID=str(rollout.id),
         State=rollout.state,
         Step=rollout.step,
         Instances=[one.name for one in rollout.chosen],
         Reason=rollout.reason,
+        Waiting=progress.waiting if rollout.is_active else "",
         Index=rollout.written,
         Prefix=key_text(rollout.prefix, exact=False),
         Steps=rollout.steps,
         Bake=format_duration(rollout.bake_ms * 1_000_000),
+        Confirm=format_duration(progress.confirm_ms * 1_000_000),
         Promoted=rollout.promoted,
         Total=rollout.total,
         Failed=rollout.failed,
@@ -76,24 +86,35 @@ def describe(rollout: Rollout) -> RolloutDocument:
     )
 
 
+def for_release_1_1(document: RolloutDocument) -> RolloutDocument:
+    """The client of release 1.1 would wait for ever for the end of an unconfirmed rollout. But it
+    ends with an error if a rollout is done with failed instances.
+    """
+    if document["State"] == UNCONFIRMED:
+        document["State"], document["Failed"] = DONE, document["Failed"] or document["Instances"]
+        document["Summary"] = f"The rollout is unconfirmed. {document['Summary']}"
+    return document
+
+
 def summary(rollout: Rollout) -> str:
     """The state or the outcome of a rollout in a sentence or two."""
     names, reason = [one.name for one in rollout.chosen], rollout.reason.removesuffix(".")
-    if reason.startswith(("a ", "it ", "its ", "someone ", "the ")):  # a name stays as it is
+    if reason.startswith(("a ", "it ", "its ", "no ", "someone ", "the ")):  # a name stays as it is
         reason = reason[:1].upper() + reason[1:]
     if rollout.state == TRYING:
         who = names[0] if len(names) == 1 else f"{len(names)} of {rollout.total} instances"
         return f"Step {rollout.step} of {len(rollout.steps)}: trying on {who}."
     if rollout.state == CONFIRMING:
-        return "The keys are written. They are reverted if a tenth of the instances fails."
+        return "The keys are written. They are reverted if a tenth of a group fails."
     if rollout.state == DONE:
         written = f"{_counted(rollout.count, 'key was', 'keys were')} written."
         return (
             f"{reason}. {written}" if reason else written if rollout.count else "No key differed."
         )
     if rollout.written:
-        return f"{reason}. The change was reverted."
-    if others := rollout.total - len(names):
+        fate = "is written, and was not" if rollout.state == UNCONFIRMED else "was"
+        return f"{reason}. The change {fate} reverted."
+    if (others := rollout.total - len(names)) > 0:
         who = "instance" if others == 1 else f"{others} instances"
         return f"{reason}. The other {who} never saw the change."
     return f"{reason}. No key was written."

@@ -32,13 +32,13 @@ def _set_up(setup: BlueprintSetupState) -> None:
 class _Offer(NamedTuple):
     """An active rollout.
 
-    :param chosen: the names of the instances that shall run its candidate.
+    :param chosen: the ids of the instances that shall run its candidate; at level 4 their names.
     """
 
     id: str
     prefix: str
     next_seconds: float
-    chosen: frozenset[str]
+    chosen: frozenset[bytes | str]
     keys: list[NewKey]
 
 
@@ -76,17 +76,19 @@ class _Active:
                 for one in rows.candidate(connection, rollout.id) or []
             ]
         )
-        return _Offer(id_, prefix, seconds, frozenset(one.name for one in rollout.chosen), keys)
+        names = [] if rollout.progress else [one.name for one in rollout.chosen]
+        chosen = frozenset[bytes | str]([*names, *rows.trying(connection, rollout)])
+        return _Offer(id_, prefix, seconds, chosen, keys)
 
 
 def _receipt(index: int, offers: dict[str, _Offer], report: Report) -> Receipt:
     """The report has shown that the process may read all keys below its prefixes."""
     receipt = Receipt(Index=index)
-    for offer in offers.values():
+    for offer in offers.values() if report.rollouts else ():
         if not any(rows.overlap(offer.prefix, one) for one in report.prefixes):
             continue
         receipt["Next"] = min(offer.next_seconds, receipt.get("Next", NEXT_SECONDS_MAX))
-        if report.name not in offer.chosen or report.goodbye:
+        if report.goodbye or offer.chosen.isdisjoint((report.instance_id, report.name)):
             continue
         trial = Candidate(Rollout=offer.id, Base=int(offer.id))
         if report.trial is None or report.trial.rollout != offer.id:

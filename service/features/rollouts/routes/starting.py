@@ -4,6 +4,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
+from itertools import chain
 from sqlite3 import Connection
 from typing import Annotated, NamedTuple, NotRequired, TypedDict, TypeVar
 
@@ -24,27 +25,30 @@ from service.domain.acl.authorizer import Authorizer, Range
 from service.domain.acl.rules import READ, WRITE
 from service.domain.codec import encode
 from service.domain.effects import Checks
-from service.domain.rollouts import NewValue, StartRollout
+from service.domain.rollouts import Instance, NewValue, StartRollout, TrialRole
 from service.errors import BackendError
 from service.features.clients.routes.listing import current_view
 from service.features.clients.states import View
 from service.features.history import past
 from service.features.history.errors import CHANGED_SINCE, Refused
+from service.features.history.past import Difference
 from service.features.history.routes import common
 from service.features.history.routes.documents import KeyDifference
-from service.features.rollouts import choosing, plan, rows
-from service.features.rollouts.choosing import Member
+from service.features.rollouts import audience, plan, rows
+from service.features.rollouts.fleet import Fleet, FleetSnapshot
 from service.features.rollouts.routes import body, documents, refusals
 from service.features.rollouts.routes.body import RolloutRequest
 from service.features.rollouts.routes.documents import KEYS_MAX, RolloutDocument
+from service.features.rollouts.witnesses import Witness
 from service.features.schemas import checking
 from service.features.schemas import rows as schema_rows
 from service.features.schemas.checking import Violation
 from service.features.schemas.routes.refusals import refused, warning_headers
+from service.store.disk import engine
 
 ATTEMPTS = 5
-WRAPPERS_BYTES = 1024
-"""The room in a log entry for the idempotency key and the guards."""
+WRAPPERS_BYTES = 4096
+"""The room in a log entry for the idempotency key, the guards and the first instance."""
 
 Found = TypeVar("Found")
 
@@ -62,11 +66,16 @@ class Plan(TypedDict):
     """What a request would do."""
 
     Index: Annotated[int, note("The value for Seen.")]
-    Count: int
+    Count: Annotated[int, note("The keys that differ, now or after something pending.")]
     Keys: Annotated[list[KeyDifference], note("Fewer than Count if the values are large.")]
     Warnings: list[Warned]
+    Deadlines: Annotated[list[str], note("Keys that keep their values, but no longer expire.")]
+    Withdraws: Annotated[list[str], note("Rollouts whose candidates are Old in some of Keys.")]
+    Active: Annotated[list[str], note("The other active rollouts below the prefix.")]
     Instances: NotRequired[Annotated[int, note("With steps: how many use the changed keys.")]]
     Unchecked: NotRequired[Annotated[int, note("How many of these have no health check.")]]
+    Groups: NotRequired[Annotated[int, note("How many groups they form.")]]
+    Untried: NotRequired[Annotated[int, note("Clients that don't report, or have opted out.")]]
 
 
 @blueprint.post("/v1/rollouts")
@@ -117,13 +126,19 @@ class _Planned(NamedTuple):
     """A complete command, and what was found out on the way.
 
     :param keys: the values that differ from the stored ones.
+    :param expiring: see :func:`service.features.rollouts.plan.expiring`.
+    :param reversals: the differences to candidates on trial.
+    :param untried: the number of clients that get no trial.
     """
 
     command: StartRollout
     keys: list[NewValue]
     checks: Checks
     warnings: list[Violation]
-    members: list[Member]
+    expiring: list[NewValue]
+    reversals: list[Difference]
+    members: list[Witness]
+    untried: int
 
 
 class _Planner:
@@ -136,7 +151,7 @@ class _Planner:
         self.command = self.last = command
         self.prune, self._dry_run = prune, dry_run
         self._entry_bytes_max = services().settings.raft_proposal_bytes_max
-        self._view = View([])
+        self._view, self._cluster = View([]), services().backend.node_state.cluster_id
 
     def is_permitted(self, who: Authorizer) -> bool:
         with suppress(RequestRefused):
@@ -175,46 +190,81 @@ class _Planner:
         return common.read(services(), request.environ, NO_PARAMS, permitted)[0]
 
     def describe(self, connection: Connection) -> Plan:
-        command, keys, _, warnings, members = self._plan(connection)
+        command, keys, _, warnings, expiring, reversals, members, untried = self._plan(connection)
+        prefix, active = command.prefix, rows.active(connection)
+        dated = [prefix + one.name for one in expiring]
         found = Plan(
             Index=past.now(connection),
-            Count=len(keys),
-            Keys=documents.shown(plan.differences(connection, command.prefix, keys)),
+            Count=len(keys) + len({*dated, *(one.key for one in reversals)}),
+            Keys=documents.shown(chain(plan.differences(connection, prefix, keys), reversals)),
             Warnings=[
                 {"Key": one.key.decode(errors="replace"), "Rule": one.rule} for one in warnings
             ],
+            Deadlines=[key.decode(errors="replace") for key in dated],
+            Withdraws=list(map(str, command.withdraws)),
+            Active=[
+                str(one.id)
+                for one in active
+                if one.prefix.startswith(prefix) and one.id not in command.withdraws
+            ],
         )
         if command.steps:
-            found["Instances"] = len(members)
+            found["Instances"], found["Untried"] = len(members), untried
             found["Unchecked"] = sum(not one.is_checked for one in members)
+            found["Groups"] = len({one.group for one in members})
         return found
 
     def _plan(self, connection: Connection) -> _Planned:
         command, checks, now = self.command, schema_rows.checks(connection), past.now(connection)
-        prefix, members = command.prefix, []
+        prefix, members, untried = command.prefix, list[Witness](), 0
         if command.seen is not None:
             common.Moment("Seen", command.seen).resolve(connection)
         wanted = [*command.keys, *self._pruned(connection)]
         keys = plan.changing(connection, prefix, sorted(wanted, key=lambda one: one.name))
         body.check_count(len(keys), "the change has")
+        expiring = plan.expiring(connection, prefix, command.keys)
+        contradicted = self._contradicted(connection, keys)
         # What was decided from the stored keys holds only while they stay as they are.
         has_schema = any(rows.overlap(one, prefix) for one in checks.prefixes)
-        if command.seen is not None or self.prune or has_schema or command.steps:
-            command = replace(
-                command, keys=keys, seen=now if command.seen is None else command.seen
-            )
-        room = self._room_beside(command)
+        if command.seen is not None or self.prune or has_schema or command.steps or contradicted:
+            seen = now if command.seen is None else command.seen
+            command = replace(command, keys=keys + expiring, seen=seen, withdraws=[*contradicted])
+        self._check_size(command)
         changes = {prefix + one.name: one.value for one in keys}
         verdict = checking.check_result(connection, prefix, changes)
         if verdict.refusals:
             raise refused(verdict.refusals)
         if command.steps and keys:
-            members = choosing.audience(connection, self._view, prefix, keys)
-            busy = plan.busy(rows.active(connection))
-            chosen, total = choosing.choose(command.steps[0], members, [], busy, room)
-            command = replace(command, chosen=chosen, total=total)
+            users = audience.Audience(connection, audience.by_prefixes(self._view), prefix, keys)
+            members, untried = self._members(connection, users), users.count_untried(self._view)
+            command = _with_first_instance(connection, command, members)
         plan.check_start(connection, command, keys)
-        return _Planned(command, keys, checks, verdict.warnings, members)
+        pending = expiring, list(chain(*contradicted.values()))
+        return _Planned(command, keys, checks, verdict.warnings, *pending, members, untried)
+
+    def _contradicted(
+        self, connection: Connection, changing: list[NewValue]
+    ) -> dict[int, list[Difference]]:
+        prefix, seen = self.command.prefix, self.command.seen
+        named, changed = (
+            {prefix + one.name for one in keys} for keys in (self.command.keys, changing)
+        )
+
+        def is_kept(key: bytes) -> bool:
+            return key not in changed and (key.startswith(prefix) if self.prune else key in named)
+
+        found = plan.contradicted(connection, is_kept, prefix)
+        if seen is not None and (newest := max(found, default=0)) > seen:
+            raise Refused(plan.ROLLOUT_ACTIVE, oldest=newest)  # the plan has not shown it
+        return found
+
+    def _members(self, connection: Connection, users: audience.Audience) -> list[Witness]:
+        """The running instances, as the leader will see them. The present moment is 0."""
+        now_ms = time.time_ns() // 10**6
+        rollout = plan.started(self.command, past.now(connection) + 1, now_ms, 1)
+        fleet = Fleet(audience.background(connection, rollout, self._cluster, 0, now_ms), (), 0)
+        fleet.observe(rollout, FleetSnapshot(0, users.processes))
+        return [one for one in fleet.witnesses.values() if one.processes]
 
     def _pruned(self, connection: Connection) -> list[NewValue]:
         if not self.prune:
@@ -228,11 +278,24 @@ class _Planner:
             raise RequestRefused(413, f"Prune would delete more than {KEYS_MAX} keys")
         return pruned
 
-    def _room_beside(self, command: StartRollout) -> int:
-        """The bytes that are left in the log entry of a command."""
+    def _check_size(self, command: StartRollout) -> None:
         size, limit = len(encode(command)) + WRAPPERS_BYTES, self._entry_bytes_max
         if size > limit:
             problem = f"the change needs {size} bytes, but must fit into a log entry of {limit}"
             advice = "split it, or increase KVORUM_RAFT_PROPOSAL_BYTES_MAX"
             raise RequestRefused(413, f"{problem}; {advice}")
-        return min(limit - size, limit // 2)
+
+
+def _with_first_instance(
+    connection: Connection, command: StartRollout, members: list[Witness]
+) -> StartRollout:
+    """Choose the instance with which a rollout begins, if any is healthy and free."""
+    others = (one for one in rows.active(connection) if one.id not in command.withdraws)
+    busy = plan.busy(connection, others)
+    if not (free := [one for one in members if one.id not in busy and one.can_begin(0)]):
+        return command
+    first = min(free, key=lambda one: (not one.is_healthy(0), one.rank(0)))
+    first.choose(TrialRole.FIRST, 0)
+    record = first.record if engine.level(connection) >= rows.EVIDENCE_LEVEL else None
+    chosen = Instance(first.name, [] if record else sorted(first.processes))
+    return replace(command, chosen=[chosen], total=len(members), first=record)

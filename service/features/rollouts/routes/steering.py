@@ -88,12 +88,16 @@ def show_rollout(rollout: str) -> Answer:
     :param rollout: its id.
     """
     params, id_ = local_params(), _id(rollout)
+    # Later releases of the client have their own User-Agent.
+    is_old = "exact-keys" in params.query and request.user_agent.string.startswith(
+        "python-requests"
+    )
 
     def query(who: Authorizer, connection: Connection) -> RolloutDocument:
         document = documents.describe(found := _readable(id_, who, connection))
         if "keys" in params.query:
             document["Keys"] = documents.keys_of(connection, found)
-        return document
+        return documents.for_release_1_1(document) if is_old else document
 
     return common.show(params, (), query)
 

@@ -8,6 +8,7 @@ import pytest
 from service.domain.commands import KvPut, RestoreBegin, RestoreCommit
 from service.domain.rollouts import WriteRollout
 from tests.support.acl_keeper import Keeper
+from tests.support.api_worker import Worker
 from tests.support.simulated_fleet import BAKE_SECONDS, Fleet
 
 NAMES = [f"web-{number}" for number in range(1, 9)]
@@ -99,37 +100,114 @@ def test_silence_is_never_success(fleet: Fleet, restarts: bool) -> None:
     )
 
 
-def test_a_process_must_apply_the_candidate_within_a_minute(fleet: Fleet) -> None:
-    """Its callback may hang."""
-    fleet.start("web-1", takes_candidates=False)
-    rollout = fleet.until(fleet.begin())
-    assert is_untouched(fleet, rollout)
-    assert rollout["Reason"] == "web-1 has not applied the change in 60 s"
-
-
-def test_a_check_that_never_passes_ends_the_rollout(fleet: Fleet) -> None:
-    """No rollout stays active for ever."""
-    process = fleet.start("web-1", on_candidate={"Check": {}})
+@pytest.mark.parametrize(
+    ("how", "lacking"),
+    [
+        ({"takes_candidates": False}, "web-1 to apply the change"),
+        ({"on_candidate": {"Check": {}}}, "web-1 to be healthy after the bake time"),
+    ],
+)
+def test_a_step_without_evidence_is_withdrawn_when_overdue(
+    fleet: Fleet, how: Any, lacking: str
+) -> None:
+    """Until then, the rollout says what it waits for."""
+    fleet.start("web-1", **how)
     id_ = fleet.begin()
     fleet.live(20)
-    fleet.wait(1_000)
-    fleet.report_of(process)
-    fleet.look()
-    assert fleet.shown(id_)["Reason"] == "web-1 has not said that it is healthy with the change"
-
-
-@pytest.mark.parametrize("restarts", [False, True])
-def test_the_end_of_the_last_process_withdraws(fleet: Fleet, restarts: bool) -> None:
-    """A failed liveness probe also stops a program cleanly, and starts it again."""
-    process = fleet.start("web-1")
-    id_ = fleet.begin()
-    fleet.live(3)
-    fleet.stop(process)
-    if restarts:
-        fleet.start("web-1")
+    assert fleet.shown(id_)["Waiting"] == lacking
     rollout = fleet.until(id_)
     assert is_untouched(fleet, rollout)
-    assert rollout["Reason"] == "web-1 stopped after 3 s"
+    assert (rollout["Reason"], rollout["Seconds"]) == (f"it has waited in vain for {lacking}", 101)
+
+
+def test_a_first_instance_that_leaves_is_replaced(fleet: Fleet) -> None:
+    """The replacement bakes in full, also under a new leader."""
+    fleet.start("web-1", "web-2")
+    id_ = fleet.begin()
+    fleet.live(BAKE_SECONDS - 2)
+    fleet.stop(fleet.processes[0])
+    fleet.term += 1
+    assert fleet.until(id_, "confirming")["Seconds"] > BAKE_SECONDS
+    rollout = fleet.until(id_)
+    assert (rollout["State"], rollout["Instances"]) == ("done", ["web-1", "web-2"])
+
+
+def test_each_group_tries_a_change_on_one_instance(fleet: Fleet) -> None:
+    """The first program does not read the key, and the last one has opted out."""
+    fleet.start("mailer", fields={"Group": "Mailer"})
+    fleet.start("web-1", "web-2", fields={"Group": "Web"}, on_candidate=FAILING)
+    fleet.start("job", fields={"Rollouts": False})
+    plan = fleet.request(Steps=["100%"], DryRun=True)[1]
+    assert (plan["Instances"], plan["Groups"], plan["Untried"]) == (3, 2, 1)
+    assert is_untouched(fleet, fleet.until(fleet.begin("100%")))
+    assert fleet.testers() == {"mailer", "web-1"}
+
+
+def test_the_outcome_names_what_was_not_tried(fleet: Fleet) -> None:
+    """The confirm time is longer than the bake time here."""
+    fleet.start("web-1", fields={"Unknown": ["new"]})
+    fleet.start("sick", fields={"Unknown": ["new"], "Group": "Sick", **FAILING})
+    fleet.start("job", fields={"Unknown": ["new"], "Rollouts": False})
+    fleet.live(2)
+    fleet.until(id_ := fleet.begin(keys={"app/new": b"1"}, Confirm="20s"), "confirming")
+    rollout = fleet.until(id_)
+    assert (rollout["State"], rollout["Seconds"] >= 20) == ("done", True)
+    assert rollout["Reason"].split("; ") == [
+        "the trial skipped the group Sick, because no instance was healthy",
+        "the older failures of sick were not counted",
+        "the change reached 1 more client without a trial",
+        'no running program reads "app/new"',
+    ]
+
+
+@pytest.mark.parametrize("upgraded_after", [3, 15, 28, 99])
+@pytest.mark.parametrize("is_good", [False, True])
+def test_a_rollout_of_level_4_ends_properly(
+    worker: Worker, upgraded_after: int, is_good: bool
+) -> None:
+    """The level rises in the first step, in the second, after the write, or after the end."""
+    fleet = Fleet(worker, level=4)
+    fleet.start("web-1", "web-2", "web-3")
+    id_ = fleet.begin("1", "2")
+    for second in range(99):
+        if second == upgraded_after:
+            worker.raise_level()
+        for process in fleet.processes if second == 30 and not is_good else ():
+            process.fields |= FAILING
+        fleet.live(1)
+        if (rollout := fleet.shown(id_))["Ended"]:
+            break
+    assert (rollout["State"], fleet.value()) == (
+        ("done", b"2") if is_good else ("withdrawn", b"20")
+    )
+    assert (rollout["Index"] > 0, fleet.testers()) == (True, {"web-1", "web-2"})
+
+
+@pytest.mark.parametrize("other", [{}, {"app/other": b"1"}])
+def test_applying_the_old_file_withdraws_the_candidate(fleet: Fleet, other: Any) -> None:
+    """The plan shows the way back from the candidate as a difference."""
+    fleet.start("web-1")
+    id_, keys = fleet.begin(), {"app/size": b"20", **other}
+    plan = fleet.request(keys, DryRun=True)[1]
+    assert (plan["Count"], plan["Withdraws"]) == (len(keys), [id_])
+    assert (plan["Keys"][-1]["Old"], plan["Keys"][-1]["New"]) == ("Mg==", "MjA=")
+    assert fleet.request(keys, Seen=plan["Index"])[0] == 200
+    assert is_untouched(fleet, fleet.shown(id_))
+    newest = fleet.call("GET", "/v1/changes?prefix=app/")[1]["changes"][0]
+    assert newest["Kind"] == ("keys" if other else "rollout")
+
+
+@pytest.mark.parametrize("steps", [None, ["1"]])
+def test_applying_the_value_of_an_expiring_key_removes_its_deadline(
+    fleet: Fleet, steps: Any
+) -> None:
+    """The key keeps its flags."""
+    assert fleet.call("PUT", "/v1/kv/app/size?ttl=1h&flags=7", b"2") == (200, True)
+    plan = fleet.request(DryRun=True)[1]
+    assert (plan["Count"], plan["Deadlines"]) == (1, ["app/size"])
+    assert fleet.request(Steps=steps)[1]["State"] == "done"
+    assert fleet.request(DryRun=True)[1]["Count"] == 0
+    assert fleet.call("GET", "/v1/kv/app/size")[1][0]["Flags"] == 7
 
 
 def test_workers_may_be_replaced_one_by_one(fleet: Fleet) -> None:
@@ -163,7 +241,7 @@ def test_only_instances_that_would_prove_something_are_chosen(fleet: Fleet) -> N
     fleet.start("f-checked", fields=dict(PASSING))
     fleet.start("g-lost").is_silent = True
     fleet.live(20)
-    rollout = fleet.shown(fleet.begin("100%"))
+    rollout = fleet.until(fleet.begin(), "confirming")
     assert (rollout["Instances"], rollout["Total"]) == (["f-checked", "e-plain"], 4)
 
 
@@ -203,20 +281,24 @@ def test_the_node_of_a_chosen_instance_may_die(fleet: Fleet) -> None:
     assert fleet.until(id_)["State"] == "done"
 
 
-def test_a_write_below_the_prefix_wins(fleet: Fleet) -> None:
-    """Before the keys are written, and afterwards."""
-    process = fleet.start("web-1")
-    id_ = fleet.begin()
-    fleet.put("app-dev/other")
-    fleet.live(2)
+@pytest.mark.parametrize(
+    ("state", "outcome"), [("trying", "withdrawn"), ("confirming", "unconfirmed")]
+)
+def test_only_a_write_of_its_own_keys_ends_a_rollout(
+    fleet: Fleet, state: str, outcome: str
+) -> None:
+    """That write wins. The client of release 1.1 sees an end that it knows, and no success."""
+    fleet.start("web-1")
+    fleet.until(id_ := fleet.begin(), state)
     fleet.put("app/other")
+    fleet.live(2)
+    assert fleet.shown(id_)["State"] == state
+    fleet.put("app/size", b"3")
     rollout = fleet.until(id_)
-    assert is_untouched(fleet, rollout)
-    assert rollout["Reason"] == 'someone changed "app/other"'
-    fleet.until(id_ := fleet.begin(), "confirming")
-    fleet.put("app/other", b"2")
-    process.fields |= FAILING
-    assert (fleet.until(id_)["State"], fleet.value()) == ("done", b"2")
+    assert (rollout["State"], fleet.value()) == (outcome, b"3")
+    assert rollout["Reason"] == 'someone changed "app/size"'
+    old = fleet.call("GET", f"/v1/rollouts/{id_}?exact-keys", User_Agent="python-requests/2")[1]
+    assert (old["State"], old["Failed"]) in [("withdrawn", []), ("done", ["web-1"])]
 
 
 @pytest.mark.parametrize("between", ["nothing", "write", "schema"])
@@ -232,13 +314,14 @@ def test_a_late_or_repeated_command_changes_nothing(fleet: Fleet, between: str) 
         fleet.report_of(fleet.processes[0])
         fleet.look(applies=False)
     if between == "write":
-        fleet.put("app/other")
+        fleet.put("app/size", b"3")
     if between == "schema":
         assert fleet.call("PUT", "/v1/schema/app/", {"type": "object"})[0] == 200
     for command in fleet.proposed * 2:
         fleet.apply(command)
     revisions = fleet.call("GET", "/v1/history/app/size")[1]["revisions"]
-    assert (len(revisions), fleet.shown(id_)["Step"]) == (2 if between == "nothing" else 1, 2)
+    assert (len(revisions), fleet.shown(id_)["Step"]) == (1 if between == "schema" else 2, 2)
+    assert (fleet.value() == b"2") == (between == "nothing")
 
 
 def test_the_schema_is_checked_again(fleet: Fleet) -> None:
@@ -249,7 +332,7 @@ def test_the_schema_is_checked_again(fleet: Fleet) -> None:
     assert fleet.call("PUT", "/v1/schema/app/", schema)[0] == 200
     rollout = fleet.until(id_)
     assert is_untouched(fleet, rollout)
-    assert rollout["Reason"] == "the schema has changed: app/size must be at least 4"
+    assert rollout["Reason"] == "the schema now refuses the result: app/size must be at least 4"
 
 
 @pytest.mark.parametrize("is_deleted", [False, True])
@@ -285,8 +368,10 @@ def test_a_restore_ends_all_rollouts(fleet: Fleet) -> None:
     assert "Trial" not in fleet.report_of(process)
 
 
-@pytest.mark.parametrize("failing", [1, 2])
-@pytest.mark.parametrize("how", ["unhealthy", "rejects", "crashes", "stops"])
+@pytest.mark.parametrize(
+    ("failing", "how"),
+    [(1, "unhealthy"), (2, "unhealthy"), (2, "rejects"), (2, "crashes"), (2, "stops")],
+)
 def test_a_written_change_is_reverted_if_a_tenth_fails(
     fleet: Fleet, failing: int, how: str
 ) -> None:
@@ -305,7 +390,8 @@ def test_a_written_change_is_reverted_if_a_tenth_fails(
             fleet.wait(40)
     rollout = fleet.until(id_)
     if failing == 1 or how == "stops":
-        assert (rollout["State"], fleet.value()) == ("done", b"2")
+        expected = ("unconfirmed", ["x-2"]) if failing == 1 else ("done", [])
+        assert (rollout["State"], rollout["Failed"], fleet.value()) == (*expected, b"2")
         return
     assert (rollout["State"], fleet.value()) == ("withdrawn", b"20")
     assert rollout["Summary"].startswith("2 of 11 instances failed after the keys were written; x-")
@@ -333,7 +419,7 @@ def test_a_revert_that_is_impossible_is_not_called_withdrawn(fleet: Fleet) -> No
     assert fleet.call("DELETE", "/v1/history/app/size")[0] == 200
     process.fields |= FAILING
     rollout = fleet.until(id_)
-    assert (rollout["State"], fleet.value()) == ("done", b"2")
+    assert (rollout["State"], fleet.value()) == ("unconfirmed", b"2")
     assert rollout["Reason"].endswith("could not be reverted: the old values are no longer kept")
 
 

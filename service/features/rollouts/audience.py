@@ -1,0 +1,130 @@
+"""Finds the clients that a change would affect, and the rollouts that came before it."""
+
+from bisect import bisect_left
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from functools import cache
+from sqlite3 import Connection
+
+from kvorum.live import fields
+from service.domain.acl.authorizer import Range
+from service.domain.rollouts import NewValue
+from service.features.clients.model import LOST_SECONDS, Report, digest
+from service.features.clients.states import Seen, View
+from service.features.history import past
+from service.features.rollouts import rows
+from service.features.rollouts.fleet import OLD_SECONDS, Background
+from service.features.rollouts.rows import Rollout
+
+NAMES_MAX = 200_000
+"""The number of keys that are read to find out whether later prefixes override a change."""
+
+ByPrefixes = dict[tuple[str, ...], dict[bytes, Seen]]
+"""The last report of each process, by its prefixes and its digest."""
+
+
+def by_prefixes(view: View) -> ByPrefixes:
+    """Sort the processes once for all rollouts."""
+    found: ByPrefixes = defaultdict(dict)
+    for key, seen in view.processes.items():
+        found[seen.process.report.prefixes][digest(*key)] = seen
+    return found
+
+
+def background(
+    connection: Connection, rollout: Rollout, cluster: str, now: float, now_ms: int
+) -> Background:
+    """Convert the start of a rollout and its earlier attempts to a monotonic clock.
+
+    :param now: the time on this clock, in seconds.
+    :param now_ms: the same moment, in milliseconds since 1970.
+    """
+
+    def moment(at_ms: int) -> float:
+        return now - max(0, now_ms - at_ms) / 1000
+
+    since_ms = rollout.started_ms - int(2 * OLD_SECONDS * 1000)
+    earlier = rows.failed_since(connection, rollout.prefix, since_ms)
+    attempts = [(moment(one.started_ms), moment(one.ended_ms)) for one in earlier]
+    return Background(cluster, moment(rollout.started_ms), attempts)
+
+
+class Audience:
+    """The clients whose settings a change would alter. Finding them can take long.
+
+    :ivar processes: those that take part in rollouts, by their digests.
+    """
+
+    def __init__(
+        self, connection: Connection, known: ByPrefixes, prefix: bytes, keys: Sequence[NewValue]
+    ) -> None:
+        self._prefix, self._layers = prefix, _Layers(connection, prefix, keys)
+        self._all: dict[bytes, Seen] = {}
+        for prefixes in filter(self._layers.are_affected, known):
+            self._all |= known[prefixes]
+        self.processes = {key: one for key, one in self._all.items() if one.process.report.rollouts}
+
+    def count_untried(self, view: View) -> int:
+        """The number of clients that get no trial, because they don't report or have opted out."""
+        keys = Range.below(self._prefix)
+        fetchers = (one for one in view.fetchers if any(map(keys.shared_with, one.ranges)))
+        opted_out = {one.instance_id for one in self._running() if not one.rollouts}
+        return len({(one.address, one.accessor) for one in fetchers}) + len(opted_out)
+
+    def unread_keys(self) -> list[str]:
+        """The changed keys that every running process has reported as unknown."""
+        unread = self._layers.keys
+        for prefixes, unknown in {(one.prefixes, one.unknown) for one in self._running()}:
+            ignored = {prefix + name for prefix in prefixes for name in unknown}
+            unread = [key for key in unread if key in ignored or not key.startswith(prefixes)]
+        return unread
+
+    def _running(self) -> list[Report]:
+        heard = (
+            one.process.report for one in self._all.values() if one.silent_seconds < LOST_SECONDS
+        )
+        return [one for one in heard if not (one.goodbye or one.crash)]
+
+
+def _cost_of_folders(keys: Iterable[str]) -> int:
+    """Merging makes the name of each folder of a key. So a very deep key counts as many keys."""
+    return sum(len(key) * key.count("/") // 200 for key in keys)
+
+
+class _Layers:
+    """Says whether a change gets through the prefixes of a process, of which later ones win."""
+
+    def __init__(self, connection: Connection, prefix: bytes, keys: Sequence[NewValue]) -> None:
+        self._connection = connection
+        self.keys = sorted((prefix + one.name).decode(errors="replace") for one in keys)
+        self._budget = NAMES_MAX
+        self._stored = cache(self._read)
+
+    def are_affected(self, prefixes: tuple[str, ...]) -> bool:
+        for place, one in enumerate(prefixes):
+            at = bisect_left(self.keys, one)
+            if at == len(self.keys) or not self.keys[at].startswith(one):
+                continue
+            self._budget -= len(self.keys)
+            if self._budget < 0:
+                return True
+            # A key belongs to the longest prefix that it has.
+            longer = tuple(other for other in prefixes if other != one and other.startswith(one))
+            changed = {
+                key.removeprefix(one): b"changed"
+                for key in self.keys
+                if key.startswith(one) and not key.startswith(longer)
+            }
+            later = [self._stored(other) for other in prefixes[place + 1 :]] if changed else []
+            self._budget -= sum(map(len, later)) + sum(map(_cost_of_folders, [changed, *later]))
+            if self._budget < 0 or any(fields.merge([changed, *later]).values()):
+                return True
+        return False
+
+    def _read(self, prefix: str) -> dict[str, bytes]:
+        """The names of the keys below a prefix, each with an empty value."""
+        condition, parameters = past.within([Range.below(prefix.encode())])
+        found = self._connection.execute(
+            f"SELECT key FROM kv WHERE {condition} LIMIT {max(self._budget, 0)}", parameters
+        )
+        return {key.decode(errors="replace").removeprefix(prefix): b"" for (key,) in found}

@@ -1,0 +1,240 @@
+"""Follows the reports of all processes that use the changed keys, and sorts them into witnesses.
+
+This module does no I/O. All times are seconds on the leader's monotonic clock.
+"""
+
+import math
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import NamedTuple
+
+from service.domain.rollouts import Standing, TrialRole, WitnessRecord
+from service.features.clients.model import LOST_SECONDS, Report
+from service.features.clients.states import Seen
+from service.features.rollouts.rows import Rollout
+from service.features.rollouts.witnesses import (
+    FRESH_SECONDS,
+    NEVER,
+    RECOVERY_SECONDS,
+    ProcessStatus,
+    Witness,
+)
+
+OLD_SECONDS = 600.0
+"""A failure in this time before the start is an old failure."""
+PAUSE_SECONDS = 120.0
+"""The time in which a single failing instance must recover."""
+WORKER_SECONDS = 10.0
+"""The time in which a parent replaces its last worker."""
+AFTERMATH_SECONDS = 15.0
+"""For this time after a candidate was withdrawn, a failure can still be its effect."""
+START_PERIOD_SECONDS_MAX = 3600.0
+
+
+class FleetSnapshot(NamedTuple):
+    """What the leader knows at one moment.
+
+    :ivar processes: the last report of each process that takes part, by its digest.
+    :ivar goodbyes: the digests of other processes that have ended, or no longer take part.
+    :ivar unreachable: the names of the nodes whose reports are missing.
+    :ivar busy: the ids of the instances that try the candidate of another rollout.
+    """
+
+    now: float
+    processes: Mapping[bytes, Seen]
+    goodbyes: Collection[bytes] = ()
+    unreachable: frozenset[str] = frozenset()
+    busy: Collection[bytes] = ()
+
+
+class Background(NamedTuple):
+    """What is needed to interpret the reports.
+
+    :ivar cluster: the id of this cluster.
+    :ivar started_at: the start of the rollout; ``NEVER`` if the old failures are already stored.
+    :ivar attempts: the start and the end of recent rollouts on these keys that were not done.
+    """
+
+    cluster: str
+    started_at: float
+    attempts: Sequence[tuple[float, float]] = ()
+
+
+class Fleet:
+    """The witnesses of a rollout.
+
+    :ivar witnesses: by their ids. One that has left stays only if its failures still matter.
+    :ivar groups: the witnesses by the ids of their groups.
+    :ivar group_names: by the same ids.
+    :ivar missing: the digests of the running processes that the last snapshot has lacked.
+    """
+
+    _rollout: Rollout
+
+    def __init__(self, background: Background, stored: Iterable[WitnessRecord], now: float) -> None:
+        self.witnesses = {one.id: Witness.restored(one, now) for one in stored}
+        self.groups: dict[bytes, list[Witness]] = {}
+        self.group_names: dict[bytes, str] = {}
+        self.missing: set[bytes] = set()
+        self._background = background
+        self._now = self._began_at = self._listening_since = now
+        self._unreachable: frozenset[str] = frozenset()
+        self._ended: dict[bytes, int] = {}  # the sequence number of the last report
+
+    def observe(self, rollout: Rollout, snapshot: FleetSnapshot) -> None:
+        """Take in the reports. Ends come before starts, so a quick restart can't hide an end."""
+        self._rollout, self._now, self.missing = rollout, snapshot.now, set()
+        if not snapshot.unreachable <= self._unreachable:
+            self._listening_since = snapshot.now  # the clients of a dead node must find another
+        self._unreachable, unknown = snapshot.unreachable, dict(snapshot.processes)
+        for witness in list(self.witnesses.values()):
+            if witness.id in snapshot.busy:
+                witness.distracted_until = snapshot.now + AFTERMATH_SECONDS + witness.start_period
+            for key in list(witness.processes):
+                if (seen := unknown.pop(key, None)) is None and key in snapshot.goodbyes:
+                    del witness.processes[key]
+                else:
+                    self._follow(witness, key, seen)
+            self._check_presence(witness)
+        for key, seen in unknown.items():
+            if seen.process.report.sequence > self._ended.get(key, -1):
+                self._join(key, seen)
+        self.groups = defaultdict(list)
+        for witness in self.witnesses.values():
+            witness.assess(snapshot.now, is_exposed=self.is_exposed(witness))
+            self.groups[witness.group].append(witness)
+        for members in self.groups.values():
+            self._replace_the_dead(members)
+
+    def is_exposed(self, witness: Witness) -> bool:
+        """Whether an instance may have got the change. It can die before it says so."""
+        return bool(self._rollout.written or witness.role or witness.crashes)
+
+    def _join(self, key: bytes, seen: Seen) -> None:
+        report, reported_at = seen.process.report, self._now - seen.age_seconds
+        joined_at = NEVER if self._now == self._began_at else reported_at
+        new = Witness(report.instance_id, report.name, report.group_id, joined_at=joined_at)
+        witness = self.witnesses.setdefault(new.id, new)
+        offset = reported_at - seen.process.received_at
+        self._excuse(witness, seen.process.failed_from + offset, seen.process.failed_until + offset)
+        if report.rejected and report.rejected.index < self._rollout.id:
+            self._excuse(witness, NEVER, self._now)
+        dead_seconds = seen.silent_seconds - (0 if report.crash else LOST_SECONDS)
+        if dead_seconds > FRESH_SECONDS:  # before the start, or an earlier leader has seen it
+            self._ended[key] = report.sequence
+            self._excuse(witness, reported_at, reported_at)
+        else:
+            witness.processes[key] = ProcessStatus(joined_at, self._now)
+            self._follow(witness, key, seen)
+        self._check_presence(witness)
+
+    def _excuse(self, witness: Witness, failed_from: float, failed_until: float) -> None:
+        """Excuse an instance if its failure is an old one.
+
+        The failures of an earlier attempt are not, or else the second attempt would pass. An
+        instance that still suffers from that attempt counts as soon as it is healthy again.
+        """
+        _, started_at, attempts = self._background
+        if (
+            failed_from < started_at <= failed_until + OLD_SECONDS
+            and not any(start <= failed_from <= end + AFTERMATH_SECONDS for start, end in attempts)
+            and not (witness.role is TrialRole.FIRST or witness.failure)
+        ):
+            witness.standing = Standing.OLD_FAILURE
+
+    def _follow(self, witness: Witness, key: bytes, seen: Seen | None) -> None:
+        """Update a process, and remove it if it has ended."""
+        process = witness.processes[key]
+        known = process.seen and process.seen.process.report
+        if seen is None:
+            self.missing.add(key)
+        elif not known or known.sequence <= seen.process.report.sequence:
+            self._read(witness, process, seen)
+        report = process.seen and process.seen.process.report
+        is_exposed = self.is_exposed(witness)
+        if report and report.goodbye:
+            if process.problem:  # a liveness probe also stops a program cleanly
+                witness.fail(process.signed(process.problem), self._now, is_exposed=is_exposed)
+            if report.worker:
+                witness.expected_until = self._now + WORKER_SECONDS
+        elif report and report.crash:
+            self._crash(witness, process, process.problem or f"crashed: {report.crash}")
+        elif self._now - max(process.heard_at, self._listening_since) >= LOST_SECONDS:
+            self._crash(witness, process, "fell silent, so it may have crashed")
+        else:
+            return
+        del witness.processes[key]
+        self._ended[key], witness.ended_at = report.sequence if report else -1, process.reported_at
+
+    def _read(self, witness: Witness, process: ProcessStatus, seen: Seen) -> None:
+        report, now = seen.process.report, self._now
+        if process.seen is None:
+            self.group_names[witness.group] = report.group_name
+            witness.is_checked |= report.check is not None
+            witness.restarts |= report.restarts
+            witness.start_period = min(report.start_period, START_PERIOD_SECONDS_MAX)
+        had_change, process.seen = process.has_change, seen
+        process.reported_at, process.heard_at = now - seen.age_seconds, now - seen.silent_seconds
+        process.has_change, process.problem = self._meaning(witness, report)
+        passed = 0.0 if report.check is None else report.check.passed
+        process.passed_at = (
+            NEVER if passed is None or process.problem else process.reported_at - passed
+        )
+        if had_change and not process.has_change:  # it has lost the cluster for a while
+            witness.changed_at, witness.chosen_at = math.inf, now
+
+    def _meaning(self, witness: Witness, report: Report) -> tuple[bool, str]:
+        """Whether a report comes from a process with the change, and the problem that it tells."""
+        written, trial = self._rollout.written, report.trial
+        has_change = 0 < written <= report.index and report.cluster in (
+            "",
+            self._background.cluster,
+        )
+        rejection = report.rejected
+        if not (rejection and report.index < written <= rejection.index):
+            rejection = None
+        if trial and int(trial.rollout) == self._rollout.id:
+            has_change, rejection = True, trial.rejected
+        if rejection:
+            return False, f"rejected the change: {rejection}".removesuffix(": ")
+        if report.rejected and not report.index:
+            return False, f"could not start: {report.rejected}"
+        if report.check and report.check.failing:
+            seconds = self._now - max(witness.chosen_at, self._began_at)
+            text = f"turned unhealthy after {seconds:.0f} s: {report.check.problem}"
+            return has_change, text.removesuffix(": ")
+        return has_change, ""
+
+    def _crash(self, witness: Witness, process: ProcessStatus, why: str) -> None:
+        # A process learns of a rollout from the response to a report, so this one never did.
+        if NEVER < process.reported_at < self._background.started_at and not process.has_change:
+            self._excuse(witness, process.reported_at, process.reported_at)
+        else:
+            witness.crash(process, why, self._now, is_exposed=self.is_exposed(witness))
+
+    def _check_presence(self, witness: Witness) -> None:
+        """Leaving is neither failure nor evidence. But it does not end a failure, either."""
+        witness.is_present = bool(witness.processes) or self._now < witness.expected_until
+        if witness.is_present:
+            return
+        witness.changed_at = witness.healthy_at = math.inf
+        if not witness.failure:
+            witness.role = TrialRole.NONE
+            if not witness.crashes and witness.standing is not Standing.OLD_FAILURE:
+                del self.witnesses[witness.id]
+
+    def _replace_the_dead(self, members: list[Witness]) -> None:
+        """Let new instances take the places of failing ones that are gone, with their failures. So
+        a program that crashes in a loop is also noticed if each start has a new name.
+        """
+        dead = [one for one in members if one.failure and not (one.is_present or one.is_hopeless)]
+        new = [one for one in members if one.joined_at > NEVER and not one.failures] if dead else []
+        for gone in dead:
+            seconds = RECOVERY_SECONDS if self._now - gone.failed_at < PAUSE_SECONDS else 0
+            fit = (one for one in new if one.joined_at >= gone.ended_at and one.has_lasted(seconds))
+            if heir := next(fit, None):
+                heir.failures, heir.crashes = gone.failures, gone.crashes
+                heir.failed_at = gone.failed_at
+                new.remove(heir)
+                members.remove(gone)
+                del self.witnesses[gone.id]

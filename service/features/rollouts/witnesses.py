@@ -1,0 +1,190 @@
+"""Says what has happened to one instance of a rollout: whether it is healthy or failing.
+
+Every instance that uses a changed key is a *witness*, with or without the change, and whenever it
+has started. This module does no I/O. All times are seconds on the leader's monotonic clock.
+"""
+
+import math
+from dataclasses import dataclass, field
+
+from service.domain.rollouts import Standing, TrialRole, WitnessRecord
+from service.features.clients.states import Seen
+
+NEVER = -math.inf
+FRESH_SECONDS = 15.0
+"""A process that has been silent for longer may have crashed, so it is not chosen."""
+RECOVERY_SECONDS = 60.0
+"""An instance is failing until it has been healthy for this time."""
+CRASHES_MAX, FAILURES_MAX = 1, 2
+"""More crashes with the change, or more failures of any kind, are not chance."""
+FORGIVEN_SECONDS = 1800.0
+"""Failures that lie further apart don't add up."""
+
+
+@dataclass(slots=True)
+class ProcessStatus:
+    """A process that has not ended, with the meaning of its last report.
+
+    :ivar joined_at: when its first known report arrived.
+    :ivar heard_at: when its last report arrived, plus the time in which its node took no reports.
+    :ivar seen: this report; None if only an earlier leader has seen the process.
+    :ivar passed_at: when it was last known to be healthy; ``NEVER`` if it has failed since.
+    :ivar problem: continues a sentence that begins with the name; empty if all is well.
+    """
+
+    joined_at: float
+    heard_at: float
+    seen: Seen | None = None
+    reported_at: float = NEVER
+    passed_at: float = NEVER
+    has_change: bool = False
+    problem: str = ""
+
+    def signed(self, text: str) -> str:
+        """Add the token to a text, because every client that may read the keys can report."""
+        accessor = self.seen.process.accessor if self.seen else ""
+        return f"{text} (token {accessor})" if accessor else text
+
+
+@dataclass(slots=True, eq=False)
+class Witness:
+    """An instance. For the first fields, see :class:`service.domain.rollouts.WitnessRecord`.
+
+    :ivar processes: by their digests, the oldest first.
+    :ivar joined_at: ``NEVER`` if it was there at the leader's first look.
+    :ivar changed_at: since when it runs the change; infinite while it does not.
+    :ivar healthy_at: since when it is healthy; infinite while it is not.
+    :ivar ended_at: the last report of the process that has ended last.
+    :ivar expected_until: until when a parent may still replace its last worker.
+    :ivar distracted_until: until when its failures may be due to the trial of another rollout.
+    :ivar is_present: False if it has left or is dead.
+    """
+
+    id: bytes
+    name: str
+    group: bytes
+    role: TrialRole = TrialRole.NONE
+    standing: Standing = Standing.NEW
+    failure: str = ""
+    failures: int = 0
+    crashes: int = 0
+    processes: dict[bytes, ProcessStatus] = field(default_factory=dict)
+    joined_at: float = NEVER
+    chosen_at: float = NEVER
+    changed_at: float = math.inf
+    healthy_at: float = math.inf
+    failed_at: float = NEVER
+    crashed_at: float = NEVER
+    ended_at: float = NEVER
+    expected_until: float = NEVER
+    distracted_until: float = NEVER
+    is_present: bool = True
+    is_checked: bool = False
+    restarts: bool = False
+    start_period: float = 0.0
+
+    @classmethod
+    def restored(cls, one: WitnessRecord, now: float) -> "Witness":
+        """Continue with what an earlier leader has stored. All timers begin again."""
+        processes = {one.process: ProcessStatus(NEVER, now)} if one.process else {}
+        kept = one.role, one.standing, one.failure, one.failures, one.crashes
+        return cls(one.id, one.name, one.group, *kept, processes, chosen_at=now, failed_at=now)
+
+    @property
+    def record(self) -> WitnessRecord:
+        """What the next leader must know."""
+        kept = self.role, self.standing, self.failure, self.failures, self.crashes
+        return WitnessRecord(self.id, self.name, self.group, next(iter(self.processes), b""), *kept)
+
+    @property
+    def is_excused(self) -> bool:
+        """Whether it has failed without the change, and has not proven itself since."""
+        return self.standing in (Standing.SICK, Standing.OLD_FAILURE)
+
+    @property
+    def is_hopeless(self) -> bool:
+        """Whether it has failed too often to recover."""
+        return self.crashes > CRASHES_MAX or self.failures > FAILURES_MAX
+
+    @property
+    def problem(self) -> str:
+        """What one of its processes complains of now."""
+        return next((one.signed(one.problem) for one in self.processes.values() if one.problem), "")
+
+    def can_begin(self, now: float) -> bool:
+        """Whether it has recently reported, and no problem. Its first check may still be due."""
+        is_fresh = any(now - one.heard_at < FRESH_SECONDS for one in self.processes.values())
+        return is_fresh and not (self.failure or self.problem)
+
+    def is_healthy(self, now: float) -> bool:
+        """Whether it has recently said that it is healthy."""
+        return self.healthy_at <= now and self.can_begin(now)
+
+    def was_healthy_after(self, moment: float, *, with_change: bool = True) -> bool:
+        """Whether it has given evidence after a moment. Each process that ran then must have, so a
+        process that was killed holds the evidence back until its silence is noticed.
+        """
+        has_evidence = False
+        for one in self.processes.values():
+            if one.passed_at >= moment and (one.has_change or not with_change):
+                has_evidence = True
+            elif one.joined_at <= moment or one.problem:
+                return False
+        return has_evidence
+
+    def choose(self, role: TrialRole, now: float) -> None:
+        """Give it the change. A first instance always counts."""
+        self.role, self.chosen_at, self.distracted_until = role, now, NEVER
+        if role is TrialRole.FIRST:
+            self.standing = Standing.COUNTS
+
+    def fail(self, why: str, now: float, *, is_exposed: bool) -> bool:
+        """Record a failure, and return whether it counts.
+
+        :param is_exposed: whether the instance may have got the change.
+        """
+        self.healthy_at = math.inf
+        if self.standing is Standing.NEW:
+            self.standing = Standing.COUNTS if is_exposed else Standing.SICK
+        if self.is_excused or now < self.distracted_until:
+            return False
+        if not self.failure:
+            self.failures = self.failures + 1 if now - self.failed_at < FORGIVEN_SECONDS else 1
+            self.failure, self.failed_at = why, now
+        return True
+
+    def crash(self, process: ProcessStatus, why: str, now: float, *, is_exposed: bool) -> None:
+        """Record the crash of a process. Processes that die together are one crash."""
+        is_another = not (self.failure and self.crashes) or process.joined_at > self.crashed_at
+        if self.fail(process.signed(why), now, is_exposed=is_exposed) and is_exposed and is_another:
+            self.crashes, self.crashed_at = self.crashes + 1, process.reported_at
+
+    def assess(self, now: float, *, is_exposed: bool) -> None:
+        """Draw the conclusions from the last reports of the processes."""
+        processes = self.processes.values()
+        if self.changed_at > now and any(one.has_change for one in processes):
+            lagging = (one for one in processes if not one.has_change)
+            if all(one.joined_at > self.chosen_at for one in lagging):
+                self.changed_at = now
+        if problem := self.problem:
+            self.fail(problem, now, is_exposed=is_exposed)
+            return
+        if self.healthy_at > now and any(one.passed_at > NEVER for one in processes):
+            self.healthy_at = now
+        if self.standing is Standing.OLD_FAILURE:
+            if self.was_healthy_after(self.changed_at):
+                self.standing = Standing.COUNTS
+        elif self.healthy_at <= now:
+            self.standing = Standing.COUNTS
+        if self.failure and not self.is_hopeless and self.has_lasted(RECOVERY_SECONDS):
+            self.failure = ""
+
+    def has_lasted(self, seconds: float) -> bool:
+        """Whether it has been healthy for some time, with or without the change."""
+        return self.was_healthy_after(self.healthy_at + seconds, with_change=False)
+
+    def rank(self, now: float) -> tuple[bool, bool, int, str]:
+        """Sorts the instances whose trial would tell most to the front."""
+        silent_seconds = max(now - one.heard_at for one in self.processes.values())
+        has_failed = self.is_excused or self.failures > 0
+        return has_failed, not self.is_checked, int(silent_seconds), self.name
