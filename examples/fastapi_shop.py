@@ -45,7 +45,6 @@ async def lifespan(app: FastAPI) -> AsyncIterator[None]:
     settings.on_change(lambda _old, _new: loop.call_soon_threadsafe(resize_pool))
     resize_pool()
     yield
-    settings.close()  # uvicorn ends by a signal, which would otherwise look like a crash
 
 
 app = FastAPI(lifespan=lifespan)

@@ -2,9 +2,8 @@
 
 import logging
 import os
-import signal
-import sys
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import dataclass
 from queue import SimpleQueue
 
@@ -61,7 +60,5 @@ def main() -> None:
 
 if __name__ == "__main__":
     logging.basicConfig(level=logging.INFO, format="%(levelname)s %(name)s: %(message)s")
-    # After a normal exit, the cluster knows that this process has not crashed.
-    for number in (signal.SIGINT, signal.SIGTERM):
-        signal.signal(number, lambda _number, _frame: sys.exit())
-    main()
+    with suppress(KeyboardInterrupt):
+        main()

@@ -227,7 +227,8 @@ def test_a_start_without_valid_settings(shop: Shop) -> None:
     with pytest.raises(Invalid, match="pool_size must be a whole number") as caught:
         shop.start(prefix=shop.prefix + "other")
     assert SECRET not in "".join(traceback.format_exception(caught.value))
-    shop.listed(State="rejected", Index=0, Reason="pool_size must be a whole number")
+    shop.listed(State="lost", Index=0)
+    assert "pool_size must be a whole number" in shop.clients()[0]["Reason"]
     shop.relay.silent = True
     with pytest.raises(ClientError, match=f"{shop.relay.address} did not answer.*{NOWHERE}"):
         shop.start(address=f"{shop.relay.address},{NOWHERE}", timings=OUTAGE)
@@ -303,23 +304,6 @@ def test_the_source_for_pydantic_settings(shop: Shop, monkeypatch: pytest.Monkey
     assert Config(region="eu").model_dump() == expected
     with kvorum.fixed_settings(pool_size=7):
         assert Config(region="eu").pool_size == 7
-
-
-@pytest.mark.parametrize(
-    ("ending", "stays"),
-    [
-        ("pass", False),
-        ("sys.exit(0)", False),
-        ("1 / 0", True),
-        ("with settings: sys.exit(3)", True),
-    ],
-)
-def test_only_a_normal_exit_says_goodbye(shop: Shop, ending: str, stays: bool) -> None:
-    """After a crash, the process stays in the list, where it turns into a lost one."""
-    program = shop.run(f"input()\n{ending}")
-    shop.listed(Name="shop")
-    program.communicate("\n")
-    wait_until(lambda: len(shop.clients()) == stays, "the list is right")
 
 
 FORKS = """
@@ -415,32 +399,3 @@ def test_a_short_fork_leaves_no_trace(shop: Shop) -> None:
     shop.write(pool_size=2)
     program.communicate("\n")
     wait_until(lambda: shop.clients() == [], "the parent has said goodbye")
-
-
-@pytest.mark.parametrize("worker", ["sync", "gevent"])
-def test_workers_of_gunicorn(shop: Shop, worker: str) -> None:
-    """Preloaded settings follow in each worker, and a graceful stop says goodbye for all."""
-    arguments = [
-        "--preload",
-        "-w2",
-        "-k",
-        worker,
-        "-b",
-        f"unix:{shop.directory}/s",
-        "__main__:until",
-    ]
-    hook = f"def post_worker_init(w): open(f'{shop.directory}/ready-{{w.pid}}', 'w').close()"
-    (shop.directory / "conf.py").write_text(hook)
-    arguments += ["-c", f"{shop.directory}/conf.py"]
-    program = shop.run(
-        f"from gunicorn.app.wsgiapp import run\nsys.argv[1:] = {arguments}\n"
-        f"os.environ['HOME'] = '{shop.directory}'\nrun()"
-    )
-    shop.listed(Processes=3)
-    # A worker that is still starting would miss the signal.
-    wait_until(lambda: len(list(shop.directory.glob("ready-*"))) == 2, "the workers have started")
-    for size in range(2, 6):
-        shop.listed(State="current", Index=shop.write(pool_size=size), Processes=3)
-    program.terminate()
-    assert "Traceback" not in program.communicate()[1]
-    wait_until(lambda: shop.clients() == [], "all have said goodbye")

@@ -1,19 +1,25 @@
 """Live settings and ``kvorum exec`` in the rollouts of a real node."""
 
+import os
+import shlex
+import shutil
+import socket
+import subprocess
+import sys
 from base64 import b64encode
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 from pathlib import Path
-from threading import Event
+from threading import Event, Thread
 from typing import Any
 
 import pytest
 import requests
 
 from tests.support.cluster import Node, running, wait_until
-from tests.support.live_shop import ACL, MANAGEMENT, QUICK, App, Shop
+from tests.support.live_shop import ACL, MANAGEMENT, QUICK, App, Shop, kill_group
 from tests.support.programs import started
 
 pytestmark = pytest.mark.processes
@@ -91,13 +97,6 @@ def test_a_check_that_hangs(shop: Shop) -> None:
     assert read == {"1"}
 
 
-def test_a_stop_during_the_trial(shop: Shop) -> None:
-    """A process that ends cleanly with the candidate withdraws the change."""
-    shop.run("until(2)")
-    rollout = roll_out(shop, 2, "1h")
-    assert (rollout["State"], rollout["Index"]) == ("withdrawn", 0)
-
-
 @pytest.mark.slow
 def test_a_process_that_is_killed_by_the_candidate(shop: Shop) -> None:
     """It can't say goodbye, so its silence withdraws the change."""
@@ -113,12 +112,12 @@ def test_a_change_that_fails_only_on_the_whole_fleet(shop: Shop) -> None:
         if new.pool_size == 2 and shop.calls.count((1, 2)) > 1:
             raise RuntimeError("the database has too few connections")
 
-    fleet = [shop.start(name=name) for name in "ab"]
+    fleet = [shop.start(name=name) for name in "abc"]
     for settings in fleet:
         settings.on_change(connect)
-    assert "failed after the keys were written" in roll_out(shop, 2, "2s", 2)["Reason"]
+    assert "failed after the keys were written" in roll_out(shop, 2, "2s", 3)["Reason"]
     assert shop.node.get(f"{shop.prefix}pool_size").text == "1"
-    wait_until(lambda: all(one.current.pool_size == 1 for one in fleet), "both have returned")
+    wait_until(lambda: all(one.current.pool_size == 1 for one in fleet), "all have returned")
 
 
 def test_a_program_that_crashes_on_the_candidate(shop: Shop) -> None:
@@ -155,23 +154,72 @@ def test_a_rollout_outlives_its_leader(tmp_path: Path) -> None:
         assert shop.calls == [(1, 2)] * 40
 
 
-GUNICORN = """
-from gunicorn.app.wsgiapp import run
-settings.close()
-timings = dataclasses.replace(timings, check_seconds=0.5)
-master = os.getpid()
-check = lambda: os.getpid() == master or settings.current.pool_size != 3
-settings = kvorum.settings(App, sys.argv[1], name="shop", healthy=check, timings=timings)
-os.environ["HOME"] = home = os.environ["KVORUM_COPY_DIR"]
-sys.argv[1:] = ["--preload", "-w2", "-k", "gevent", "-b", f"unix:{home}/s", "__main__:until"]
-run()
-"""
+GUNICORN = f"{sys.executable} -m gunicorn -b fd://{{}} served_shop"
+UWSGI = (
+    "uwsgi_python3 --master -p2 --enable-threads --need-app --http-socket fd://{} -w served_shop"
+    " --hook-master-start 'unix_signal:15 gracefully_kill_them_all'"
+)
+UVICORN = f"{sys.executable} -m uvicorn --fd {{}} --lifespan off served_shop:asgi"
+CELERY = "/usr/bin/python3 -m celery -A served_shop worker --without-mingle --without-gossip"
+UNHEALTHY, CRASH = (4, "the health check returned false"), (5, "exit code 5")
+SERVERS = {
+    "gunicorn": (f"{GUNICORN} -w2", (6, "aborted a worker")),
+    "gunicorn-preload": (f"{GUNICORN} -w2 --preload --max-requests 3", UNHEALTHY),
+    "gunicorn-gevent": (f"{GUNICORN} -w2 --preload -k gevent", UNHEALTHY),
+    "gunicorn-recycled": (f"{GUNICORN} --max-requests 10", CRASH),
+    "uwsgi-lazy": (f"{UWSGI} --lazy-apps", CRASH),
+    "uwsgi-hooks": (f"{UWSGI} --py-call-uwsgi-fork-hooks", UNHEALTHY),
+    "uvicorn": (f"{UVICORN} --workers 2 --timeout-worker-healthcheck 60", UNHEALTHY),
+    "celery": (f"{CELERY} -c1 --max-tasks-per-child 2", CRASH),
+    "pool": (f"{sys.executable} -m served_shop", CRASH),
+}
 
 
-def test_workers_of_gunicorn(shop: Shop) -> None:
-    """The master and its workers all take part, and each worker checks its own health."""
-    shop.run(GUNICORN)
-    shop.listed(Processes=3, Checked=True)
-    assert roll_out(shop, 2, "1s")["State"] == "done"
-    assert "turned unhealthy" in roll_out(shop, 3, "1h")["Reason"]
-    shop.listed(Processes=3, Healthy=True, Rollout="")
+def serve(shop: Shop, command: str) -> subprocess.Popen[bytes]:
+    """Start a server with ``tests/support/served_shop.py``, and keep sending requests to it."""
+    has_celery = Path("/usr/lib/python3/dist-packages/celery").exists()
+    if not shutil.which(command.split(maxsplit=1)[0]) or (CELERY in command and not has_celery):
+        pytest.skip("needs Debian's uwsgi-plugin-python3, python3-celery and python3-requests")
+    root, home = Path(__file__).parents[2], str(shop.directory)
+    shutil.copy(root / "tests/support/served_shop.py", home)
+    environ = {"PREFIX": shop.prefix, "KVORUM_HTTP_ADDR": shop.node.url, "HOME": home}
+    environ |= {"PYTHONPATH": str(root / "client"), "PATH": os.defpath}
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        url, number = f"http://127.0.0.1:{listener.getsockname()[1]}", listener.fileno()
+        words = shlex.split(command.format(number))
+        server = subprocess.Popen(words, cwd=home, env=environ, pass_fds=[number], process_group=0)
+    shop.stack.enter_context(server)
+    shop.stack.callback(kill_group, server.pid)
+
+    def visit() -> None:
+        while server.poll() is None:
+            with suppress(requests.RequestException):
+                requests.get(url, timeout=30)
+
+    Thread(target=visit, daemon=True).start()
+    return server
+
+
+@pytest.mark.parametrize("name", SERVERS)
+def test_a_real_server_passes_a_good_change_and_stops_a_bad_one(shop: Shop, name: str) -> None:
+    """Its workers follow the keys, and only their crash counts as one. SIGTERM leaves no trace."""
+    command, (bad, reason) = SERVERS[name]
+    server = serve(shop, command)
+    wait_until((shop.directory / "used-1").exists, "the server works")
+    shop.write(pool_size=2)
+    wait_until((shop.directory / "used-2").exists, "a worker has followed")
+    rollout = roll_out(shop, 3, "1s")
+    assert rollout["State"] == "done", rollout["Reason"]
+    rollout = roll_out(shop, bad, "1h")
+    assert (rollout["State"], reason in rollout["Reason"]) == ("withdrawn", True), rollout["Reason"]
+    if (bad, reason) == UNHEALTHY:  # a crash stays in the list
+        server.terminate()
+        wait_until(lambda: not shop.clients(), "all processes have said goodbye")
+
+
+def test_uwsgi_without_the_hooks_of_python_is_refused(
+    shop: Shop, capfd: pytest.CaptureFixture[str]
+) -> None:
+    """Its workers would keep their first settings. The error names the options to set."""
+    assert serve(shop, UWSGI).wait() != 0
+    assert "--enable-threads and --lazy-apps" in capfd.readouterr().err

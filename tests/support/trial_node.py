@@ -100,6 +100,9 @@ class _Handler(BaseHTTPRequestHandler):
 
     def do_GET(self) -> None:
         node = self.server
+        if self.path.startswith("/status/"):  # for health checks
+            self.send_error(int(self.path.removeprefix("/status/")))
+            return
         if self.path.startswith("/v1/watch") and not self.path.startswith(node.refused):
             self._stream(int(self.path.rpartition("since=")[2]))
             return

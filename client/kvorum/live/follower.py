@@ -3,11 +3,12 @@
 """
 
 import logging
+import mmap
 import os
 import random
 import threading
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from contextlib import closing, nullcontext
+from contextlib import closing
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -16,11 +17,12 @@ from typing import Any, Generic, TypeVar
 from kvorum.client import Client
 from kvorum.errors import ClientError
 from kvorum.history.watch import Watch
-from kvorum.live import process, reports
+from kvorum.live import process, servers
 from kvorum.live.copies import Copy
 from kvorum.live.errors import Invalid, trace
 from kvorum.live.fields import Keys
 from kvorum.live.health import Health
+from kvorum.live.identity import Identity
 from kvorum.live.prefixes import Prefixes, Snapshot
 from kvorum.live.remote import Remote
 from kvorum.live.reports import Reporter, shortened
@@ -41,6 +43,7 @@ class _Run:
 
     receipts: Receipts
     reporter: Reporter
+    health: Health
 
     def __init__(self) -> None:
         self.pid = os.getpid()
@@ -48,7 +51,7 @@ class _Run:
         self.news = threading.Event()
         self.thread_id = 0
         self.watch: Watch | None = None
-        self.health: Health | None = None
+        self.is_worker = servers.is_worker()
 
     @property
     def is_over(self) -> bool:
@@ -65,7 +68,7 @@ class Follower(Generic[T]):
 
     :param client: gives the addresses and the token; None for the environment variables.
     :param prefixes: one or several; later ones win.
-    :param name: the name of the instance; ``program@host`` by default.
+    :param identity: the name and the group in the reports.
     :param parse: makes the value from the merged keys, or raises :class:`Invalid`.
     :param apply: called with the old and the new value if they differ. :attr:`current` is already
         the new one. An exception rejects the change.
@@ -81,7 +84,7 @@ class Follower(Generic[T]):
     :param allow_empty: True if each prefix may lack keys, or else those prefixes that may.
     :param copy_dir: replaces ``KVORUM_COPY_DIR``.
     :param model: the name and the version of what ``parse`` accepts; see :class:`Copy`.
-    :raises ValueError: when the prefixes or the name can't be used.
+    :raises ValueError: when the prefixes, the name or the group can't be used.
     """
 
     _switch: Switch[T]
@@ -91,7 +94,7 @@ class Follower(Generic[T]):
         client: Client | None,
         prefixes: str | Sequence[str],
         *,
-        name: str | None = None,
+        identity: Identity | None = None,
         parse: Callable[[Keys], T],
         apply: Callable[[T, T], object],
         undo: Callable[[T, T], object] = lambda _rejected, _old: None,
@@ -105,8 +108,8 @@ class Follower(Generic[T]):
         model: tuple[str, str] = ("", ""),
         timings: Timings | None = None,
     ) -> None:
-        self.name = reports.instance_name(name)
         self._prefixes = Prefixes(prefixes, allow_empty)
+        self._identity = (identity or Identity()).describe(self._prefixes.names)
         apply, undo, restore = (partial(self._change, f) for f in (apply, undo, restore or apply))
         self._code = Application[T](parse, apply, undo, restore, unknown, hint)
         self._settle, self._healthy = settle, healthy
@@ -114,6 +117,8 @@ class Follower(Generic[T]):
         self._remote = Remote(client, self._prefixes)
         self._copy = Copy(copy_dir, self._remote.node.urls, self._prefixes.names, model)
         self._fatal: Rejected | None = None
+        self._late: list[Callable[[T, T], object]] = []
+        self._follows, self._streak = True, mmap.mmap(-1, 1)
         self._run = self._new_run(None)
 
     @property
@@ -144,20 +149,21 @@ class Follower(Generic[T]):
         switch = self._switch
         return switch.candidate.rollout if switch.is_trying and switch.candidate else ""
 
-    def start(self) -> T:
+    def start(self, *, follow: bool = True) -> T:
         """Return the first value, and begin to follow. ``apply`` is not called for this value.
 
+        :param follow: False to keep the first value, and only report it.
         :raises Invalid: when the keys are invalid, and no earlier settings are known.
         :raises ClientError: when no node answers or the token is refused, and there is no copy.
         """
-        start = None
+        start, self._follows = None, follow
         try:
             start = Start[T](self._remote, self._copy, self._code.parse, self._timings)
             first, rejected = start.run()
         except BaseException:
             # One report of the invalid keys, so that a program that can't start is listed.
             self._fatal = start.fatal if start else None
-            self.close(goodbye=self._fatal is None)
+            self.close(f"invalid settings: {self._fatal.problem}" if self._fatal else "")
             raise
         self._switch = Switch(self._prefixes, self._code, first, rejected)
         process.add(self)
@@ -171,20 +177,33 @@ class Follower(Generic[T]):
             self._run.reporter.wake(urgent=True)
             self._run.interrupt()
 
-    def close(self, *, goodbye: bool = True) -> None:
+    def catch_up(self, callback: Callable[[T, T], object]) -> None:
+        """Let the follower's thread tell a new callback of the changes since the start."""
+        self._late.append(callback)
+        self._run.interrupt()
+
+    def leave(self, crash: str) -> None:
+        """Send the last report, but follow the stored keys while the program finishes its work."""
+        if (run := self._run).pid == os.getpid():
+            run.reporter.leave(crash)
+
+    def close(self, crash: str = "") -> None:
         """Stop following. The value stays, and a call of ``apply`` that has begun continues.
 
-        :param goodbye: False to be listed as lost.
+        :param crash: how the program has failed, without a value; empty for a goodbye.
         """
         if (run := self._run).is_over:
             return
         run.is_closed = True
-        process.members.discard(self)
         self._copy.cancel()
         run.interrupt()
-        if run.health is not None:
-            run.health.close()
-        run.reporter.close(goodbye=goodbye)
+        run.health.close()
+        if (signalled := process.end_by_signal()) is not None:
+            crash = signalled
+        elif run.is_worker:
+            run.health.hand_over(self._streak)
+        run.reporter.close(crash)
+        process.members.discard(self)  # not earlier, so that a SIGTERM waits for the last report
         self._remote.node.close()
 
     def after_fork(self) -> None:
@@ -196,30 +215,31 @@ class Follower(Generic[T]):
         # If callbacks were under way, they run again in the child. But a callback that has itself
         # made this fork would then fork without end.
         if parent.thread_id == threading.get_ident():
-            self._switch.skip_callbacks()
-        process.after_the_fork(partial(self._launch, self._run, self._timings.fork_seconds))
+            self._switch.verdict = self._switch.ahead
+        is_awaited = self._run.is_worker and (parent.receipts.is_watched or servers.is_uwsgi())
+        delay_seconds = 0 if is_awaited else self._timings.fork_seconds
+        process.after_the_fork(partial(self._launch, self._run, delay_seconds))
 
     def _new_run(self, candidate: Candidate | None) -> _Run:
-        run = _Run()
-        run.receipts = Receipts(candidate, self._timings.trial_seconds, run.interrupt)
-        run.reporter = Reporter(self._remote.node, self._describe, run.receipts, self._timings)
-        if self._healthy is not None:
-            run.health = Health(
-                self._healthy,
-                self._timings,
-                values=lambda: self.state.keys.values(),  # noqa: PLW0108 - the state changes
-                rollout=lambda: self._switch.verdict.rollout,
-                changed=run.reporter.wake,
-            )
+        run, node, timings = _Run(), self._remote.node, self._timings
+        run.receipts = Receipts(candidate, timings.trial_seconds, run.interrupt)
+        run.health = Health(
+            self._healthy,
+            timings,
+            values=lambda: self.state.keys.values(),  # noqa: PLW0108 - the state changes
+            changed=lambda: run.reporter.wake(),  # noqa: PLW0108 - it is made next
+        )
+        run.reporter = Reporter(node, self._describe, run.receipts, run.health.hurry, timings)
         return run
 
     def _launch(self, run: _Run, report_after_seconds: float) -> None:
         if not run.is_over:
             self._schedule_copy()
-            if run.health is not None:
+            if not servers.is_uwsgi_master():
                 run.health.start()
-            run.reporter.start(report_after_seconds)
-            process.in_background("kvorum-settings", self._follow, run)
+                run.reporter.start(report_after_seconds)
+            if self._follows:
+                process.in_background("kvorum-settings", self._follow, run)
 
     def _follow(self, run: _Run) -> None:
         """Read all keys for each new connection. This covers a restore, a replaced cluster,
@@ -232,6 +252,8 @@ class Follower(Generic[T]):
             run.news.clear()
             snapshot, candidate = None, run.receipts.candidate
             try:
+                while self._late:
+                    self._switch.catch_up(partial(self._change, self._late.pop(0)))
                 self._end_failed_trial(run)
                 snapshot = self._read(candidate.base if candidate else 0)
                 if failure is not None:
@@ -288,7 +310,7 @@ class Follower(Generic[T]):
             return
         if candidate is not None and candidate.has_lapsed:
             candidate = None
-        if self._settle and not (candidate or switch.is_trying) and switch.would_change(snapshot):
+        if self._settle and switch.is_plain_change(snapshot, candidate):
             snapshot = self._settled(run, snapshot, self._settle())
         if not run.is_over and switch.offer(snapshot, candidate):
             self._schedule_copy()
@@ -303,7 +325,7 @@ class Follower(Generic[T]):
         return snapshot
 
     def _change(self, callback: Callable[[T, T], object], old: T, new: T) -> None:
-        with health.changing() if (health := self._run.health) else nullcontext():
+        with self._run.health.changing():
             callback(old, new)
 
     def _schedule_copy(self) -> None:
@@ -312,14 +334,16 @@ class Follower(Generic[T]):
         if (state := verdict.stored).source != "copy" and not (verdict.trial or self._run.is_over):
             self._copy.store_after(self._timings.copy_seconds, state.snapshot, state.value)
 
-    def _describe(self) -> dict[str, Any]:
-        report: dict[str, Any] = {"Name": self.name, "Prefixes": self._prefixes.names}
+    def _describe(self, crash: str) -> dict[str, Any]:
+        run, start_period = self._run, self._timings.start_period_seconds
+        report = {**self._identity, "Worker": run.is_worker, "StartPeriod": start_period}
         if self._fatal is not None:
             return {**report, "Index": 0, "Rejected": _rejection(self._fatal)}
         # The verdict is read first, so that no success of earlier settings speaks for it.
-        verdict = self._switch.verdict
-        if (health := self._run.health) is not None:
-            report["Check"] = health.describe(verdict.rollout)
+        # Callbacks that hang or crash bring no verdict, but the program already has the new value.
+        verdict = self._switch.ahead if crash or run.health.is_stuck else self._switch.verdict
+        if check := run.health.describe(is_watched=run.receipts.is_watched):
+            report["Check"] = check
         if (candidate := verdict.candidate) is not None:
             problem = candidate.problem
             report["Trial"] = {"Rollout": verdict.rollout, "Rejected": problem and _rule(problem)}

@@ -3,6 +3,7 @@
 import inspect
 import logging
 import math
+import mmap
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
@@ -23,64 +24,98 @@ _UNDEFINED_SECONDS = 30.0
 log = logging.getLogger("kvorum")
 
 
+class FailedAfterStart(Invalid):
+    """A failed check which shows that the program has started. It ends the start period."""
+
+
 class Health:
     """The health of one process. One thread calls the check, and another one keeps the time. So a
     check that hangs fails once in each period, and holds only one thread.
 
-    :param check: fails if it raises, or if it returns something false other than None.
+    :param check: fails if it raises, or if it returns something false other than None. Without
+        a check, only callbacks that hang make the process unhealthy.
     :param values: returns the values that no text may show.
-    :param rollout: returns the id of the present trial, or an empty text.
-    :param changed: called when the process has turned healthy or unhealthy.
+    :param changed: called when the process has turned healthy or unhealthy, or has passed early.
     """
 
     def __init__(
         self,
-        check: Callable[[], object],
+        check: Callable[[], object] | None,
         timings: Timings,
         *,
         values: Callable[[], Iterable[bytes]],
-        rollout: Callable[[], str],
         changed: Callable[[], None],
     ) -> None:
         self._check, self._timings = check, timings
-        self._values, self._rollout, self._changed = values, rollout, changed
-        self._lock, self._closed = threading.Lock(), threading.Event()
+        self._values, self._changed = values, changed
+        self._lock, self._news = threading.Lock(), threading.Event()
+        self._is_closed, self._last_result = False, ""
         self._failures, self._problem = 0, ""
-        self._failed_rollout: str | None = None
         self._passed_at: float | None = None
-        self._started_at = self._applied_at = self._excused_until = math.inf
+        self._started_at = self._applied_at = self._excused_until = self._stuck_at = math.inf
+
+    @property
+    def is_stuck(self) -> bool:
+        """Whether the callbacks of a change have run for too long."""
+        return time.monotonic() >= self._stuck_at
 
     def start(self) -> None:
         """Begin to check. The first check follows after one period."""
         self._started_at = time.monotonic()
         self._begin_at(self._started_at)
-        process.in_background("kvorum-health", self._keep_time)
+        if self._check is not None:
+            process.in_background("kvorum-health", self._keep_time)
+
+    def hurry(self) -> None:
+        """Check now if the settings in force have no result yet, because a recycled worker may not
+        live for a period. Only a success counts, since the program may still be starting.
+        """
+        if self._passed_at is None and not self._failures and self._applied_at < math.inf:
+            self._news.set()
+
+    def hand_over(self, streak: mmap.mmap) -> None:
+        """Count the last check of a worker that ends. Recycled workers may not live for three
+        checks, and their healthy parent would hide this. So three of them in a row count, too.
+
+        :param streak: one byte that all children of a parent share.
+        """
+        if self._passed_at is not None:
+            streak[0] = 0
+        elif self._last_result and time.monotonic() >= self._excused_until:
+            streak[0] = min(streak[0] + 1, FAILURES_MIN)
+            self._failures, self._problem = max(self._failures, streak[0]), self._last_result
 
     def close(self) -> None:
         """Begin no further check."""
-        self._closed.set()
+        self._is_closed = True
+        self._news.set()
 
     @contextmanager
     def changing(self) -> Iterator[None]:
         """Surround a change of the settings. No check counts meanwhile, and no earlier success
         speaks for the new settings.
         """
+        self._stuck_at = time.monotonic() + self._timings.callback_seconds
         self._begin_at(math.inf)
         try:
             yield
         finally:
             self._begin_at(time.monotonic())
+            self._stuck_at = math.inf
 
-    def describe(self, rollout: str) -> dict[str, Any]:
-        """The field ``Check`` of a report that names this rollout, or none."""
+    def describe(self, *, is_watched: bool) -> dict[str, Any] | None:
+        """The field ``Check`` of a report. Its absence means success to a rollout. So while one
+        watches, a process without a check has the field during callbacks and the start period.
+        """
         with self._lock:
-            is_failing = self._failures >= FAILURES_MIN or self._failed_rollout == rollout
-            passed_at, problem = self._passed_at, self._problem
-        return {
-            "Failing": is_failing,
-            "Passed": None if passed_at is None else time.monotonic() - passed_at,
-            "Problem": problem if is_failing else "",
-        }
+            problem = self._problem if self._failures >= FAILURES_MIN else ""
+            passed_at, is_starting = self._passed_at, time.monotonic() < self._excused_until
+        if self.is_stuck:
+            problem = f"a callback has run for more than {self._timings.callback_seconds:g} s"
+        elif self._check is None and not (is_watched and is_starting):
+            return None
+        passed = None if passed_at is None else time.monotonic() - passed_at
+        return {"Failing": bool(problem), "Passed": passed, "Problem": problem}
 
     def _begin_at(self, moment: float) -> None:
         with self._lock:
@@ -93,19 +128,22 @@ class Health:
         process.in_background("kvorum-check", self._serve, calls, problems)
         period = self._timings.check_seconds
         due, began = time.monotonic() + period, None
-        while not self._closed.wait(max(0.0, due - time.monotonic())):
-            due = time.monotonic() + period
-            if began is None:
+        while not self._is_closed:
+            self._news.wait(max(0.0, due - time.monotonic()))
+            self._news.clear()
+            if is_due := time.monotonic() >= due:
+                due = time.monotonic() + period
+            if began is None and not self._is_closed:
                 began = time.monotonic()
                 calls.put(True)
+            moment = began
             try:
-                problem = problems.get(timeout=period)
+                problem, began = problems.get(timeout=max(0.0, due - time.monotonic())), None
             except Empty:
-                self._note(began, "the health check hangs")
-            else:
-                if problem is not None:
-                    self._note(began, problem)
-                began = None
+                problem = "the health check hangs"
+            self._last_result = shortened(problem or "")
+            if moment is not None and problem is not None and (is_due or not problem):
+                self._note(moment, problem, is_hurried=not is_due)
         calls.put(False)
 
     def _serve(self, calls: Queue[bool], problems: Queue[str | None]) -> None:
@@ -115,9 +153,13 @@ class Health:
 
     def _call(self) -> str | None:
         """Return the problem, an empty text for a success, or None if it is too early to say."""
+        began = time.monotonic()
         try:
-            return _problem_of(self._check())
+            return _problem_of(self._check and self._check())
         except Invalid as error:
+            with self._lock:
+                if isinstance(error, FailedAfterStart) and began >= self._applied_at:
+                    self._excused_until = -math.inf
             return str(error) or "the health check failed"
         except BaseException as error:  # noqa: BLE001 - the application's code
             process.pass_on_kill(error)
@@ -126,7 +168,7 @@ class Health:
                 return None
             return f"the health check failed: {description(error, self._values())}"
 
-    def _note(self, began: float, problem: str) -> None:
+    def _note(self, began: float, problem: str, *, is_hurried: bool = False) -> None:
         with self._lock:
             was_failing = self._failures >= FAILURES_MIN
             if not problem and began >= self._applied_at:
@@ -134,14 +176,13 @@ class Health:
             elif problem and time.monotonic() >= self._excused_until:
                 self._failures += 1
                 self._passed_at, self._problem = None, shortened(problem)
-                if self._failures >= FAILURES_MIN:  # a recovery must not hide this from a rollout
-                    self._failed_rollout = self._rollout() or None
             is_failing = self._failures >= FAILURES_MIN
-        if is_failing != was_failing and not self._closed.is_set():
+        if is_failing != was_failing and not self._is_closed:
             if is_failing:
                 log.warning("this process is unhealthy: %s", problem)
             else:
                 log.info("this process is healthy again")
+        if is_failing != was_failing or is_hurried:
             self._changed()
 
 

@@ -1,13 +1,18 @@
-"""Lets live settings notice the forks and the end of their process, without a signal handler."""
+"""Lets live settings notice the forks and the end of their process."""
 
 import _thread
-import atexit
 import os
 import sys
 import threading
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, Protocol
+from functools import cache
+from typing import TYPE_CHECKING, Any, Protocol
+
+from kvorum.live import exits, servers
+
+if TYPE_CHECKING:
+    from kvorum.live.signals import Signals
 
 _PATCH_SECONDS = 1.0
 
@@ -18,7 +23,10 @@ class Member(Protocol):
     def after_fork(self) -> None:
         """Continue in the child. This must not wait for anything."""
 
-    def close(self, *, goodbye: bool = True) -> None:
+    def leave(self, crash: str) -> None:
+        """Send the last report. A signal handler calls this, so it must take no lock."""
+
+    def close(self, crash: str = "") -> None:
         """End it."""
 
 
@@ -31,7 +39,13 @@ _greenlets: set[Any] = set()
 def add(member: Member) -> None:
     """Add to :data:`members`."""
     members.add(member)
-    _add_finalizer()
+    if signals := _observe_end():
+        signals.observe()
+
+
+def end_by_signal() -> str | None:
+    """The crash that a signal has meant; empty if it has asked for the end; None without one."""
+    return signals.end if members and (signals := _observe_end()) else None
 
 
 def in_background(name: str, function: Callable[..., None], *arguments: object) -> threading.Thread:
@@ -94,30 +108,29 @@ def _after_fork() -> None:
         greenlet.kill(block=False)  # or else it would take responses away from the parent
     for member in list(members):
         member.after_fork()
-    if members and (util := sys.modules.get("multiprocessing.util")) is not None:
-        util.register_after_fork(_at_exit, lambda _: _add_finalizer())  # it clears them first
 
 
-def _add_finalizer() -> None:
-    """A child of multiprocessing ends with ``os._exit``, after that package's finalizers."""
-    package = sys.modules.get("multiprocessing")
-    if package is not None and package.parent_process() is not None:
-        package.util.Finalize(None, _at_exit, exitpriority=0)
+@cache
+def _observe_end() -> "Signals | None":
+    """Install the hooks once, and only in a program that follows settings."""
+    exits.observe(_close_all)
+    with suppress(ImportError, AttributeError):
+        from kvorum.live.signals import Signals  # noqa: PLC0415 - needs CPython with ctypes
+
+        if hasattr(os, "fork") and not servers.is_uwsgi():
+            return Signals(_leave_all)
+    return None
 
 
-def _at_exit() -> None:
-    # Python stores an uncaught exception in last_value. In a finalizer, it is still under way.
-    is_interactive = hasattr(sys, "ps1")
-    error = sys.exception() or (None if is_interactive else getattr(sys, "last_value", None))
+def _leave_all(crash: str) -> None:
     for member in list(members):
-        member.close(goodbye=is_normal_end(error))
+        member.leave(crash)
 
 
-def is_normal_end(error: BaseException | None) -> bool:
-    """Whether a block or a program that ends with this exception has succeeded."""
-    return error is None or (isinstance(error, SystemExit) and not error.code)
+def _close_all(crash: str) -> None:
+    for member in list(members):
+        member.close(crash)
 
 
-atexit.register(_at_exit)
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_after_fork)

@@ -1,16 +1,14 @@
 """Tells the cluster which settings this process uses, for "who runs what" and for rollouts."""
 
+import _thread
 import itertools
 import json
 import logging
 import random
 import secrets
-import socket
-import sys
 import threading
 from collections.abc import Callable
 from contextlib import closing, suppress
-from pathlib import PurePath
 from typing import Any
 
 from kvorum.connection import Connection, Request
@@ -21,28 +19,10 @@ from kvorum.live.start import Timings
 from kvorum.live.trials import Receipts
 from kvorum.text import escaped
 
-NAME_BYTES_MAX = 256
 TEXT_BYTES_MAX = 256
 UNKNOWN_KEYS_MAX = 20
 
 log = logging.getLogger("kvorum")
-
-
-def instance_name(given: str | None) -> str:
-    """Check the name of an instance. The default is ``program@host``.
-
-    :raises ValueError: when the name is too long, or has control characters.
-    """
-    if not given:
-        path = PurePath(next(iter(sys.argv), ""))
-        program = path.parent.name if path.stem == "__main__" else path.stem
-        program = program if program and not program.startswith("-") else "python"
-        return shortened(f"{program}@{socket.gethostname()}", NAME_BYTES_MAX)
-    if shortened(given, NAME_BYTES_MAX) != given:
-        raise ValueError(
-            f"the name {given!r} must be printable, with at most {NAME_BYTES_MAX} bytes"
-        )
-    return given
 
 
 def shortened(text: str, bytes_max: int = TEXT_BYTES_MAX) -> str:
@@ -53,24 +33,27 @@ def shortened(text: str, bytes_max: int = TEXT_BYTES_MAX) -> str:
 class Reporter:
     """The reports of one process. It has its own thread, so that a slow callback can't stop them.
 
-    :param describe: returns the fields of a report.
-    :param receipts: gets the responses.
+    :param describe: returns the fields of a report. It gets the crash, or an empty text.
+    :param receipts: gets the responses, unless the reports stay out of rollouts.
+    :param watched: called after each response that shows an active rollout.
     :ivar id: identifies this start of the process.
     """
 
     def __init__(
         self,
         node: Connection,
-        describe: Callable[[], dict[str, Any]],
+        describe: Callable[[str], dict[str, Any]],
         receipts: Receipts,
+        watched: Callable[[], None],
         timings: Timings,
     ) -> None:
         self.id = secrets.token_urlsafe(12)
         self._node, self._describe, self._timings = node, describe, timings
-        self._receipts = receipts
+        self._receipts, self._watched = receipts, watched
         self._sequence = itertools.count(1)
         self._news, self._may_begin = threading.Event(), threading.Event()
-        self._has_begun = self._is_closed = False
+        self._has_begun = self._is_closed = self._has_left = False
+        self._end: str | None = None
 
     def start(self, delay_seconds: float) -> None:
         """Begin to report after a delay."""
@@ -85,28 +68,37 @@ class Reporter:
         if urgent:
             self._may_begin.set()
 
-    def close(self, *, goodbye: bool) -> None:
-        """Stop reporting. The cluster lists a process that stops without a goodbye as lost."""
-        self._is_closed = True
-        has_begun = self._has_begun
-        self.wake(urgent=True)
-        if has_begun or not goodbye:  # a crash is listed even if it comes at once
+    def leave(self, crash: str) -> None:
+        """Send the last report: a goodbye, or else how the process has crashed."""
+        if self._end is None:  # a signal and the exit can both call this, and both must wait
+            self._end = crash
+        crash = self._end
+        if not self._has_left and (self._has_begun or crash):  # even an early crash is listed
+            sent = threading.Event()
             try:
-                thread = process.in_background("kvorum-goodbye", self._send_last, goodbye)
+                # Thread.start takes a lock that the code below a signal handler may hold.
+                _thread.start_new_thread(self._send_last, (crash, sent))
             except RuntimeError:  # Python 3.12 starts no thread while it exits
-                self._send_last(goodbye)
-            else:
-                thread.join(self._timings.goodbye_seconds)
+                self._send_last(crash, sent)
+            sent.wait(self._timings.goodbye_seconds)
+        self._has_left = True
+
+    def close(self, crash: str) -> None:
+        """Leave, and end the thread."""
+        self.leave(crash)
+        self._is_closed = True
+        self.wake(urgent=True)
 
     def _run(self, delay_seconds: float) -> None:
         self._may_begin.wait(delay_seconds)
         self._has_begun = True
         refusal = 0
-        # The number is drawn before the check, so a report can't be newer than the goodbye.
+        # The number is drawn before the checks, so a report can't be newer than the goodbye.
         while (sequence := next(self._sequence)) and not self._is_closed:
             share = random.uniform(0.9, 1.0)  # noqa: S311 - no secret
             try:
-                self._receipts.take(*self._send(self._node, sequence, HURRIED_SECONDS))
+                if self._end is None:  # a process that has left still lets its candidate lapse
+                    self._report(sequence)
             except ClientError as error:
                 self._receipts.miss()
                 if not 400 <= error.status < 500:
@@ -118,17 +110,26 @@ class Reporter:
             self._news.wait(min(share * self._timings.report_seconds, self._receipts.next_seconds))
             self._news.clear()
 
-    def _send_last(self, goodbye: bool) -> None:
+    def _report(self, sequence: int) -> None:
+        report = {**self._describe(""), "Sequence": sequence}
+        receipt, cluster = self._send(self._node, report, HURRIED_SECONDS)
+        if report["Rollouts"]:
+            self._receipts.take(receipt, cluster)
+        if self._receipts.is_watched:
+            self._watched()
+
+    def _send_last(self, crash: str, sent: threading.Event) -> None:
+        end = {"Sequence": next(self._sequence), "Goodbye": not crash, "Crash": shortened(crash)}
         # With its own sockets, because gevent binds a socket to the thread that has made it.
         with suppress(ClientError), closing(self._node.separate()) as node:
             seconds = self._timings.goodbye_seconds / len(node.urls)
-            self._send(node, next(self._sequence), seconds, goodbye=goodbye)
+            self._send(node, self._describe(crash) | end, seconds)
+        sent.set()
 
     def _send(
-        self, node: Connection, sequence: int, seconds: float, *, goodbye: bool = False
+        self, node: Connection, report: dict[str, Any], seconds: float
     ) -> tuple[dict[str, Any], str]:
         """Send one report. Return the receipt, and the id of the cluster."""
-        report = {**self._describe(), "Sequence": sequence, "Goodbye": goodbye}
         request = Request(
             "PUT",
             f"/v1/clients/{self.id}",

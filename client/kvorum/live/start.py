@@ -35,7 +35,8 @@ class Timings:
     :ivar start_without_copy_seconds: for the cluster at the start, if there is none.
     :ivar copy_seconds: until new settings replace the copy.
     :ivar report_seconds: between two reports. After 30 s without one, a process counts as lost.
-    :ivar fork_seconds: until the child of a fork first reports. An earlier end leaves no trace.
+    :ivar fork_seconds: until the child of a fork first reports. An earlier end leaves no trace,
+        unless it is a crash. During a rollout, the worker of a server reports at once.
     :ivar goodbye_seconds: for the cluster to take the goodbye.
     :ivar pause_seconds: at most, before the first attempt to connect again. This limit doubles with
         each failure, up to five times its value.
@@ -44,6 +45,7 @@ class Timings:
     :ivar start_period_seconds: for the first successful health check after the start, and after
         each change. Failures don't count meanwhile.
     :ivar trial_seconds: for the cluster to confirm a trial. Then the stored settings return.
+    :ivar callback_seconds: for the callbacks of one change. Then the process is unhealthy.
     """
 
     start_seconds: float = 4.0
@@ -56,6 +58,7 @@ class Timings:
     check_seconds: float = 2.0
     start_period_seconds: float = 0.0
     trial_seconds: float = 30.0
+    callback_seconds: float = 60.0
 
 
 @dataclass(frozen=True, slots=True)

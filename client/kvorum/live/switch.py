@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from kvorum.live import process
-from kvorum.live.errors import rejection, trace
+from kvorum.live.errors import Invalid, rejection, trace
 from kvorum.live.fields import Keys
 from kvorum.live.prefixes import Prefixes, Snapshot
 from kvorum.live.reports import UNKNOWN_KEYS_MAX, shortened
@@ -88,6 +88,7 @@ class Switch(Generic[T]):
     ) -> None:
         self._prefixes, self._code = prefixes, code
         self.state = first
+        self._first = self._previous = first.value
         self.verdict = Verdict(first, rejected, self._find_unknown(first, []))
         self.candidate: Candidate | None = None
 
@@ -96,12 +97,23 @@ class Switch(Generic[T]):
         """True from the first callback of a trial until the last callback of its end."""
         return self.state.source == "trial" or self.verdict.trial is not None
 
-    def would_change(self, snapshot: Snapshot) -> bool:
-        """Whether these stored keys are new and valid, and make another value."""
-        if not self.verdict.lacks(snapshot):
+    @property
+    def ahead(self) -> Verdict:
+        """The verdict as if the callbacks that are under way had finished."""
+        if (state := self.state) is (before := self.verdict).in_force:
+            return before
+        if state.source == "trial":
+            return before._replace(candidate=self.candidate, trial=self._trial(state))
+        return Verdict(state, None, [])
+
+    def is_plain_change(self, snapshot: Snapshot, candidate: Candidate | None) -> bool:
+        """Whether new stored keys make another valid value, while no trial begins or ends."""
+        if not self.verdict.lacks(snapshot) or candidate is not self.verdict.candidate:
             return False
+        if candidate is not None and self.is_trying:
+            snapshot = candidate.over(snapshot)
         found = judge(self._prefixes, self._code.parse, snapshot, "cluster")
-        return isinstance(found, State) and found.value != self.verdict.stored.value
+        return isinstance(found, State) and found.value != self.state.value
 
     def offer(self, snapshot: Snapshot, candidate: Candidate | None) -> bool:
         """Put stored keys into force if they are valid, with a candidate laid over them.
@@ -123,17 +135,22 @@ class Switch(Generic[T]):
             rejected = rejected or refusal
         unknown = self._find_unknown(stored, before.unknown)
         self.verdict = Verdict(stored, rejected, unknown, candidate, trial)
+        if before.in_force.value != self.state.value:
+            self._previous = before.in_force.value
         self._log(before, self.verdict)
         return True
 
-    def skip_callbacks(self) -> None:
-        """Take the callbacks that are under way as finished."""
-        if self.state is (before := self.verdict).in_force:
-            return
-        if self.state.source == "trial":
-            self.verdict = before._replace(candidate=self.candidate, trial=self._trial(self.state))
-        else:
-            self.verdict = Verdict(self.state, None, [])
+    def catch_up(self, callback: Callable[[T, T], object]) -> None:
+        """Tell a new callback of the changes since the start. An exception is a rejection, but
+        stored settings stay in force, because the rest of the program has accepted them.
+        """
+        state = self.state
+        old = self._first if self._first != state.value else self._previous
+        if problem := self._call(callback, replace(state, value=old), state):
+            if self.is_trying and self.candidate is not None:
+                self.candidate.problem = problem
+            elif self.verdict.rejected is None:
+                self.verdict = self.verdict._replace(rejected=Rejected(state.snapshot, problem))
 
     def _try(self, snapshot: Snapshot, candidate: Candidate) -> Trial | None:
         found = judge(self._prefixes, self._code.parse, candidate.over(snapshot), "trial")
@@ -169,18 +186,21 @@ class Switch(Generic[T]):
         if new.keys == old.keys and new.value is not old.value:
             new = replace(new, value=old.value)
         self.state = new
-        try:
-            if new.value is not old.value and new.value != old.value:
-                self._code.apply(old.value, new.value)
-        except BaseException as error:  # noqa: BLE001 - the application's code
-            process.pass_on_kill(error)
-            self.state = old
-            log.error("a callback for %s failed\n%s", self._prefixes, trace(error))  # noqa: TRY400 - the text may show a value
-            problem = rejection(error, [*old.keys.values(), *new.keys.values()])
-        else:
+        if (problem := self._call(self._code.apply, old, new)) is None:
             return new
+        self.state = old
         self._code.undo(new.value, old.value)
         return Rejected(new.snapshot, problem)
+
+    def _call(self, call: Callable[[T, T], object], old: State[T], new: State[T]) -> Invalid | None:
+        try:
+            if new.value is not old.value and new.value != old.value:
+                call(old.value, new.value)
+        except BaseException as error:  # noqa: BLE001 - the application's code
+            process.pass_on_kill(error)
+            log.error("a callback for %s failed\n%s", self._prefixes, trace(error))  # noqa: TRY400 - the text may show a value
+            return rejection(error, [*old.keys.values(), *new.keys.values()])
+        return None
 
     def _find_unknown(self, state: State[T], before: list[str]) -> list[str]:
         found = [shortened(key) for key in self._code.unknown(state.keys)[:UNKNOWN_KEYS_MAX]]

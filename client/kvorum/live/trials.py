@@ -57,6 +57,11 @@ class Receipts:
         self._trial_seconds, self._changed = trial_seconds, changed
         self._cluster, self._index = "", 0
 
+    @property
+    def is_watched(self) -> bool:
+        """Whether a rollout waits for the reports of this process."""
+        return self.candidate is not None or self.next_seconds < math.inf
+
     def take(self, receipt: Mapping[str, Any], cluster: str) -> None:
         """Follow a receipt, unless it comes from a node that lags.
 

@@ -2,16 +2,18 @@
 
 import inspect
 import logging
+import sys
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Generic, Self, TypeVar
 
 from kvorum.client import Client
-from kvorum.live import fields, process
+from kvorum.live import exits, fields, process, servers
 from kvorum.live.errors import Invalid, trace
 from kvorum.live.fixed import as_keys, fixed_keys
 from kvorum.live.follower import Follower
+from kvorum.live.identity import Identity, checksum
 from kvorum.live.models import Model
 from kvorum.live.prefixes import Snapshot
 from kvorum.live.start import Source, State, Timings
@@ -32,6 +34,7 @@ class Settings(Generic[T]):
         self._model = model
         self._callbacks: list[Callable[[T, T], object]] = []
         self._notified: list[Callable[[T, T], object]] = []
+        self._has_changed = False
         self._fixed: State[T] | None = None
         self._follower: Follower[T] | None = None
         if (keys := fixed_keys()) is not None:
@@ -69,6 +72,7 @@ class Settings(Generic[T]):
         Callbacks run one at a time in a background thread, in the order in which they were added.
         If one raises an exception, the change is rejected and the old settings return. The
         callbacks before it are then called again, with the rejected settings and the old ones.
+        If the settings have already changed since the start, the new callback catches up.
 
         :raises TypeError: for an ``async`` function, which that thread could not run.
         """
@@ -77,6 +81,8 @@ class Settings(Generic[T]):
                 "a callback must be a plain function; call asyncio.run_coroutine_threadsafe from it"
             )
         self._callbacks.append(callback)
+        if self._has_changed and self._follower is not None and self._fixed is None:
+            self._follower.catch_up(callback)
         return callback
 
     @contextmanager
@@ -100,18 +106,18 @@ class Settings(Generic[T]):
             self._fix(before)
 
     def close(self) -> None:
-        """Stop following, and tell the cluster that this process has not crashed. ``current`` keeps
-        its value. A normal exit of the program does the same.
+        """Stop following, and say goodbye. ``current`` keeps its value. While an exception is under
+        way, as in a ``finally`` block, this reports a crash instead.
         """
         if self._follower is not None:
-            self._follower.close()
+            self._follower.close(exits.crash_of(sys.exception()))
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
         if self._follower is not None:
-            self._follower.close(goodbye=process.is_normal_end(error))
+            self._follower.close(exits.crash_of(error))
 
     def __repr__(self) -> str:
         return f"<Settings {self._model.identity[0]}: revision {self.index}, source {self.source}>"
@@ -126,7 +132,7 @@ class Settings(Generic[T]):
                 callback(old, self.current)
 
     def _changed(self, old: T, new: T) -> None:
-        self._notified = []
+        self._notified, self._has_changed = [], True
         for callback in list(self._callbacks) if self._fixed is None else []:
             callback(old, new)
             self._notified.append(callback)
@@ -152,6 +158,8 @@ def settings(
     prefix: str | Sequence[str],
     *,
     name: str | None = None,
+    group: str | None = None,
+    rollouts: bool = True,
     healthy: Callable[[], object] | None = None,
     client: Client | None = None,
     allow_empty: bool | Collection[str] = False,
@@ -169,8 +177,11 @@ def settings(
     :param model: a dataclass or a model of pydantic. The field ``pool_size`` reads the key
         ``shop/prod/pool_size``.
     :param prefix: a folder of keys, or up to 16 folders of which later ones win.
-    :param name: the name under which ``kvorum clients`` lists this process; ``program@host`` by
-        default. Processes with the same name count as one instance.
+    :param name: the name under which ``kvorum clients`` lists this process; by default
+        ``program@host:prefix``. Processes of one group with the same name count as one instance.
+    :param group: a label, such as a zone; by default ``KVORUM_GROUP``. Instances with the same
+        prefixes, model and label are a group, and a rollout tries a change in each group.
+    :param rollouts: False to use only stored keys, so that no rollout chooses or counts a job.
     :param healthy: tells rollouts whether this process works. It is called without arguments every
         two seconds, in a background thread. It fails if it raises, hangs, or returns something
         false other than None. Three failures in a row make the process unhealthy.
@@ -181,16 +192,20 @@ def settings(
     :raises Invalid: when the keys are invalid, and no earlier settings are known.
     :raises ClientError: when no node answers or the token is refused, and there is no copy.
     :raises TypeError: when the model can't be used, or ``healthy`` is no plain function.
+    :raises ValueError: when the prefixes, the name or the group can't be used.
+    :raises RuntimeError: when uWSGI lacks an option that live settings need.
     """
     if healthy is not None and (not callable(healthy) or inspect.iscoroutinefunction(healthy)):
         raise TypeError("healthy must be a plain function, such as lambda: pool.ping()")
     described = Model(model)
 
     def follow(**callbacks: Any) -> Follower[T]:
+        servers.check_uwsgi()
+        kind = f"{model.__name__}-{checksum(sorted(set(fields.field_keys(described.schema))))}"
         return Follower(
             client,
             prefix,
-            name=name,
+            identity=Identity(name, kind=kind, label=group, rollouts=rollouts),
             healthy=healthy,
             parse=described.parse,
             unknown=described.unknown,

@@ -8,15 +8,17 @@ from pathlib import Path
 
 import pytest
 
+from kvorum.cli.programs.exec_command import program_name
 from tests.support.cluster import alive, wait_until
 from tests.support.programs import Run, started
 from tests.support.trial_node import PREFIX, TrialNode
 
 pytestmark = pytest.mark.processes
-SHOW = 'echo "size $SIZE"; [ "$SIZE" != 0 ] || exit 7; exec sleep 600'
+SHOW = 'echo "size $SIZE"; case $SIZE in 0) exit 7;; 9) exit 0;; esac; exec sleep 600'
 QUICK = """
 import functools, runpy, sys, kvorum
-kvorum.Timings = functools.partial(kvorum.Timings, check_seconds=0.1, trial_seconds=3600)
+times = {"check_seconds": 0.1, "report_seconds": 0.5, "trial_seconds": 3600, "goodbye_seconds": 30}
+kvorum.Timings = functools.partial(kvorum.Timings, **times)
 sys.argv[:4] = ["kvorum"]
 runpy.run_module("kvorum", run_name="__main__")
 """
@@ -75,6 +77,7 @@ def test_a_crash_on_a_candidate_that_equals_the_keys(node: TrialNode) -> None:
         node.reported(lambda one: "Trial" in one)
         run.process.send_signal(signal.SIGUSR1)
         assert run.end() == (128 + signal.SIGUSR1, "")
+    assert any(one.get("Crash") == f"exit code {128 + signal.SIGUSR1}" for one in node.reports)
 
 
 def test_the_check_gets_the_present_variables(node: TrialNode) -> None:
@@ -101,3 +104,50 @@ def test_a_check_that_hangs_is_killed(node: TrialNode, tmp_path: Path) -> None:
         run.process.terminate()
         run.end()
     wait_until(lambda: not any(alive(int(one)) for one in pids.read_text().split()), "all are gone")
+
+
+def test_a_job_that_finishes_on_a_candidate_leaves(node: TrialNode) -> None:
+    """It neither rejects the candidate nor runs again."""
+    with running(node) as run:
+        assert run.line() == "size 1"
+        node.begin(size=9)
+        assert run.end() == (0, "size 9\n")
+    assert any(one.get("Goodbye") for one in node.reports)
+
+
+def test_once_never_restarts(node: TrialNode) -> None:
+    """The reports keep the revision with which the job has started."""
+    with running(node, "--once", "--restart-delay=0", "--group=eu") as run:
+        assert run.line() == "size 1"
+        node.write(size=2)
+        node.begin(size=3)
+        expected = {"Index": 1, "Rollouts": False, "Restarts": False, "Group": "sh/eu"}
+        assert expected.items() <= node.pass_reports().items()
+        run.process.terminate()
+        assert run.end() == (128 + signal.SIGTERM, "")
+
+
+def test_without_a_check_the_start_period_is_no_success(node: TrialNode) -> None:
+    """Otherwise the next batch would restart while this program is still starting."""
+    with running(node, "--start-period=600"):
+        node.begin(size=2)
+        report = node.reported(lambda one: "Trial" in one)
+    assert report["Check"] == {"Failing": False, "Passed": None, "Problem": ""}
+    assert (report["Restarts"], report["StartPeriod"]) == (True, 600)
+
+
+def test_each_status_but_503_ends_the_start_period(node: TrialNode) -> None:
+    """The URL of a check can contain the program's variables."""
+    node.write(size=503)
+    with running(node, f"--check={node.url}/status/$SIZE", "--start-period=600"):
+        assert not any(node.pass_reports()["Check"]["Failing"] for _ in range(3))
+        node.begin("7", size=500)
+        node.reported(lambda one: one["Check"]["Problem"] == "the health check got the status 500")
+        node.begin("8", size=200)
+        node.reported(lambda one: one["Check"]["Passed"] is not None)
+
+
+def test_the_name_of_a_program_is_that_of_its_script() -> None:
+    """Two programs with one interpreter are two groups, and a port makes no difference."""
+    commands = ["/bin/web -m 64 -p 81", "java -Da=b.jar -jar /a/shop.jar 81", "python3 -m shop 81"]
+    assert [program_name(tuple(one.split())) for one in commands] == ["web", "shop.jar", "shop"]

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import logging
+import re
 import subprocess
 import sys
 import threading
@@ -33,13 +34,14 @@ class Shop:
     def __init__(self, directory: Path, stack: ExitStack) -> None:
         self.node = stack.enter_context(TrialNode(pool_size=1, label=SECRET))
         self.directory, self.stack = directory, stack
+        self.options: dict[str, Any] = {}
         self.calls: list[tuple[int, int]] = []
 
     def start(self, healthy: Callable[[], object] | None = None, **times: float) -> Settings[App]:
         """Create the settings."""
         client = self.stack.enter_context(Client(self.node.url, environ={}))
         given: Any = {"copy_dir": self.directory, "timings": replace(PATIENT, **times)}
-        made = kvorum.settings(App, PREFIX, client=client, healthy=healthy, **given)
+        made = kvorum.settings(App, PREFIX, client=client, healthy=healthy, **given | self.options)
         made.on_change(lambda old, new: self.calls.append((old.pool_size, new.pool_size)))
         return self.stack.enter_context(made)
 
@@ -254,13 +256,13 @@ def _verdicts(results: list[Any]) -> list[bool]:
         return result
 
     timings = replace(PATIENT, check_seconds=3600)
-    health = Health(check, timings, values=list, rollout=str, changed=lambda: None)
+    health = Health(check, timings, values=list, changed=lambda: None)
     health.start()
     verdicts = []
     while results:
         if (problem := health._call()) is not None:
             health._note(time.monotonic(), problem)
-        verdicts.append(health.describe("")["Failing"])
+        verdicts.append(health.describe(is_watched=False)["Failing"])
     health.close()
     return verdicts
 
@@ -279,8 +281,8 @@ def test_a_check_that_hangs(shop: Shop) -> None:
     assert len(set(calls)) == 1
 
 
-def test_a_failure_lasts_until_the_trial_ends(shop: Shop) -> None:
-    """The cluster may have missed the report of the failure."""
+def test_a_failure_clears_during_a_trial(shop: Shop) -> None:
+    """The cluster must see the recovery, because one failure may be chance."""
     works = threading.Event()
     shop.start(works.is_set)
     works.set()
@@ -289,9 +291,52 @@ def test_a_failure_lasts_until_the_trial_ends(shop: Shop) -> None:
     works.clear()
     shop.check(Failing=True, Passed=None, Problem="the health check returned false")
     works.set()
-    assert shop.passed()["Failing"]
+    assert not shop.passed()["Failing"]
+
+
+def test_a_rollout_gets_a_check_before_the_period_ends(shop: Shop) -> None:
+    """A recycled worker does not live long. The failures of such early checks don't count."""
+    results = [False] * 5
+    shop.start(lambda: not results or results.pop(), check_seconds=3600)
+    shop.try_out(pool_size=2)
+    shop.passed()
+    assert not any(one["Check"]["Failing"] for one in shop.node.reports)
+
+
+@pytest.mark.parametrize("healthy", [None, lambda: True])
+def test_a_callback_that_hangs_makes_the_process_unhealthy(shop: Shop, healthy: Any) -> None:
+    """Reports name the candidate for as long as the program has it, also after the withdrawal."""
+    release = threading.Event()
+    shop.start(healthy, callback_seconds=0.1).on_change(lambda *_: release.wait(PATIENCE_SECONDS))
+    shop.try_out(pool_size=2)
+    shop.node.end()
+    assert "Trial" in shop.node.pass_reports()
+    shop.check(Failing=True, Passed=None, Problem="a callback has run for more than 0.1 s")
+    release.set()
+    shop.node.reported(lambda one: not ("Trial" in one or one.get("Check", {}).get("Failing")))
+
+
+def test_a_late_callback_catches_up(shop: Shop) -> None:
+    """It can still reject a candidate, and also learns of a change that was taken back."""
+    settings, seen = shop.start(), []
+    shop.try_out(pool_size=2)
+    settings.on_change(lambda old, new: (old.pool_size, new.pool_size) == (1, 2) and refuse())
+    shop.node.reported(lambda one: one["Trial"]["Rejected"] and settings.source == "cluster")
     shop.end()
-    shop.check(Failing=False)
+    settings.on_change(lambda old, new: seen.append((old.pool_size, new.pool_size)))
+    wait_until(lambda: seen == [(2, 1)], "the callback has caught up")
+
+
+def test_a_job_outside_of_rollouts_ignores_a_candidate(shop: Shop) -> None:
+    """It follows the stored keys. Its name has the prefix, and its group has the label."""
+    shop.options = {"rollouts": False, "group": "eu"}
+    shop.start(report_seconds=0.05)
+    shop.node.begin(pool_size=2)
+    index = shop.node.write(pool_size=3)
+    shop.node.reported(lambda one: one["Index"] == index)
+    report = shop.node.pass_reports()
+    assert (shop.calls, report["Rollouts"], "Trial" in report) == ([(1, 3)], False, False)
+    assert re.fullmatch(r".+@.+:shop App-\w{6}/eu", f"{report['Name']} {report['Group']}")
 
 
 def test_only_a_later_check_speaks_for_a_candidate(shop: Shop) -> None:

@@ -77,13 +77,14 @@ class Child:
     main thread. In this block, signals go to the program, and all child processes are reaped.
 
     :ivar code: the exit code of the latest start, 128+N after signal N; None while it runs.
+    :ivar environ: the variables of the latest start.
     """
 
     def __init__(self, arguments: Sequence[str], stop_seconds: float) -> None:
         self.code: int | None = None
         self._arguments, self._stop_seconds = arguments, stop_seconds
         self._pid = 0
-        self._environ: Mapping[bytes, bytes] = {}
+        self.environ: Mapping[bytes, bytes] = {}
         self._is_ending = False
         self._interrupted_until = self._ended_at = float("-inf")
         self._fatal_codes: set[int] = set()
@@ -153,7 +154,7 @@ class Child:
             )
         except OSError as error:
             raise NotStarted(self._arguments[0], error) from error
-        self.code, self._environ = None, environ
+        self.code, self.environ = None, environ
         self._tell_guard(str(self._pid))
 
     def run_beside(self, command: str, seconds: float) -> int | None:
@@ -170,7 +171,7 @@ class Child:
             pid = os.posix_spawn(
                 "/bin/sh",
                 ["sh", "-c", command],
-                self._environ,
+                self.environ,
                 file_actions=[(os.POSIX_SPAWN_OPEN, n, os.devnull, os.O_RDWR, 0) for n in range(3)],
                 setpgroup=0,
                 setsigdef=_IGNORED_BY_PYTHON,

@@ -2,9 +2,9 @@
 
 import os
 import random
-import socket
 import threading
-from functools import partial
+from dataclasses import replace
+from itertools import pairwise
 from pathlib import PurePath
 from queue import SimpleQueue
 
@@ -13,18 +13,23 @@ import click
 from kvorum import Client, Timings
 from kvorum.cli.commands import Command
 from kvorum.cli.console import leave, node_options, say, show_warnings
+from kvorum.cli.programs.checks import health_check
 from kvorum.cli.programs.child import Child, seconds_option, stop_option
 from kvorum.cli.programs.environment import Environment
 from kvorum.live.errors import Invalid
+from kvorum.live.exits import NORMAL_CODES, crash_of_code
 from kvorum.live.follower import Follower
-from kvorum.live.health import FAILURES_MIN
-from kvorum.live.reports import NAME_BYTES_MAX, shortened
+from kvorum.live.identity import Identity
 
 QUIET_SECONDS = 1.0
 """A burst of changes is over when no key has changed for this time."""
 QUIET_WAITS_MAX = 10
 """Keys that never stop changing still reach the program after this many waits."""
+START_SECONDS = 30.0
+UNCHECKED_START_SECONDS = 10.0
+"""The start period without a check. It is shorter, because no success ends it early."""
 _DAY_SECONDS = 86_400
+_SCRIPTS = (".py", ".js", ".mjs", ".cjs", ".ts", ".jar", ".dll", ".rb", ".php", ".pl", ".sh")
 
 Variables = dict[bytes, bytes]
 
@@ -64,9 +69,9 @@ class Restarts:
             done.set()
 
     def _outlives_trial(self, follower: Follower[Variables]) -> bool:
-        """Reject a candidate on which the program has ended. Return True if a restart waits."""
+        """Reject a candidate on which the program has crashed. Return True if a restart waits."""
         child = self._child
-        if child.was_told_to_end or not (rollout := follower.rollout):
+        if child.was_told_to_end or child.code in NORMAL_CODES or not (rollout := follower.rollout):
             return False
         if self._wanted.empty():
             problem = Invalid("", f"the program exited with code {child.code}")
@@ -103,7 +108,14 @@ class Restarts:
 @click.option(
     "--allow-empty", metavar="PREFIX", multiple=True, help="This --prefix may have no keys."
 )
-@click.option("--name", help='The name in "kvorum clients". Default: PROGRAM@HOST.')
+@click.option("--name", help='The name in "kvorum clients". Default: PROGRAM@HOST:PREFIX.')
+@click.option(
+    "--group",
+    metavar="LABEL",
+    help="A rollout tries a change in each group, such as a zone. Default: KVORUM_GROUP.",
+)
+@click.option("--no-rollouts", is_flag=True, help="Use only stored keys; take no part in rollouts.")
+@click.option("--once", is_flag=True, help="For jobs: never restart. Implies --no-rollouts.")
 @seconds_option(
     "--restart-delay",
     (0, _DAY_SECONDS),
@@ -112,14 +124,15 @@ class Restarts:
 )
 @click.option(
     "--check",
-    metavar="COMMAND",
-    help="A shell command that exits with 0 while the program is healthy. Rollouts depend on it.",
+    metavar="URL|COMMAND",
+    help="Tells rollouts that the program is healthy: by a status below 400, or by exit code 0.",
 )
 @seconds_option(
     "--start-period",
     (0, _DAY_SECONDS),
-    default=30,
-    about="How long --check may fail after each start, until its first success.",
+    default=None,
+    about=f"How long the program may need to start. Default: {START_SECONDS:g} with --check, whose"
+    f" first success ends it; otherwise {UNCHECKED_START_SECONDS:g}.",
 )
 @stop_option(_DAY_SECONDS)
 @node_options
@@ -130,9 +143,12 @@ def exec(  # noqa: A001 - the name of the command
     env_prefix: str,
     allow_empty: tuple[str, ...],
     name: str | None,
+    group: str | None,
+    no_rollouts: bool,
+    once: bool,
     restart_delay: float,
     check: str | None,
-    start_period: float,
+    start_period: float | None,
     stop_timeout: float,
     address: str | None,
     token: str | None,
@@ -141,24 +157,25 @@ def exec(  # noqa: A001 - the name of the command
 
     The key db-pool.size becomes DB_POOL_SIZE. An invalid change, a lost permission or an outage
     leaves the program running. The program gets the signals of this command. When it ends, its exit
-    code becomes that of this command. But if it ends while a rollout tries a change on it, it is
+    code becomes that of this command. But if it fails while a rollout tries a change on it, it is
     started again with the stored keys.
     """
-    if check is not None and not check.strip():
-        raise click.UsageError("--check is empty; give a command, or leave the option out")
     show_warnings()
     child = Child(program, stop_timeout)
     restarts = Restarts(child)
+    if start_period is None:
+        start_period = START_SECONDS if check else UNCHECKED_START_SECONDS
     timings = Timings(start_period_seconds=start_period)
-    own_name = shortened(f"{PurePath(program[0]).name}@{socket.gethostname()}", NAME_BYTES_MAX)
+    timings = replace(timings, callback_seconds=timings.callback_seconds + stop_timeout)
+    kind, rollouts = program_name(program), not (no_rollouts or once)
     try:
         follower = Follower(
             Client(address, token),
             prefixes,
-            name=name or own_name,
+            identity=Identity(name, kind, kind, group, rollouts=rollouts, restarts=not once),
             parse=Environment(env_prefix, program, os.environb).build,
             apply=restarts.apply,
-            healthy=partial(_check, child, check, timings) if check else None,
+            healthy=None if check is None else health_check(check, child, timings),
             settle=lambda: _pauses(restart_delay),
             allow_empty=allow_empty,
             model=("kvorum exec", env_prefix),
@@ -166,24 +183,26 @@ def exec(  # noqa: A001 - the name of the command
         )
     except ValueError as error:
         raise click.UsageError(str(error)) from error
-    first, code = follower.start(), None
+    first, crash = follower.start(follow=not once), "the program can't be started"
     with child:
         try:
             code = restarts.run(first, follower)
+            crash = crash_of_code(code)
         finally:
-            follower.close(goodbye=code == 0 or child.was_told_to_end)
+            follower.close("" if child.was_told_to_end else crash)
     leave(code)
 
 
-def _check(child: Child, command: str, timings: Timings) -> None:
-    """Run the health check. It may take as long as a function may before it counts as unhealthy."""
-    try:
-        code = child.run_beside(command, FAILURES_MIN * timings.check_seconds)
-    except OSError as error:
-        raise Invalid("", f"the health check can't be started: {error.strerror}") from error
-    if code != 0:
-        outcome = "hangs" if code is None else f"exited with code {code}"
-        raise Invalid("", f"the health check {outcome}")
+def program_name(arguments: tuple[str, ...]) -> str:
+    """The name of the script or module that a command runs, or else of its program. Other arguments
+    don't count, because they can differ between instances, or contain secrets.
+    """
+    program = PurePath(arguments[0]).name
+    for before, one in pairwise(("", *arguments)):
+        is_script = one.endswith(_SCRIPTS) and not {" ", "=", ":"}.intersection(one)
+        if is_script or (before == "-m" and program.startswith("python")):
+            return PurePath(one).name
+    return program
 
 
 def _pauses(delay_seconds: float) -> list[float]:

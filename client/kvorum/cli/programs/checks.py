@@ -1,0 +1,58 @@
+"""The health checks of ``--check``: a URL or a shell command."""
+
+import os
+from collections.abc import Callable, Mapping
+from functools import partial
+from string import Template
+from typing import Protocol
+
+import requests
+
+from kvorum.live.errors import Invalid
+from kvorum.live.health import FAILURES_MIN, FailedAfterStart
+from kvorum.live.start import Timings
+
+
+class Program(Protocol):
+    """What a check needs of the program; see :class:`kvorum.cli.programs.child.Child`."""
+
+    environ: Mapping[bytes, bytes]
+
+    def run_beside(self, command: str, seconds: float) -> int | None:
+        """Run a shell command. Return its exit code, or None if the time was over."""
+
+
+def health_check(check: str, program: Program, timings: Timings) -> Callable[[], None]:
+    """Make a check. It may take as long as a function may before it counts as unhealthy.
+
+    :raises ValueError: when the text is empty.
+    """
+    if not (check := check.strip()):
+        raise ValueError("--check is empty; give a URL or a command, or leave the option out")
+    is_url = check.lower().startswith(("http://", "https://"))
+    return partial(_get if is_url else _run, check, program, FAILURES_MIN * timings.check_seconds)
+
+
+def _get(url: str, program: Program, seconds: float) -> None:
+    variables = {os.fsdecode(name): os.fsdecode(one) for name, one in program.environ.items()}
+    url = Template(url).safe_substitute(variables)
+    try:
+        with requests.Session() as session:
+            session.trust_env = False  # a proxy would answer in place of the program
+            with session.get(url, timeout=seconds, allow_redirects=False, stream=True) as response:
+                status = response.status_code
+    except requests.RequestException as error:
+        raise Invalid("", f"the health check got no response: {type(error).__name__}") from error
+    if status >= 400:
+        failure = Invalid if status == 503 else FailedAfterStart
+        raise failure("", f"the health check got the status {status}")
+
+
+def _run(command: str, program: Program, seconds: float) -> None:
+    try:
+        code = program.run_beside(command, seconds)
+    except OSError as error:
+        raise Invalid("", f"the health check can't be started: {error.strerror}") from error
+    if code != 0:
+        outcome = "hangs" if code is None else f"exited with code {code}"
+        raise Invalid("", f"the health check {outcome}")

@@ -1,0 +1,69 @@
+"""The name and the group under which a process reports."""
+
+import os
+import socket
+import sys
+import zlib
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from pathlib import PurePath
+from typing import Any
+
+from kvorum.live.reports import shortened
+
+NAME_BYTES_MAX = 256
+LABEL_BYTES_MAX = 64
+
+
+@dataclass(frozen=True)
+class Identity:
+    """Which instance a process belongs to, and how it takes part in rollouts.
+
+    :ivar name: by default ``program@host:prefix``.
+    :ivar program: for the default name; by default that of this process.
+    :ivar kind: the same text for all programs that read the keys alike. It begins the group.
+    :ivar label: splits the group; by default ``KVORUM_GROUP``.
+    :ivar rollouts: False to use only stored keys.
+    :ivar restarts: whether the program restarts for each change.
+    """
+
+    name: str | None = None
+    program: str = ""
+    kind: str = ""
+    label: str | None = None
+    rollouts: bool = True
+    restarts: bool = False
+
+    def describe(self, prefixes: Sequence[str]) -> dict[str, Any]:
+        """The fields that all reports of the process share.
+
+        :raises ValueError: when the name or the label is too long, or has control characters.
+        """
+        # A token that may read only one of several prefixes sees the name, too.
+        keys = prefixes[0].rstrip("/") if len(prefixes) == 1 else checksum(prefixes)
+        default = f"{self.program or _own_program()}@{socket.gethostname()}:{keys}"
+        label = _checked("group", self.label or os.environ.get("KVORUM_GROUP", ""), LABEL_BYTES_MAX)
+        return {
+            "Name": _checked("name", self.name or "", NAME_BYTES_MAX) or shortened(default),
+            "Prefixes": prefixes,
+            "Group": "/".join(filter(None, (shortened(self.kind, 2 * LABEL_BYTES_MAX), label))),
+            "Rollouts": bool(self.rollouts),
+            "Restarts": self.restarts,
+        }
+
+
+def checksum(texts: Iterable[str]) -> str:
+    """Six characters that stand for some texts."""
+    return f"{zlib.crc32(ascii(list(texts)).encode()):08x}"[:6]
+
+
+def _own_program() -> str:
+    path = PurePath(next(iter(sys.argv), ""))
+    program = path.parent.name if path.stem == "__main__" else path.stem
+    return program if program and not program.startswith("-") else "python"
+
+
+def _checked(what: str, text: str, bytes_max: int) -> str:
+    if shortened(text, bytes_max) != text:
+        raise ValueError(f"the {what} {text!r} must be printable, with at most {bytes_max} bytes")
+    return text

@@ -1,0 +1,66 @@
+"""What live settings must know about the servers that run an application in child processes."""
+
+import os
+import sys
+import traceback
+from types import FrameType
+
+_WORKER_ORIGINS = {
+    ("gunicorn.arbiter", "spawn_worker"),
+    ("multiprocessing.popen_fork", "_launch"),
+    ("multiprocessing.forkserver", "_serve_one"),
+    ("multiprocessing.spawn", "spawn_main"),  # also the workers of uvicorn
+    ("billiard.popen_fork", "_launch"),  # the children of Celery
+}
+"""The functions within which a worker spends its life, with their modules."""
+_CELERY_RECYCLED = 155
+
+
+def is_worker() -> bool:
+    """Whether this process is the child of a server or a pool, which replaces it when it ends."""
+    if is_uwsgi():
+        return bool(sys.modules["uwsgi"].masterpid() not in {0, os.getpid()})
+    stacks = map(traceback.walk_stack, sys._current_frames().values())  # noqa: SLF001 - documented
+    return any(place(frame) in _WORKER_ORIGINS for stack in stacks for frame, _line in stack)
+
+
+def is_recycled(code: int) -> bool:
+    """Whether this exit code only says that a child of Celery has done its share of tasks."""
+    return code == _CELERY_RECYCLED and "billiard.pool" in sys.modules
+
+
+def is_ending(frame: FrameType | None) -> bool:
+    """Whether a child of Celery has announced its exit. It then gets SIGTERM, even in a crash."""
+    stack = traceback.walk_stack(frame)
+    return any(place(one) == ("billiard.pool", "_do_exit") for one, _line in stack)
+
+
+def is_uwsgi() -> bool:
+    """Whether this process belongs to uWSGI, which forks and handles signals outside of Python."""
+    return hasattr(sys.modules.get("uwsgi"), "masterpid")
+
+
+def is_uwsgi_master() -> bool:
+    """Whether this is the master of uWSGI. It runs no exit hook, so it could not say goodbye."""
+    return is_uwsgi() and sys.modules["uwsgi"].masterpid() == os.getpid()
+
+
+def check_uwsgi() -> None:
+    """Refuse the options of uWSGI with which its workers would keep their first settings.
+
+    :raises RuntimeError: names the options to set.
+    """
+    if not is_uwsgi():
+        return
+    uwsgi = sys.modules["uwsgi"]
+    will_fork = (uwsgi.masterpid() or uwsgi.numproc > 1) and not (uwsgi.worker_id() or is_worker())
+    if not uwsgi.has_threads or (will_fork and "py-call-uwsgi-fork-hooks" not in uwsgi.opt):
+        raise RuntimeError(
+            "live settings can't follow changes in these workers of uWSGI;"
+            " start it with --enable-threads and --lazy-apps"
+        )
+
+
+def place(frame: FrameType) -> tuple[str, str]:
+    """The names of a frame's module and function."""
+    return frame.f_globals.get("__name__", ""), frame.f_code.co_name
