@@ -156,7 +156,8 @@ class Fleet:
             if process.problem:  # a liveness probe also stops a program cleanly
                 witness.fail(process.signed(process.problem), self._now, is_exposed=is_exposed)
             if report.worker:
-                witness.expected_until = self._now + WORKER_SECONDS
+                due = process.heard_at + WORKER_SECONDS
+                witness.expected_until = max(witness.expected_until, due)
         elif report and report.crash:
             self._crash(witness, process, process.problem or f"crashed: {report.crash}")
         elif self._now - max(process.heard_at, self._listening_since) >= LOST_SECONDS:

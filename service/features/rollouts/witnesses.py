@@ -114,7 +114,7 @@ class Witness:
     def can_begin(self, now: float) -> bool:
         """Whether it has recently reported, and no problem. Its first check may still be due."""
         is_fresh = any(now - one.heard_at < FRESH_SECONDS for one in self.processes.values())
-        return is_fresh and not (self.failure or self.problem)
+        return (is_fresh or now < self.expected_until) and not (self.failure or self.problem)
 
     def is_healthy(self, now: float) -> bool:
         """Whether it has recently said that it is healthy."""
@@ -185,6 +185,6 @@ class Witness:
 
     def rank(self, now: float) -> tuple[bool, bool, int, str]:
         """Sorts the instances whose trial would tell most to the front."""
-        silent_seconds = max(now - one.heard_at for one in self.processes.values())
+        silent_seconds = max((now - one.heard_at for one in self.processes.values()), default=0)
         has_failed = self.is_excused or self.failures > 0
         return has_failed, not self.is_checked, int(silent_seconds), self.name

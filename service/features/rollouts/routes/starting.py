@@ -264,7 +264,7 @@ class _Planner:
         rollout = plan.started(self.command, past.now(connection) + 1, now_ms, 1)
         fleet = Fleet(audience.background(connection, rollout, self._cluster, 0, now_ms), (), 0)
         fleet.observe(rollout, FleetSnapshot(0, users.processes))
-        return [one for one in fleet.witnesses.values() if one.processes]
+        return [one for one in fleet.witnesses.values() if one.is_present]
 
     def _pruned(self, connection: Connection) -> list[NewValue]:
         if not self.prune:

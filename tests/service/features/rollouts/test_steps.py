@@ -456,3 +456,12 @@ def test_the_bad_candidate_of_another_rollout_reverts_nothing(fleet: Fleet) -> N
     process.on_candidate = FAILING
     bad = fleet.begin(keys={"other/a": b"1"}, Prefix="other/")
     assert (fleet.until(bad)["State"], fleet.until(good)["State"]) == ("withdrawn", "done")
+
+
+def test_a_rollout_can_begin_while_the_only_worker_is_replaced(fleet: Fleet) -> None:
+    """The instance has not left, so its next worker tries the change."""
+    fleet.stop(fleet.start("web-1", fields={"Worker": True}))
+    id_ = fleet.begin()
+    fleet.live(2)
+    fleet.start("web-1", fields={"Worker": True})
+    assert fleet.until(id_)["State"] == "done"
