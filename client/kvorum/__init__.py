@@ -151,7 +151,7 @@ if sys.version_info < (3, 12) and type(sys.exit) is type(len):
     def _exit(status: object = None, /) -> None:
         raise SystemExit if status is None else SystemExit(status)
 
-    sys.exit = _exit  # type: ignore[assignment]
+    sys.exit = _exit  # type: ignore[assignment]  # it never returns
 
 
 def __dir__() -> list[str]:

@@ -170,7 +170,7 @@ SERVERS = {
     "uwsgi-lazy": (f"{UWSGI} --lazy-apps", CRASH),
     "uwsgi-hooks": (f"{UWSGI} --py-call-uwsgi-fork-hooks", UNHEALTHY),
     "uvicorn": (f"{UVICORN} --workers 2 --timeout-worker-healthcheck 60", UNHEALTHY),
-    "celery": (f"{CELERY} -c1 --max-tasks-per-child 2", CRASH),
+    "celery": (f"{CELERY} -c1 --max-tasks-per-child 2", UNHEALTHY),
     "pool": (f"{sys.executable} -m served_shop", CRASH),
 }
 

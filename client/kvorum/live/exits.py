@@ -50,7 +50,7 @@ def observe(end: Callable[[str], None]) -> None:
         end(crashes[-1] if crashes else crash_of(uncaught))
 
     _exit.__module__, _exit.__qualname__ = "os", "_exit"  # so that pickle finds it
-    os._exit = _exit  # type: ignore[assignment]
+    os._exit = _exit  # type: ignore[assignment]  # it never returns
     atexit.register(at_exit)
     with suppress(ImportError, AttributeError):  # only CPython with ctypes can do this
         _observe_system_exit(lambda error: crashes.append(crash_of(error)))

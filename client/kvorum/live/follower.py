@@ -119,6 +119,7 @@ class Follower(Generic[T]):
         self._fatal: Rejected | None = None
         self._late: list[Callable[[T, T], object]] = []
         self._follows, self._streak = True, mmap.mmap(-1, 1)
+        self._children = servers.Children()
         self._run = self._new_run(None)
 
     @property
@@ -229,7 +230,9 @@ class Follower(Generic[T]):
             values=lambda: self.state.keys.values(),  # noqa: PLW0108 - the state changes
             changed=lambda: run.reporter.wake(),  # noqa: PLW0108 - it is made next
         )
-        run.reporter = Reporter(node, self._describe, run.receipts, run.health.hurry, timings)
+        run.reporter = Reporter(
+            node, self._describe, run.receipts, run.health.hurry, timings, children=self._children
+        )
         return run
 
     def _launch(self, run: _Run, report_after_seconds: float) -> None:

@@ -128,8 +128,12 @@ def _leave_all(crash: str) -> None:
 
 
 def _close_all(crash: str) -> None:
+    if signals := _observe_end():
+        signals.is_exiting = True
     for member in list(members):
         member.close(crash)
+    if signals:
+        signals.is_exiting = False
 
 
 if hasattr(os, "register_at_fork"):

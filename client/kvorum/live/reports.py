@@ -15,12 +15,14 @@ from kvorum.connection import Connection, Request
 from kvorum.errors import ClientError
 from kvorum.live import process
 from kvorum.live.remote import HURRIED_SECONDS
+from kvorum.live.servers import Children
 from kvorum.live.start import Timings
 from kvorum.live.trials import Receipts
 from kvorum.text import escaped
 
 TEXT_BYTES_MAX = 256
 UNKNOWN_KEYS_MAX = 20
+_LAST_SEQUENCE = 2**53
 
 log = logging.getLogger("kvorum")
 
@@ -46,10 +48,12 @@ class Reporter:
         receipts: Receipts,
         watched: Callable[[], None],
         timings: Timings,
+        *,
+        children: Children,
     ) -> None:
         self.id = secrets.token_urlsafe(12)
         self._node, self._describe, self._timings = node, describe, timings
-        self._receipts, self._watched = receipts, watched
+        self._receipts, self._watched, self._children = receipts, watched, children
         self._sequence = itertools.count(1)
         self._news, self._may_begin = threading.Event(), threading.Event()
         self._has_begun = self._is_closed = self._has_left = False
@@ -57,6 +61,8 @@ class Reporter:
 
     def start(self, delay_seconds: float) -> None:
         """Begin to report after a delay."""
+        if not self._children.note(self.id):
+            self._end = ""
         process.in_background("kvorum-reports", self._run, delay_seconds)
 
     def wake(self, *, urgent: bool = False) -> None:
@@ -81,6 +87,7 @@ class Reporter:
             except RuntimeError:  # Python 3.12 starts no thread while it exits
                 self._send_last(crash, sent)
             sent.wait(self._timings.goodbye_seconds)
+        self._children.note("")
         self._has_left = True
 
     def close(self, crash: str) -> None:
@@ -112,7 +119,7 @@ class Reporter:
 
     def _report(self, sequence: int) -> None:
         report = {**self._describe(""), "Sequence": sequence}
-        receipt, cluster = self._send(self._node, report, HURRIED_SECONDS)
+        receipt, cluster = self._send(self._node, self.id, report, HURRIED_SECONDS)
         if report["Rollouts"]:
             self._receipts.take(receipt, cluster)
         if self._receipts.is_watched:
@@ -123,16 +130,18 @@ class Reporter:
         # With its own sockets, because gevent binds a socket to the thread that has made it.
         with suppress(ClientError), closing(self._node.separate()) as node:
             seconds = self._timings.goodbye_seconds / len(node.urls)
-            self._send(node, self._describe(crash) | end, seconds)
+            self._send(node, self.id, report := self._describe(crash) | end, seconds)
+            for child in () if crash else self._children.dismiss():
+                self._send(node, child, report | {"Sequence": _LAST_SEQUENCE}, seconds)
         sent.set()
 
     def _send(
-        self, node: Connection, report: dict[str, Any], seconds: float
+        self, node: Connection, id_: str, report: dict[str, Any], seconds: float
     ) -> tuple[dict[str, Any], str]:
         """Send one report. Return the receipt, and the id of the cluster."""
         request = Request(
             "PUT",
-            f"/v1/clients/{self.id}",
+            f"/v1/clients/{id_}",
             body=json.dumps(report).encode(),
             headers={"Content-Type": "application/json"},
             reads=True,  # so any node may get it again

@@ -1,5 +1,6 @@
 """What live settings must know about the servers that run an application in child processes."""
 
+import mmap
 import os
 import sys
 import traceback
@@ -14,6 +15,36 @@ _WORKER_ORIGINS = {
 }
 """The functions within which a worker spends its life, with their modules."""
 _CELERY_RECYCLED = 155
+_SLOTS, _ID_BYTES = 4093, 16
+
+
+class Children:
+    """The ids of Celery's running children, in memory that they share with their parent. The parent
+    says goodbye for them, because they don't see its SIGTERM, and can be killed when it stops.
+    """
+
+    def __init__(self) -> None:
+        self._memory, self._parent = mmap.mmap(-1, _SLOTS * _ID_BYTES), os.getpid()
+        self._is_dismissed = mmap.mmap(-1, 1)
+
+    def note(self, id_: str) -> bool:
+        """Enter the id of this process if it is such a child. An empty text removes it.
+
+        :return: False if the parent has already said goodbye.
+        """
+        if "billiard.pool" not in sys.modules or os.getppid() != self._parent or not is_worker():
+            return True
+        at = os.getpid() % _SLOTS * _ID_BYTES
+        self._memory[at : at + _ID_BYTES] = id_.encode().ljust(_ID_BYTES, b"\0")
+        return not self._is_dismissed[0]
+
+    def dismiss(self) -> list[str]:
+        """In the parent, return the ids of the children that have not sent their last report."""
+        if os.getpid() != self._parent:
+            return []
+        self._is_dismissed[0] = True
+        text = self._memory[:].replace(b"\0", b"").decode()
+        return [text[at : at + _ID_BYTES] for at in range(0, len(text), _ID_BYTES)]
 
 
 def is_worker() -> bool:

@@ -4,7 +4,7 @@ Servers set their handlers before or after they load the application. So this mo
 the module ``signal`` and the interpreter: a program sets and sees only its own handlers.
 """
 
-import _signal  # type: ignore[import-not-found]
+import _signal  # type: ignore[import-not-found]  # it has no stubs
 import _thread
 import ctypes
 import os
@@ -35,11 +35,12 @@ class Signals:
 
     :param leave: sends the last report, with :attr:`end`. Several threads may call it.
     :ivar end: the crash that the first signal means; empty for a goodbye; None before a signal.
+    :ivar is_exiting: True during the last report of an exit, which no handler may cut short.
     """
 
     def __init__(self, leave: Callable[[str], None]) -> None:
         self.end: str | None = None
-        self._leave = leave
+        self.is_exiting, self._leave = False, leave
         self._handlers: dict[int, Any] = {}
         self._pipe: tuple[int, ...] = ()
         self._forking = threading.local()
@@ -79,6 +80,8 @@ class Signals:
 
     def _handle(self, number: int, frame: FrameType | None) -> None:
         if callable(handler := self._handlers[number]):
+            if self.is_exiting:
+                return
             if self.end is None and not servers.is_ending(frame):
                 self.end = _ENDS[number]
                 with suppress(RuntimeError):  # Python 3.12 starts no thread while it exits
