@@ -151,16 +151,20 @@ class Process(_Entry, tag=0):
 
     :param failed_from: when it last turned unhealthy, on the clock of ``received_at``.
     :param failed_until: when it last said that it was unhealthy.
+    :param was_healthy: whether its health check has ever passed.
     """
 
     report: Report
     failed_from: float = -math.inf
     failed_until: float = -math.inf
+    was_healthy: bool = False
 
     def record_failure(self, earlier: "Process | None") -> None:
         """Set the times of the last failure from the report and from the entry before it."""
         if earlier is not None:
             self.failed_from, self.failed_until = earlier.failed_from, earlier.failed_until
+            self.was_healthy = earlier.was_healthy
+        self.was_healthy |= self.report.check is None or self.report.check.passed is not None
         if self.report.is_failing:
             self.failed_until = self.received_at
             if earlier is None or not earlier.report.is_failing:

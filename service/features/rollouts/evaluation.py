@@ -189,7 +189,7 @@ class Evaluator:
 
     def _try(self) -> _Wait | None:
         """Go through the stages until one has to wait."""
-        while (wait := self._first_instances()) is None:
+        while (wait := self._first_instances() or self._unheard()) is None:
             if self.progress.passed >= len(self._rollout.steps):
                 self._find_groups(GroupState.LATE)
                 return self._batches()
@@ -199,6 +199,13 @@ class Evaluator:
             self._find_groups(GroupState.PENDING)
             self._begin_stage()
         return wait
+
+    def _unheard(self) -> _Wait | None:
+        """A new leader makes no batch before it knows which instances restart."""
+        unheard = [
+            one for one in self._present() if not all(x.seen for x in one.processes.values())
+        ]
+        return _Wait(f"{_listed(unheard)} to report", unheard) if unheard else None
 
     def _first_instances(self) -> _Wait | None:
         """Let one instance of each group bake. The very first one bakes alone."""
@@ -214,8 +221,11 @@ class Evaluator:
 
     def _next_groups(self) -> list[GroupRecord]:
         count = _together(len(self._present())) if self._in(GroupState.BAKED) else 1
-        for group in self._in(GroupState.PENDING)[:count]:
-            self._set(group.id, GroupState.TRYING)
+        for group in self._in(GroupState.PENDING):
+            if count:
+                self._set(group.id, GroupState.TRYING)
+                # A group that will be skipped takes no place, or each would need a round.
+                count -= not all(one.problem for one in self._present(group.id))
         return self._in(GroupState.TRYING)
 
     def _first_instance(self, group: GroupRecord) -> _Wait | None:
@@ -314,7 +324,7 @@ class Evaluator:
             self._timed_from = self._now
 
     def _baking(self, lacking: Sequence[Witness]) -> _Wait:
-        if all(one.changed_at > self._now for one in lacking):
+        if not any(process.has_change for one in lacking for process in one.processes.values()):
             return _Wait(f"{_listed(lacking)} to apply the change", lacking)
         return _Wait(f"{_listed(lacking)} to be healthy after the bake time", lacking)
 
@@ -328,10 +338,11 @@ class Evaluator:
         healthy, lacking = 0, []
         for members in self.fleet.groups.values():
             well = {one for one in members if not one.failure and one.was_healthy_after(moment)}
+            self._baked |= well  # the evidence of a worker outlasts its clean end
             others = [
                 one
                 for one in members
-                if one not in well and not one.is_excused
+                if not one.is_excused and (one.failure or one not in self._baked)
                 if one.failure or (one.is_present and one.joined_at <= moment)
             ]
             healthy += len(well)
@@ -351,7 +362,7 @@ class Evaluator:
             for one in self._groups.values()
             if one.state in _SKIPPED
         ]
-        if excused := [one for one in self._present() if one.is_excused]:
+        if excused := [one for one in self.fleet.witnesses.values() if one.is_excused]:
             remarks.append(f"the older failures of {_listed(excused)} were not counted")
         return _joined(*remarks)
 

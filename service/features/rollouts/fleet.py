@@ -16,6 +16,7 @@ from service.features.rollouts.witnesses import (
     FRESH_SECONDS,
     NEVER,
     RECOVERY_SECONDS,
+    WORKER_SECONDS,
     ProcessStatus,
     Witness,
 )
@@ -24,8 +25,6 @@ OLD_SECONDS = 600.0
 """A failure in this time before the start is an old failure."""
 PAUSE_SECONDS = 120.0
 """The time in which a single failing instance must recover."""
-WORKER_SECONDS = 10.0
-"""The time in which a parent replaces its last worker."""
 AFTERMATH_SECONDS = 15.0
 """For this time after a candidate was withdrawn, a failure can still be its effect."""
 START_PERIOD_SECONDS_MAX = 3600.0
@@ -80,6 +79,7 @@ class Fleet:
         self._now = self._began_at = self._listening_since = now
         self._unreachable: frozenset[str] = frozenset()
         self._ended: dict[bytes, int] = {}  # the sequence number of the last report
+        self._left: set[bytes] = set()  # such an instance is not new when it comes back
 
     def observe(self, rollout: Rollout, snapshot: FleetSnapshot) -> None:
         """Take in the reports. Ends come before starts, so a quick restart can't hide an end."""
@@ -104,7 +104,7 @@ class Fleet:
             witness.assess(snapshot.now, is_exposed=self.is_exposed(witness))
             self.groups[witness.group].append(witness)
         for members in self.groups.values():
-            self._replace_the_dead(members)
+            self._replace_the_dead(members, snapshot.busy)
 
     def is_exposed(self, witness: Witness) -> bool:
         """Whether an instance may have got the change. It can die before it says so."""
@@ -116,7 +116,8 @@ class Fleet:
         new = Witness(report.instance_id, report.name, report.group_id, joined_at=joined_at)
         witness = self.witnesses.setdefault(new.id, new)
         offset = reported_at - seen.process.received_at
-        self._excuse(witness, seen.process.failed_from + offset, seen.process.failed_until + offset)
+        failed_from = seen.process.failed_from + offset
+        self._excuse(witness, failed_from, seen.process.failed_until + offset)
         if report.rejected and report.rejected.index < self._rollout.id:
             self._excuse(witness, NEVER, self._now)
         dead_seconds = seen.silent_seconds - (0 if report.crash else LOST_SECONDS)
@@ -124,6 +125,9 @@ class Fleet:
             self._ended[key] = report.sequence
             self._excuse(witness, reported_at, reported_at)
         else:
+            was_failing = report.is_failing and failed_from < self._background.started_at
+            if witness.standing is Standing.NEW and seen.process.was_healthy and not was_failing:
+                witness.standing = Standing.COUNTS  # the trial can harm it before the first look
             witness.processes[key] = ProcessStatus(joined_at, self._now)
             self._follow(witness, key, seen)
         self._check_presence(witness)
@@ -221,21 +225,28 @@ class Fleet:
         witness.changed_at = witness.healthy_at = math.inf
         if not witness.failure:
             witness.role = TrialRole.NONE
+            self._left.add(witness.id)
             if not witness.crashes and witness.standing is not Standing.OLD_FAILURE:
                 del self.witnesses[witness.id]
 
-    def _replace_the_dead(self, members: list[Witness]) -> None:
-        """Let new instances take the places of failing ones that are gone, with their failures. So
-        a program that crashes in a loop is also noticed if each start has a new name.
+    def _replace_the_dead(self, members: list[Witness], busy: Collection[bytes]) -> None:
+        """Let new instances take the places of failing ones that are gone, with their candidate and
+        their failures. So a crash loop is also noticed if each start has a new name.
         """
         dead = [one for one in members if one.failure and not (one.is_present or one.is_hopeless)]
-        new = [one for one in members if one.joined_at > NEVER and not one.failures] if dead else []
-        for gone in dead:
-            seconds = RECOVERY_SECONDS if self._now - gone.failed_at < PAUSE_SECONDS else 0
-            fit = (one for one in new if one.joined_at >= gone.ended_at and one.has_lasted(seconds))
-            if heir := next(fit, None):
+        if not dead:
+            return
+        fit = (x for x in members if x.is_present and not (x.failures or x.problem or x.id in busy))
+        heirs = (one for one in fit if one.joined_at > NEVER and one.id not in self._left)
+        new = iter(sorted(heirs, key=lambda one: one.joined_at))
+        for gone in sorted(dead, key=lambda one: one.ended_at):
+            if (heir := next((one for one in new if one.joined_at >= gone.ended_at), None)) is None:
+                break
+            if gone.role and not heir.role:
+                heir.choose(TrialRole.CHOSEN, self._now)
+            is_recent = self._now - gone.failed_at < PAUSE_SECONDS
+            if heir.has_lasted(RECOVERY_SECONDS if is_recent else 0):
                 heir.failures, heir.crashes = gone.failures, gone.crashes
                 heir.failed_at = gone.failed_at
-                new.remove(heir)
-                members.remove(gone)
                 del self.witnesses[gone.id]
+        members[:] = [one for one in members if one.id in self.witnesses]

@@ -15,6 +15,8 @@ FRESH_SECONDS = 15.0
 """A process that has been silent for longer may have crashed, so it is not chosen."""
 RECOVERY_SECONDS = 60.0
 """An instance is failing until it has been healthy for this time."""
+WORKER_SECONDS = 10.0
+"""The time in which a parent replaces its last worker."""
 CRASHES_MAX, FAILURES_MAX = 1, 2
 """More crashes with the change, or more failures of any kind, are not chance."""
 FORGIVEN_SECONDS = 1800.0
@@ -52,7 +54,8 @@ class Witness:
 
     :ivar processes: by their digests, the oldest first.
     :ivar joined_at: ``NEVER`` if it was there at the leader's first look.
-    :ivar changed_at: since when it runs the change; infinite while it does not.
+    :ivar changed_at: when it was first healthy with the change, so a slow start is no bake time;
+        infinite while it does not run the change.
     :ivar healthy_at: since when it is healthy; infinite while it is not.
     :ivar ended_at: the last report of the process that has ended last.
     :ivar expected_until: until when a parent may still replace its last worker.
@@ -88,7 +91,10 @@ class Witness:
         """Continue with what an earlier leader has stored. All timers begin again."""
         processes = {one.process: ProcessStatus(NEVER, now)} if one.process else {}
         kept = one.role, one.standing, one.failure, one.failures, one.crashes
-        return cls(one.id, one.name, one.group, *kept, processes, chosen_at=now, failed_at=now)
+        witness = cls(one.id, one.name, one.group, *kept, processes, chosen_at=now, failed_at=now)
+        if one.role and not (one.process or one.failure):  # it is between two workers
+            witness.expected_until = now + WORKER_SECONDS
+        return witness
 
     @property
     def record(self) -> WitnessRecord:
@@ -162,7 +168,7 @@ class Witness:
     def assess(self, now: float, *, is_exposed: bool) -> None:
         """Draw the conclusions from the last reports of the processes."""
         processes = self.processes.values()
-        if self.changed_at > now and any(one.has_change for one in processes):
+        if self.changed_at > now and any(x.has_change and x.passed_at > NEVER for x in processes):
             lagging = (one for one in processes if not one.has_change)
             if all(one.joined_at > self.chosen_at for one in lagging):
                 self.changed_at = now
@@ -180,8 +186,9 @@ class Witness:
             self.failure = ""
 
     def has_lasted(self, seconds: float) -> bool:
-        """Whether it has been healthy for some time, with or without the change."""
-        return self.was_healthy_after(self.healthy_at + seconds, with_change=False)
+        """Whether it has been healthy for some time; with the change, if it was chosen."""
+        since = max(self.healthy_at, self.changed_at if self.role else NEVER)
+        return self.was_healthy_after(since + seconds, with_change=bool(self.role))
 
     def rank(self, now: float) -> tuple[bool, bool, int, str]:
         """Sorts the instances whose trial would tell most to the front."""
