@@ -24,6 +24,9 @@ COMMANDS = {
         "crashes": (".crashes.main", "a crash before, during and after each write to a file"),
         "scenarios": (".scenarios", "the catalogue of scenarios, and their tests"),
     },
+    "Rollouts": {
+        "rollouts": (".rollouts.main", "simulated fleets with good and bad changes"),
+    },
     "Planted bugs": {
         "mutants-core": (".mutants.core", "the simulator must find each bug in the core"),
         "mutants-service": (".mutants.service", "a test must find each bug in the service"),

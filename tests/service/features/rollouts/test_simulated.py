@@ -1,0 +1,200 @@
+"""The rules of rollouts, in simulated fleets."""
+
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from service.domain.rollouts import GroupState
+from service.features.rollouts.evaluation import Evaluator
+from service.features.rollouts.fleet import Fleet
+from service.features.rollouts.witnesses import Witness
+from tests.tools.rollouts.instances import Instance
+from tests.tools.rollouts.main import CONTAINED, PASSES, STOPPED, Promise, play
+from tests.tools.rollouts.scenario import BREAKS, FAULTS, Scenario, draw
+from tests.tools.rollouts.world import JOB, World
+
+SMALL = [one for one in map(draw, range(1, 501)) if sum(one.groups) <= 25]
+FAIL, CHECK_PRESENCE = Witness.fail, Fleet._check_presence
+
+
+def chosen(world: World) -> Instance:
+    """An instance that has the candidate."""
+    return next(one for one in world.instances if one.id in world.cluster.chosen)
+
+
+def test_generated_fleets_keep_the_promises() -> None:
+    """Only noise and the known limits cause exceptions."""
+    broken = [(one, *rest) for one, is_kept, *rest in play(SMALL) if not is_kept]
+    assert [one for one in broken if one[0].percent >= PASSES.percent] == []
+
+
+def no_first_instance(self: Evaluator, group: Any) -> None:
+    """Removes "one at first"."""
+    self._set(group.id, GroupState.BAKED)
+
+
+def only_the_chosen_fail(self: Witness, *arguments: Any, is_exposed: bool) -> bool:
+    """Removes "everyone is a witness"."""
+    if not self.role:
+        self.standing = type(self.standing).SICK
+    return FAIL(self, *arguments, is_exposed=is_exposed)
+
+
+def leaving_fails(self: Fleet, witness: Witness) -> None:
+    """Removes "leaving is no failure"."""
+    if not witness.processes:
+        witness.fail("left", self._now, is_exposed=True)
+    CHECK_PRESENCE(self, witness)
+
+
+@pytest.mark.parametrize(
+    ("patch", "promise"),
+    [
+        ((Evaluator, "_first_instance", no_first_instance), CONTAINED),
+        ((Witness, "fail", only_the_chosen_fail), STOPPED),
+        ((Fleet, "_check_presence", leaving_fails), PASSES),
+        ((Fleet, "_crash", lambda *_: None), STOPPED),
+    ],
+)
+def test_a_removed_rule_is_noticed(
+    monkeypatch: pytest.MonkeyPatch, patch: Any, promise: Promise
+) -> None:
+    """The same fleets break a promise without any one of the four main rules."""
+    monkeypatch.setattr(*patch)
+    assert any(one == promise and not is_kept for one, is_kept, *_ in play(SMALL))
+
+
+@pytest.mark.parametrize("harm", BREAKS)
+@pytest.mark.parametrize("restart", [0, 25])
+def test_a_change_that_breaks_a_small_group_reaches_one_instance(harm: str, restart: int) -> None:
+    """The time of a restart is no bake time."""
+    world = World(Scenario((8, 3), bake=10, restart=restart, harm=harm, delay=8))
+    assert (world.roll_out().state, world.spread) == ("withdrawn", 1)
+
+
+def test_unhealthy_instances_with_new_names_revert_the_change() -> None:
+    """A deployment after the write brings instances that are never healthy."""
+    world = World(Scenario(steps="1", confirm=300))
+    world.after(100, world.deploy, 0)
+    world.after(100.001, lambda: [one.fall_ill("start") for one in world.instances])
+    assert (world.roll_out().state, bool(world.cluster.rollout.written)) == ("withdrawn", True)
+
+
+@pytest.mark.parametrize("election", [0, 3, 10])
+def test_starved_neighbours_withdraw_before_the_write(election: int) -> None:
+    """They also count if their checks fail before the leader's first look."""
+    world = World(Scenario())
+    world.after(0.01, world.cluster.lose_leader, election)
+    world.after(
+        0.01, lambda: [x.fall_ill("starved") for x in world.instances if x != chosen(world)]
+    )
+    assert (world.roll_out().state, world.cluster.rollout.written) == ("withdrawn", 0)
+
+
+@pytest.mark.parametrize("is_old", [False, True])
+def test_one_dead_instance_of_25_is_named(is_old: bool) -> None:
+    """The rollout is unconfirmed, unless the instance was unhealthy before."""
+    world = World(Scenario((25,), steps="1", confirm=300))
+    victim = world.instances[-1]
+    if is_old:
+        victim.fall_ill("old")
+    world.cluster.advance(world.cluster.now + 10)
+    world.after(100, victim.end, "exit")
+    outcome = world.roll_out()
+    assert outcome.state == ("done" if is_old else "unconfirmed")
+    assert victim.name in outcome.reason
+
+
+def test_a_restarted_neighbour_does_not_replace_a_dead_instance() -> None:
+    """Only an instance with a new name can take the place."""
+    world = World(Scenario((25,), steps="1", confirm=300))
+    world.after(100, world.instances[0].end, "exit")
+    world.after(110, world.restart, world.instances[1], "goodbye", 5)
+    assert world.roll_out().state == "unconfirmed"
+
+
+def test_a_new_leader_waits_for_the_next_worker_of_the_first_instance() -> None:
+    """The instance has not left, so it keeps the candidate."""
+    world, held = World(Scenario(workers=1)), []
+    world.after(5, lambda: world.restart(chosen(world), "goodbye", 9))
+    world.after(9, world.cluster.lose_leader, 1)
+    for seconds in (4, 14):
+        world.after(seconds, lambda: held.append(world.cluster.chosen))
+    assert (world.roll_out().state, held[0]) == ("done", held[1])
+
+
+def test_a_long_deployment_of_workers_does_not_hold_back_the_outcome() -> None:
+    """At each moment, some instance has just lost its last worker."""
+    world = World(Scenario((50,), steps="1", workers=1))
+    world.after(40, world.deploy, 250)
+    assert world.roll_out().state == "done"
+
+
+def test_short_jobs_are_skipped_and_named() -> None:
+    """The rollout continues with the other instances."""
+    world = World(Scenario())
+    for seconds in range(0, 400, 5):
+        world.after(seconds, lambda: world.after(20, world.remove, world.add(JOB)))
+    outcome = world.roll_out()
+    assert (outcome.state, "ended too soon" in outcome.reason) == ("done", True)
+
+
+@pytest.mark.parametrize(("size", "most"), [(3, 1), (4, 1), (21, 5)])
+def test_a_quarter_restarts_together(size: int, most: int) -> None:
+    """This also holds for a new leader that lacks some reports."""
+    for seed in range(10):
+        world = World(Scenario((size,), "1", bake=10, restart=25, events=FAULTS, seed=seed))
+        assert (world.roll_out().state, world.restarts[0]) == ("done", most), seed
+
+
+@pytest.mark.parametrize(
+    "fail",
+    [
+        lambda world, seconds: chosen(world).fall_ill("chance", seconds),
+        lambda world, seconds: world.restart(chosen(world), "exit", seconds),
+        lambda world, seconds: world.remove(chosen(world), seconds, "kill"),
+    ],
+)
+@pytest.mark.parametrize(
+    ("size", "at", "seconds", "state"),
+    [
+        (4, 50, 40, "done"),
+        (4, 50, 200, "withdrawn"),
+        (4, 9, 40, "withdrawn"),
+        (1, 50, 40, "withdrawn"),
+    ],
+)
+def test_a_single_failure_pauses_the_rollout(
+    fail: Callable[[World, int], None], size: int, at: int, seconds: int, state: str
+) -> None:
+    """There is no pause before the first instance has baked, or in a fleet of one."""
+    world = World(Scenario((size,)))
+    world.after(at, fail, world, seconds)
+    assert world.roll_out().state == state
+
+
+def test_the_replacement_of_a_crashed_instance_must_be_healthy_with_the_change() -> None:
+    """Its health with the old values does not show that the crash was chance."""
+    world = World(Scenario(bake=20, confirm=10, steps="1,1", harm="renaming loop", delay=35))
+    assert (world.roll_out().state, world.cluster.rollout.written) == ("withdrawn", 0)
+
+
+@pytest.mark.parametrize("harm", BREAKS)
+@pytest.mark.parametrize("retry", [5, 300])
+def test_a_second_attempt_fails_like_the_first(harm: str, retry: int) -> None:
+    """The failures of the first attempt are no old failures."""
+    world = World(Scenario((10,), "1", 10, harm=harm, victims=0.3, retry=retry))
+    assert world.roll_out().state == "withdrawn"
+    world.repair()
+    assert world.roll_out().state == "withdrawn"
+
+
+def test_skipping_many_groups_takes_linear_work(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each host is a group, and all leave before one has baked."""
+    world, scans, scan = World(Scenario((1,) * 500)), [], Evaluator._in
+    monkeypatch.setattr(Evaluator, "_in", lambda *given: (scans.append(1), scan(*given))[1])
+    for one in world.instances:
+        world.after(10, world.remove, one)
+    assert world.roll_out().state == "withdrawn"
+    assert len(scans) < 500

@@ -1,0 +1,121 @@
+"""The simulated cluster: a clock, nodes that keep reports, and a leader with the real rules."""
+
+import heapq
+import itertools
+import math
+from collections.abc import Callable
+from functools import partial
+from random import Random
+
+from msgspec.structs import replace
+
+from service.domain.rollouts import FleetRecord, StartRollout, TrialRole
+from service.features.clients.model import LOST_SECONDS, Process, Report
+from service.features.clients.states import Seen
+from service.features.rollouts import plan
+from service.features.rollouts.evaluation import Decision, Evaluator
+from service.features.rollouts.fleet import Background, Fleet, FleetSnapshot
+from service.features.rollouts.rows import CONFIRMING, WITHDRAWN
+from tests.tools.rollouts.scenario import Scenario
+
+
+class Cluster:
+    """Stands in for the log, the tables of reports, and the leader's task.
+
+    :ivar revision: of the stored keys.
+    :ivar chosen: the ids of the instances whose receipts have the candidate.
+    :ivar written_at: infinite while the stored keys don't have the change.
+    :ivar elected_at: no node takes reports before this moment.
+    """
+
+    def __init__(self, scenario: Scenario) -> None:
+        self.scenario, self.random = scenario, Random(f"events {scenario.seed}")
+        self.now = self.elected_at = self._deaf_seconds = self._unreachable_until = 0.0
+        self.revision, self.chosen, self.written_at = 1, set[bytes](), math.inf
+        self.numbers = itertools.count(2)
+        self.timers: list[tuple[float, int, Callable[[], object]]] = []
+        self.evaluator: Evaluator | None = None
+        self._entries: dict[bytes, Process] = {}
+        self._goodbyes: set[bytes] = set()
+        self._attempts: list[tuple[float, float]] = []
+
+    def after(self, seconds: float, action: Callable[..., object], *arguments: object) -> None:
+        """Call a function later."""
+        timer = self.now + seconds, next(self.numbers), partial(action, *arguments)
+        heapq.heappush(self.timers, timer)
+
+    def advance(self, until: float) -> None:
+        """Let time pass."""
+        while self.timers and self.timers[0][0] <= until:
+            self.now, _, action = heapq.heappop(self.timers)
+            action()
+        self.now = until
+
+    def receive(self, key: bytes, report: Report, at: float) -> None:
+        """Store a report, unless a newer one is known."""
+        earlier = self._entries.get(key)
+        if report.goodbye:
+            self._goodbyes.add(key)
+        elif at < self.elected_at or (earlier and earlier.report.sequence > report.sequence):
+            return
+        self._entries[key] = entry = Process("", "", "", at, at - self._deaf_seconds, report)
+        entry.record_failure(earlier)
+
+    def lose_leader(self, seconds: float) -> None:
+        """Elect a leader that knows only the replicated state."""
+        if self.now >= self.elected_at:
+            self._stored = self.evaluator.records() if self.evaluator else self._stored
+            self.evaluator, self.elected_at = None, self.now + seconds
+            self._deaf_seconds += seconds
+
+    def lose_node(self) -> set[bytes]:
+        """Forget a third of the reports, and return their processes."""
+        lost = {key for key in self._entries if self.random.random() < 1 / 3}
+        self._entries = {key: one for key, one in self._entries.items() if key not in lost}
+        self._unreachable_until = self.now + self.random.choice([0, 60])
+        return lost
+
+    def begin(self) -> bool:
+        """Start a rollout as the route does. Return False if it is refused."""
+        scenario = self.scenario
+        command = StartRollout(b"app/", [], scenario.steps.split(","), int(scenario.bake * 1000))
+        self._background = Background("", self.now, list(self._attempts))
+        fleet, id_ = Fleet(self._background, (), self.now), next(self.numbers)
+        fleet.observe(plan.started(command, id_, 0, 1), self._snapshot())
+        if not (free := [one for one in fleet.witnesses.values() if one.can_begin(self.now)]):
+            return False
+        first = min(free, key=lambda one: (not one.is_healthy(self.now), one.rank(self.now)))
+        first.choose(TrialRole.FIRST, self.now)
+        command = replace(command, first=first.record, confirm_ms=int(scenario.confirm * 1000))
+        self._stored: dict[bytes, FleetRecord] = {first.id: first.record}
+        self.rollout = plan.started(command, id_, 0, 1)
+        self.evaluator, self.chosen = None, {first.id}
+        return True
+
+    def look(self) -> Decision | None:
+        """Let the leader look at the reports. Return the outcome if the rollout has ended."""
+        if self.now < self.elected_at:
+            return None
+        if self.evaluator is None:
+            self.evaluator = Evaluator(self.rollout, self._stored, self._background, self.now)
+        decision = self.evaluator.evaluate(self.rollout, self._snapshot())
+        self.rollout = replace(self.rollout, progress=self.evaluator.progress)
+        if decision and decision.state == CONFIRMING:
+            self.revision, self.written_at, decision = next(self.numbers), self.now, None
+            self.rollout = replace(self.rollout, state=CONFIRMING, written=self.revision)
+        elif decision and decision.state == WITHDRAWN:
+            self.revision, self.written_at = next(self.numbers), math.inf
+            self._attempts.append((self._background.started_at, self.now))
+        witnesses = {} if decision or self.rollout.written else self.evaluator.fleet.witnesses
+        self.chosen = {id_ for id_, one in witnesses.items() if one.role}
+        return decision
+
+    def _snapshot(self) -> FleetSnapshot:
+        now, heard = self.now, self.now - self._deaf_seconds
+        processes = {
+            key: Seen(one, "", now - one.received_at, heard - one.heard_at)
+            for key, one in self._entries.items()
+            if not (one.report.goodbye and now - one.received_at > LOST_SECONDS)
+        }
+        unreachable = frozenset(["n1"] if now < self._unreachable_until else [])
+        return FleetSnapshot(now, processes, self._goodbyes, unreachable)

@@ -1,0 +1,150 @@
+"""Simulated instances, which follow docs/client-protocol.md."""
+
+import math
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from service.features.clients.model import HealthCheck, Rejection, Report, Trial
+from tests.tools.rollouts.cluster import Cluster
+
+CHECK_SECONDS, START_PERIOD_SECONDS = 2, 30
+
+
+@dataclass(eq=False)
+class Process:
+    """One process. Its checks begin at ``ready_at``, after a start or a change."""
+
+    key: bytes
+    ready_at: float
+    index: int
+    has_change: bool
+    trial: Trial | None = None
+    rejected: Rejection | None = None
+    is_failing: bool = False
+    sent_at: float = -math.inf
+
+
+class Instance:
+    """A program on a machine.
+
+    :param machine: the group, and the place in it. A replacement runs on the same machine.
+    :param on_change: is called when a process gets or drops the change.
+    :ivar illnesses: since when the checks fail, for each cause.
+    :ivar is_down: whether its processes are no longer started.
+    :ivar muted_until: until then, all reports and receipts are lost.
+    """
+
+    def __init__(
+        self, cluster: Cluster, machine: tuple[int, int], on_change: Callable[["Instance"], None]
+    ) -> None:
+        self.cluster, self.machine, self._on_change = cluster, machine, on_change
+        self.name, self.group = f"app@{cluster.random.getrandbits(32):x}", f"group-{machine[0]}"
+        self.id = Report(self.name, ("app/",), 0, group=self.group).instance_id
+        self.processes: list[Process] = []
+        self.illnesses: dict[str, float] = {}
+        self.muted_until = self.restarting_until = 0.0
+        self.is_down = self.rejects = False
+        self.interval = max(1, sum(cluster.scenario.groups) / 500)
+
+    def start(self) -> None:
+        """Start the missing processes, with the stored keys."""
+        cluster, scenario = self.cluster, self.cluster.scenario
+        while not self.is_down and len(self.processes) < max(1, scenario.workers):
+            key, is_written = next(cluster.numbers).to_bytes(8), cluster.written_at <= cluster.now
+            process = Process(key, 0, cluster.revision, is_written and not self.rejects)
+            process.index -= is_written and self.rejects  # it starts from the history
+            self.processes.append(process)
+            self._warm_up(process)
+            self._send(process, cluster.now)
+            cluster.after(0.1, self.follow)
+
+    def end(self, how: str, count: int | None = None) -> None:
+        """End some or all processes by "goodbye", "exit" or "kill"."""
+        self.report()
+        self.cluster.random.shuffle(self.processes)
+        for process in self.processes[:count]:
+            self.processes.remove(process)
+            if how != "kill":
+                self._send(process, self.cluster.now, how)
+
+    def follow(self) -> None:
+        """Apply the stored keys, and the candidate in the last receipt."""
+        cluster, now = self.cluster, self.cluster.now
+        if (wait := max(self.muted_until, cluster.elected_at) - now) > 0:
+            cluster.after(wait + 0.1, self.follow)
+            return
+        is_chosen, is_written = self.id in cluster.chosen, cluster.written_at <= now
+        rejection = Rejection(cluster.revision, "size", "is too large") if self.rejects else None
+        for process in self.processes:
+            process.trial = Trial(str(cluster.rollout.id), rejection) if is_chosen else None
+            process.rejected = rejection if is_written else None
+            process.index = process.index if process.rejected else cluster.revision
+            if process.has_change != (is_chosen or is_written):
+                process.has_change = not process.has_change
+                self.restarting_until = now + cluster.scenario.restart
+                self._warm_up(process)
+            self._send(process, now)
+
+    def fall_ill(self, cause: str, seconds: float = math.inf) -> None:
+        """Let the checks fail for some time."""
+        self.illnesses.setdefault(cause, self.cluster.now)
+        self.cluster.after(3 * CHECK_SECONDS, self.report)
+        self.cluster.after(seconds, self.recover, cause)
+
+    def recover(self, cause: str) -> None:
+        """End one cause of failing checks."""
+        if cause in self.illnesses:
+            self.report()
+            del self.illnesses[cause]
+
+    def report(self) -> None:
+        """Send the last regular report that was due. The leader would not see the earlier ones."""
+        now = self.cluster.now
+        for process in self.processes:
+            if (due_at := now - (now - process.ready_at) % self.interval) > process.sent_at:
+                self._send(process, due_at)
+
+    def stall(self, seconds: float) -> None:
+        """Delay the next reports, and lose those that follow within this time."""
+        self.report()
+        cluster = self.cluster
+        for process in self.processes:
+            late = self._compose(process, cluster.now)
+            cluster.after(
+                seconds / 4, cluster.receive, process.key, late, cluster.now + seconds / 4
+            )
+        self.muted_until = cluster.now + seconds
+
+    def _warm_up(self, process: Process) -> None:
+        seconds = self.cluster.scenario.restart + self.cluster.random.random()
+        process.ready_at = self.cluster.now + seconds
+        self.cluster.after(seconds, self.report)
+        self._on_change(self)
+
+    def _send(self, process: Process, at: float, end: str = "") -> None:
+        process.sent_at, report = at, self._compose(process, at)
+        report.goodbye, report.crash = end == "goodbye", "exit code 1" if end == "exit" else ""
+        if at >= self.muted_until or report.goodbye:  # without its goodbye, it would be a kill
+            self.cluster.receive(process.key, report, at)
+
+    def _compose(self, process: Process, at: float) -> Report:
+        scenario, passed = self.cluster.scenario, None
+        start_period = START_PERIOD_SECONDS if scenario.restart else 0
+        if at >= process.ready_at:
+            checked_at = at - (at - process.ready_at) % CHECK_SECONDS
+            ill_from = min(self.illnesses.values()) if self.illnesses else math.inf
+            if checked_at < ill_from:
+                passed, process.is_failing = at - checked_at, False
+            elif ill_from <= process.ready_at:
+                ill_from = process.ready_at - scenario.restart + start_period
+            process.is_failing |= checked_at >= ill_from + 2 * CHECK_SECONDS
+        return Report(
+            *(self.name, ("app/",), next(self.cluster.numbers), process.index),
+            rejected=process.rejected,
+            check=HealthCheck(process.is_failing, passed),
+            trial=process.trial,
+            group=self.group,
+            restarts=scenario.restart > 0,
+            start_period=start_period,
+            worker=scenario.workers > 0,
+        )

@@ -1,0 +1,89 @@
+"""Drives the rules of rollouts through simulated fleets: ``python -m tests.tools rollouts``.
+
+Each outcome is judged by what has really happened to the instances.
+"""
+
+import argparse
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple
+
+from service.domain.rollouts import GroupRecord, GroupState
+from service.features.rollouts.evaluation import Decision
+from service.features.rollouts.rows import DONE, WITHDRAWN
+from tests.tools.rollouts.scenario import BREAKS, CHURN, Scenario, draw
+from tests.tools.rollouts.world import ENDLESS, REFUSED, World
+
+
+class Promise(NamedTuple):
+    """A statement, and the percentage of rollouts for which it must hold; 0 only counts them."""
+
+    text: str
+    percent: int = 100
+
+
+ENDS = Promise("a rollout ends")
+STOPPED = Promise("harm is not done in a still fleet")
+CONTAINED = Promise("a change that breaks a group reaches one instance")
+PASSES = Promise("a harmless change is done", 99)
+
+
+def judge(world: World, outcome: Decision) -> Iterator[tuple[Promise, bool]]:
+    """Yield each promise that applies to an attempt, and whether it was kept."""
+    scenario, cluster, is_done = world.scenario, world.cluster, outcome.state == DONE
+    sizes, is_still = scenario.groups, {*CHURN, "flapping"}.isdisjoint(scenario.events)
+    records = cluster.evaluator.records().values() if cluster.evaluator else ()
+    skipped = {x.name for x in records if isinstance(x, GroupRecord) and x.state > GroupState.BAKED}
+    yield ENDS, outcome.state != ENDLESS
+    end = cluster.written_at + scenario.confirm
+    harmed = Counter(group for (group, _), since in world.harmed.items() if since < end)
+    if any(100 * harmed[group] > size for group, size in enumerate(sizes)):
+        if scenario.harm == "stops":
+            yield Promise("a change that stops instances cleanly is not done", 0), not is_done
+        elif is_still and not skipped:
+            yield STOPPED, not is_done
+        else:
+            yield Promise("harm is not done in other fleets", 0), not is_done
+    if scenario.harm:
+        is_early = scenario.delay < scenario.bake and not scenario.needs_write
+        is_tried = f"group-{len(sizes) - 1}" not in skipped
+        if scenario.harm in BREAKS and scenario.victims == 1 and is_early and is_tried:
+            yield CONTAINED, world.spread <= 1
+    elif "noise" in scenario.events:
+        yield Promise(f"a harmless change is done on {sum(sizes):2} noisy instances", 93), is_done
+    elif "flapping" in scenario.events:
+        yield Promise("a repair is done"), is_done
+    elif 2 * world.smallest >= sum(sizes):
+        yield PASSES, is_done
+        if scenario.restart and is_still:
+            fits = (count <= max(1, sizes[group] / 4) for group, count in world.restarts.items())
+            yield Promise("at most a quarter of a still group restarts together"), all(fits)
+
+
+def play(scenarios: Iterable[Scenario]) -> Iterator[tuple[Promise, bool, Scenario, Decision]]:
+    """Run the attempts of each scenario, and judge them."""
+    for scenario in scenarios:
+        world = World(scenario)
+        for _ in range(2 if scenario.retry else 1):
+            if (outcome := world.roll_out()).state != REFUSED:
+                yield from ((*verdict, scenario, outcome) for verdict in judge(world, outcome))
+            if outcome.state != WITHDRAWN:
+                break
+            world.repair()
+
+
+def main() -> int:
+    """Print each exception and a summary. Return 1 if a promise was kept too seldom."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--start", type=int, default=1, help="the first seed")
+    parser.add_argument("--count", type=int, default=10_000, help="the number of fleets")
+    options = parser.parse_args()
+    results = defaultdict[Promise, list[bool]](list)
+    seeds = range(options.start, options.start + options.count)
+    for promise, is_kept, scenario, outcome in play(map(draw, seeds)):
+        results[promise].append(is_kept)
+        if not is_kept:
+            print(f"exception to '{promise.text}': {scenario}: {outcome.state} {outcome.reason}")
+    for (text, percent), kept in sorted(results.items()):
+        print(f"{sum(kept):6} of {len(kept):6} (needs {percent:3} %): {text}")
+    return int(any(100 * sum(kept) < one.percent * len(kept) for one, kept in results.items()))
