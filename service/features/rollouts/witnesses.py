@@ -124,7 +124,7 @@ class Witness:
 
     def is_healthy(self, now: float) -> bool:
         """Whether it has recently said that it is healthy."""
-        return self.healthy_at <= now and self.can_begin(now)
+        return any(one.passed_at > NEVER for one in self.processes.values()) and self.can_begin(now)
 
     def was_healthy_after(self, moment: float, *, with_change: bool = True) -> bool:
         """Whether it has given evidence after a moment. Each process that ran then must have, so a
