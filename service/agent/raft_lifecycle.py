@@ -180,6 +180,7 @@ class RaftLifecycle:
     def _serve(self, server: RaftServer) -> None:
         """Connect the running Raft server with the peers and the web workers."""
         cluster_id, config = self._node.cluster_id, self._reloading.config
+        self._node.raft_log.learn_names(server.status().configuration)
         changes = MemberChanges(
             cluster_id,
             server,

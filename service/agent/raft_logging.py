@@ -58,13 +58,17 @@ class RaftEventLog:
 
     def note(self, observation: Observation, configuration: Configuration) -> None:
         """Log an event; see :func:`describe`."""
-        self._names |= {member.id: member.name for member in configuration.members}
-        text = describe(observation, configuration)
+        self.learn_names(configuration)
+        text = self.with_names(describe(observation, configuration))
         if isinstance(observation, CommitStalled | OlderCopyNoticed):
             self._latest[type(observation)] = self._clock(), text
             log.warning("%s", text)
         else:
             log.info("%s", text)
+
+    def learn_names(self, configuration: Configuration) -> None:
+        """Remember the names of some members for :meth:`with_names`."""
+        self._names |= {member.id: member.name for member in configuration.members}
 
     def with_names(self, text: str) -> str:
         """Replace the ids of present and former members in a text of the library by their names."""
