@@ -133,15 +133,16 @@ def test_a_long_deployment_of_workers_does_not_hold_back_the_outcome() -> None:
 
 def test_an_instance_whose_last_check_has_failed_is_not_chosen() -> None:
     """As a first instance, it would end the rollout with a failure from before the change."""
-    world = World(Scenario((1, 1), bake=10))
+    world, counts = World(Scenario((1, 1), bake=10)), []
 
     def stumble() -> None:
         other = next(one for one in world.instances if one is not chosen(world))
         other.fall_ill("chance", 15)
         world.after(3, other.stall, 12)
+        world.after(13, lambda: counts.append(len(world.cluster.chosen)))
 
     world.after(6, stumble)
-    assert world.roll_out().state == "done"
+    assert (world.roll_out().state, counts) == ("done", [1])
 
 
 def test_short_jobs_are_skipped_and_named() -> None:
