@@ -41,6 +41,7 @@ def test_an_instance_shows_only_whole_valid_and_newer_settings(
     [
         (TRIED, [], [1, 1], ""),
         (DONE, [(12, [2, 2])], [2, 2], ""),
+        (DONE | {"State": "unconfirmed"}, [(12, [2, 2])], [2, 2], ""),
         (REVERTED, [(12, [2, 2]), (13, [1, 1])], [1, 1], ""),
         (TRIED, [], [2, 1], "withdrawn while trying"),
         (TRIED, [(12, [2, 2]), (13, [1, 1])], [1, 1], "withdrawn while trying"),

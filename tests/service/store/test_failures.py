@@ -271,7 +271,8 @@ def drawn(dice: Random, kind: Any) -> Any:
         case inspect.StructType() | inspect.NamedTupleType():
             return drawn_object(dice, kind)
         case _:
-            return dice.choice(SIMPLE[type(kind)])
+            is_enum = isinstance(kind, inspect.EnumType)
+            return dice.choice(list(kind.cls) if is_enum else SIMPLE[type(kind)])
 
 
 def drawn_object(dice: Random, kind: Any) -> Any:

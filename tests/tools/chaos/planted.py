@@ -127,8 +127,8 @@ BUGS: tuple[Bug, ...] = (
         Promise.ROLLOUTS,
         "The end of a rollout writes its candidate, even if the rollout is withdrawn.",
         "service/features/rollouts/apply.py",
-        "    if state == DONE or not rollout.written:\n",
-        "    if state == DONE or not rollout.written:\n"
+        "    if state != WITHDRAWN or not rollout.written:\n",
+        "    if state != WITHDRAWN or not rollout.written:\n"
         "        keys = [] if rollout.written else rows.candidate(transaction.open(), rollout.id)\n"
         "        _write(transaction, index, stamp_ms, rollout.prefix, keys)\n",
         "kill",

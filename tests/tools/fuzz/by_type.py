@@ -74,10 +74,11 @@ def _between(low: int, high: int) -> Maker:
 
 def _plain(kind: inspect.Type, name: str) -> Maker:
     match kind:
-        case inspect.BytesType() if name in {"key", "prefix"}:
-            return lambda dice: dice.choice(KEYS)
         case inspect.BytesType():
-            return lambda dice: dice.choice((b"", b"x", b"value", b"\xff", bytes(300)))
+            values = b"", b"x", b"value", b"\xff", bytes(300)
+            return lambda dice: dice.choice(KEYS if name in {"key", "prefix"} else values)
+        case inspect.EnumType(cls):
+            return lambda dice: dice.choice(list(cls)).value
         case inspect.StrType():
             known = _TEXTS.get(name, ("", "a"))
             return lambda dice: dice.choice(known) if chance(dice, 0.9) else odd_text(dice)

@@ -176,8 +176,8 @@ def wrong_outcome(rollout: Rollout, kind: Kind, seen_by: set[str]) -> str:
     has_passed = rollout["Index"] or rollout["Step"] > 1 or rollout["State"] == "done"
     if has_passed and kind not in {Kind.GOOD, Kind.REGRETTED}:
         return f"passed its first step with {kind.value}"
-    if rollout["Index"] and chosen - seen_by:
-        return f"wrote its keys, but {min(chosen - seen_by)} was chosen and never tried them"
+    if rollout["Index"] and not chosen & seen_by:  # some may leave before they get the change
+        return "wrote its keys, but the chosen instances never tried them"
     if not rollout["Index"] and seen_by - chosen:
         return (
             f"was withdrawn while trying, but reached {min(seen_by - chosen)}, which was not chosen"
@@ -194,7 +194,7 @@ def wrong_writes(ended: list[Rollout], stored: int, writes: list[Write], values:
     due, shown = [], {*values, *(value for _, new in writes for value in new)}
     for rollout in ended:
         number, index = int(rollout["Purpose"]), rollout["Index"]
-        if rollout["State"] == "done":
+        if rollout["State"] in {"done", "unconfirmed"}:
             due.append([stored := number] * 2)
         elif index:
             due += [[number] * 2, [stored] * 2]
