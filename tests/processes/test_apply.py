@@ -11,7 +11,7 @@ import pytest
 
 import kvorum as library
 from kvorum import Client, Once
-from kvorum.cli.changes import apply_command
+from kvorum.cli.changes import apply_command, following
 from kvorum.cli.main import run
 from tests.support.cluster import free_ports, running, wait_until
 from tests.support.live_shop import QUICK, App
@@ -163,6 +163,29 @@ def test_a_repeated_apply_takes_effect_once(client: Client) -> None:
     client.put("once/a", "2")
     assert client.apply("once/", keys, seen=seen, once=once).index == first.index
     assert values(client, "once/") == {"a": b"2"}
+
+
+def test_equal_values_are_no_success_while_something_is_pending(
+    client: Client, apply: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A deadline and a candidate are differences. A repeated job gets the outcome of the first."""
+    client.put("due/pool_size", "20", ttl=3600)
+    assert apply("pool_size: 20", "due").out.splitlines() == [
+        "  ~ pool_size  no longer expires",
+        "done: It removed 1 deadline. No stored value has changed.",
+    ]
+    client.call("PUT", "/v1/clients/process-1", {"Name": "a", "Prefixes": ["due/"], "Sequence": 1})
+    first = client.apply("due/", {"due/pool_size": "2"}, steps=[1], bake=600).id
+    assert apply("pool_size: 20", "due", "--steps", "1").out.splitlines() == [
+        "  ~ pool_size  2 -> 20",
+        f"done: It withdrew rollout {first}. No stored value has changed.",
+    ]
+    second = client.apply("due/", {"due/pool_size": "2"}, steps=[1], confirm=600).id
+    client.promote(second)
+    wait_until(lambda: client.rollout(second).index, "the keys are written")
+    monkeypatch.setattr(following, "_pause", lambda: client.withdraw(second))
+    again = apply("pool_size: 2", "due", "--steps", "1")
+    assert (again.code, f"rollout {second} is still confirming" in again.err) == (15, True)
 
 
 def test_rollouts_from_the_command_line(client: Client, kvorum: Run, apply: Run) -> None:

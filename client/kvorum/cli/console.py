@@ -30,6 +30,7 @@ DEGRADED = 10
 UNAVAILABLE = 11
 DIFFERENT = 14
 WITHDRAWN = 15
+UNCONFIRMED = 16
 INTERRUPTED = 130
 TERMINATED = 143
 
@@ -47,6 +48,7 @@ Exit codes:
   12   lock: not acquired in time, 13 lost while the program ran
   14   apply --dry-run: there is a difference
   15   apply, rollout show --wait: the change was withdrawn
+  16   the rollout is unconfirmed: its keys stay, without proof of health
   130  interrupted (Ctrl-C), 143 terminated
 """
 

@@ -25,11 +25,17 @@ class Plan:
     """What :meth:`Client.apply` would do.
 
     :ivar index: the moment that the plan has seen; pass it as ``seen``.
-    :ivar count: the number of keys that would change.
+    :ivar count: the number of keys that differ, now or after something pending.
     :ivar keys: these keys; only the first ones if their values are large.
     :ivar warnings: what a schema in the mode ``warn`` objects to.
     :ivar instances: how many instances could try the change; 0 without steps.
     :ivar unchecked: how many of them have no health check.
+    :ivar groups: how many groups they form.
+    :ivar untried: how many clients get no trial, because they don't report or have opted out.
+    :ivar deadlines: the keys that keep their values, but would no longer expire.
+    :ivar withdraws: the ids of the rollouts that would be withdrawn, because they try other values.
+        In ``keys``, these values are the old ones.
+    :ivar active: the ids of the other active rollouts below the prefix.
     """
 
     index: int
@@ -38,6 +44,11 @@ class Plan:
     warnings: list[Violation]
     instances: int
     unchecked: int
+    groups: int
+    untried: int
+    deadlines: list[str]
+    withdraws: list[str]
+    active: list[str]
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,7 +56,8 @@ class Rollout:
     """A change and its progress. Some texts come from instances, so escape them for a terminal.
 
     :ivar state: ``trying`` (only the chosen instances have the change), ``confirming`` (the keys
-        are written, but can still be reverted), ``done`` or ``withdrawn``.
+        are written, but can still be reverted), ``done``, ``withdrawn`` or ``unconfirmed`` (the
+        keys are written and stay, but the evidence of health is missing or mixed).
     :ivar step: the current or last step, from 1.
     :ivar instances: the names of the instances that were chosen so far.
     :ivar failed: the names of the instances that have failed.
@@ -53,6 +65,7 @@ class Rollout:
     :ivar count: the number of keys that change.
     :ivar index: the change that has written the keys; 0 if there is none.
     :ivar reason: why the rollout has ended; empty while it is active.
+    :ivar waiting: continues "waiting for"; empty after the end, and from a node of release 1.1.
     :ivar summary: the state or the outcome in a sentence or two.
     :ivar actor: the accessor of the token that started the rollout.
     :ivar purpose: the reason that its author gave.
@@ -64,6 +77,7 @@ class Rollout:
     prefix: str
     steps: list[str]
     bake: str
+    confirm: str
     step: int
     instances: list[str]
     failed: list[str]
@@ -71,6 +85,7 @@ class Rollout:
     count: int
     index: int
     reason: str
+    waiting: str
     summary: str
     actor: str
     author: str
@@ -97,11 +112,12 @@ class Rollouts(Base):
         prune: bool = False,
         steps: Sequence[str | int] = (),
         bake: str | float | None = None,
+        confirm: str | float | None = None,
     ) -> Plan:
         """Return what :meth:`apply` would change, and change nothing. This fails as :meth:`apply`
         would, but needs only the right to read the prefix.
         """
-        body = _body(prefix, keys, prune, steps, bake) | {"DryRun": True}
+        body = _body(prefix, keys, prune, steps, Bake=bake, Confirm=confirm) | {"DryRun": True}
         request = with_json("POST", _ROLLOUTS, body)._replace(parameters=EXACT, reads=True)
         return self._ask_rollouts(request, _plan)
 
@@ -113,6 +129,7 @@ class Rollouts(Base):
         prune: bool = False,
         steps: Sequence[str | int] = (),
         bake: str | float | None = None,
+        confirm: str | float | None = None,
         seen: int | None = None,
         once: Once | None = None,
         author: str = "",
@@ -128,13 +145,14 @@ class Rollouts(Base):
         :param prune: also delete the keys below the prefix that ``keys`` lacks.
         :param steps: how many instances have the change in each step, such as ``[1, "25%"]``.
         :param bake: how long each step lasts, in seconds or as ``"2m"``, which is the default.
+        :param confirm: how long the instances are watched after the write; by default, ``bake``.
         :param seen: the index of a :meth:`plan`. Nothing happens if a key below the prefix has
             changed after it.
         :raises Conflict: after such a change, during another rollout of these keys, or when no
             instance could try the change.
         :raises SchemaViolated: when a schema refuses the result.
         """
-        body = _body(prefix, keys, prune, steps, bake)
+        body = _body(prefix, keys, prune, steps, Bake=bake, Confirm=confirm)
         body |= {} if seen is None else {"Seen": seen}
         headers = self._node.write_headers(once, author, reason)
         return self._change(with_json("POST", _ROLLOUTS, body, headers))
@@ -189,14 +207,19 @@ def _path(id: str) -> str:
 
 
 def _body(
-    prefix: str, keys: NewValues, prune: bool, steps: Sequence[str | int], bake: str | float | None
+    prefix: str,
+    keys: NewValues,
+    prune: bool,
+    steps: Sequence[str | int],
+    **times: str | float | None,
 ) -> dict[str, Any]:
     rows = [{"Key": key, **_new(value)} for key, value in keys.items()]
     body: dict[str, Any] = {"Prefix": prefix, "Keys": rows, "Prune": prune}
     if steps:
         body["Steps"] = steps.split(",") if isinstance(steps, str) else list(map(str, steps))
-    if bake is not None:
-        body["Bake"] = bake if isinstance(bake, str) else f"{bake:f}s"
+    for name, time in times.items():
+        if time is not None:
+            body[name] = time if isinstance(time, str) else f"{time:f}s"
     return body
 
 
@@ -215,12 +238,16 @@ def _plan(row: Any) -> Plan:
         row["Count"],
         [difference(one) for one in row["Keys"]],
         violations(row["Warnings"]),
-        row.get("Instances", 0),
-        row.get("Unchecked", 0),
+        *(row.get(name, 0) for name in ("Instances", "Unchecked", "Groups", "Untried")),
+        *(row.get(name, []) for name in ("Deadlines", "Withdraws", "Active")),
     )
 
 
 def _rollout(row: Any) -> Rollout:
+    # Release 1.1 lacks two fields, and calls a failed change done if it could not be reverted.
+    row = {"Confirm": row["Bake"], "Waiting": "", **row}
+    if row["State"] == "done" and row["Failed"]:
+        row["State"] = "unconfirmed"
     names = {one.name: one.name.title().replace("_", "") for one in fields(Rollout)} | {"id": "ID"}
     found = {field: row[name] for field, name in names.items() if field != "keys"}
     for field in ("started", "step_started", "ended"):

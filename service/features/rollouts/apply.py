@@ -40,12 +40,15 @@ def start(transaction: Transaction, index: int, stamp_ms: int, command: StartRol
     rollout = plan.started(command, index, stamp_ms, len(keys))
     # No instance can notice that a deadline is removed, so this needs no trial.
     expiring = plan.expiring(connection, command.prefix, command.keys)
+    deadlines = "1 deadline" if len(expiring) == 1 else f"{len(expiring)} deadlines"
+    effects = [f"it removed {deadlines}"] if expiring else []
     for other in rows.active(connection) if command.withdraws else ():
         if other.id in command.withdraws and other.state == TRYING:
             reason = f"someone applied the old values again, in change {index}"
             ended = other.ended(WITHDRAWN, reason, stamp_ms)
             kind = history_rows.KEYS if rollout.written else "rollout"
             _store(transaction, index, ended, "was withdrawn", kind)
+            effects.append(f"it withdrew rollout {other.id}")
     _write(transaction, index, stamp_ms, rollout.prefix, expiring)
     if rollout.is_active:
         rows.store_candidate(connection, index, keys)
@@ -53,7 +56,7 @@ def start(transaction: Transaction, index: int, stamp_ms: int, command: StartRol
         _store(transaction, index, rollout, f"began, with the steps {', '.join(rollout.steps)}")
     else:
         _write(transaction, index, stamp_ms, rollout.prefix, keys)
-        rows.store(connection, index, rollout)
+        rows.store(connection, index, replace(rollout, reason="; ".join(effects)))
     return len(keys)
 
 

@@ -2,7 +2,9 @@
 
 import json
 import os
+import re
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -16,7 +18,7 @@ EVIL = "web\x1b[2J\ndone: all is well"
 
 
 def rollout(state: str, **more: object) -> dict[str, object]:
-    """A rollout as a node sends it."""
+    """A rollout as a node of release 1.1 sends it."""
     texts = dict.fromkeys(("Reason", "Summary", "Actor", "Author", "Purpose"), "")
     times = dict.fromkeys(("Started", "StepStarted", "Ended"))
     plan = {"ID": "812", "Prefix": "shop/prod/", "Steps": ["1", "25%"], "Bake": "2m0s", "Count": 1}
@@ -60,17 +62,35 @@ def test_a_withdrawal_after_an_outage(
         "  ~ pool_size  20 -> 2",
         r"withdrawn: web\x1b[2J\ndone: all is well failed.",
     ]
-    assert ran.err.startswith("step 1 of 2: trying on shop@web-3\ntrying again: ")
+    assert ran.err.startswith("rollout 812 has started\nstep 1 of 2: trying on shop@web-3\ntrying")
     _plan, start = [at for at, (method, _path) in enumerate(node.requests) if method == "POST"]
     sent, headers = json.loads(node.bodies[start]), node.headers[start]
     assert (sent["Prefix"], sent["Seen"], sent["Steps"]) == ("shop/prod/", 7, ["1", "25%"])
     assert (headers["X-Change-Reason"], "Idempotency-Key" in headers) == ("save", True)
 
 
-def test_a_change_that_could_not_be_reverted_fails(node: Any, kvorum: Run) -> None:
-    """Its keys stay, so its state is done."""
-    node.documents["/v1/rollouts"] |= {"State": "done", "Failed": ["shop@web-3"]}
-    assert kvorum(*APPLY, "--steps", "1").code == 15
+@pytest.mark.parametrize("end", [{"State": "unconfirmed"}, {"State": "done", "Failed": ["a"]}])
+def test_an_unconfirmed_change_fails(node: Any, kvorum: Run, end: dict[str, object]) -> None:
+    """Release 1.1 calls it done, with failed instances."""
+    node.documents["/v1/rollouts"] |= end | {"Untried": 2}
+    node.documents["/v1/rollouts/812"] = node.documents["/v1/rollouts"]
+    ran = kvorum(*APPLY, "--steps", "1", "--confirm", "30m")
+    assert (ran.code, json.loads(node.bodies[-1])["Confirm"]) == (16, "30m")
+    assert "2 clients without a trial" in ran.err
+    assert kvorum("rollout", "show", "812", "--wait").code == 16
+
+
+@pytest.mark.parametrize(("quiet_seconds", "shown"), [(0, "abc"), (3600, "ac")])
+def test_a_wait_is_printed_once_and_not_too_often(
+    node: Any, kvorum: Run, monkeypatch: pytest.MonkeyPatch, quiet_seconds: int, shown: str
+) -> None:
+    """A new step is always printed."""
+    monkeypatch.setattr(following, "QUIET_SECONDS", quiet_seconds)
+    found = node.documents["/v1/rollouts/812"] = rollout("trying", Waiting="a")
+    news: Any = {"Waiting": "b"}, {}, {"Waiting": "c", "Step": 2}, {"State": "done"}
+    in_each_pause(monkeypatch, *(partial(found.update, one) for one in news))
+    printed = kvorum("rollout", "show", "812", "--wait").err
+    assert re.findall("waiting for (.*)", printed) == list(shown)
 
 
 @pytest.mark.parametrize("status", [403, 503])
@@ -101,7 +121,9 @@ def test_ctrl_c_leaves_the_rollout_running(
 
 def test_no_text_of_an_instance_reaches_the_terminal(node: Any, kvorum: Run) -> None:
     """This holds for the list, the details and a refusal."""
-    found = rollout("trying", Instances=[EVIL], Failed=[EVIL], Summary=EVIL, Purpose=EVIL)
+    found = rollout(
+        "trying", Instances=[EVIL], Failed=[EVIL], Summary=EVIL, Purpose=EVIL, Waiting=EVIL
+    )
     node.documents |= {"/v1/rollouts": {"Rollouts": [found]}, "/v1/rollouts/812": found}
     texts = [kvorum("rollout", *words).out.decode() for words in (["list"], ["show", "812"])]
     node.fail(409, json.dumps({"detail": EVIL}))
@@ -120,6 +142,7 @@ def test_no_text_of_an_instance_reaches_the_terminal(node: Any, kvorum: Run) -> 
         (["large"], 1, "too large"),
         (["prod.yaml", "--steps", ""], 2, "--steps is empty"),
         (["prod.yaml", "--bake", "1s"], 2, "--bake needs --steps"),
+        (["prod.yaml", "--confirm", "1s"], 2, "--confirm needs --steps"),
         (["prod.yaml", "--prefix", ""], 2, "--prefix is empty"),
     ],
 )

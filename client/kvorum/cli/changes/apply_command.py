@@ -57,6 +57,12 @@ _BYTES_FOR_EACH_KEY = 64
 )
 @click.option("--bake", metavar="DURATION", help="How long each step lasts. Default: 2m.")
 @click.option(
+    "--confirm",
+    "confirm_time",
+    metavar="DURATION",
+    help="How long all instances are watched after the write. Default: the bake time.",
+)
+@click.option(
     "--dry-run",
     is_flag=True,
     help=f"Only show the difference. The exit code is {DIFFERENT} if there is one.",
@@ -73,6 +79,7 @@ def apply(
     prune: bool,
     steps: str | None,
     bake: str | None,
+    confirm_time: str | None,
     dry_run: bool,
     yes: bool,
     output: str,
@@ -86,20 +93,27 @@ def apply(
     or if a key below PREFIX changes in the meantime. A list in the file replaces the whole stored
     list. Other keys that the file lacks stay, unless you add --prune.
 
-    With --steps, only some instances get the change at first. If one of them fails, the change is
-    withdrawn. The keys are written last. The exit code is 0 only if the keys match PATH in the end.
+    With --steps, only some instances get the change at first, and the keys are written last. The
+    exit code is 15 if the change was withdrawn. It is 16 if the keys stay, but the instances have
+    not confirmed their health.
     """
-    _check_usage(prefix, steps, bake)
+    _check_usage(prefix, steps, bake, confirm_time)
     folder = as_folder(prefix)
     source = read_source(path, form, folder, everything)
     wanted = _wanted(source, path, folder)
     totals = [one.strip() for one in steps.split(",")] if steps else []
-    how: dict[str, Any] = {"prune": prune, "steps": totals, "bake": bake}
+    how: dict[str, Any] = {"prune": prune, "steps": totals, "bake": bake, "confirm": confirm_time}
     with writer(address, token) as client, advised(folder):
         if prune:
             _check_left_out(client, source, folder)
         keys, plan = _plan(client, folder, wanted, source.is_nested and not prune, how)
         _show(plan, folder, FULL if dry_run else BRIEF, output, asks=not (yes or dry_run))
+        unproven = list(_show_active(client, plan, keys, prune=prune))
+        if unproven and steps and not (dry_run or plan.count):
+            # A repeated job must not succeed with a change that is then reverted.
+            ended = [follow(client, one) for one in unproven]
+            finish(min(ended, key=lambda one: one.state == "done"), output)
+            return
         if dry_run or not plan.count:
             if output == "json":
                 click.echo(as_json(plan))
@@ -110,17 +124,21 @@ def apply(
             confirm(f"{verb} {counted(plan.count, 'key')} below {printable(folder)}")
         with _unknown_outcome_explained(folder):
             started: Rollout = client.apply(folder, keys, seen=plan.index, **how)
+        if started.steps:
+            say(f"rollout {word(started.id)} has started")
         finish(follow(client, started), output)
 
 
-def _check_usage(prefix: str, steps: str | None, bake: str | None) -> None:
+def _check_usage(
+    prefix: str, steps: str | None, bake: str | None, confirm_time: str | None
+) -> None:
     """An empty variable in a script must not widen the prefix, or skip the trial."""
     if not prefix:
         raise click.UsageError("--prefix is empty; name a folder, such as shop/prod/")
     if steps is not None and not steps.strip():
         raise click.UsageError("--steps is empty; give numbers or percentages, such as 1,25%")
-    if bake is not None and steps is None:
-        raise click.UsageError("--bake needs --steps")
+    if steps is None and (bake, confirm_time) != (None, None):
+        raise click.UsageError(f"{'--confirm' if bake is None else '--bake'} needs --steps")
 
 
 def _wanted(source: Source, path: Path, folder: str) -> NewValues:
@@ -183,10 +201,20 @@ def _show(plan: Plan, folder: str, detail: str, output: str, *, asks: bool) -> N
     if not plan.count:
         say(f"no difference: the keys below {printable(folder)} already have these values")
     elif output != "json" or asks:
-        lines = display.differences(plan.keys, plan.count, detail, "--dry-run shows more", folder)
+        dated = sorted(set(plan.deadlines) - {one.key for one in plan.keys})
+        dated = dated[: display.KEYS_BRIEF_MAX] if detail == BRIEF else dated
+        lines = [printable(f"  ~ {key.removeprefix(folder)}  no longer expires") for key in dated]
+        count = plan.count - len(dated)
+        lines += display.differences(plan.keys, count, detail, "--dry-run shows more", folder)
         click.echo("\n".join(lines), err=output == "json")
         if plan.count > display.KEYS_BRIEF_MAX:
             say(display.effect(plan.keys, plan.count))
+    for id_ in plan.withdraws:
+        say(f"note: rollout {word(id_)} is trying other values, so the plan withdraws it")
+    if plan.groups > 1:
+        say(f"note: one instance in each of {plan.groups:,} groups tries the change first")
+    if plan.untried:
+        say(f"warning: the change will reach {counted(plan.untried, 'client')} without a trial")
     for one in plan.warnings:
         say(printable(f"warning: {one.key} {one.rule}"))
     if plan.count and plan.unchecked:
@@ -195,6 +223,17 @@ def _show(plan: Plan, folder: str, detail: str, output: str, *, asks: bool) -> N
             f" {counted(plan.instances, 'instance')}, so healthy only means running;"
             " add healthy= to kvorum.settings, or --check to kvorum exec"
         )
+
+
+def _show_active(client: Client, plan: Plan, keys: NewValues, *, prune: bool) -> Iterator[Rollout]:
+    """Name the active rollouts. Yield those that have written some of the wanted keys."""
+    for one in (client.rollout(id_, keys=True) for id_ in plan.active):
+        changed = {difference.key for difference in one.keys or ()}
+        if one.index and (prune or len(changed) < one.count or not changed.isdisjoint(keys)):
+            say(f"note: rollout {word(one.id)} is still confirming these keys, and may revert them")
+            yield one
+        else:
+            say(printable(f"note: rollout {one.id} is active below {one.prefix}"))
 
 
 @contextmanager

@@ -10,11 +10,13 @@ from contextlib import contextmanager
 import click
 
 from kvorum import Client, ClientError, Rollout
-from kvorum.cli.console import WITHDRAWN, Terminated, leave, printable, say
+from kvorum.cli.console import UNCONFIRMED, WITHDRAWN, Terminated, leave, printable, say
 from kvorum.cli.history.common import as_json, word
 from kvorum.errors import UNKNOWN
 
 POLL_SECONDS = 0.5
+QUIET_SECONDS = 5.0
+"""The shortest time between two messages within a step. In a large fleet, each read has news."""
 OUTAGE_SECONDS_MAX = 300.0
 """After this time without a response, the outcome is unknown. A pipeline must not wait for ever."""
 _NAMES_MAX = 5
@@ -26,19 +28,23 @@ _ADVICE = {
 
 
 def follow(client: Client, rollout: Rollout) -> Rollout:
-    """Print each step of a rollout, and return the rollout when it has ended.
+    """Print each step of a rollout and what it waits for. Return the rollout when it has ended.
 
     :raises ClientError: with an unknown outcome, when the rollout can no longer be read.
     """
-    name, shown = word(rollout.id), ""
+    name, shown, stage, quiet_until = word(rollout.id), list[str](), ("", 0), 0.0
     advice = (
         f"to follow it, run: kvorum rollout show {name} --wait\n"
         f"to withdraw it, run: kvorum rollout withdraw {name}"
     )
     try:
         while rollout.is_active:
-            if (line := progress_text(rollout)) != shown:
-                say(shown := line)
+            lines = _progress(rollout)
+            is_due = stage != (rollout.state, rollout.step) or time.monotonic() >= quiet_until
+            if is_due and lines != shown:
+                say("\n".join(lines[1:] if lines[0] in shown and rollout.waiting else lines))
+                shown, stage = lines, (rollout.state, rollout.step)
+                quiet_until = time.monotonic() + QUIET_SECONDS
             _pause()
             rollout = _read_patiently(client, rollout.id)
     except (KeyboardInterrupt, Terminated):
@@ -69,17 +75,16 @@ def _pause() -> None:
     threading.Event().wait(POLL_SECONDS)
 
 
-def progress_text(rollout: Rollout) -> str:
-    """Say in one line where a rollout is, or how it has ended."""
+def _progress(rollout: Rollout) -> list[str]:
+    """Say where a rollout is and what it waits for, or how it has ended."""
     if not rollout.is_active:
-        return printable(f"{rollout.state}: {rollout.summary}")
+        return [printable(f"{rollout.state}: {rollout.summary}")]
+    waiting = [printable(f"  waiting for {rollout.waiting}")] if rollout.waiting else []
     if rollout.state == "confirming":
-        return printable(
-            f"confirming: change {rollout.index} wrote the keys; watching all instances for"
-            f" {rollout.bake}"
-        )
+        watching = f"watching all instances for {printable(rollout.confirm)}"
+        return [f"confirming: change {rollout.index} wrote the keys; {watching}", *waiting]
     doing = f"trying on {names(rollout.instances)}" if rollout.instances else "choosing instances"
-    return f"step {max(rollout.step, 1)} of {len(rollout.steps)}: {doing}"
+    return [f"step {max(rollout.step, 1)} of {len(rollout.steps)}: {doing}", *waiting]
 
 
 def names(instances: Sequence[str]) -> str:
@@ -90,15 +95,15 @@ def names(instances: Sequence[str]) -> str:
 
 def report(rollout: Rollout, output: str) -> None:
     """Print the state of a rollout as the result of a command."""
-    click.echo(as_json(rollout) if output == "json" else progress_text(rollout))
-    if rollout.state == "done" and rollout.index:
+    click.echo(as_json(rollout) if output == "json" else "\n".join(_progress(rollout)))
+    if rollout.state in {"done", "unconfirmed"} and rollout.index:
         say(f"to undo this, run: kvorum revert {rollout.index}")
 
 
 def finish(rollout: Rollout, output: str) -> None:
-    """Print the state of a rollout, and fail if it was withdrawn or should have been."""
+    """Print the state of a rollout, and fail if it was withdrawn or is unconfirmed."""
     report(rollout, output)
-    leave(WITHDRAWN if rollout.state == "withdrawn" or rollout.failed else 0)
+    leave({"withdrawn": WITHDRAWN, "unconfirmed": UNCONFIRMED}.get(rollout.state, 0))
 
 
 @contextmanager

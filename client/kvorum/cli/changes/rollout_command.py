@@ -8,7 +8,9 @@ from kvorum import Client, Rollout
 from kvorum.cli.changes.following import advised, finish, follow, report
 from kvorum.cli.commands import Group
 from kvorum.cli.console import (
+    UNCONFIRMED,
     columns,
+    leave,
     node_options,
     output_option,
     printable,
@@ -80,10 +82,11 @@ def show(*, number: int, wait: bool, output: str, address: str | None, token: st
 @write_options
 def withdraw(*, number: int, output: str, address: str | None, token: str | None) -> None:
     """End a rollout now. Its instances return to the stored values. If the keys are already
-    written, they are reverted.
+    written, they are reverted. The exit code is 16 if that is impossible.
     """
     with writer(address, token) as client, advised():
-        report(client.withdraw(str(number)), output)
+        report(ended := client.withdraw(str(number)), output)
+    leave(UNCONFIRMED if ended.state == "unconfirmed" else 0)
 
 
 @rollout.command(examples=["812", "812 --reason 'The fix is urgent'"])
@@ -91,7 +94,7 @@ def withdraw(*, number: int, output: str, address: str | None, token: str | None
 @output_option
 @write_options
 def promote(*, number: int, output: str, address: str | None, token: str | None) -> None:
-    """Skip the remaining steps, and write the keys now. One more bake time follows, in which the
+    """Skip the remaining steps, and write the keys now. The confirm time follows, in which the
     change is reverted if instances fail. During that time, this command ends the rollout as done.
     """
     with writer(address, token) as client, advised():
@@ -111,6 +114,7 @@ def _details(one: Rollout) -> Iterator[str]:
         "By:": ", ".join(filter(None, [one.author, one.actor and f"token ({one.actor[:8]})"])),
         "Reason:": one.purpose,
         "Steps:": one.steps and f"{', '.join(one.steps)}; each for {one.bake}",
+        "Confirm:": one.steps and one.confirm,
         "Chosen:": ", ".join(one.instances),
         "Failed:": ", ".join(one.failed),
     }

@@ -108,9 +108,9 @@ def summary(rollout: Rollout) -> str:
         return "The keys are written. They are reverted if a tenth of a group fails."
     if rollout.state == DONE:
         written = f"{_counted(rollout.count, 'key was', 'keys were')} written."
-        return (
-            f"{reason}. {written}" if reason else written if rollout.count else "No key differed."
-        )
+        if not rollout.count:
+            written = "No stored value has changed." if reason else "No key differed."
+        return f"{reason}. {written}" if reason else written
     if rollout.written:
         fate = "is written, and was not" if rollout.state == UNCONFIRMED else "was"
         return f"{reason}. The change {fate} reverted."
