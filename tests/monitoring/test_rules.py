@@ -18,6 +18,7 @@ DOCS = Path(__file__).parents[2] / "docs"
 DAY = 86_400
 WRITES = "raft_log_write_duration_seconds_bucket"
 WITHDRAWN = "rollout_last_withdrawn_timestamp_seconds"
+UNCONFIRMED = "rollout_last_unconfirmed_timestamp_seconds"
 EXPIRY = "certificate_expiry_timestamp_seconds"
 GONE = "stale"
 
@@ -42,7 +43,9 @@ NODE = {
     "backup_age_seconds": "1200+60x40",
     "backup_interval_seconds": "3600x40",
     "client_processes_rejected": "0x40",
+    "client_processes_unhealthy": "0x40",
     WITHDRAWN: "0x40",
+    UNCONFIRMED: "0x40",
     "config_last_reload_successful": "1x40",
     "commands_failed_total": "0x40",
     "state_differences_total": "0x40",
@@ -144,6 +147,12 @@ CASES: dict[str, tuple[Series, list[str]]] = {
     "a bad value is reverted soon": (each("client_processes_rejected", "0 2x3 0x35"), []),
     "a rollout is withdrawn": (each(WITHDRAWN, "0x4 290x35"), ["RolloutWithdrawn"]),
     "a start after an old withdrawal": (each(WITHDRAWN, "_x20 0 60x20"), []),
+    "a rollout is unconfirmed": (each(UNCONFIRMED, "0x4 290x35"), ["RolloutUnconfirmed"]),
+    "a process stays unhealthy": (
+        {"n2 client_processes_unhealthy": "1x40"},
+        ["InstancesUnhealthy"],
+    ),
+    "a health check flaps": ({"n2 client_processes_unhealthy": "0 1x3 0x35"}, []),
     "a reload is refused": (
         {"n2 config_last_reload_successful": "1 0x39"},
         ['ReloadRefused instance="n2"'],

@@ -47,6 +47,7 @@ def test_a_bad_change_is_withdrawn(new_tab: Callable[..., Tab], api: Api) -> Non
         (rollout,) = api.call("GET", "rollouts?prefix=shop/bad/")["Rollouts"]
         tab.follow("shop/bad/pool_size")
         tab.sees("1 tries a change")
+        tab.sees("group shop/bad/")
         tab.follow(f"Follow rollout {rollout['ID']}")
         fleet.problem = SCRIPT
         tab.sees(f"Withdrawn: {rollout['Instances'][0]} turned unhealthy", "h1")
@@ -82,9 +83,15 @@ def test_following_and_steering(tab: Tab, api: Api) -> None:
         tab.press("Promote: write the keys now")
         press_when_ready(tab, "Promote: finish now")
         tab.sees("Done: 1 key was written.", "h1")
-    assert api.entry("good/size")["Value"] == b"3"
+        assert api.entry("good/size")["Value"] == b"3"
+
+        fleet.roll_out(api, "size", b"4", ["1"], "1h")
+        tab.press("Promote: write the keys now")
+        tab.sees("Waiting for the end of the confirm time.")
+        api.put({"good/size": b"5"})
+        tab.sees("Unconfirmed: someone changed", "h1")
     tab.follow("Rollouts")
-    expect(tab.page.locator(".changes strong")).to_have_text(["Done", "Withdrawn"])
+    expect(tab.page.locator(".changes strong")).to_have_text(["Unconfirmed", "Done", "Withdrawn"])
 
 
 def test_many_instances_and_an_outage(tab: Tab, api: Api) -> None:

@@ -1,6 +1,7 @@
 """Asks who runs what: the applications that use some keys, with their revisions."""
 
 from dataclasses import dataclass
+from typing import Any
 
 from kvorum.connection import Request
 from kvorum.errors import ClientError
@@ -10,17 +11,21 @@ from kvorum.paths import key_bytes
 
 @dataclass(frozen=True, slots=True)
 class Instance:
-    """All processes with one name. The texts come from these processes, so don't trust them.
+    """All processes with one name in one group. They supply the texts, so don't trust these.
 
     :ivar state: the worst state among the processes: ``lost``, ``rejected``, ``behind`` or
         ``current``. A client that only waits for changes has the state ``fetched``. Its name is its
         address and the accessor of its token.
     :ivar index: the revision that the worst process uses; 0 if there is none, or if it is hidden.
-    :ivar reason: the key and the rule of a rejection; otherwise empty.
+    :ivar reason: the key and the rule of a rejection, or why the health check fails.
     :ivar source: from where the worst process has its settings: ``cluster``, ``history`` or
         ``copy``.
     :ivar unknown: keys that a process has no use for.
     :ivar note: a sentence that says what the processes do, if their states differ; otherwise empty.
+    :ivar healthy: False if a process is lost, or if its health check fails.
+    :ivar group: the name of its group; empty if it is hidden.
+    :ivar crash: how a lost process has ended, if it could still report this.
+    :ivar opted_out: whether rollouts neither choose nor count the instance.
     """
 
     name: str
@@ -31,6 +36,10 @@ class Instance:
     source: str
     unknown: list[str]
     note: str
+    healthy: bool = True
+    group: str = ""
+    crash: str = ""
+    opted_out: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,9 +74,14 @@ class Clients(Base):
         if response.status_code != 200:
             raise self._node.refused(request, response)
         found = self._node.json(response, dict)
-        names = "Name", "State", "Index", "Reason", "Processes", "Source", "Unknown", "Note"
         try:
-            clients = [Instance(*(one[name] for name in names)) for one in found["Clients"]]
+            clients = list(map(_instance, found["Clients"]))
             return Instances(found["Index"], found["Summary"], found["Unreachable"], clients)
         except (KeyError, TypeError) as error:
             raise ClientError("the node sent a list of clients that can't be read") from error
+
+
+def _instance(row: Any) -> Instance:
+    names = "Name", "State", "Index", "Reason", "Processes", "Source", "Unknown", "Note", "Healthy"
+    newer = {"Group": "", "Crash": "", "OptedOut": False}  # release 1.1 lacks these
+    return Instance(*((newer | row)[name] for name in (*names, *newer)))

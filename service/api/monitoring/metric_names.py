@@ -145,7 +145,8 @@ METRICS = {
     ),
     "client_processes_behind": (GAUGE, "Such processes that use another revision."),
     "client_processes_rejected": (GAUGE, "Such processes that have rejected the last revision."),
-    "client_processes_lost": (GAUGE, "Such processes that fell silent without a goodbye."),
+    "client_processes_lost": (GAUGE, "Such processes that crashed, or fell silent."),
+    "client_processes_unhealthy": (GAUGE, "Such processes that run, but fail their health check."),
     "client_reports_refused_total": (COUNTER, "Reports for which this node had no room."),
     "rollouts_active": (GAUGE, "The rollouts that are trying or confirming a change."),
     "rollout_last_withdrawn_timestamp_seconds": (

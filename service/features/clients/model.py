@@ -108,8 +108,8 @@ class Report(msgspec.Struct, rename="pascal", omit_defaults=True, gc=False):
 
     @property
     def group_name(self) -> str:
-        """The group, for people."""
-        return self.group or ", ".join(self.prefixes)
+        """The group, for the texts of a rollout. Their readers must not learn of other prefixes."""
+        return self.group or (self.prefixes[0] if len(self.prefixes) == 1 else self.name)
 
     @property
     def instance_id(self) -> bytes:

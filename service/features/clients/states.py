@@ -13,6 +13,8 @@ from service.features.history import past
 STATES = LOST, REJECTED, BEHIND, CURRENT = "lost", "rejected", "behind", "current"
 """The states of a process, the worst one first."""
 FETCHED = "fetched"
+UNHEALTHY = "unhealthy"
+"""Not a state: the health check of a running process can fail in each state."""
 
 _ENTRIES = msgspec.msgpack.Decoder(list[Entry])
 

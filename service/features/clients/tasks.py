@@ -21,7 +21,7 @@ from service.features.clients.model import (
     Store,
     Survey,
 )
-from service.features.clients.states import STATES, Revisions, View, ranges_of
+from service.features.clients.states import LOST, STATES, UNHEALTHY, Revisions, View, ranges_of
 from service.features.clients.table import GOODBYES_MAX, SHARDS, Table
 from service.features.history import rows
 from service.store.disk import engine
@@ -77,7 +77,8 @@ class Clients:
 
     def numbers(self) -> dict[str, float]:
         """Values for ``/metrics``, as of the last sweep."""
-        states = {f"client_processes_{state}": float(self._states[state]) for state in STATES}
+        names = *STATES, UNHEALTHY
+        states = {f"client_processes_{name}": float(self._states[name]) for name in names}
         return states | {"client_reports_refused_total": self._refused}
 
     async def store(self, request: Store) -> list[bool]:
@@ -174,7 +175,9 @@ def _count(
     revisions = Revisions(connection, cluster)
     distinct = {one.report.prefixes for one in processes}
     last = {prefixes: revisions.of(ranges_of(prefixes)) for prefixes in distinct}
-    return Counter(
-        revisions.state(one.report, heard - one.heard_at, last[one.report.prefixes])
-        for one in processes
-    )
+    counts: Counter[str] = Counter()
+    for one in processes:
+        state = revisions.state(one.report, heard - one.heard_at, last[one.report.prefixes])
+        counts[state] += 1
+        counts[UNHEALTHY] += one.report.is_failing and state != LOST
+    return counts

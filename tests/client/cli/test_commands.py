@@ -257,7 +257,7 @@ def test_the_module_can_be_run(node: Any, spawn: Spawn) -> None:
 def test_clients_explains_a_mixed_instance(node: Any, kvorum: Run) -> None:
     """The note replaces the reason, and the hint begins at the revision in use."""
     one = {"Name": "a", "State": "lost", "Index": 9, "Reason": "x is missing", "Processes": 2}
-    one |= {"Source": "cluster", "Unknown": [], "Note": "1 of 2 processes lost"}
+    one |= {"Source": "cluster", "Unknown": [], "Note": "1 of 2 processes lost", "Healthy": False}
     node.documents["/v1/clients"] = {
         "Index": 12,
         "Summary": "",
@@ -270,3 +270,7 @@ def test_clients_explains_a_mixed_instance(node: Any, kvorum: Run) -> None:
     one |= {"Reason": "", "Note": ""}
     ran = kvorum("clients", "app/")
     assert (ran.out.endswith(b"2  -\n"), ran.err) == (True, "")
+    one |= {"State": "current", "Reason": "no pool", "Group": "web", "OptedOut": True}
+    ran = kvorum("clients", "app/")
+    assert b"a web unhealthy 9 2 no pool; takes no part" in b" ".join(ran.out.split())
+    assert not ran.err

@@ -20,13 +20,14 @@ def clients(*, prefix: str, output: str, address: str | None, token: str | None)
     """Show who runs what: the instances that use keys with PREFIX, and the revision of each.
 
     \b
-    current   uses the last revision of its own prefixes
-    behind    uses another revision
-    rejected  has refused the last revision, and keeps an earlier one
-    lost      has been silent for 30 seconds, without a goodbye
-    fetched   waits for changes, but does not report what it does with them
+    current    uses the last revision of its own prefixes
+    behind     uses another revision
+    unhealthy  is current or behind, but its health check fails
+    rejected   has refused the last revision, and keeps an earlier one
+    lost       has crashed, or has been silent for 30 seconds without a goodbye
+    fetched    waits for changes, but does not report what it does with them
 
-    All processes with one name are one instance, which shows the state and the revision of its
+    All processes with one name in one group are one instance. It has the state and revision of its
     worst process. A killed process looks alive for 30 seconds. It then stays lost for an hour, even
     if a new process has taken its name.
     """  # noqa: D301 - click needs the control character
@@ -37,9 +38,10 @@ def clients(*, prefix: str, output: str, address: str | None, token: str | None)
     else:
         click.echo(printable(found.summary))
         if found.clients:
-            head = "NAME", "STATE", "REVISION", "PROCESSES", "DETAILS"
+            head = "NAME", "GROUP", "STATE", "REVISION", "PROCESSES", "DETAILS"
             click.echo("\n" + columns([head, *map(_row, found.clients)]))
-        if in_use := [one.index for one in found.clients if one.reason]:
+        stuck = (one for one in found.clients if one.state in {"rejected", "lost"})
+        if in_use := [one.index for one in stuck if one.reason]:
             # The newest revision is rejected, but an earlier change may be the cause.
             since = ["--since", str(min(in_use))] if min(in_use) else []
             command = shlex.join(filter(None, ["kvorum", "log", prefix, *since]))
@@ -51,6 +53,8 @@ def clients(*, prefix: str, output: str, address: str | None, token: str | None)
 def _row(one: Instance) -> tuple[object, ...]:
     unknown = one.unknown and f"unknown keys: {', '.join(one.unknown)}"
     texts = [one.note] if one.note else [one.reason, _SOURCES.get(one.source)]
-    details = "; ".join(text for text in (*texts, unknown) if text)
+    more = one.crash and f"crashed: {one.crash}", one.opted_out and "takes no part in rollouts"
+    details = printable("; ".join(text for text in (*texts, *more, unknown) if text))
     processes = None if one.state == "fetched" else one.processes
-    return printable(one.name), one.state, one.index or None, processes, printable(details)
+    state = "unhealthy" if one.state in {"current", "behind"} and not one.healthy else one.state
+    return printable(one.name), printable(one.group), state, one.index or None, processes, details

@@ -113,6 +113,16 @@ groups:
           summary: "Processes that have rejected their settings from {{ $labels.job }}: {{ $value }}."
           runbook_url: docs/operations.md#instances-reject-their-settings
 
+      - alert: KvorumInstancesUnhealthy
+        expr: |
+          sum by (namespace, job) (kvorum_client_processes_unhealthy) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Processes that use {{ $labels.job }} and fail their health checks: {{ $value }}."
+          runbook_url: docs/operations.md#unhealthy-instances
+
       # The time is part of the replicated state, so a restart does not repeat the alert.
       - alert: KvorumRolloutWithdrawn
         expr: |
@@ -122,6 +132,15 @@ groups:
         annotations:
           summary: A rollout in {{ $labels.job }} was withdrawn.
           runbook_url: docs/operations.md#a-withdrawn-rollout
+
+      - alert: KvorumRolloutUnconfirmed
+        expr: |
+          time() - max by (namespace, job) (kvorum_rollout_last_unconfirmed_timestamp_seconds > 0) < 15 * 60
+        labels:
+          severity: warning
+        annotations:
+          summary: A rollout in {{ $labels.job }} has written its keys, but is unconfirmed.
+          runbook_url: docs/operations.md#an-unconfirmed-rollout
 
       - alert: KvorumReloadRefused
         expr: |

@@ -32,6 +32,7 @@ from service.features.clients.states import (
     LOST,
     REJECTED,
     STATES,
+    UNHEALTHY,
     Revisions,
     Seen,
     View,
@@ -43,13 +44,11 @@ from service.ipc.client import AgentClient
 PAUSE_SECONDS = 0.1
 """The pause between two surveys. It limits the work that requests can cause in the agents."""
 
-_UNHEALTHY = "unhealthy"
-
 blueprint = Blueprint("listing", __name__)
 
 
 class Instance(msgspec.Struct, rename="pascal"):
-    """All processes with one name, or a client that only waits for changes.
+    """All processes with one name in one group, or a client that only waits for changes.
 
     :param name: text from the client. For the state fetched: the address and the token's accessor.
     :param state: the worst state among the processes.
@@ -62,6 +61,9 @@ class Instance(msgspec.Struct, rename="pascal"):
     :param healthy: False if a process is lost, or if its health check fails.
     :param checked: whether a process has a health check.
     :param rollout: the id of the rollout whose candidate a process runs; empty for none.
+    :param group: text from the client, or else its prefixes; empty if it is hidden.
+    :param crash: how a lost process has ended, if it could still report this; text from the client.
+    :param opted_out: whether rollouts neither choose nor count the instance.
     """
 
     name: str
@@ -75,6 +77,9 @@ class Instance(msgspec.Struct, rename="pascal"):
     healthy: bool = True
     checked: bool = False
     rollout: str = ""
+    group: str = ""
+    crash: str = ""
+    opted_out: bool = False
 
 
 class Instances(TypedDict):
@@ -167,12 +172,12 @@ class _Listing:
 
     def document(self, view: View) -> Instances:
         scope_of = cache(self._scope)
-        by_name: dict[str, list[Instance]] = defaultdict(list)
+        by_id: dict[bytes, list[Instance]] = defaultdict(list)
         for seen in view.processes.values():
             report = seen.process.report
             if not report.goodbye and (scope := scope_of(report.prefixes)):
-                by_name[report.name].append(self._process(seen, scope))
-        instances = sorted(map(_joined, by_name.values()), key=_worst_first)
+                by_id[report.instance_id].append(self._process(seen, scope))
+        instances = sorted(map(_joined, by_id.values()), key=_worst_first)
         instances += self._fetchers(view.fetchers)
         index = self._revisions.of([self._keys])
         return {
@@ -201,6 +206,7 @@ class _Listing:
             report.name,
             healthy=state != LOST and not report.is_failing,
             checked=report.check is not None,
+            opted_out=not report.rollouts,
         )
         if not scope.is_whole:
             if not self._revisions.is_reached(report, scope.revision):
@@ -212,6 +218,7 @@ class _Listing:
             reason = str(report.rejected)
         trial = report.trial if state != LOST else None
         rollout = trial.rollout if trial and not trial.rejected else ""
+        shown = partial(shown, group=report.group or ", ".join(report.prefixes), crash=report.crash)
         return shown(state, report.index, reason, 1, report.source, report.unknown, rollout=rollout)
 
     def _fetchers(self, fetchers: list[Fetcher]) -> Iterator[Instance]:
@@ -226,8 +233,8 @@ class _Listing:
         return (Instance(name, FETCHED, index) for name, index in sorted(indexes.items()))
 
 
-def _worst_first(instance: Instance) -> tuple[int, str, int]:
-    return STATES.index(instance.state), instance.name, instance.index
+def _worst_first(one: Instance) -> tuple[int, bool, str, str, int]:
+    return STATES.index(one.state), one.healthy, one.group, one.name, one.index
 
 
 def _joined(processes: list[Instance]) -> Instance:
@@ -243,6 +250,8 @@ def _joined(processes: list[Instance]) -> Instance:
         healthy=all(one.healthy for one in processes),
         checked=any(one.checked for one in processes),
         rollout=max(one.rollout for one in processes),
+        crash=max(one.crash for one in processes),
+        opted_out=all(one.opted_out for one in processes),
     )
 
 
@@ -262,6 +271,12 @@ def _note(processes: list[Instance]) -> str:
 
     :param processes: the worst one first.
     """
+    processes = [
+        msgspec.structs.replace(one, state=UNHEALTHY)
+        if one.state in (BEHIND, CURRENT) and not one.healthy
+        else one
+        for one in processes
+    ]
     counts = Counter(one.state for one in processes)
     if len(counts) == 1:
         return ""
@@ -274,8 +289,8 @@ def _note(processes: list[Instance]) -> str:
             verb = "is " if count == 1 else "are "
         reason = next((one.reason for one in processes if one.state == state and one.reason), "")
         what = "rejected it" if state == REJECTED else verb + state
-        why = f": {reason}" if state == REJECTED else f" (had rejected it: {reason})"
-        parts.append(f"{who} {what}{why if reason and state in (REJECTED, LOST) else ''}")
+        why = f" (had rejected it: {reason})" if state == LOST else f": {reason}"
+        parts.append(f"{who} {what}{why if reason else ''}")
     return "; ".join(parts)
 
 
@@ -290,9 +305,9 @@ def _summary(instances: list[Instance], index: int, unreachable: list[str]) -> s
         why = "".join(f": {reason}" for reason, _ in reasons.most_common(1))
         more = " (and other reasons)" if len(reasons) > 1 else ""
         parts.append(f"{states[REJECTED]} rejected it{why}{more}")
-    states[_UNHEALTHY] = sum(not one.healthy and one.state != LOST for one in instances)
+    states[UNHEALTHY] = sum(not one.healthy and one.state != LOST for one in instances)
     for state, one, several in (
-        (_UNHEALTHY, "is unhealthy", "are unhealthy"),
+        (UNHEALTHY, "is unhealthy", "are unhealthy"),
         (BEHIND, "is behind", "are behind"),
         (LOST, "is lost", "are lost"),
         (FETCHED, "client fetches without reporting", "clients fetch without reporting"),

@@ -45,6 +45,24 @@ def test_an_instance_has_the_worst_state_of_its_processes(agents: Agents) -> Non
     assert agents.nodes[1].clients.numbers()["client_processes_rejected"] == 1
 
 
+def test_one_name_in_several_groups_is_several_instances(agents: Agents) -> None:
+    """Each shows its own crash, health and opt-out. A dead process does not count as unhealthy."""
+    same: dict[str, Any] = {"Name": "a", "Index": agents.put("app/a")}
+    failing = {"Failing": True, "Problem": "no pool"}
+    agents.report("1", **same, Rollouts=False)
+    agents.report("2", **same, Group="web")
+    agents.report("3", **same, Group="web", Check=failing)
+    agents.report("4", **same, Group="job", Check=failing, Crash="exit code 3")
+    names = "Group", "State", "Crash", "OptedOut", "Note"
+    assert [tuple(map(one.get, names)) for one in agents.listed()["Clients"]] == [
+        ("job", "lost", "exit code 3", False, ""),
+        ("web", "current", "", False, "1 of 2 processes unhealthy: no pool; the other is current"),
+        ("app/", "current", "", True, ""),
+    ]
+    agents.wait(5)
+    assert agents.nodes[0].clients.numbers()["client_processes_unhealthy"] == 1
+
+
 def test_a_process_is_compared_with_its_own_prefixes(agents: Agents) -> None:
     """An index from another cluster is never current."""
     index = agents.put("app/a")
@@ -91,7 +109,7 @@ def test_a_token_learns_nothing_of_hidden_prefixes(guarded: Agents, acl: Keeper)
     assert before.headers["X-Consul-Results-Filtered-By-ACLs"] == "true"
     guarded.token = reader
     (one,) = guarded.listed()["Clients"]
-    assert tuple(one.values()) == ("a", "current", index, "", 1, "", [], "", True, False, "")
+    assert list(filter(None, one.values())) == ["a", "current", index, 1, True]
     for query in ("prefix=", "prefix=secret/", "key=secret/a"):
         assert guarded.call("GET", f"/v1/clients?{query}")[0] == 403
     status, problem = guarded.send("b", **both)

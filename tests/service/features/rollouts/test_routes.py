@@ -215,19 +215,19 @@ def test_the_list_of_clients_shows_health_and_rollout(fleet: Fleet) -> None:
     fleet.live(2)
     listed = fleet.listed()
     assert [(one["Healthy"], one["Rollout"], one["Reason"]) for one in listed["Clients"]] == [
-        (True, id_, ""),
         (False, "", "no pool"),
+        (True, id_, ""),
     ]
     assert listed["Summary"].endswith("; 1 is unhealthy")
     assert fleet.report_of(other)["Next"] == 1
 
 
 def test_an_alert_withdraws_the_other_rollouts_if_one_is_too_late(fleet: Fleet) -> None:
-    """The first one can't be reverted, because someone has written below its prefix."""
+    """The first one can't be reverted, because someone has written its key."""
     fleet.start("web-1")
     fleet.until(fleet.begin(keys={"app/a/x": b"1"}, Prefix="app/a/"), "confirming")
     second = fleet.begin(keys={"app/b/x": b"1"}, Prefix="app/b/")
-    fleet.put("app/a/y")
+    fleet.put("app/a/x")
     status, rollout = fleet.call("POST", "/v1/rollouts/withdraw?prefix=app/")
     assert (status, rollout.get("ID"), fleet.shown(second)["State"]) == (200, second, "withdrawn")
 

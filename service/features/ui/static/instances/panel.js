@@ -112,7 +112,7 @@ function groupView({ members, named }) {
     failed: count("is unhealthy", "are unhealthy"),
     changed: count("tries a change", "try a change"),
     behind: count("is behind", "are behind"),
-    lost: [count("is lost", "are lost"), h("small", " · no report, and no goodbye")],
+    lost: [count("is lost", "are lost"), h("small", " · crashed, or silent without a goodbye")],
     current: count("is current", "are current"),
     fetched: count("client fetches without reporting", "clients fetch without reporting"),
   }[State];
@@ -124,17 +124,21 @@ function groupView({ members, named }) {
       rest > 0 && h("li", h("small", `and ${number(rest)} more`))));
 }
 
-function row({ Name, State, Index, Reason, Processes, Source, Note, Rollout }, withReason) {
+function row(client, withReason) {
+  const { Name, State, Index, Reason, Processes, Source, Note, Rollout, Group, Crash } = client;
   const verb = { lost: "last used", fetched: "fetched", rejected: "keeps" }[State] ?? "uses";
   const details = [
     Index > 0 && `${verb} revision ${number(Index)}`,
     Source === "copy" && "from its copy on disk",
     Processes > 1 && !Note && `${number(Processes)} processes`,
+    client.OptedOut && "takes no part in rollouts",
   ];
   return h("li",
     h("code", untrusted(Name)),
     h("small", details.filter(Boolean).join(", "),
-      Boolean(Rollout) && [", in ", rolloutLink(Rollout)]),
+      Boolean(Rollout) && [", in ", rolloutLink(Rollout)],
+      Boolean(Group) && [" · group ", untrusted(Group)]),
+    Boolean(Crash) && h("small.rule", "crashed: ", untrusted(Crash)),
     Note ? h("small.rule", untrusted(Note))
       : withReason && Boolean(Reason)
         && h("small.rule", State !== "failed" && "rejected: ", untrusted(Reason)));

@@ -13,6 +13,7 @@ export const STATES = {
   confirming: { word: "Confirming", tone: "unknown" },
   done: { word: "Done", tone: "good" },
   withdrawn: { word: "Withdrawn", tone: "bad" },
+  unconfirmed: { word: "Unconfirmed", tone: "warning" },
 };
 
 export const rolloutLink = (id, word = "rollout") =>
@@ -30,4 +31,4 @@ export const activeRollouts = (path) =>
 export const rolloutNotice = ({ ID, Prefix, Purpose }) =>
   notice("warning", ["A change of ", nameOf(pathOfExact(Prefix)), " is being rolled out"],
     Boolean(Purpose) && ["“", untrusted(Purpose), "”"],
-    h("p", "A write in that folder ends the rollout. ", rolloutLink(ID, "Follow rollout")));
+    h("p", "A write of one of its keys ends the rollout. ", rolloutLink(ID, "Follow rollout")));

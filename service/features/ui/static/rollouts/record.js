@@ -27,12 +27,16 @@ export function endingOf({ Reason }) {
 }
 
 /** The instance whose failure has ended a step, or undefined. The reason speaks of it. */
-export const culpritOf = ({ Failed, Index }) => (Index === 0 ? Failed[0] : undefined);
+export const culpritOf = ({ Failed, Index }) =>
+  (Index === 0 && Failed.length === 1 ? Failed[0] : undefined);
 
-/** The bake time in ms. The API writes it as "2m0s". */
-export const bakeMs = ({ Bake }) =>
-  [...Bake.matchAll(/([\d.]+)(ms|h|m|s)/g)]
+/** Convert a duration such as "2m0s". */
+export const toMs = (text) =>
+  [...text.matchAll(/([\d.]+)(ms|h|m|s)/g)]
     .reduce((sum, [, amount, unit]) => sum + amount * UNIT_MS[unit], 0);
+
+/** The time for which the present stage watches its instances. */
+export const watchMs = ({ Index, Bake, Confirm = Bake }) => toMs(Index > 0 ? Confirm : Bake);
 
 /** A rollout. Its field `nowMs` is the node's time, because the browser's clock may be wrong. */
 export async function readRollout(id, withKeys = false) {

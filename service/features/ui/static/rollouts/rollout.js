@@ -14,7 +14,7 @@ import { facts, pageHead } from "../parts/layout.js";
 import { failure, notice } from "../parts/notice.js";
 import { STATES, prefixLink } from "./parts.js";
 import {
-  bakeMs, culpritOf, endRollout, endingOf, isActive, readRollout, rolloutsHref,
+  culpritOf, endRollout, endingOf, isActive, readRollout, rolloutsHref, toMs,
 } from "./record.js";
 import { track } from "./track.js";
 
@@ -123,7 +123,7 @@ class LiveRollout {
 function wordsOf(rollout) {
   const { State, Summary, Reason, Promoted, Steps } = rollout;
   if (State === "trying") {
-    return { title: untrusted(Summary), lead: "If one fails, the change is withdrawn by itself." };
+    return { title: untrusted(Summary), lead: "A change that fails is withdrawn by itself." };
   }
   if (State === "confirming") {
     const [title, ...rest] = Summary.split(/(?<=\.) /);
@@ -137,8 +137,9 @@ function wordsOf(rollout) {
     return { title: [h("span.good", "Done: "), outcome], lead };
   }
   const { cause, detail } = endingOf(rollout);
+  const { word, tone } = STATES[State];
   return {
-    title: [h("span.bad", "Withdrawn: "), untrusted(cause), "."],
+    title: [h(`span.${tone}`, `${word}: `), untrusted(cause), "."],
     lead: outcome,
     detail: !culpritOf(rollout) && detail,
   };
@@ -150,6 +151,7 @@ function head(rollout, buttons) {
   return [
     h("p.origin", all, ` › ${rollout.ID} in `, prefixLink(rollout)),
     pageHead(title, lead, ...buttons),
+    Boolean(rollout.Waiting) && h("p.detail", "Waiting for ", untrusted(rollout.Waiting), "."),
     detail && h("p.detail", "Reason: ", untrusted(detail)),
   ];
 }
@@ -171,7 +173,8 @@ function factsOf(rollout) {
       when({ Time: Started }, "medium"), Author && [" by ", untrusted(Author)], token(Actor),
     ],
     ...(Ended && { Ended: [when({ Time: Ended }, "medium"), token(endingOf(rollout).token)] }),
-    "Bake time": period(bakeMs(rollout) / 1000),
+    "Bake time": period(toMs(rollout.Bake) / 1000),
+    "Confirm time": period(toMs(rollout.Confirm ?? rollout.Bake) / 1000),
     Keys: Index > 0 ? ["written in ", written] : `${Ended ? "never" : "not yet"} written`,
   });
 }

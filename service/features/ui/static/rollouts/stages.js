@@ -6,7 +6,9 @@
 //   share      the part of the bake time that has passed, from 0 to 1
 //   instances  those that get the change in this stage, as `{ Name, State, Reason }`
 
-import { bakeMs, culpritOf, endingOf, isActive } from "./record.js";
+import { culpritOf, endingOf, isActive, watchMs } from "./record.js";
+
+const PROMOTED = "it was promoted by hand";
 
 /** `clients` are those of /v1/clients, or null. Only an active rollout uses them. */
 export function stagesOf(rollout, clients) {
@@ -26,7 +28,7 @@ export function stagesOf(rollout, clients) {
     if (place < present && place > lastTried) return "skipped";
     if (place < present) return place === lastTried && rollout.Promoted ? "cut" : "passed";
     if (place > present) return isActive(rollout) ? "ahead" : "unreached";
-    if (rollout.State === "done") return rollout.Reason ? "cut" : "passed";
+    if (rollout.State === "done") return rollout.Reason === PROMOTED ? "cut" : "passed";
     return isActive(rollout) ? "running" : "stopped";
   }
 
@@ -46,7 +48,7 @@ const sizeOf = (step, total) =>
 export const stageMs = ({ StepStarted, Ended, nowMs }) =>
   Math.max(0, (Date.parse(Ended) || nowMs) - Date.parse(StepStarted)) || 0;
 
-const bakedShare = (rollout) => Math.min(1, stageMs(rollout) / bakeMs(rollout)) || 0;
+const bakedShare = (rollout) => Math.min(1, stageMs(rollout) / watchMs(rollout)) || 0;
 
 /** The chosen instances in the order of their choice, then the others. Some have no known name. */
 function instancesOf(rollout, clients) {

@@ -4,7 +4,7 @@ import { untrusted } from "../history/parts.js";
 import { instanceMarks, stateMark } from "../instances/marks.js";
 import { h, svg } from "../lib/dom.js";
 import { counted, duration, number } from "../lib/words.js";
-import { bakeMs, isActive } from "./record.js";
+import { isActive, watchMs } from "./record.js";
 import { stageMs, stagesOf } from "./stages.js";
 
 const NAMES_MAX = 3;
@@ -41,12 +41,13 @@ function progress(phase, share) {
 }
 
 function phaseWords(rollout, phase) {
-  const leftMs = bakeMs(rollout) - stageMs(rollout);
+  const leftMs = watchMs(rollout) - stageMs(rollout);
   const seconds = (ms) => duration(Math.max(1, Math.round(ms / 1000)) * 1000);
+  const written = rollout.State === "unconfirmed" ? "Unconfirmed" : "Reverted";
   return {
     passed: "Passed",
     running: leftMs > 0 ? `Baking, about ${seconds(leftMs)} left` : "Waiting for health reports",
-    stopped: `${rollout.Index > 0 ? "Reverted" : "Withdrawn"} after ${seconds(stageMs(rollout))}`,
+    stopped: `${rollout.Index > 0 ? written : "Withdrawn"} after ${seconds(stageMs(rollout))}`,
     cut: "Ended early",
     ahead: "Not yet",
     unreached: "Never reached",
