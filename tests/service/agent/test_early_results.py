@@ -212,11 +212,13 @@ def test_what_is_told_is_what_happens(log: list[Command | None], step: int) -> N
     with TemporaryDirectory(dir=MEMORY if MEMORY.is_dir() else None) as directory:
         leader = Leader(Path(directory))
         for begin in range(0, len(log), step):
-            batch = log[begin : begin + step]
+            batch, restores = log[begin : begin + step], False
             for command, (told, answer) in zip(batch, leader.commit(batch), strict=True):
+                restores |= isinstance(command, RestoreCommit)
                 certain = isinstance(command, KvDeleteTree) or (
                     isinstance(command, KvPut | KvDelete) and command.cas is None
                 )
+                certain &= not restores  # a restore can change the indexes of later entries
                 assert (told is not None) is certain or isinstance(command, Permitted), command
                 if told is not None:
                     assert results.decode(told) == msgspec.structs.replace(
