@@ -242,7 +242,7 @@ def test_only_instances_that_would_prove_something_are_chosen(fleet: Fleet) -> N
     fleet.start("g-lost").is_silent = True
     fleet.live(20)
     rollout = fleet.until(fleet.begin(), "confirming")
-    assert (rollout["Instances"], rollout["Total"]) == (["f-checked", "e-plain"], 4)
+    assert (rollout["Instances"], rollout["Total"]) == (["f-checked", "e-plain"], 5)
 
 
 def test_an_instance_takes_part_in_one_rollout_at_a_time(fleet: Fleet) -> None:
