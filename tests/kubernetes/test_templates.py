@@ -123,6 +123,25 @@ def test_existing_secrets() -> None:
     assert "secrets" not in json.dumps([objects[key] for key in objects if key.startswith("Role")])
 
 
+def test_https_only_leaves_no_use_of_plain_http() -> None:
+    """Only the unused setting ``api_bind`` still names the port. Jobs don't get the nodes' key."""
+    objects = render("httpsOnly=true,monitoring.serviceMonitor=true,networkPolicy.enabled=true")
+    text = json.dumps(objects).replace("0.0.0.0:8500", "")
+    assert [word for word in ("8500", '"http"', '"HTTP"', "http:") if word in text] == []
+    assert {"name": "KVORUM_API_HTTP", "value": "false"} in pod_of(objects)["containers"][0]["env"]
+    for pod in (pod_of(objects, "Job/kvorum-prepare"), objects["Pod/kvorum-test"]["spec"]):
+        assert [one["key"] for one in pod["volumes"][0]["secret"]["items"]] == ["ca.crt"]
+
+
+def test_the_network_policy_admits_jobs_to_the_api_but_not_among_the_peers() -> None:
+    """An empty list of sources would admit everybody."""
+    objects = render("networkPolicy.enabled=true,networkPolicy.clients=null")
+    peers, api = objects["NetworkPolicy/kvorum"]["spec"]["ingress"]
+    job = objects["Job/kvorum-prepare"]["spec"]["template"]["metadata"]["labels"]
+    assert peers["from"] == [{"podSelector": objects["StatefulSet/kvorum"]["spec"]["selector"]}]
+    assert api["from"] == [{"podSelector": {"matchLabels": job}}]
+
+
 def test_cert_manager() -> None:
     """The fields are those of ``CertificateSpec`` in the API cert-manager.io/v1."""
     objects = render("tls.issuerRef.kind=ClusterIssuer,tls.issuerRef.name=internal")

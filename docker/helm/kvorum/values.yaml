@@ -30,6 +30,14 @@ tls:
   days: 90 # the lifetime of a certificate; it is renewed when a third remains
   schedule: "17 3 * * *" # when the CronJob checks the certificate
 
+# Closes port 8500. Clients, Jobs, probes and Prometheus then use HTTPS at port 8501.
+httpsOnly: false
+
+# Lets only the nodes reach the port for peers, and only the chart's Jobs and `clients` reach the API.
+networkPolicy:
+  enabled: false
+  clients: [{podSelector: {}}] # as `from` in a NetworkPolicy; by default all pods of this namespace
+
 backup:
   to: "" # s3://bucket/prefix; empty: no backups
   every: 1h

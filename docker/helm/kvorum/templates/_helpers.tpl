@@ -41,6 +41,10 @@
 - {{ $name }}.{{ .Release.Namespace }}.svc
 {{- end -}}
 
+{{/* How the chart itself reaches the API. The scheme is also the name of the port. */}}
+{{- define "kvorum.scheme" }}{{ if .Values.httpsOnly }}https{{ else }}http{{ end }}{{ end -}}
+{{- define "kvorum.port" }}{{ if .Values.httpsOnly }}8501{{ else }}8500{{ end }}{{ end -}}
+
 {{- define "kvorum.labels" -}}
 app.kubernetes.io/name: kvorum
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
@@ -127,11 +131,23 @@ resources:
   limits: {memory: 256Mi}
 {{- end -}}
 
-{{/* The variables with which a command reaches the Service. Argo CD may create your Secret after the hook. */}}
-{{- define "kvorum.clientVariables" -}}
-- name: KVORUM_HTTP_ADDR
-  value: {{ include "kvorum.name" . }}:8500
-- name: KVORUM_HTTP_TOKEN
-  valueFrom:
-    secretKeyRef: {name: {{ include "kvorum.tokenSecret" . | quote }}, key: token, optional: true}
+{{/* How a container reaches the Service. Argo CD may create your Secret after the hook. */}}
+{{- define "kvorum.client" -}}
+env:
+  - name: KVORUM_HTTP_ADDR
+    value: {{ include "kvorum.scheme" . }}://{{ include "kvorum.name" . }}:{{ include "kvorum.port" . }}
+  - name: KVORUM_HTTP_TOKEN
+    valueFrom:
+      secretKeyRef: {name: {{ include "kvorum.tokenSecret" . | quote }}, key: token, optional: true}
+  {{- if .Values.httpsOnly }}
+  - {name: KVORUM_CACERT, value: /secrets/trust/ca.crt}
+  {{- end }}
+volumeMounts:
+  - {name: trust, mountPath: /secrets/trust, readOnly: true}
+{{- end -}}
+
+{{/* The volume for such a container, without the nodes' key. The first hook starts before the Secret exists. */}}
+{{- define "kvorum.clientVolume" -}}
+- name: trust
+  secret: {secretName: {{ include "kvorum.tlsSecret" . | quote }}, items: [{key: ca.crt, path: ca.crt}], optional: true}
 {{- end -}}

@@ -85,9 +85,6 @@ spec:
             {{- end }}
           volumeMounts:
             - {name: tmp, mountPath: /tmp}
-      volumes:
-        - name: tmp
-          emptyDir: {medium: Memory}
       {{- end }}
       containers:
         - name: members
@@ -100,5 +97,8 @@ spec:
             {{- range $setting, $_ := include "kvorum.settings" . | fromJson }}
             - {{ print "--setting=" $setting | quote }}
             {{- end }}
-          env:
-            {{- include "kvorum.clientVariables" . | nindent 12 }}
+          {{- include "kvorum.client" . | nindent 10 }}
+      volumes:
+        {{- include "kvorum.clientVolume" . | nindent 8 }}
+        - name: tmp
+          emptyDir: {medium: Memory}

@@ -12,7 +12,13 @@ spec:
       {{- include "kvorum.labels" . | nindent 6 }}
       app.kubernetes.io/component: peers
   endpoints:
-    - port: http
+    - port: {{ include "kvorum.scheme" . }}
+      {{- if .Values.httpsOnly }}
+      scheme: https
+      tlsConfig:
+        serverName: {{ include "kvorum.name" . }}
+        ca: {secret: {name: {{ include "kvorum.tlsSecret" . | quote }}, key: ca.crt}}
+      {{- end }}
       interval: 15s
       relabelings:
         - {action: replace, targetLabel: job, replacement: {{ include "kvorum.name" . }}}

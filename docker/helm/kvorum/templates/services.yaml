@@ -7,7 +7,9 @@ spec:
   selector:
     {{- include "kvorum.selector" . | nindent 4 }}
   ports:
+    {{- if not .Values.httpsOnly }}
     - {name: http, port: 8500, targetPort: http}
+    {{- end }}
     - {name: https, port: 8501, targetPort: https}
 ---
 # For the nodes, for Prometheus and for stale reads: all pods, because none is ready without a quorum.
@@ -22,5 +24,28 @@ spec:
   selector:
     {{- include "kvorum.selector" . | nindent 4 }}
   ports:
+    {{- if not .Values.httpsOnly }}
     - {name: http, port: 8500, targetPort: http}
+    {{- end }}
+    - {name: https, port: 8501, targetPort: https}
     - {name: peers, port: 8300, targetPort: peers}
+{{- if (.Values.networkPolicy).enabled }}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  {{- include "kvorum.metadata" (list . "") | nindent 2 }}
+spec:
+  podSelector: {matchLabels: {{ include "kvorum.selector" . | fromYaml | toJson }}}
+  policyTypes: [Ingress]
+  ingress:
+    - ports: [{port: 8300}]
+      from:
+        - podSelector: {matchLabels: {{ include "kvorum.selector" . | fromYaml | toJson }}}
+    - ports: [{{ if not .Values.httpsOnly }}{port: 8500}, {{ end }}{port: 8501}]
+      from:
+        - podSelector: {matchLabels: {{ include "kvorum.labels" . | fromYaml | toJson }}}
+        {{- range .Values.networkPolicy.clients }}
+        - {{ toJson . }}
+        {{- end }}
+{{- end }}

@@ -1,4 +1,5 @@
 {{- $name := include "kvorum.name" . }}
+{{- $scheme := include "kvorum.scheme" . }}
 {{- $fixed := dict
   "name" "$(POD_NAME)"
   "data_dir" "/data"
@@ -85,7 +86,9 @@ spec:
           args: [server]
           resources: {{ toJson .Values.resources }}
           ports:
+            {{- if not .Values.httpsOnly }}
             - {name: http, containerPort: 8500}
+            {{- end }}
             - {name: https, containerPort: 8501}
             - {name: peers, containerPort: 8300}
           env:
@@ -99,6 +102,12 @@ spec:
             # For commands in `kubectl exec`, which could read this file anyway.
             - name: KVORUM_HTTP_TOKEN_FILE
               value: /secrets/token/token
+            {{- if .Values.httpsOnly }}
+            - {name: KVORUM_HTTP_ADDR, value: "https://127.0.0.1:8501"}
+            - {name: KVORUM_CACERT, value: /secrets/tls/ca.crt}
+            - {name: KVORUM_TLS_SERVER_NAME, value: {{ $name }}}
+            - {name: KVORUM_API_HTTP, value: "false"}
+            {{- end }}
             {{- range $setting, $value := merge $fixed (include "kvorum.settings" . | fromJson) }}
             - name: KVORUM_{{ upper $setting }}
               value: {{ include "kvorum.text" $value | quote }}
@@ -111,18 +120,18 @@ spec:
           {{- end }}
           # A node verifies its data at the start, which can take minutes.
           startupProbe:
-            httpGet: {path: /livez, port: http}
+            httpGet: {path: /livez, port: {{ $scheme }}, scheme: {{ upper $scheme }}}
             periodSeconds: 2
             timeoutSeconds: 5
             failureThreshold: 300
           # With /readyz here, Kubernetes would restart the remaining nodes when the quorum is lost.
           livenessProbe:
-            httpGet: {path: /livez, port: http}
+            httpGet: {path: /livez, port: {{ $scheme }}, scheme: {{ upper $scheme }}}
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
           readinessProbe:
-            httpGet: {path: /readyz, port: http}
+            httpGet: {path: /readyz, port: {{ $scheme }}, scheme: {{ upper $scheme }}}
             periodSeconds: 2
             timeoutSeconds: 3
             failureThreshold: 3

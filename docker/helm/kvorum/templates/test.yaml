@@ -14,5 +14,6 @@ spec:
     - name: check
       {{- include "kvorum.command" . | nindent 6 }}
       args: [check]
-      env:
-        {{- include "kvorum.clientVariables" . | nindent 8 }}
+      {{- include "kvorum.client" . | nindent 6 }}
+  volumes:
+    {{- include "kvorum.clientVolume" . | nindent 4 }}
