@@ -19,7 +19,7 @@ from service.domain.quoting import quote
 from service.store.rows.acl import Everything
 
 _SECOND_NS = 10**9
-_LIFETIME_NS_MIN, _LIFETIME_NS_MAX = 60 * _SECOND_NS, 24 * 3600 * _SECOND_NS
+_LIFETIME_NS_MIN, _LIFETIME_NS_MAX = 60 * _SECOND_NS, 366 * 24 * 3600 * _SECOND_NS
 _UUID = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
 
 

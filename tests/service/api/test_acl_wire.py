@@ -394,3 +394,9 @@ def test_tokens_of_requests_that_are_answered_directly(acl: Keeper, carrier: str
         b"403 Forbidden"
     ] * 2
     assert fast("GET", "/v1/kv/a?token=bad", {}, b"").body == b"ACL not found"
+
+
+@pytest.mark.parametrize(("lifetime", "status"), [("8784h", 200), ("8785h", 500)])
+def test_a_token_can_last_a_year(acl: Keeper, lifetime: str, status: int) -> None:
+    """Also a leap year."""
+    assert acl.put("/v1/acl/token", {"ExpirationTTL": lifetime})[0] == status

@@ -172,7 +172,7 @@ def create_role(
 @_policies
 @_roles
 @click.option(
-    "--ttl", metavar="DURATION", help="For example 24h. Default: the token never expires."
+    "--ttl", metavar="DURATION", help="From 1m to 8784h (a year). Default: it never expires."
 )
 @_description
 @output_option

@@ -11,7 +11,8 @@ import { notice } from "../parts/notice.js";
 import { deleteRecordPage, isBuiltIn, saveRecord } from "./records.js";
 
 const COLUMNS = ["Token", "Policies", "Accessor", "Expires", "Actions"];
-const LIFETIMES = [["", "Never"], ["1h", "In an hour"], ["8h", "In 8 hours"], ["24h", "In a day"]];
+const LIFETIMES = [["", "Never"], ["1h", "In an hour"], ["8h", "In 8 hours"], ["24h", "In a day"],
+  ["720h", "In 30 days"], ["8760h", "In a year"]];
 
 export const tokenName = ({ Description, AccessorID }) => Description || AccessorID.slice(0, 8);
 
