@@ -9,7 +9,7 @@ from functools import partial
 from sqlite3 import Connection
 
 from service.agent.feature_context import FeatureContext
-from service.domain.acl.authorizer import EVERYTHING, Authorizer
+from service.domain.acl.authorizer import Authorizer
 from service.domain.acl.records import ANONYMOUS_ID
 from service.domain.acl.rules import WRITE
 from service.domain.origin import Origin
@@ -114,7 +114,8 @@ class Driver:
         # A process that is known but not in a rollout's audience no longer uses its keys.
         gone = set(common.goodbyes).union(*known.values())
         busy, commands = plan.busy(connection, active), list[RolloutCommand]()
-        level, room = engine.level(connection), self._context.settings.raft_proposal_bytes_max // 2
+        settings = self._context.settings
+        level, room = engine.level(connection), settings.raft_proposal_bytes_max // 2
         for rollout in active:
             recorder = self._recorders[rollout.id]
             keys = rows.candidate(connection, rollout.id) or []
@@ -124,6 +125,8 @@ class Driver:
             decision = recorder.evaluator.evaluate(rollout, snapshot)
             if plan.overwritten(connection, rollout) is not None:
                 decision = Decision(UNCONFIRMED, "someone changed one of its keys")
+            elif not (rollout.written or _may_write(connection, rollout, keys, settings)):
+                decision = Decision(WITHDRAWN, "its token may no longer write the keys")
             if decision is None or decision.state == CONFIRMING:
                 commands += recorder.updates(rollout, level, room)
                 if rollout.state == TRYING:
@@ -150,13 +153,9 @@ class Driver:
     ) -> RolloutCommand:
         """The command after the last stage of a trial."""
         changes = {rollout.prefix + one.name: one.value for one in keys}
-        who = _permissions(connection, rollout.origin.actor, self._context.settings)
-        level, problem = engine.level(connection), ""
-        if who is None or not all(who.may(WRITE, "key", key) for key in changes):
-            problem = "its token may no longer write the keys"
-        elif refusals := checking.check_result(connection, rollout.prefix, changes).refusals:
+        level = engine.level(connection)
+        if refusals := checking.check_result(connection, rollout.prefix, changes).refusals:
             problem = f"the schema now refuses the result: {refusals[0]}"
-        if problem:
             return _end(rollout, Decision(WITHDRAWN, problem), level)
         return WriteRollout(
             rollout.id,
@@ -193,14 +192,17 @@ def _end(rollout: Rollout, decision: Decision, level: int) -> EndRollout:
     return EndRollout(rollout.id, withdraws, reason, failed, expected, origin, confirms)
 
 
-def _permissions(connection: Connection, accessor: str, settings: Settings) -> Authorizer | None:
-    """What a token may do now; None if it has ended."""
+def _may_write(
+    connection: Connection, rollout: Rollout, keys: list[NewValue], settings: Settings
+) -> bool:
+    """Whether the token that has started a rollout may write its keys now."""
     configured = acl_rows.Switch(settings.acl_enabled, settings.acl_default_policy == "deny")
     if not (switch := acl_rows.switch(connection) or configured).enabled:
-        return EVERYTHING
-    found = grants.find_by_accessor(accessor or ANONYMOUS_ID, connection)
+        return True
+    found = grants.find_by_accessor(rollout.origin.actor or ANONYMOUS_ID, connection)
     if found.token is None or 0 < found.token.expires_ns <= time.time_ns():
-        return None
-    return Authorizer(
-        grants.all_rules(settings.datacenter, found), default_allows=not switch.denies
+        return False
+    who = Authorizer(grants.all_rules(settings.datacenter, found), default_allows=not switch.denies)
+    return who.may_on_all(WRITE, rollout.prefix) or all(
+        who.may(WRITE, "key", rollout.prefix + one.name) for one in keys
     )
