@@ -31,6 +31,7 @@ from service.domain.acl.authorizer import EVERYTHING, Authorizer
 from service.domain.acl.rules import WRITE
 from service.errors import BackendError, RequestRejected, StateUnreadable
 from service.settings import Settings
+from service.store.rows.acl import Switch
 
 Outcome = TypeVar("Outcome")
 
@@ -59,16 +60,16 @@ class Permissions:
 
     def configure(self, settings: Settings) -> None:
         """Use new settings."""
-        allows = settings.acl_default_policy == "allow"
-        if (settings.acl_enabled, allows) != (self.enabled, self._resolver.default_allows):
-            self.enabled, self._resolver.default_allows = settings.acl_enabled, allows
+        switch = Switch(settings.acl_enabled, settings.acl_default_policy == "deny")
+        if (switch.enabled, switch) != (self.enabled, self._resolver.switch):
+            self.enabled, self._resolver.switch = switch.enabled, switch
             self._resolver.forget()
             self.epoch += 1
 
     @property
     def default_policy(self) -> str:
         """What happens with requests without a matching rule: ``allow`` or ``deny``."""
-        return "allow" if self._resolver.default_allows else "deny"
+        return "deny" if self._resolver.switch.denies else "allow"
 
     def token(self, environ: Environ) -> str | None:
         """Return the secret of the request's token. Return an empty text if the request has no
@@ -175,17 +176,10 @@ class Permissions:
 
     def _check_management(self, environ: Environ, local: bool) -> None:
         if not (self.enabled or local):
-            self._confirm_that_it_is_off()
+            self._reads.barrier()  # this node may not know yet that access control is on
         who = self.local(environ) if local else self.fresh(environ)
         if not who.may_manage():
             raise denied(WRITE, "acl")
-
-    def _confirm_that_it_is_off(self) -> None:
-        """Read from an up-to-date state whether access control is on. This node may not know yet
-        that it was turned on.
-        """
-        self._reads.barrier()
-        self.enabled = self._resolver.is_on() or self.enabled
 
     def _resolve(self, environ: Environ) -> Authorizer:
         try:

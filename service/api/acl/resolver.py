@@ -56,15 +56,15 @@ class Resolver:
     permissions must include all acknowledged changes, the caller executes a barrier first.
 
     :param settings: contains the datacenter, which doesn't change while the node runs.
-    :ivar default_allows: whether requests without a matching rule are allowed. Call :meth:`forget`
-        after changing it.
+    :ivar switch: whether access control is on and denies by default, as the agent has told this
+        worker. Call :meth:`forget` after changing it.
     :ivar as_of: the last call of :meth:`resolve` returned the permissions as they were at this log
         index. For a token with an expiration time, the value is 0, because the permissions also
         depend on the time.
     """
 
     def __init__(self, state: Reader, settings: Settings) -> None:
-        self.default_allows = settings.acl_default_policy == "allow"
+        self.switch = acl_rows.Switch(settings.acl_enabled, settings.acl_default_policy == "deny")
         self._datacenter = settings.datacenter
         self._state = state
         self._version = (0, 0)
@@ -94,10 +94,12 @@ class Resolver:
         """Remove all cached permissions."""
         self._known.clear()
 
-    def is_on(self) -> bool:
-        """Whether access control is on in the local state."""
+    def lags(self) -> bool:
+        """Whether the switch in the local state is stricter than :attr:`switch`."""
+        if all(self.switch):
+            return False
         found, _ = self._state.tables(acl_rows.switch)
-        return found is not None and found.enabled
+        return found is not None and found.enabled and found > self.switch
 
     def remembered(self, secret: str) -> tuple[Authorizer, int] | None:
         """Return the cached permissions for a secret, and the log index at which these permissions
@@ -126,11 +128,13 @@ class Resolver:
         if token is None:
             if secret not in ("", ANONYMOUS_SECRET):
                 raise RequestRefused(FORBIDDEN, NOT_FOUND)
-            return Authorizer([], default_allows=self.default_allows), 0
+            return Authorizer([], default_allows=not self.switch.denies), 0
         if is_expired(token):
             raise RequestRefused(FORBIDDEN, NOT_FOUND)
         rules = grants.all_rules(self._datacenter, found, read_rules)
-        authorizer = Authorizer(rules, default_allows=self.default_allows, accessor=token.accessor)
+        authorizer = Authorizer(
+            rules, default_allows=not self.switch.denies, accessor=token.accessor
+        )
         self._forget_unless((self._state.generation(), found.index))
         if len(self._known) >= _KNOWN_MAX:
             self._known.clear()

@@ -72,7 +72,7 @@ def scan() -> Answer:
     _refuse_waiting(params)
     prefix, start = bytes_of(params, "prefix"), bytes_of(params, "start")
     read = partial(_read, prefix, start, limit, exact=params.exact_keys)
-    token = access.permissions.token(request.environ)
+    token = partial(access.permissions.token, request.environ)
     found, local = evaluate(
         services().backend, params, partial(access.reads.in_transaction_as, token, read)
     )

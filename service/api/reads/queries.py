@@ -161,14 +161,13 @@ class StateReads:
     :ivar required: finds the log entry that a read must include.
     """
 
-    def __init__(
-        self, backend: AgentClient, state: Reader, resolver: Resolver | None = None
-    ) -> None:
+    def __init__(self, backend: AgentClient, state: Reader, resolver: Resolver) -> None:
         self._backend = backend
         self._state = state
         self._resolver = resolver
         self.required = RequiredIndex(backend, state)
         self._threads = listings.Threads()
+        self._switch_known_at = -1
 
     def read(
         self,
@@ -232,7 +231,8 @@ class StateReads:
 
         :raises BackendError: when the barrier failed.
         """
-        self._evaluate(lambda: _Outcome(None, self._state.applied()), Freshness(fresh=True))
+        done = self._evaluate(lambda: _Outcome(None, self._state.applied()), Freshness(fresh=True))
+        self._await_switch(done.applied)
 
     def session(self, id_: str) -> Sessions:
         """Read a session from this node's own state, whatever the client may read.
@@ -254,18 +254,20 @@ class StateReads:
         outcome: _Outcome[Read] = self._evaluate(
             partial(self._threads.apply, self._read_tables, (read,)), freshness
         )
+        self._await_switch(outcome.applied)
         return outcome.found
 
     def in_transaction_as(
         self,
-        token: str | None,
+        token: Callable[[], str | None],
         read: Callable[[Authorizer, Connection], Read],
         freshness: Freshness,
         name: Hashable = None,
     ) -> Read:
         """Run a function on the state and on a token's permissions; see :meth:`in_transaction`.
 
-        :param token: the secret; None if access control is off, so that everything is permitted.
+        :param token: returns the secret, or None while access control is off. This can change
+            during the barrier.
         :param name: lets simultaneous requests share one call of ``read``, even if their tokens
             differ. The result may depend only on the name, the state and the token's rights.
         :raises RequestRefused: when the token does not exist.
@@ -280,18 +282,39 @@ class StateReads:
 
         return self._evaluate(partial(self._permitted, token, local), freshness).found
 
-    def _permitted(self, token: str | None, read: Callable[[_Granted], Answered]) -> Answered:
+    def _permitted(
+        self, token: Callable[[], str | None], read: Callable[[_Granted], Answered]
+    ) -> Answered:
         """Read with the permissions of a token. Repeat the read if these permissions have changed
         in the meantime. Otherwise a client could see data that were written after it lost access.
         """
-        granted = self._granted(token)
         while True:
+            switch, granted = self._resolver.switch, self._granted(token())
             result = read(granted)
+            self._await_switch(result.applied)
+            if switch != self._resolver.switch:
+                continue
             if result.applied <= granted.as_of:
                 return result
-            used, granted = granted.may, self._granted(token)
-            if granted.may is used or granted.may.rules == used.rules:
+            may = self._granted(token()).may
+            if may is granted.may or may.rules == granted.may.rules:
                 return result
+
+    def _await_switch(self, applied: int) -> None:
+        """Wait until this worker enforces access control as the state at an index demands. The
+        worker can read a change of the switch, and later writes, before the agent announces it.
+        """
+        if applied == self._switch_known_at:
+            return
+        deadline = time.monotonic() + CATCH_UP_SECONDS
+        try:
+            while self._resolver.lags():
+                if time.monotonic() >= deadline:
+                    raise RequestRejected("this node is still turning access control on")
+                gevent.sleep(CATCH_UP_PAUSE_SECONDS)
+        except (StateUnreadable, TimeoutError) as error:
+            raise unreadable(self._backend, error) from error
+        self._switch_known_at = applied
 
     def current_permissions(self, token: str | None) -> Authorizer | None:
         """Return a token's permissions in the local state; None if the token is not valid. If the
@@ -305,7 +328,7 @@ class StateReads:
             return EVERYTHING
 
     def _granted(self, token: str | None) -> _Granted:
-        if token is None or self._resolver is None:
+        if token is None:
             return _EVERYTHING
         may = self._resolver.resolve(token)
         return _Granted(may, self._resolver.as_of)
@@ -377,7 +400,7 @@ class StateReads:
         )
 
     def _local(self, query: Query) -> Result:
-        return self._permitted(query.token, partial(self._read_as, query))
+        return self._permitted(lambda: query.token, partial(self._read_as, query))
 
     def _read_as(self, query: Query, granted: _Granted) -> Result:
         may, as_of = granted

@@ -110,6 +110,8 @@ class Transactions:
     def _write(self, operations: list[TxnOperation], environ: Environ) -> LongAnswer:
         params = parameters.parse_for_write(environ["QUERY_STRING"])
         self._access.check_datacenter(params)
+        if not all(self._access.resolver.switch) and any(one.verb in GETTING for one in operations):
+            self._access.reads.barrier()  # this node may not know yet that the cluster denies
 
         def write(who: Authorizer, seen_index: int | None) -> LongAnswer:
             # With seen_index, execute has already checked these permissions.
@@ -151,7 +153,7 @@ class Transactions:
         params = parameters.parse(environ["QUERY_STRING"])
         parameters.check_cache_control(environ)
         self._access.check_datacenter(params)
-        token = self._access.permissions.token(environ)
+        token = partial(self._access.permissions.token, environ)
 
         def read(who: Authorizer, connection: Connection) -> tuple[int, bytes | Spool, Headers]:
             status, parts, headers = _evaluate(operations, who, connection)

@@ -82,7 +82,7 @@ def locks() -> Document:
 
 
 def _read(read: Read) -> Document:
-    token = services().permissions.token(request.environ)
+    token = partial(services().permissions.token, request.environ)
     as_client = partial(services().access.reads.in_transaction_as, token, read)
     found, stale = as_available(services().backend, local_params(), as_client)
     return found | {"stale": stale}

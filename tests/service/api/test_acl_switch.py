@@ -1,14 +1,18 @@
 """The route that turns access control on and off."""
 
 import json
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
+from service.api.reads import queries
+from service.domain.commands import KvPut, SwitchAcl
 from service.domain.levels import FEATURE_LEVEL
 from service.ipc.protocol import Configured
 from service.store.rows import acl as acl_rows
 from tests.support.acl_keeper import Keeper
+from tests.support.simulated_fleet import Fleet
 
 PATH = "/v1/cluster/acl"
 
@@ -26,9 +30,46 @@ def test_the_switch_is_replicated(worker: Any) -> None:
         reply = worker.call("POST", PATH, json.dumps({"enabled": enabled}).encode())
         assert json.loads(reply.body)["enabled"] is enabled
         assert worker.reader.tables(acl_rows.switch)[0] == (enabled, False)
-    # The agent has not told the worker yet, but nobody can turn it off in the meantime.
-    assert not worker.fast._permissions.enabled
-    assert worker.call("POST", PATH, b'{"enabled": false}').status == 403
+
+
+@pytest.mark.parametrize("was_on", [False, True])
+def test_no_route_reads_past_the_switch(
+    worker: Any, monkeypatch: pytest.MonkeyPatch, was_on: bool
+) -> None:
+    """The state denies, but the worker hears of it only while it waits. Each route must respond as
+    it does afterwards.
+    """
+    fleet = Fleet(worker)
+    begun = worker.agent.machine.data_index
+    fleet.apply(SwitchAcl(True, True))
+    deny = Configured({"acl_enabled": True, "acl_default_policy": "deny"})
+    told = SimpleNamespace(sleep=lambda _: worker.client.on_configured(deny))
+    monkeypatch.setattr(queries, "gevent", told)
+    get, put = ({"KV": {"Verb": verb, "Key": "app/size"}} for verb in ("get", "set"))
+    reads = "kv/app/size kv/app/size?stale kv/app/size?cached kv/app/size?index=1 kv/app/?recurse"
+    reads += " kv/?keys scan history/app/size changes ui/tree ui/search?q=size snapshot"
+    change, leaks = {"Key": "app/size", "New": ""}, []
+    for method, uri, document in [
+        *(("GET", f"/v1/{one}", None) for one in reads.split()),
+        ("PUT", "/v1/txn", [get]),
+        ("PUT", "/v1/txn", [get, put]),
+        ("POST", "/v1/schemas/check", {"Key": "app/size", "Value": ""}),
+        ("POST", "/v1/rollback", {"Prefix": "app/", "To": begun, "DryRun": True}),
+        ("POST", "/v1/revert", {"Index": begun, "DryRun": True, "Force": True}),
+        ("POST", "/v1/rollouts", {"Prefix": "app/", "Keys": [change], "DryRun": True}),
+        ("POST", PATH, {"enabled": False}),
+    ]:
+        allow = Configured({"acl_enabled": was_on, "acl_default_policy": "allow"})
+        worker.client.on_configured(allow)
+        fleet.apply(KvPut(b"app/size", uri.encode()))
+        body = json.dumps(document).encode() if document else b""
+        early = worker.call(method, uri, body)
+        worker.client.on_configured(deny)
+        late = worker.call(method, uri, body)
+        assert late.status != 400, late.body
+        if (early.status, early.body) != (late.status, late.body):
+            leaks.append((uri, early.status, late.status))
+    assert leaks == []
 
 
 @pytest.mark.parametrize(

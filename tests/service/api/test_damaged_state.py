@@ -5,10 +5,12 @@ from typing import Any
 
 import pytest
 
+from service.api.acl.resolver import Resolver
 from service.api.reads.queries import KEY, Query, StateReads
 from service.errors import RequestRejected
 from service.ipc import protocol
 from service.ipc.client import AgentClient
+from service.settings import Settings
 from service.store.reader import Reader
 
 PAGE = 4096
@@ -53,7 +55,8 @@ def test_nothing_is_read_before_the_agent_has_compared_the_state(
     without it.
     """
     worker.put("a", b"1")
-    alone = StateReads(AgentClient(tmp_path / "nobody.sock"), Reader(tmp_path))
+    state = Reader(tmp_path)
+    alone = StateReads(AgentClient(tmp_path / "nobody.sock"), state, Resolver(state, Settings()))
     with pytest.raises(
         RequestRejected, match="the agent of this node has not opened the state yet"
     ):

@@ -139,6 +139,7 @@ def test_a_long_transaction_is_sent_from_a_file(
 def test_writes_that_return_values_take_turns(worker: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """While such a transaction waits for the agent, only another client can send one more."""
     monkeypatch.setattr("service.api.txn.endpoints.REQUEST_SECONDS_MAX", 0.0)
+    monkeypatch.setattr("service.api.reads.queries.StateReads.barrier", lambda _: None)
     worker.agent.mute = True
     body = transaction("set", "get-tree")
     calls = [gevent.Greenlet(worker.call, "PUT", "/v1/txn", body) for _ in range(3)]

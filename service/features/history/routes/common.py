@@ -165,7 +165,7 @@ def read(
             raise LevelTooLow(rows.LEVEL, level)
         return query(who, connection), past.now(connection)
 
-    access, token = shared.access, shared.permissions.token(environ)
+    access, token = shared.access, partial(shared.permissions.token, environ)
     run = partial(access.reads.in_transaction_as, token, checked, name=name)
     (found, index), local = evaluate(shared.backend, params, run)
     return found, [*access.index_headers(index, local), *effective(local)]
