@@ -84,6 +84,14 @@ class Permissions:
         found = self._resolver.remembered(secret_of(environ)) if self.enabled else None
         return found[0].accessor if found else ""
 
+    def owner(self, environ: Environ) -> str:
+        """The accessor id of the request's token; empty without a valid token. Turning access
+        control on or off does not change the result, so it can identify a running client.
+        """
+        with suppress(RequestRefused):
+            return self._resolve(environ).accessor if secret_of(environ) else ""
+        return ""
+
     def fresh(self, environ: Environ) -> Authorizer:
         """Return the permissions of a request. A barrier first makes sure that the local state is
         up to date.

@@ -134,7 +134,7 @@ class _Entry(msgspec.Struct, array_like=True, gc=False):
     """A client. Its accessor and its id together identify it, so no token can affect the entries
     of another token. The agent sets both times.
 
-    :param accessor: of the client's token; empty if access control is off.
+    :param accessor: of the client's token; empty if it has none.
     :param received_at: on the monotonic clock of the node, in seconds.
     :param heard_at: on the node's :class:`service.features.clients.table.ListeningClock`.
     """

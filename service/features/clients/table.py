@@ -71,8 +71,8 @@ class Table:
                 return True
             if is_goodbye:
                 self.end(entry.mark)
-            if entry.accessor:
-                self._remove(("", entry.id))  # from the time before access control was turned on
+            if entry.accessor and ("", entry.id) in self._shard(("", entry.id)):
+                self.end(entry.mark._replace(accessor=""))  # from before its token was created
         old = self._shard(key).get(key)
         entry.received_at, entry.heard_at = self._clock(), self.heard()
         if old is not None:

@@ -129,7 +129,8 @@ class _Reports:
             if (prefix := _hidden(who, report)) is not None:
                 raise denied(READ, "key_prefix", prefix)
         address = shared.access.writes.origin(environ, who.accessor).address
-        receipts = self._batches.submit(Process(who.accessor, id_, address, 0.0, 0.0, report))
+        owner = shared.permissions.owner(environ)
+        receipts = self._batches.submit(Process(owner, id_, address, 0.0, 0.0, report))
         if receipts is None:
             text = "this node has no room for more reports from this token and this address"
             raise RequestRefused(429, text, (("Retry-After", "10"),))

@@ -1,6 +1,5 @@
 """The course of a rollout, and each way in which it can fail."""
 
-import time
 import tracemalloc
 from typing import Any
 
@@ -334,30 +333,6 @@ def test_the_schema_is_checked_again(fleet: Fleet) -> None:
     rollout = fleet.until(id_)
     assert is_untouched(fleet, rollout)
     assert rollout["Reason"] == "the schema now refuses the result: app/size must be at least 4"
-
-
-@pytest.mark.parametrize("state", ["trying", "confirming"])
-@pytest.mark.parametrize("loss", ["token", "policy", "expiry"])
-def test_a_lost_permission_ends_a_trial_at_once(
-    guarded: Fleet, acl: Keeper, monkeypatch: pytest.MonkeyPatch, loss: str, state: str
-) -> None:
-    """Keys that are already written stay, as after any other write."""
-    policies = acl.token('key_prefix "app/" { policy = "write" }')["Policies"]
-    _, token = guarded.call("PUT", "/v1/acl/token", {"Policies": policies, "ExpirationTTL": "1h"})
-    guarded.start("web-1")
-    id_ = guarded.begin(X_Consul_Token=token["SecretID"])
-    guarded.until(id_, state)
-    if loss == "expiry":
-        monkeypatch.setattr(time, "time_ns", lambda: int((time.time() + 3601) * 10**9))
-    else:
-        record = token["AccessorID"] if loss == "token" else policies[0]["ID"]
-        assert guarded.call("DELETE", f"/v1/acl/{loss}/{record}")[0] == 200
-    guarded.live(2)
-    if state == "trying":
-        assert guarded.shown(id_)["Reason"] == "its token may no longer write the keys"
-        assert is_untouched(guarded, guarded.shown(id_))
-    else:
-        assert guarded.until(id_)["State"] == "done"
 
 
 def test_the_outcome_names_the_token_that_has_reported(guarded: Fleet, acl: Keeper) -> None:

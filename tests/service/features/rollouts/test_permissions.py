@@ -1,0 +1,58 @@
+"""Permissions change while a rollout is active."""
+
+import time
+
+import pytest
+
+from service.domain.commands import SwitchAcl
+from service.ipc.protocol import Configured
+from tests.support.acl_keeper import Keeper
+from tests.support.api_worker import Worker
+from tests.support.simulated_fleet import Fleet
+
+
+@pytest.mark.parametrize("state", ["trying", "confirming"])
+@pytest.mark.parametrize("loss", ["token", "policy", "expiry"])
+def test_a_lost_permission_ends_a_trial_at_once(
+    guarded: Fleet, acl: Keeper, monkeypatch: pytest.MonkeyPatch, loss: str, state: str
+) -> None:
+    """Keys that are already written stay, as after any other write."""
+    policies = acl.token('key_prefix "app/" { policy = "write" }')["Policies"]
+    _, token = guarded.call("PUT", "/v1/acl/token", {"Policies": policies, "ExpirationTTL": "1h"})
+    guarded.start("web-1")
+    id_ = guarded.begin(X_Consul_Token=token["SecretID"])
+    guarded.until(id_, state)
+    if loss == "expiry":
+        monkeypatch.setattr(time, "time_ns", lambda: int((time.time() + 3601) * 10**9))
+    else:
+        record = token["AccessorID"] if loss == "token" else policies[0]["ID"]
+        assert guarded.call("DELETE", f"/v1/acl/{loss}/{record}")[0] == 200
+    guarded.live(2)
+    if state == "trying":
+        assert guarded.shown(id_)["Reason"] == "its token may no longer write the keys"
+        assert (guarded.value(), guarded.processes[0].trial) == (b"20", "")
+    else:
+        assert guarded.until(id_)["State"] == "done"
+
+
+def test_turning_access_control_on_in_the_order_of_the_guide_loses_no_instance(
+    fleet: Fleet, worker: Worker
+) -> None:
+    """A rollout is on trial during each switch. Every report must succeed."""
+
+    def switch_during_a_rollout(value: bytes, policy: str, enabled: bool = True) -> None:
+        id_ = fleet.begin(keys={"app/size": value})
+        fleet.live(2)
+        fleet.apply(SwitchAcl(enabled, policy == "deny"))
+        values = {"acl_enabled": enabled, "acl_default_policy": policy}
+        worker.client.on_configured(Configured(values))
+        assert fleet.until(id_)["Summary"] == "1 key was written."
+
+    old = fleet.start("web-1")
+    switch_during_a_rollout(b"1", "allow")
+    acl = Keeper(worker)
+    fleet.token = acl.secret
+    fleet.stop(old)
+    fleet.start("web-1", token=acl.token('key_prefix "app/" { policy = "read" }')["SecretID"])
+    switch_during_a_rollout(b"2", "deny")
+    switch_during_a_rollout(b"3", "deny", enabled=False)
