@@ -64,7 +64,7 @@ class Shop:
 
     def run(self, script: str, *more: str, **options: Any) -> AbstractContextManager[Run]:
         """Start ``kvorum exec``."""
-        arguments = ["exec", "--prefix", self.prefix, "--restart-delay=0", *more]
+        arguments = ["exec", "--prefix", self.prefix, "--env-prefix=", "--restart-delay=0", *more]
         return started(self.admin.url, *arguments, script=script, **options)
 
     def clients(self) -> list[dict[str, Any]]:
@@ -229,6 +229,7 @@ def test_the_terminal(shop: Shop) -> None:
     ours, theirs = pty.openpty()
     program = "sh -c 'while read x; do echo got-$x-$$.; done'"
     command = f"{sys.executable} -m kvorum exec --addr {shop.admin.url} --prefix {shop.prefix}"
+    command += " --env-prefix="
 
     def type_and_expect(typed: str, expected: str) -> str:
         os.write(ours, typed.encode())

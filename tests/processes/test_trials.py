@@ -123,7 +123,9 @@ def test_a_change_that_fails_only_on_the_whole_fleet(shop: Shop) -> None:
 def test_a_program_that_crashes_on_the_candidate(shop: Shop) -> None:
     """It runs again with the stored keys, and the outcome names the exit code."""
     script = 'echo "size $POOL_SIZE"; [ "$POOL_SIZE" = 1 ] || exit 3; exec sleep 600'
-    with started(shop.node.url, "exec", "--prefix", shop.prefix, script=script) as run:
+    with started(
+        shop.node.url, "exec", "--prefix", shop.prefix, "--env-prefix=", script=script
+    ) as run:
         assert run.line() == "size 1"
         assert "the program exited with code 3" in roll_out(shop, 2, "1h")["Reason"]
         assert [run.line(), run.line()] == ["size 2", "size 1"]

@@ -54,8 +54,9 @@ def test_values_that_the_system_would_refuse() -> None:
     [
         "exec --prefix a --env-prefix LD_",
         "exec --prefix a --env-prefix a-",
-        "exec --prefix a --allow-empty b",
-        "exec --prefix a --restart-delay nan",
+        "exec --prefix a",
+        "exec --prefix a --env-prefix A_ --allow-empty b",
+        "exec --prefix a --env-prefix A_ --restart-delay nan",
         "lock --ttl 5 k",
         "lock a//b",
     ],

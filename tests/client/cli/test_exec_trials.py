@@ -35,7 +35,7 @@ def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[TrialNode]
 
 def running(node: TrialNode, *options: str) -> AbstractContextManager[Run]:
     """Start the program. The delay is so long that no test could wait for it."""
-    arguments = ["exec", "--prefix", PREFIX, "--restart-delay=86400", *options]
+    arguments = ["exec", "--prefix", PREFIX, "--env-prefix=", "--restart-delay=86400", *options]
     return started(node.url, *arguments, script=SHOW, before=[sys.executable, "-c", QUICK])
 
 
@@ -151,3 +151,15 @@ def test_the_name_of_a_program_is_that_of_its_script() -> None:
     """Two programs with one interpreter are two groups, and a port makes no difference."""
     commands = ["/bin/web -m 64 -p 81", "java -Da=b.jar -jar /a/shop.jar 81", "python3 -m shop 81"]
     assert [program_name(tuple(one.split())) for one in commands] == ["web", "shop.jar", "shop"]
+
+
+@pytest.mark.parametrize("options", [[], ["--pass-token"]])
+def test_credentials_are_inherited_only_on_request(node: TrialNode, options: list[str]) -> None:
+    """The fencing token of a surrounding ``kvorum lock`` always reaches the program."""
+    names = "KVORUM_HTTP_TOKEN", "CONSUL_HTTP_TOKEN", "CONSUL_HTTP_TOKEN_FILE", "KVORUM_HTTP_AUTH"
+    before = ["env", "KVORUM_LOCK_TOKEN=7", *(f"{name}=hunter2" for name in names)]
+    arguments = "exec", "--prefix", PREFIX, "--env-prefix=APP_", *options
+    with started(node.url, *arguments, script="env", before=before) as run:
+        _, shown = run.end()
+    assert {"APP_SIZE=1", "KVORUM_LOCK_TOKEN=7"} <= set(shown.split())
+    assert shown.count("hunter2") == (len(names) if options else 0)

@@ -17,6 +17,12 @@ _ENTRY_BYTES = 10
 _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _RESERVED = re.compile(r"PATH\Z|LD_|DYLD_|KVORUM_")
 _SEPARATORS = str.maketrans("-./ ", "____")
+_CREDENTIAL = re.compile(rb"(KVORUM|CONSUL)_(\w+_)?(HTTP_AUTH|CLIENT_KEY|(?<!LOCK_)TOKEN(_FILE)?)")
+
+
+def without_credentials(environ: Mapping[bytes, bytes]) -> dict[bytes, bytes]:
+    """Leave out the variables that give access to the cluster. A fencing token gives none."""
+    return {name: value for name, value in environ.items() if not _CREDENTIAL.fullmatch(name)}
 
 
 class Environment:

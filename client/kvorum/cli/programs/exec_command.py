@@ -15,7 +15,7 @@ from kvorum.cli.commands import Command
 from kvorum.cli.console import leave, node_options, say, show_warnings
 from kvorum.cli.programs.checks import health_check
 from kvorum.cli.programs.child import Child, seconds_option, stop_option
-from kvorum.cli.programs.environment import Environment
+from kvorum.cli.programs.environment import Environment, without_credentials
 from kvorum.live.errors import Invalid
 from kvorum.live.exits import NORMAL_CODES, crash_of_code
 from kvorum.live.follower import Follower
@@ -87,7 +87,7 @@ class Restarts:
     cls=Command,
     examples=[
         "--prefix shop/prod/ --env-prefix APP_ -- node server.js",
-        "--prefix shop/base/ --prefix shop/prod/ --name worker-1 -- ./worker",
+        "--prefix shop/base/ --prefix shop/prod/ --env-prefix APP_ -- ./worker",
     ],
 )
 @click.argument("program", nargs=-1, required=True, metavar="-- PROGRAM [ARGUMENT]...")
@@ -102,9 +102,10 @@ class Restarts:
 @click.option(
     "--env-prefix",
     metavar="TEXT",
-    default="",
-    help="Begin all names with this. Without it, a client that can write the keys can run code.",
+    required=True,
+    help="Begin all names with this, such as APP_. With '', a writer of the keys can run code.",
 )
+@click.option("--pass-token", is_flag=True, help="Let the program inherit the token's variables.")
 @click.option(
     "--allow-empty", metavar="PREFIX", multiple=True, help="This --prefix may have no keys."
 )
@@ -141,6 +142,7 @@ def exec(  # noqa: A001 - the name of the command
     program: tuple[str, ...],
     prefixes: tuple[str, ...],
     env_prefix: str,
+    pass_token: bool,
     allow_empty: tuple[str, ...],
     name: str | None,
     group: str | None,
@@ -155,7 +157,7 @@ def exec(  # noqa: A001 - the name of the command
 ) -> None:
     """Run a program with keys as environment variables, and restart it after a change.
 
-    The key db-pool.size becomes DB_POOL_SIZE. An invalid change, a lost permission or an outage
+    The key db.size becomes, say, APP_DB_SIZE. An invalid change, a lost permission or an outage
     leaves the program running. The program gets the signals of this command. When it ends, its exit
     code becomes that of this command. But if it fails while a rollout tries a change on it, it is
     started again with the stored keys.
@@ -168,12 +170,13 @@ def exec(  # noqa: A001 - the name of the command
     timings = Timings(start_period_seconds=start_period)
     timings = replace(timings, callback_seconds=timings.callback_seconds + stop_timeout)
     kind, rollouts = program_name(program), not (no_rollouts or once)
+    inherited = os.environb if pass_token else without_credentials(os.environb)
     try:
         follower = Follower(
             Client(address, token),
             prefixes,
             identity=Identity(name, kind, kind, group, rollouts=rollouts, restarts=not once),
-            parse=Environment(env_prefix, program, os.environb).build,
+            parse=Environment(env_prefix, program, inherited).build,
             apply=restarts.apply,
             healthy=None if check is None else health_check(check, child, timings),
             settle=lambda: _pauses(restart_delay),
