@@ -29,6 +29,7 @@ from kvorum.cli.formats.sources import Source, as_folder
 from kvorum.cli.history import display
 from kvorum.cli.history.common import as_json, word
 from kvorum.cli.history.display import BRIEF, FULL, counted
+from kvorum.cli.history.secrets import secrets_option
 from kvorum.errors import UNKNOWN
 from kvorum.live.fields import with_folders
 from kvorum.operations.rollouts import NewValues
@@ -67,6 +68,7 @@ _BYTES_FOR_EACH_KEY = 64
     is_flag=True,
     help=f"Only show the difference. The exit code is {DIFFERENT} if there is one.",
 )
+@secrets_option
 @yes_option
 @output_option
 @write_options

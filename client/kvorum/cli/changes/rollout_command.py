@@ -20,6 +20,7 @@ from kvorum.cli.console import (
 )
 from kvorum.cli.history import display
 from kvorum.cli.history.common import INDEX, print_array
+from kvorum.cli.history.secrets import secrets_option
 
 _id_argument = click.argument("number", type=INDEX, metavar="ID")
 
@@ -62,6 +63,7 @@ def list_command(
 @click.option(
     "--wait", is_flag=True, help='Follow the rollout to its end, with the exit codes of "apply".'
 )
+@secrets_option
 @output_option
 @node_options
 def show(*, number: int, wait: bool, output: str, address: str | None, token: str | None) -> None:

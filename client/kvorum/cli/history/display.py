@@ -15,6 +15,7 @@ from itertools import islice
 import click
 
 from kvorum.cli.console import printable
+from kvorum.cli.history.secrets import is_hidden
 from kvorum.history.records import Attribution, Change, Content, Difference
 
 NAMES, BRIEF, FULL = "names", "brief", "full"
@@ -105,11 +106,14 @@ def differences(
         )
 
 
-def difference(one: Difference, detail: str, more: str = "", folder: str = "") -> Iterator[str]:
+def difference(
+    one: Difference, detail: str, more: str = "", folder: str = "", within: str = ""
+) -> Iterator[str]:
     """The lines for one key. Short values fit into the first line.
 
     :param folder: the prefix of a plan. The line then looks like the file from which the plan was
         made, as in ``~ pool_size  20 -> 2``.
+    :param within: the prefixes that a relative key lacks. They can suggest a secret, too.
     """
     verb = "created" if one.old is None else "deleted" if one.new is None else "changed"
     name = printable(one.key.removeprefix(folder) or one.key)
@@ -117,17 +121,22 @@ def difference(one: Difference, detail: str, more: str = "", folder: str = "") -
     if detail == NAMES:
         yield first
         return
+    old, new = one.old or Content(b""), one.new or Content(b"")
+    texts = _text(old), _text(new)
+    hides = any(is_hidden(within + one.key, text or "") for text in texts)
     sides = [
-        (value_text(side), color) for side, color in ((one.old, "red"), (one.new, "green")) if side
+        ("(hidden)" if hides and side.value else value_text(side), color)
+        for side, color in ((one.old, "red"), (one.new, "green"))
+        if side
     ]
     values = " -> ".join(
         _styled(text[1:-1] if folder and _PLAIN.fullmatch(text) else text, color)
         for text, color in sides
     )
-    old, new = one.old or Content(b""), one.new or Content(b"")
     flags = f" (flags {old.flags} -> {new.flags})" if one.new and old.flags != new.flags else ""
     yield f"{first}{' ' if folder else ':'} {values}{flags}"
-    texts = _text(old), _text(new)
+    if hides:
+        return
     if texts[0] is not None and texts[1] is not None and not all(map(_is_short, texts)):
         yield from (f"    {line}" for line in _compared(texts[0], texts[1], detail, more))
 

@@ -21,19 +21,20 @@ from kvorum.cli.console import (
 from kvorum.cli.history import display
 from kvorum.cli.history.common import MOMENT, MOMENTS, as_json, explained, print_array, word
 from kvorum.cli.history.display import BRIEF, FULL, NAMES
+from kvorum.cli.history.secrets import secrets_option
 
 SHOWN_BY_DEFAULT = 20
 _COUNT = click.IntRange(0, 10**9)
 
 
 def _detail_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add ``-p`` and ``--name-only``. The command's function receives the parameter ``detail``."""
+    """Add the options that say how much is shown. The command's function receives ``detail``."""
     full = click.option(
         "-p", "--patch", "detail", flag_value=FULL, help="Show all keys and whole differences."
     )
     names = click.option("--name-only", "detail", flag_value=NAMES, help="Show no values.")
     brief = click.option("--brief", "detail", flag_value=BRIEF, default=BRIEF, hidden=True)
-    return full(names(brief(command)))
+    return full(names(brief(secrets_option(command))))
 
 
 @click.command(
@@ -150,6 +151,7 @@ def history(
 @click.option("--from", "--since", "since", type=MOMENT, help="The moment of the old values.")
 @click.option("--to", "until", type=MOMENT, help="The moment of the new values. Default: now.")
 @click.option("--name-only", is_flag=True, help="Show no values.")
+@secrets_option
 @consistency_options
 @output_option
 @node_options
@@ -173,9 +175,12 @@ def diff(
     with Client(address, token) as client, explained():
         keys = client.diff(prefix, since=since, until=until, other=other, consistency=consistency)
         detail = NAMES if name_only else FULL
+        within = "" if other is None else f"{prefix} {other}"
         if output == "json":
             print_array(keys)
-        elif not _print_all("\n".join(display.difference(one, detail)) for one in keys):
+        elif not _print_all(
+            "\n".join(display.difference(one, detail, within=within)) for one in keys
+        ):
             say("no differences")
         _warn_if_filtered(client)
 

@@ -22,6 +22,7 @@ from kvorum.cli.console import (
 from kvorum.cli.history import display
 from kvorum.cli.history.common import INDEX, MOMENT, MOMENTS, as_json, explained, word
 from kvorum.cli.history.display import BRIEF, FULL, counted
+from kvorum.cli.history.secrets import secrets_option
 
 _CHANGED_SINCE = "changed-since"
 _KEYS_EXPLAINED_MAX = 5
@@ -34,6 +35,7 @@ _dry_run_option = click.option(
 @click.argument("index", type=INDEX, metavar="INDEX")
 @click.option("--force", is_flag=True, help="Also overwrite keys that have changed again since.")
 @_dry_run_option
+@secrets_option
 @yes_option
 @output_option
 @write_options
@@ -74,6 +76,7 @@ def revert(
 @click.option("--to", type=MOMENT, required=True, help="The moment to return to.")
 @click.option("--force", is_flag=True, help="Write even if keys change while the command asks.")
 @_dry_run_option
+@secrets_option
 @yes_option
 @output_option
 @write_options

@@ -1,5 +1,6 @@
 // Hides values that look secret until the user asks for them. This protects against a glance at
 // the screen. Only access control keeps a value from the user.
+// The command line has the same patterns in cli/history/secrets.py, and a test compares them.
 
 import { focus, h } from "../lib/dom.js";
 import { button } from "../parts/form.js";

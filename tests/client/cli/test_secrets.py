@@ -1,0 +1,60 @@
+"""Differences hide values that look secret."""
+
+import json
+import re
+from base64 import b64encode
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from kvorum import Content, Difference
+from kvorum.cli.history import display, secrets
+from tests.client.cli.test_apply import rollout
+from tests.support.walk import TOP
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        *("log", "log -p", "history db/password", "diff --from 1", "watch --since 1 -n 1"),
+        *("revert 7 --dry-run", "rollback db/ --to 1 --yes", "rollout show 812"),
+        "apply {} --prefix db --dry-run",
+        "diff secrets/a/ secrets/b/",
+    ],
+)
+def test_commands_show_a_secret_only_on_request(
+    node: Any, kvorum: Any, tmp_path: Path, line: str
+) -> None:
+    """The double gives one document that fits all routes."""
+    (file := tmp_path / "db.yaml").write_text("password: hunter2")
+    value = b64encode(b"hunter2").decode()
+    keys = [{"Key": "db/password", "Old": None, "New": value, "OldFlags": 0, "NewFlags": 0}]
+    if "secrets/" in line:
+        keys[0]["Key"] = "relative"
+    change = {"Index": 7, "Time": None, "Actor": None, "Kind": "keys", "Keys": keys}
+    revisions = [change | {"Type": "put", "Value": value, "Flags": 0}]
+    pages = {"changes": [change], "revisions": revisions, "next": None}
+    for path in ("changes", "history/db/password", "diff", "revert", "rollback", "rollouts"):
+        node.documents[f"/v1/{path}"] = rollout("done", Keys=keys, Warnings=[], **pages)
+    node.documents["/v1/rollouts/812"] = node.documents["/v1/rollouts"]
+    node.streams = [(f"event: change\ndata: {json.dumps(change)}\n\n".encode(), False)] * 2
+    ran = kvorum(*line.format(file).split())
+    assert b"(hidden)" in ran.out, ran.err
+    assert "hunter2" not in ran.out.decode() + ran.err
+    assert b"hunter2" in kvorum(*line.format(file).split(), "--show-secrets").out
+
+
+@pytest.mark.parametrize("old", [b'{\n"apiToken": "hunter2"\n}', b"postgres://a:hunter2@db"])
+def test_a_secret_in_one_value_hides_both(old: bytes) -> None:
+    """The lines of a long value are hidden, too."""
+    one = Difference("db", Content(old), Content(b"hunter3"))
+    assert "hunter" not in "".join(display.difference(one, display.FULL))
+
+
+def test_the_web_ui_has_the_same_patterns() -> None:
+    """Neither front end can change the rule alone."""
+    script = (TOP / "service/features/ui/static/values/secrets.js").read_text()
+    assert "|".join(re.findall(r'(?m)^  "(.*)",$', script)) == secrets.SECRET_NAME.pattern
+    assert f"FIELD_NAME = /{secrets.FIELD_NAME.pattern}/g;" in script
+    assert f"SECRET_TEXT = /{secrets.SECRET_TEXT.pattern}/;" in script
