@@ -8,7 +8,7 @@ import os
 import socket
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from tempfile import NamedTemporaryFile
 from typing import IO, Any, TypeVar, cast
@@ -253,7 +253,7 @@ def is_standard_output(path: Path) -> bool:
 def output_file(path: Path) -> Iterator[IO[bytes]]:
     """Open a file for writing. It replaces an existing file only when it is complete and synced to
     the disk, and only its owner can read it. Standard output, pipes and devices are written
-    directly.
+    directly. A symbolic link stays, and its target is replaced.
     """
     if is_standard_output(path):
         yield sys.stdout.buffer
@@ -262,6 +262,9 @@ def output_file(path: Path) -> Iterator[IO[bytes]]:
         with path.open("wb") as device:
             yield device
     else:
+        with suppress(FileNotFoundError):
+            path.stat()  # the system refuses a loop, and may refuse a stranger's link in /tmp
+        path = path.resolve()
         with NamedTemporaryFile(
             prefix=path.name + ".", suffix=".unfinished", dir=path.parent, delete=False
         ) as stream:

@@ -124,3 +124,12 @@ def test_a_value_must_be_bytes_or_text(node: Any, value: Any) -> None:
         assert node.requests == []
         client.put("x", "é")
     assert node.data[b"x"].value == "é".encode()
+
+
+def test_an_export_to_a_link_writes_its_target(node: Any, kvorum: Any, tmp_path: Path) -> None:
+    """The target is first created, and then replaced."""
+    (link := tmp_path / "link.json").symlink_to("target.json")
+    for key in ("first", "second"):
+        node.store(key, b"1")
+        assert kvorum("kv", "export", "--to", str(link)).code == 0
+        assert key in (tmp_path / "target.json").read_text()
