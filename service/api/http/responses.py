@@ -55,6 +55,15 @@ class _Entry(msgspec.Struct, rename="pascal", gc=False):
     modify_index: int
 
 
+def stream_headers(media: str) -> Headers:
+    """The headers of every stream. They tell proxies not to store, compress or delay its pieces."""
+    return [
+        ("Content-Type", media),
+        ("Cache-Control", "no-store, no-transform"),
+        ("X-Accel-Buffering", "no"),  # for nginx
+    ]
+
+
 def entries(rows: Sequence[Row], *, exact: bool = False) -> bytes:
     """Keys as a JSON array of objects. For ``exact`` see :func:`text`."""
     return _ENCODER.encode(_entries(rows, exact))

@@ -10,6 +10,7 @@ from flask import Blueprint, request
 from service.api.acl.guard import may_read, permission
 from service.api.http.errors import TEXT, RequestRefused
 from service.api.http.params import parse_for_write
+from service.api.http.responses import stream_headers
 from service.api.http.types import Environ, Stream
 from service.api.monitoring.log_stream import as_json, as_text
 from service.api.services import request_params, services
@@ -37,7 +38,8 @@ def monitor() -> Stream:
     if level is None:
         raise RequestRefused(400, f"Bad request: Unknown log level: {wanted}")
     form = as_json if "logjson" in query else as_text
-    return services().monitoring.follow(level, form, _is_gone(request.environ)), 200, [TEXT]
+    lines = services().monitoring.follow(level, form, _is_gone(request.environ))
+    return lines, 200, stream_headers(TEXT[1])
 
 
 def _is_gone(environ: Environ) -> Callable[[], bool]:

@@ -18,6 +18,7 @@ from kvorum.archive.container import CONTENT_TYPE, KVORUM_VERSION, VERSION, Writ
 from kvorum.archive.state_bin import Piece
 from service.api.acl.recheck import check_again
 from service.api.http.params import Params
+from service.api.http.responses import stream_headers
 from service.api.http.types import Environ, Stream
 from service.api.reads.consistency import evaluate
 from service.api.services import Services
@@ -63,7 +64,7 @@ def save_archive(shared: Services, params: Params, environ: Environ, *, tables: 
         spool.close()
         raise
     hold_file(environ, spool, spool.tell())
-    headers = [("Content-Type", CONTENT_TYPE), *shared.access.index_headers(heads.index, local)]
+    headers = [*stream_headers(CONTENT_TYPE), *shared.access.index_headers(heads.index, local)]
     headers += [(LEFT_OUT, left_out)] if left_out else []
     return (
         _pieces(spool, writer.finish(heads.index, heads.term, _now_ms(), version)),

@@ -14,7 +14,7 @@ from flask.blueprints import BlueprintSetupState
 from service.api.acl.guard import may_read, permission
 from service.api.http.errors import RequestRefused
 from service.api.http.problem_json import choice_of, errors_as_problems, text_of
-from service.api.http.responses import json
+from service.api.http.responses import json, stream_headers
 from service.api.http.types import Stream
 from service.api.openapi.annotations import (
     Parameter,
@@ -39,11 +39,6 @@ _PREVIEW = (
     Parameter("action", "The change.", Annotated[str, one_of(*EFFECTS)], required=True),
     Parameter("member", "A name or an id; for add, the name of the new node."),
     Parameter("voter", "For add: whether the node gets a vote, which is the default.", bool),
-)
-_STREAM_HEADERS = (
-    ("Content-Type", "application/x-ndjson"),
-    ("Cache-Control", "no-store, no-transform"),
-    ("X-Accel-Buffering", "no"),  # otherwise nginx delays the lines
 )
 
 
@@ -102,7 +97,7 @@ class _Streams:
         if self._count >= STREAMS_MAX:
             text = f"Too many requests follow the events; the limit is {STREAMS_MAX}."
             raise RequestRefused(429, text, (("Retry-After", "1"),))
-        return self._counted(self._lines(first)), 200, list(_STREAM_HEADERS)
+        return self._counted(self._lines(first)), 200, stream_headers("application/x-ndjson")
 
     def _counted(self, lines: Iterator[bytes]) -> Iterator[bytes]:
         self._count += 1

@@ -6,15 +6,18 @@ import re
 import shutil
 import socket
 import subprocess
+from contextlib import closing
 from typing import Any
 
 import pytest
 from msgspec import structs
 from prometheus_client.parser import text_string_to_metric_families
 
+from service.api.http.types import Stream
 from service.api.monitoring import log_routes
 from service.api.monitoring.log_stream import FOLLOWERS_MAX, LINES_MAX, as_text
 from service.api.services import Services
+from service.features.ui import overview_routes
 from service.ipc import protocol
 from service.ipc.report import PeerReport
 
@@ -178,3 +181,23 @@ def test_metrics_follow_the_rules_of_prometheus(
         assert not family.name.endswith("_total")  # the parser removes this from a counter's name
     if shutil.which("promtool"):
         subprocess.run(["promtool", "check", "metrics"], input=text, text=True, check=True)
+
+
+def test_every_stream_tells_proxies_not_to_buffer(
+    worker: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The return type of a view says that it streams."""
+    monkeypatch.setattr(overview_routes, "_news", lambda *_: None)
+    monkeypatch.setattr(overview_routes._Streams, "_lines", lambda *_: iter([b"{}"]))
+    worker.raise_level()
+    found = {}
+    for rule in worker.app.url_map.iter_rules():
+        view = worker.app.view_functions[rule.endpoint]
+        if getattr(view, "__annotations__", {}).get("return") == Stream:
+            started: list[Any] = []
+            with closing(worker._start(started, "GET", rule.rule, None)) as pieces:
+                next(iter(pieces))
+                found[rule.rule] = [
+                    dict(started[1]).get(name) for name in ("X-Accel-Buffering", "Cache-Control")
+                ]
+    assert found == {path: ["no", "no-store, no-transform"] for path in (MONITOR, *found)}

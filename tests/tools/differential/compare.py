@@ -14,7 +14,7 @@ from tests.tools.differential.wire import Reply
 IGNORED_HEADERS = frozenset(
     {"date", "server", "connection", "keep-alive", "vary", "content-length", "transfer-encoding"}
 ) | frozenset(
-    {"etag"}
+    {"etag", "cache-control", "x-accel-buffering"}
     | {f"x-kvorum-{name}" for name in ("consistency", "index", "outcome", "reason", "skipped")}
     | {"x-kvorum-expires"}
 )

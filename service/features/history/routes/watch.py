@@ -14,7 +14,7 @@ from service.api.acl.resolver import denied
 from service.api.http import types
 from service.api.http.errors import RequestRefused
 from service.api.http.params import NO_PARAMS
-from service.api.http.responses import FILTERED
+from service.api.http.responses import FILTERED, stream_headers
 from service.api.openapi.annotations import Parameter, documented
 from service.api.reads.blocking import Blocking
 from service.api.reads.latch import Latch
@@ -34,7 +34,6 @@ from service.worker.shared import client_of
 EXTENSION = "kvorum.feeds"
 """The name of the worker's :class:`Feeds` in ``app.extensions``."""
 MEDIA = "text/event-stream"
-_HEADERS = [("Content-Type", MEDIA), ("Cache-Control", "no-store"), ("X-Accel-Buffering", "no")]
 
 blueprint = Blueprint("watch", __name__)
 
@@ -84,7 +83,7 @@ def watch() -> types.Stream:
     outlet, reports = environ.get(OUTLET), "HTTP_X_KVORUM_PROCESS" in environ
     create = partial(Stream, topic, address, token, who, Cursor(after), outlet, reports)
     pieces = _pieces(shared.access.blocking, current_app.extensions[EXTENSION], create)
-    headers = [*_HEADERS, ("X-Kvorum-Cluster", shared.backend.node_state.cluster_id)]
+    headers = [*stream_headers(MEDIA), ("X-Kvorum-Cluster", shared.backend.node_state.cluster_id)]
     is_whole = all(who.may_on_all(READ, prefix) for prefix in prefixes)
     return pieces, 200, headers if is_whole else [*headers, FILTERED]
 

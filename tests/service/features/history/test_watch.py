@@ -142,13 +142,13 @@ def reads(monkeypatch: pytest.MonkeyPatch) -> list[events.Cursor]:
 
 @pytest.mark.parametrize("version", ["1.0", "1.1"])
 def test_an_event_is_the_change_of_the_list(server: Server, version: str) -> None:
-    """The stream starts now, shows only its prefix, and is neither compressed nor cached."""
+    """The stream starts now, shows only its prefix, and is neither compressed nor buffered."""
     before = server.put("app/a", b"old")
     watcher = server.watch("prefix=app/", version=version, Accept_Encoding="gzip")
     assert watcher.position == before
     headers = watcher.response.headers
-    names = "Content-Type", "Cache-Control", "X-Accel-Buffering", "Content-Encoding"
-    assert [headers[name] for name in names] == ["text/event-stream", "no-store", "no", None]
+    names = "Content-Type", "X-Accel-Buffering", "Content-Encoding"
+    assert [headers[name] for name in names] == ["text/event-stream", "no", None]
     server.put("other")
     for value in (b"new", bytes(200 * KIB)):
         server.worker.call("PUT", "/v1/kv/app/a", value, X_Change_Reason="why")
