@@ -8,7 +8,7 @@ import sys
 import threading
 from base64 import b64decode, b64encode
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -64,6 +64,18 @@ class Copy:
         self.path = folder / f"{self._family}-{_digest(model[1])}.json"
         self._waiting: _Waiting | None = None
         self._has_warned = False
+        self._claim = ExitStack()
+
+    def claim(self) -> None:
+        """Keep other versions from removing the file, until :meth:`close` or the process's end."""
+        with suppress(OSError):
+            self.path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            self._claim.enter_context(_claimed(self.path, alone=False))
+
+    def close(self) -> None:
+        """Store nothing more, and give up the claim."""
+        self.cancel()
+        self._claim.close()
 
     def load(self) -> list[Snapshot]:
         """The copies of all versions, so that a new version of an application can start during an
@@ -104,6 +116,7 @@ class Copy:
             if not waiting.over.wait(seconds) and self._waiting is waiting:
                 waiting.over.set()
                 self.store(waiting.snapshot)
+                self._remove_older(waiting.snapshot)
 
         in_background("kvorum-copy", wait_and_store)
 
@@ -132,6 +145,16 @@ class Copy:
                     error.strerror,
                 )
             self._has_warned = True
+
+    def _remove_older(self, proven: Snapshot) -> None:
+        """Remove the files of versions that no longer run, because they may have purged values."""
+        if not self.has(proven):
+            return
+        for path in set(self.path.parent.glob(f"{self._family}-*.json")) - {self.path}:
+            with suppress(OSError), _claimed(path, alone=True):
+                if not proven.is_behind(_read(path)):
+                    path.unlink()
+                    path.with_suffix(".new").unlink()
 
 
 def _digest(content: object) -> str:
@@ -175,6 +198,15 @@ def _write(path: Path, snapshot: Snapshot) -> None:
 
 def _private(path: str, flags: int) -> int:
     return os.open(path, flags | _NO_LINK, 0o600)
+
+
+@contextmanager
+def _claimed(copy: Path, *, alone: bool) -> Iterator[None]:
+    """Hold the lock that the users of a copy share, or raise ``OSError``. Forks inherit it."""
+    with open(copy.with_suffix(".used"), "a+b", buffering=0, opener=_private) as file:
+        if sys.platform != "win32":
+            fcntl.flock(file, (fcntl.LOCK_EX if alone else fcntl.LOCK_SH) | fcntl.LOCK_NB)
+        yield
 
 
 @contextmanager

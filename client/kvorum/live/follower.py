@@ -158,6 +158,7 @@ class Follower(Generic[T]):
         :raises ClientError: when no node answers or the token is refused, and there is no copy.
         """
         start, self._follows = None, follow
+        self._copy.claim()
         try:
             start = Start[T](self._remote, self._copy, self._code.parse, self._timings)
             first, rejected = start.run()
@@ -196,7 +197,7 @@ class Follower(Generic[T]):
         if (run := self._run).is_over:
             return
         run.is_closed = True
-        self._copy.cancel()
+        self._copy.close()
         run.interrupt()
         run.health.close()
         if (signalled := process.end_by_signal()) is not None:

@@ -138,3 +138,18 @@ def test_processes_that_are_killed_leave_a_whole_copy(tmp_path: Path) -> None:
     print(f"seed {seed}")  # noqa: T201 - to repeat a failure
     subprocess.run([sys.executable, "-c", WRITERS, tmp_path, str(seed)], check=True)
     assert len(list(tmp_path.iterdir())) <= 3
+
+
+def test_proven_settings_remove_the_copies_of_ended_versions(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A version keeps its copy while it runs, or if it has newer keys."""
+    monkeypatch.setattr(copies, "in_background", lambda _name, timer: timer())
+    for index, version in [(1, "ended"), (2, "running"), (9, "ahead")]:
+        copy_in(tmp_path, version).store(snapshot(index))
+    copy, running = copy_in(tmp_path), copy_in(tmp_path, "running")
+    running.claim()
+    for kept in ([9, 5, 2], [9, 5]):
+        copy.store_after(0, snapshot(5), "value")
+        running.close()
+        assert [one.index for one in copy.load()] == kept
