@@ -24,6 +24,7 @@ WARNING_HEADER = "X-Kvorum-Warning"
 EXPIRES_HEADER = "X-Kvorum-Expires"
 AT_HEADER = "X-Kvorum-At"
 READ_INDEX_HEADER = "X-Consul-Index"
+CLUSTER_HEADER = "X-Kvorum-Cluster"
 FILTERED_HEADER = "X-Consul-Results-Filtered-By-ACLs"
 PROBLEM_TYPE = "application/problem+json"
 CHUNK_BYTES = 64 * 1024

@@ -104,6 +104,7 @@ class Connection:
 
     :ivar index: the highest log index in a response to a write; 0 before the first write. Responses
         of Consul do not contain this index.
+    :ivar cluster: the header with the id of the cluster, from the last response that had it.
     """
 
     def __init__(
@@ -120,6 +121,7 @@ class Connection:
         variables = Variables(os.environ if environ is None else environ)
         self.urls = find_urls(address, variables)
         self.index = 0
+        self.cluster: Headers = NOTHING
         self._preferred = self.urls[0]
         self._latest = _Latest()
         self._is_kvorum = False
@@ -324,6 +326,8 @@ class Connection:
                 _ = response.content  # the connection can also break within an error's text
         except (requests.RequestException, TransportError) as error:
             raise self.unanswered(error, request) from error
+        if cluster := response.headers.get(answers.CLUSTER_HEADER):
+            self.cluster = {answers.CLUSTER_HEADER: cluster}
         if index := answers.index(response):
             self.note_write(index)
         if index or answers.OUTCOME_HEADER in response.headers:

@@ -22,7 +22,7 @@ from service.api.http import origins, paths
 from service.api.http.errors import OUTCOME, READ_METHODS, TEXT, RequestRefused, backend_failure
 from service.api.http.params import check_query, request_id
 from service.api.http.problem_json import JsonProvider
-from service.api.http.responses import REQUEST_ID, respond
+from service.api.http.responses import CLUSTER, REQUEST_ID, respond
 from service.api.http.routing import Application
 from service.api.http.types import Answer
 from service.api.keys import routes as keys
@@ -125,7 +125,7 @@ def failure(error: Exception, method: str) -> Answer:
 
 
 def _finish(response: Response) -> Response:
-    """Write the security log, compress the body, and echo the request id."""
+    """Write the security log, compress the body, and name the request and the cluster."""
     environ = request.environ
     body = b"" if response.is_streamed else response.get_data()
     headers = [header for header in response.headers if header[0] != "Content-Length"]
@@ -136,6 +136,8 @@ def _finish(response: Response) -> Response:
         response = make_response(finished)
     if named := request_id(environ):
         response.headers[REQUEST_ID] = named
+    if response.status_code == 200 and CLUSTER in environ:
+        response.headers[CLUSTER] = environ[CLUSTER]
     return response
 
 

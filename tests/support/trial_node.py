@@ -34,6 +34,7 @@ class TrialNode(ThreadingHTTPServer):
         self.receipt: dict[str, Any] = {}
         self.refused: tuple[str, ...] = ()
         self.is_closed = False
+        self.cluster = "c"
         self.write(**values)
 
     def __enter__(self) -> Self:
@@ -108,8 +109,8 @@ class _Handler(BaseHTTPRequestHandler):
             return
         with node.changed:
             keys = [{"Key": key, "Value": one} for key, one in node.keys.items() if one is not None]
-            found = {"Cluster": "c", "Index": node.index, "Revision": node.revision, "Keys": keys}
-        self._respond(json.dumps(found))
+            found = {"Index": node.index, "Revision": node.revision, "Keys": keys}
+        self._respond(json.dumps(found | {"Cluster": node.cluster}))
 
     def do_PUT(self) -> None:
         node = self.server
@@ -126,7 +127,7 @@ class _Handler(BaseHTTPRequestHandler):
 
     def _respond(self, text: str) -> None:
         self.send_response(503 if self.path.startswith(self.server.refused) else 200)
-        self.send_header("X-Kvorum-Cluster", "c")
+        self.send_header("X-Kvorum-Cluster", self.server.cluster)
         self.end_headers()
         self.wfile.write(text.encode())
 

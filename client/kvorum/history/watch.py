@@ -9,13 +9,14 @@ from collections.abc import Generator, Iterable, Iterator
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from typing import Self
+from urllib.parse import quote
 
 import requests
 from urllib3.exceptions import HTTPError as TransportError
 
-from kvorum.answers import CHUNK_BYTES, FILTERED_HEADER
+from kvorum.answers import CHUNK_BYTES, CLUSTER_HEADER, FILTERED_HEADER
 from kvorum.connection import NOTHING, Connection, Headers, Parameters, Request
-from kvorum.errors import ClientError
+from kvorum.errors import ClientError, HistoryGone
 from kvorum.history.records import Change, Parts, decoding
 
 SILENCE_SECONDS = 15.0
@@ -44,14 +45,15 @@ class Watch:
 
     Iterating waits for the next change, through outages of any length. It ends when the watch or
     its client is closed. Only one thread at a time may iterate. After a fork, the child creates its
-    own watch with ``since=watch.position``.
+    own watch with ``since=watch.position, cluster=watch.cluster``.
 
-    Iterating raises :class:`HistoryGone` if changes would be missing, for example after a restore.
+    Iterating raises :class:`HistoryGone` if changes would be missing, as in a replaced cluster.
     Then read the keys again, and begin a new watch. It raises :class:`PermissionDenied` if the
     token has lost its rights.
 
     :ivar position: all changes up to this index were delivered. None until the first event if the
         watch begins at a time.
+    :ivar cluster: the id of the cluster to which the position belongs; empty until it is known.
     :ivar filtered: whether the token may read only a part of the prefix. Each new connection
         updates this before its first event.
     """
@@ -61,12 +63,13 @@ class Watch:
         node: Connection,
         parameters: Parameters,
         since: str | None,
+        cluster: str,
         headers: Headers = NOTHING,
     ) -> None:
         self._headers = {**_HEADERS, **headers}
         self._node, self._parameters, self._since = node, parameters, since
         self.position = int(since) if since is not None and since.isdecimal() else None
-        self.filtered = False
+        self.cluster, self.filtered = cluster, False
         self._closed = threading.Event()
         self._socket: tuple[int, socket.socket, int] | None = None
         node.close_with(self)
@@ -134,7 +137,7 @@ class Watch:
             "GET",
             "/v1/watch",
             parameters,
-            headers=self._headers,
+            headers=self._headers | ({CLUSTER_HEADER: quote(self.cluster)} if self.cluster else {}),
             stream=True,
             answer_seconds=SILENCE_SECONDS,
         )
@@ -142,6 +145,10 @@ class Watch:
         with self._node.send(request, patient=since is None) as response:
             if self._node.found(response).status_code != 200:
                 raise self._node.refused(request, response)
+            found = response.headers.get(CLUSTER_HEADER, self.cluster)
+            if self.cluster not in {"", found}:  # a node of version 1.1 does not check this
+                raise HistoryGone(f"the cluster {self.cluster} was replaced by {found}", status=410)
+            self.cluster = found
             url, self.filtered = self._node.url, FILTERED_HEADER in response.headers
             try:
                 with self._interruptible(response):

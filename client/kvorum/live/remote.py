@@ -67,7 +67,8 @@ class Remote:
 
     def watch(self, start: Snapshot, process: str) -> Watch:
         """Prepare a watch that begins after a snapshot, for a process that reports."""
-        return Watch(self.node, self._selection, str(start.index), {"X-Kvorum-Process": process})
+        headers = {"X-Kvorum-Process": process}
+        return Watch(self.node, self._selection, str(start.index), start.cluster, headers)
 
     def follow(
         self, watch: Watch, start: Snapshot, on_rollout: Callable[[], None]
@@ -78,10 +79,8 @@ class Remote:
         """
         snapshot = start
         with closing(watch.connect()) as events:
-            for number, event in enumerate(events):
-                if number == 0 and (
-                    watch.filtered or self.node.headers.get("X-Kvorum-Cluster") != start.cluster
-                ):
+            for event in events:
+                if watch.filtered:
                     return
                 if isinstance(event, Change):
                     if event.kind == "rollout":

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from contextlib import closing, suppress
 from typing import Any
 
+from kvorum.answers import CLUSTER_HEADER
 from kvorum.connection import Connection, Request
 from kvorum.errors import ClientError
 from kvorum.live import process
@@ -149,5 +150,5 @@ class Reporter:
         )
         if (response := node.send(request, patient=False)).status_code >= 300:
             raise node.refused(request, response)
-        cluster = response.headers.get("X-Kvorum-Cluster") or report.get("Cluster", "")
+        cluster = response.headers.get(CLUSTER_HEADER) or report.get("Cluster", "")
         return node.json(response, dict), cluster

@@ -83,7 +83,7 @@ class History(Base):
             parameters["other"] = key_bytes(other)
         return self._pages("/v1/diff", parameters, "Keys", records.difference, ("from", "to"))
 
-    def watch(self, prefix: str = "", *, since: Moment | None = None) -> Watch:
+    def watch(self, prefix: str = "", *, since: Moment | None = None, cluster: str = "") -> Watch:
         """Follow the changes of the keys that begin with a prefix::
 
             for change in client.watch("shop/"):
@@ -91,8 +91,10 @@ class History(Base):
 
         :param since: begin with the first change after this :data:`Moment`. With None, begin now.
             Only then does this call itself send a request, which can fail.
+        :param cluster: the :attr:`Watch.cluster` that belongs to a stored position.
         """
-        return Watch(self._node, _keys_with(prefix), None if since is None else moment_text(since))
+        start = None if since is None else moment_text(since)
+        return Watch(self._node, _keys_with(prefix), start, cluster)
 
     def revert(
         self,
@@ -202,6 +204,7 @@ class History(Base):
 
     def _undo(self, path: str, fields: Mapping[str, Any], headers: Headers) -> Undone:
         request = with_json("POST", path, fields, NOTHING if fields["DryRun"] else headers)
+        request = request if fields["DryRun"] else self._in_same_cluster(request)
         done = self._ask(request._replace(parameters=EXACT, reads=fields["DryRun"]), records.undone)
         if not fields["DryRun"]:
             self._node.note_write(done.index)
@@ -224,8 +227,10 @@ class History(Base):
             following = None if found["next"] is None else unquote_to_bytes(found["next"])
             return [decode(row) for row in found[field]], following
 
+        request = Request("GET", path, parameters)
         while True:
-            items, following = self._ask(Request("GET", path, parameters), page)
+            items, following = self._ask(request._replace(parameters=parameters), page)
+            request = self._in_same_cluster(request)
             now = self._node.headers.get(answers.READ_INDEX_HEADER, "")
             yield from items
             if following is None:

@@ -155,7 +155,8 @@ class Rollouts(Base):
         body = _body(prefix, keys, prune, steps, Bake=bake, Confirm=confirm)
         body |= {} if seen is None else {"Seen": seen}
         headers = self._node.write_headers(once, author, reason)
-        return self._change(with_json("POST", _ROLLOUTS, body, headers))
+        request = with_json("POST", _ROLLOUTS, body, headers)
+        return self._change(request if seen is None else self._in_same_cluster(request))
 
     def rollout(self, id: str, *, keys: bool = False) -> Rollout:
         """The present state of a rollout.
@@ -199,6 +200,8 @@ class Rollouts(Base):
         return found
 
     def _ask_rollouts(self, request: Request, decode: Callable[[Any], _Result]) -> _Result:
+        if request.path != _ROLLOUTS:  # the id of a rollout is an index
+            request = self._in_same_cluster(request)
         return self._ask(request, decode, "rollouts")
 
 

@@ -188,6 +188,7 @@ def diff(
 @click.command(cls=Command, epilog=MOMENTS, examples=["shop/", "shop/ --since 812 -o json"])
 @click.argument("prefix", default="")
 @click.option("--since", type=MOMENT, help="Begin with the changes after this moment.")
+@click.option("--cluster", default="", metavar="ID", help="Fail in any other cluster than this.")
 @click.option(
     "-n",
     "--max-count",
@@ -204,6 +205,7 @@ def watch(
     *,
     prefix: str,
     since: str | None,
+    cluster: str,
     count: int,
     detail: str,
     output: str,
@@ -214,7 +216,7 @@ def watch(
     outage, the command goes on without a gap. With -o json, each change is one line.
     """
     with Client(address, token) as client, explained():
-        events = client.watch(prefix, since=since).events()
+        events = client.watch(prefix, since=since, cluster=cluster).events()
         for change in islice(_reported(events), count or None):
             click.echo(as_json(change) if output == "json" else display.change_text(change, detail))
 

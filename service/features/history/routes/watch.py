@@ -50,6 +50,7 @@ def _add_feeds(state: BlueprintSetupState) -> None:
     query=[
         PREFIXES,
         Parameter("since", f"Only later changes; Last-Event-ID overrides it. {MOMENT}"),
+        Parameter("cluster", "The id of the cluster. Any other cluster responds with 410."),
     ],
     media=MEDIA,
 )
@@ -59,6 +60,7 @@ def watch() -> types.Stream:
     prefixes, token = common.prefixes_of(params), shared.permissions.token(environ)
     if params.index:
         raise RequestRefused(400, "this request has no parameter index; use since")
+    common.check_cluster(shared, params.query.get("cluster", ("",))[0])
     last = environ.get("HTTP_LAST_EVENT_ID")
     since = Moment.parse("Last-Event-ID", last) if last else common.moment_of(params, "since")
 
@@ -83,7 +85,7 @@ def watch() -> types.Stream:
     outlet, reports = environ.get(OUTLET), "HTTP_X_KVORUM_PROCESS" in environ
     create = partial(Stream, topic, address, token, who, Cursor(after), outlet, reports)
     pieces = _pieces(shared.access.blocking, current_app.extensions[EXTENSION], create)
-    headers = [*stream_headers(MEDIA), ("X-Kvorum-Cluster", shared.backend.node_state.cluster_id)]
+    headers = stream_headers(MEDIA)
     is_whole = all(who.may_on_all(READ, prefix) for prefix in prefixes)
     return pieces, 200, headers if is_whole else [*headers, FILTERED]
 

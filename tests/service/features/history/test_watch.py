@@ -455,3 +455,27 @@ def test_streams_that_open_together_keep_their_tokens(guarded: Server, acl: Keep
     guarded.worker.until(lambda: len(guarded.feeds.streams()) == len(tokens))
     found = {(one.token, one.may.accessor) for one in guarded.feeds.streams()}
     assert found == {(one["SecretID"], one["AccessorID"]) for one in tokens}
+
+
+def test_indexes_of_another_cluster_are_refused(server: Server) -> None:
+    """Each route that takes an index names its cluster, and accepts only this name."""
+    index, call = server.put("a/k"), server.worker.call
+    reads = "changes?since=", "diff?from=", "history/a/k?start=", "settings?prefix=a/&at="
+    plan = {"Prefix": "a/", "Seen": index}
+    writes = {
+        "rollback": plan | {"To": index},
+        "rollouts": plan | {"Keys": []},
+        "revert": {"Index": index},
+    }
+    requests = [("GET", f"/v1/{path}{index}", b"") for path in reads]
+    for dry in (True, False):
+        requests += [
+            ("POST", f"/v1/{path}", json.dumps(body | {"DryRun": dry}).encode())
+            for path, body in writes.items()
+        ]
+    for one in requests:
+        assert call(*one, X_Kvorum_Cluster="old").status == 410, one
+        assert call(*one, X_Kvorum_Cluster="c1").headers.get("X-Kvorum-Cluster") == "c1", one
+    assert server.watch("cluster=old", Last_Event_ID=index).problem()[0] == 410
+    assert server.watch("since=999", X_Kvorum_Cluster="old").problem()[0] == 410
+    assert server.watch("cluster=c1").response.headers["X-Kvorum-Cluster"] == "c1"
