@@ -175,6 +175,19 @@ def test_a_node_that_lags(shop: Shop) -> None:
     shop.listed(State="current", Index=shop.write(pool_size=3))
 
 
+def test_a_cluster_that_has_lost_changes(shop: Shop, tmp_path: Path) -> None:
+    """A process with a later revision is listed as faulty, until it starts without its copy."""
+    shop.start().close()
+    (copy,) = tmp_path.rglob("*.json")
+    copy.write_text(json.dumps(json.loads(copy.read_text()) | {"Index": 10**9, "Revision": 10**9}))
+    index = shop.write(pool_size=2)
+    with shop.start():
+        shop.listed(State="rejected")
+    copy.unlink()
+    shop.start()
+    shop.listed(State="current", Index=index)
+
+
 def test_a_lost_permission_is_no_deletion(shop: Shop, caplog: pytest.LogCaptureFixture) -> None:
     """A hidden key or a deleted token changes nothing, also at a start (consul-template#1713)."""
     name = uuid4().hex

@@ -94,6 +94,8 @@ class Copy:
         stored = _read(self.path)
         if stored is None or stored.cluster != snapshot.cluster:
             return False
+        if stored.index < snapshot.index and stored.keys != snapshot.keys:
+            return False  # a cluster that has lost changes can have new keys at an old revision
         return not stored.is_behind(snapshot)
 
     def store_after(self, seconds: float, snapshot: Snapshot, value: object) -> None:

@@ -31,6 +31,8 @@ from kvorum.live.switch import Application, Switch
 from kvorum.live.trials import Candidate, Receipts
 
 T = TypeVar("T")
+_OLDER = {"Index": 0, "Key": "", "Rule": "the cluster has older keys than this process"}
+"""The rejection of a cluster that has lost changes. With the index 0, it holds for any revision."""
 
 log = logging.getLogger("kvorum")
 
@@ -117,6 +119,7 @@ class Follower(Generic[T]):
         self._remote = Remote(client, self._prefixes)
         self._copy = Copy(copy_dir, self._remote.node.urls, self._prefixes.names, model)
         self._fatal: Rejected | None = None
+        self._is_ahead = False
         self._late: list[Callable[[T, T], object]] = []
         self._follows, self._streak = True, mmap.mmap(-1, 1)
         self._children = servers.Children()
@@ -290,6 +293,7 @@ class Follower(Generic[T]):
         snapshot = self._remote.read(hurry=self._switch.is_trying)
         node, known = self._remote.node, self._switch.verdict.newest
         is_behind = snapshot.is_behind(known) or snapshot.is_behind(self.state.snapshot)
+        self._is_ahead = is_behind
         if is_behind or snapshot.index < index_min:
             node.avoid(node.url)
             raise ClientError(f"{node.url} has older keys than this process")
@@ -351,12 +355,13 @@ class Follower(Generic[T]):
         if (candidate := verdict.candidate) is not None:
             problem = candidate.problem
             report["Trial"] = {"Rollout": verdict.rollout, "Rejected": problem and _rule(problem)}
+        rejected = verdict.rejected and _rejection(verdict.rejected)
         return {
             **report,
             "Cluster": verdict.stored.snapshot.cluster,
             "Index": verdict.stored.snapshot.revision,
             "Source": verdict.stored.source,
-            "Rejected": verdict.rejected and _rejection(verdict.rejected),
+            "Rejected": _OLDER if self._is_ahead else rejected,
             "Unknown": verdict.unknown,
         }
 

@@ -24,11 +24,13 @@ def snapshot(index: int, cluster: str = "c") -> Snapshot:
 
 
 def test_older_keys_never_replace_newer_ones(tmp_path: Path) -> None:
-    """Only a later revision or another cluster replaces the file, which is private."""
+    """Only later keys or another cluster replace the file, which is private."""
     copy = copy_in(tmp_path / "new")
     for given, kept in [(5, 5), (4, 5), (6, 6)]:
         copy.store(snapshot(given))
         assert copy.load() == [snapshot(kept)]
+    copy.store(rewritten := Snapshot("c", 7, 6, {}))
+    assert copy.load() == [rewritten]
     copy.store(snapshot(1, "other"))
     assert copy.load() == [snapshot(1, "other")]
     assert [one.stat().st_mode & 0o777 for one in (copy.path, copy.path.parent)] == [0o600, 0o700]
