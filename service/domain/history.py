@@ -63,6 +63,8 @@ class TrimHistory(Redacted, msgspec.Struct, array_like=True, frozen=True, tag=76
     """Remove some of the history that is over its limits. Only the leader proposes this command.
 
     :param now_ms: as ``until_ms`` of ``ExpireKeys``; 0 to apply only the limit of the size.
+    :param corrects_times: also correct the times of changes that are after ``now_ms``.
     """
 
     now_ms: Natural
+    corrects_times: bool = False

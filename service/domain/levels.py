@@ -57,6 +57,7 @@ FIELDS = {
     "RestoreCommit.members": 2,
     "RestoreCommit.tables": 4,
     "RestoreCommit.saved_ms": 4,
+    "TrimHistory.corrects_times": 5,
     "StartRollout.confirm_ms": 5,
     "StartRollout.first": 5,
     "StartRollout.withdraws": 5,

@@ -94,11 +94,15 @@ class Archived:
     :param refused: maps a description, which continues "has a row", to an SQL condition for invalid
         rows. The condition can read the feature's other archived tables, and the column ``kv.key``.
     :param has_rows: whether an empty table is refused.
+    :param decodes: for a table with encoded columns, whether a row is valid.
+    :param level: the feature level from which archives contain the table, if it is older.
     """
 
     indexes: Sequence[str] = ()
     refused: Mapping[str, str] = field(default_factory=dict)
     has_rows: bool = False
+    decodes: Callable[[Any], bool] | None = None
+    level: int = 0
 
 
 class Restore(NamedTuple):

@@ -116,12 +116,13 @@ class Unpacker:
 
     :param read: a function that returns the next bytes of the stream, and empty bytes at the end.
         The argument of this function is the maximum number of bytes.
-    :param bytes_max: the largest size of one value, including all values inside it.
+    :param bytes_max: the largest size of one value, including all values inside it. The attribute
+        with this name may be lowered later.
     """
 
     def __init__(self, read: Callable[[int], bytes], bytes_max: int = BYTES_MAX) -> None:
         self._read = read
-        self._bytes_max = bytes_max
+        self.bytes_max = bytes_max
         self._contents = _Contents()
         self._stream = msgpack.Unpacker(
             raw=True,
@@ -167,7 +168,7 @@ class Unpacker:
                     raise self._wrong("is cut off") from None
                 self._stream.feed(piece)
                 fed += len(piece)
-                if fed > self._bytes_max + PIECE_BYTES:
+                if fed > self.bytes_max + PIECE_BYTES:
                     raise self._too_long() from None
             except msgpack.StackError:
                 raise self._too_deep() from None
@@ -176,14 +177,14 @@ class Unpacker:
             except ValueError as error:
                 raise self._wrong(_in_words(error)) from None
             else:
-                if self.position - begin > self._bytes_max + LENGTH_BYTES_MAX:
+                if self.position - begin > self.bytes_max + LENGTH_BYTES_MAX:
                     raise self._too_long()
                 if self._contents.containers > DEPTH_MAX and _depth(found) > DEPTH_MAX:
                     raise self._too_deep()
                 return found
 
     def _too_long(self) -> ArchiveInvalid:
-        return self._wrong(f"is longer than {self._bytes_max} bytes")
+        return self._wrong(f"is longer than {self.bytes_max} bytes")
 
     def _too_deep(self) -> ArchiveInvalid:
         return self._wrong(f"is nested deeper than {DEPTH_MAX}")

@@ -94,6 +94,8 @@ def commit(
             for session in session_rows.find_all(connection, None):
                 if session.node.lower() not in members:
                     sessions.destroy(transaction, index, stamp_ms, SessionDestroy(session.id))
+    if transaction.level >= ledger.RESTORES_LEVEL:
+        ledger.note_restore(connection, index)
     saved = f" that was saved at index {command.last_index}" if command.last_index else ""
     transaction.notices.append(Notice(index, "restore", f"restored an archive{saved}"))
     return WriteResult(ok=True, index=index)
@@ -126,7 +128,7 @@ def record(transaction: Transaction, _index: int, _stamp_ms: int, command: Recor
         raise CommandInvalid(f"scheduled backups need feature level {ledger.LEVEL}")
     connection = transaction.open()
     found = ledger.read(connection)
-    if command.name:
+    if command.name and not ledger.is_before_restore(connection, command.name):
         found = found._replace(at_ms=command.at_ms, place=command.place, name=command.name)
     elif not found.at_ms:
         found = found._replace(at_ms=command.at_ms)

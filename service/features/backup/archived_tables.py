@@ -50,7 +50,12 @@ def at_level(level: int) -> list[StateTable]:
     """The tables that a state with a feature level writes into an archive."""
     if level < LEVEL:
         return []
-    return [table for some in by_feature() for table in some if table.level <= level]
+    return [
+        table
+        for some in by_feature()
+        for table in some
+        if table.archived and max(table.level, table.archived.level) <= level
+    ]
 
 
 class TablesOfArchive:
@@ -120,6 +125,9 @@ class TablesOfArchive:
                 continue
             if table.archived.has_rows and not self._has(table, "1"):
                 return _invalid(table, "is empty")
+            query, decodes = f"SELECT * FROM {table.name}", table.archived.decodes  # noqa: S608  # no user input
+            if decodes and not all(map(decodes, self._open().execute(query))):
+                return _invalid(table, "has a row that can't be decoded")
             outside = (f"{column} NOT BETWEEN 0 AND {last:d}" for column in table.archived.indexes)
             checks = {f"with an index that is not from 0 to {last}": " OR ".join(outside) or "0"}
             for problem, condition in (checks | dict(table.archived.refused)).items():

@@ -19,7 +19,11 @@ from service.domain.sessions import SessionIdRefused, canonical_id
 from service.features.backup import consul_records, record_kinds, table_rows
 from service.features.backup.acl import AclOfArchive
 from service.features.backup.archived_tables import TablesOfArchive
+from service.settings import SETTINGS
 
+VALUE_BYTES_MAX = next(int(row.maximum) for row in SETTINGS if row.name == "kv_value_bytes_max")
+"""The highest possible limit. A backup can have values from before the limit was lowered."""
+ENVELOPE_BYTES = 256
 PART_BYTES = 256 * 1024
 PART_ROWS = 1_024
 ROW_OVERHEAD_BYTES = 64
@@ -37,12 +41,14 @@ class Parts:
 
     :param spool: an empty file.
     :param id: the id of the restore.
-    :param value_bytes_max: the maximum size of a value.
+    :param value_bytes_max: the maximum size of a value, in an archive in Consul's format.
+    :param entry_bytes_max: the maximum size of a command. Larger values and records are split.
     :param keep_secrets: keep the secrets of tokens in addition to their hashes.
     :param tables: whether to restore the tables of an archive in kvorum's format.
     :param directory: the place for temporary files; None for the system's default.
     :param run: calls a function that needs seconds, and returns its result.
     :ivar tables: maps the name of each table that is restored to its feature level.
+    :ivar level: the feature level that the commands need.
     :ivar skipped: how many records of each type were skipped because kvorum can't store them.
     :ivar last_index: the highest index in the archive.
     """
@@ -54,6 +60,7 @@ class Parts:
         value_bytes_max: int,
         *,
         keep_secrets: bool,
+        entry_bytes_max: int = VALUE_BYTES_MAX,
         tables: bool = True,
         directory: Path | None = None,
         run: Callable[[Callable[[], Exception | None]], Exception | None] = operator.call,
@@ -61,6 +68,8 @@ class Parts:
         self.id = id
         self.skipped: Counter[tuple[int, str]] = Counter()
         self.count = 0
+        self.level = 1
+        self._room = entry_bytes_max - ENVELOPE_BYTES
         self.last_index = 0
         self.kv_index = 0
         self.sessions_index = 1
@@ -106,9 +115,11 @@ class Parts:
             bytes.
         :raises ArchiveInvalid: when ``state.bin`` contains something that can't be restored.
         """
-        header, found = state_bin.read(
-            Unpacker(read, self._value_bytes_max + RECORD_OVERHEAD_BYTES_MAX)
-        )
+        unpacker = Unpacker(read, VALUE_BYTES_MAX + RECORD_OVERHEAD_BYTES_MAX)
+        header, found = state_bin.read(unpacker)
+        if header.level:
+            self._value_bytes_max = VALUE_BYTES_MAX
+        unpacker.bytes_max = self._value_bytes_max + RECORD_OVERHEAD_BYTES_MAX
         self.last_index = header.last_index
         self._checked = TablesOfArchive(header if self._with_tables else Header(0), self._directory)
         with closing(self._checked):
@@ -152,7 +163,8 @@ class Parts:
     def _grow(self, size: int) -> None:
         """Begin a new part if the current part has no space for ``size`` more bytes."""
         if self._bytes and (
-            self._bytes + size > PART_BYTES or len(self._rows) + len(self._tombstones) >= PART_ROWS
+            self._bytes + size > min(PART_BYTES, self._room // 2)
+            or len(self._rows) + len(self._tombstones) >= PART_ROWS
         ):
             self.flush()
         self._bytes += size
@@ -167,7 +179,9 @@ class Parts:
                 f" {self._value_bytes_max}"
             )
         self._grow(len(row.key) + len(row.value) + ROW_OVERHEAD_BYTES)
-        self._rows.append(row)
+        room = max(0, self._room - len(row.key))
+        self._rows.append(row._replace(value=row.value[:room]) if len(row.value) > room else row)
+        self._add_rest(record_kinds.MORE_OF_KEY, row.value, room)
         self._keys += 1
         self.kv_index = max(self.kv_index, row.modify_index)
 
@@ -223,4 +237,12 @@ class Parts:
 
     def _add(self, name: str, body: bytes) -> None:
         self._grow(len(body) + ROW_OVERHEAD_BYTES)
-        self._records.append((name, body))
+        self._records.append((name, body[: self._room]))
+        self._add_rest(record_kinds.MORE_OF_RECORD, body, self._room)
+
+    def _add_rest(self, name: str, data: bytes, first: int) -> None:
+        """Add what does not fit into one command. Each piece is alone in its command."""
+        for start in range(first, len(data), self._room):
+            self.level = record_kinds.MORE_LEVEL
+            self._grow(self._room)
+            self._records.append((name, data[start : start + self._room]))

@@ -82,6 +82,7 @@ def restore_archive(
             str(uuid.uuid4()),
             settings.kv_value_bytes_max,
             keep_secrets=settings.acl_secrets == "shown",
+            entry_bytes_max=settings.raft_proposal_bytes_max,
             tables=tables,
             directory=settings.data_dir,
             run=gevent.get_hub().threadpool.apply,
@@ -241,10 +242,10 @@ class _Restore:
             tables=list(parts.tables),
             saved_ms=parts.saved_ms,
         )
-        needs = max([needed(commit), *parts.tables.values()])
+        needs = max([needed(commit), parts.level, *parts.tables.values()])
         deadline = time.monotonic() + LEVEL_SECONDS_MAX
         while (level := self._backend.node_state.level) < needs:
-            if not jumps and not parts.tables:
+            if not jumps and not parts.tables and parts.level <= level:
                 return plain  # a cluster must be able to restore its own backup during an upgrade
             if time.monotonic() > deadline:
                 raise LevelTooLow(needs, level)

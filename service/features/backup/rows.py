@@ -31,6 +31,11 @@ _RELEASE_LOST = """
     UPDATE kv SET session = NULL
     WHERE session IS NOT NULL AND lower(session) NOT IN (SELECT id FROM sessions)
 """
+_TO_LAST = "UPDATE {0} SET {1} = CAST({1} || ? AS BLOB) WHERE rowid = (SELECT max(rowid) FROM {0})"
+_APPEND = {
+    record_kinds.MORE_OF_KEY: _TO_LAST.format("restoring_kv", "value"),
+    record_kinds.MORE_OF_RECORD: _TO_LAST.format("restoring_records", "body"),
+}
 _STORE_POSITION = (
     "INSERT OR REPLACE INTO restoring (id, restore, parts, touched_at_ms, committed) VALUES (1, ?,"
     " ?, ?, ?)"
@@ -92,8 +97,13 @@ def stage(
         statements.unbind(
             connection, _insert(len(chunk)), len(columns), [row.value for row in chunk]
         )
-    for record in records:
-        connection.execute("INSERT INTO restoring_records (name, body) VALUES (?, ?)", record)
+    for name, body in records:
+        if name in _APPEND:
+            connection.execute(_APPEND[name], (body,))
+        else:
+            connection.execute(
+                "INSERT INTO restoring_records (name, body) VALUES (?, ?)", (name, body)
+            )
 
 
 def swap_in(

@@ -7,7 +7,7 @@ from typing import Any
 from service.domain.history import Purge, Revert, Rollback, SetRetention, TrimHistory
 from service.domain.results import HistoryResult
 from service.errors import CommandInvalid
-from service.features.history import changes, errors, past, recording, retention, rows, undo
+from service.features.history import changes, errors, past, recording, retention, rows, times, undo
 from service.features.history.errors import Refused
 from service.features.history.tables import TABLES
 from service.store.changes import Notice
@@ -115,6 +115,8 @@ def set_retention(
 @refusable
 def trim(transaction: Transaction, _index: int, stamp_ms: int, command: TrimHistory) -> int:
     """Remove a part of what is over the limits."""
+    if command.corrects_times and transaction.level >= rows.SHARES_LEVEL:
+        times.correct(transaction.open(), max(command.now_ms, stamp_ms))
     retention.trim(transaction.open(), min(command.now_ms, stamp_ms))
     return 0
 

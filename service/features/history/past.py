@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 from service.domain.acl.authorizer import Range
 from service.domain.entries import Row
 from service.domain.redaction import summary
-from service.features.history import rows
+from service.features.history import rows, times
 from service.features.history.errors import PURGED, TRIMMED, Refused
 from service.store import index_offset, statements
 from service.store.file_format import to_unsigned
@@ -107,11 +107,8 @@ def now(connection: Connection) -> int:
 def index_at(connection: Connection, time_ms: int) -> int:
     """The index of the last change that was stamped at or before a time; 0 if there is none."""
     ledger = rows.read_ledger(connection)
-    # The clocks of two leaders can differ, so the stamps are not sorted.
-    found = connection.execute(
-        "SELECT at FROM changes WHERE stamp_ms <= ? ORDER BY at DESC LIMIT 1", (time_ms,)
-    ).fetchone()
-    index: int = max(found[0] if found else 0, ledger.floor if ledger.floor_ms <= time_ms else 0)
+    found, _ = times.last_until(time_ms, connection)
+    index = max(found, ledger.floor if ledger.floor_ms <= time_ms else 0)
     query = "SELECT min(at) FROM restores WHERE at > ? AND saved_ms < ?"
     if restored := connection.execute(query, (index, time_ms)).fetchone()[0]:
         raise Refused(TRIMMED, oldest=max(restored, ledger.floor))
@@ -178,9 +175,11 @@ def is_readable(connection: Connection, ranges: Sequence[Range], index: int) -> 
     ledger = rows.read_ledger(connection)
     if replaced_by(connection, index):
         return False
-    if index < ledger.floor:
+    if index >= max(ledger.floor, ledger.trimmed):
+        return True
+    if index < _floor(connection, ranges):
         return _was_replaced_later(connection, ranges, index)
-    return index >= ledger.trimmed or index >= _oldest_complete(connection, ranges)
+    return index >= _oldest_complete(connection, ranges)
 
 
 def check_readable(connection: Connection, ranges: Sequence[Range], index: int) -> None:
@@ -204,8 +203,21 @@ def _was_replaced_later(connection: Connection, ranges: Sequence[Range], index: 
     return bool(found) and index >= last_restore(connection)
 
 
+def _floor(connection: Connection, ranges: Sequence[Range]) -> int:
+    """The index before which it is unknown which keys existed in some ranges."""
+    floor = rows.read_ledger(connection).floor
+    query = "SELECT prefix, at FROM forgotten"
+    for prefix, index in connection.execute(query) if rows.has_shares(connection) else ():
+        if index > floor and any(
+            first[: len(prefix)] <= prefix and (end is None or prefix.removesuffix(b"\0") < end)
+            for first, end in ranges
+        ):
+            floor = index
+    return floor
+
+
 def _oldest_complete(connection: Connection, ranges: Sequence[Range]) -> int:
-    oldest = rows.read_ledger(connection).floor
+    oldest = _floor(connection, ranges)
     for one in ranges:
         condition, parameters = within([one])
         query = f"SELECT max(trimmed) FROM heads WHERE {condition}"

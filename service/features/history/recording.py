@@ -11,7 +11,7 @@ from service.domain import commands
 from service.domain.acl.records import TOKENS, Token, row_id
 from service.domain.commands import Command, origin_of
 from service.domain.effects import effects
-from service.features.history import rows
+from service.features.history import rows, times
 from service.store.changes import Notice
 from service.store.registry import Entries
 from service.store.rows import acl as acl_rows
@@ -65,6 +65,9 @@ def observe(transaction: Transaction, entries: Entries) -> Iterator[None]:
         transaction.changed(rows.OTHER_KINDS if notices[0].prefix is None else rows.OF_FOLDERS)
     else:
         _add_changes(connection, found)
+    if transaction.level >= rows.SHARES_LEVEL:
+        stamps = [entry[1] for entry in entries]
+        times.keep_order(connection, notices[0].index if notices else first, stamps)
     if notices and notices[0].kind == "restore":
         _distrust_archive(connection)
         first = 0
@@ -101,6 +104,9 @@ def _distrust_archive(connection: Connection) -> None:
         " FROM (SELECT coalesce(max(id), 0) AS last FROM revisions),"
         " (SELECT coalesce(max(trimmed), 0) AS newest FROM heads)"
     )
+    if rows.has_shares(connection):
+        size = "SELECT coalesce(sum(record_bytes + value_bytes), 0) FROM attachments"
+        connection.execute(f"UPDATE history SET bytes = ({size})")
     # An actor with the id of another one would be named for the other's future changes.
     for *actor, is_used in connection.execute(
         "SELECT *, EXISTS (SELECT 1 FROM changes WHERE actor = id) FROM actors"

@@ -10,6 +10,7 @@ from typing import Any
 
 from service.domain.acl.authorizer import Range
 from service.features.history.errors import RULES_MAX
+from service.features.history.rows import has_shares
 from service.store import statements
 from service.store.file_format import TIME_MS_MAX
 from service.store.tables import Archived, Restore
@@ -79,6 +80,7 @@ VALUE_RULES = Archived(
         f"beyond the limit of {RULES_MAX}": f"(SELECT count(*) FROM value_rules) > {RULES_MAX}",
     }
 )
+FORGOTTEN = Archived(indexes=("at",), refused={"with an invalid id": "id > 1 << 62"})
 RESTORES = Archived(indexes=("at", "saved"), refused={"that ends before it begins": "saved >= at"})
 
 
@@ -86,6 +88,8 @@ RESTORES = Archived(indexes=("at", "saved"), refused={"that ends before it begin
 def around(connection: Connection, restore: Restore) -> Iterator[None]:
     """Keep the history right during a restore; see :class:`service.store.tables.StateTable`."""
     if "history" in restore.tables:
+        if has_shares(connection):  # an archive of level 4 does not replace this table
+            connection.execute("DELETE FROM forgotten")
         yield  # the triggers record the keys that are deleted with their sessions
         saved = (min(restore.last_index, restore.index - 1), restore.saved_ms)
     else:

@@ -5,7 +5,11 @@ described in :mod:`service.features.history.tables`.
 from sqlite3 import Connection
 from typing import NamedTuple
 
+from service.store.disk import engine
+
 LEVEL = 4
+SHARES_LEVEL = 5
+"""The feature level from which each writer has a share, and the times are in order."""
 STRIDE = 8
 KEYS = "keys"
 """The kind of the changes that consist of revisions."""
@@ -15,7 +19,8 @@ OF_FOLDERS = "changes-of-folders"
 """The same for such a change with a prefix."""
 DAYS_DEFAULT, BYTES_DEFAULT = 90, 256 * 1024 * 1024
 
-REVISION_BYTES = "40 + 2 * length(key) + coalesce(length(old), 0)"
+RECORD_BYTES = "40 + 2 * length(key)"
+REVISION_BYTES = f"{RECORD_BYTES} + coalesce(length(old), 0)"
 CHANGE_BYTES = (
     "24 + octet_length(author) + octet_length(address) + octet_length(reason)"
     " + octet_length(summary) + coalesce(length(prefix), 0)"
@@ -27,10 +32,10 @@ class Ledger(NamedTuple):
     """The limits of the history, and how far it is complete. The table has only one row.
 
     :param floor: before this index, it is unknown which keys existed. It rises when the history
-        begins, with the restore of an archive without history, and when a deleted key is forgotten.
+        begins, with the restore of an archive without history, and when a deleted key is too old.
     :param floor_ms: the time of the entry ``floor``.
     :param trimmed: no revision after this index was trimmed.
-    :param bytes: the size of all changes and revisions.
+    :param bytes: the size of all changes, revisions and attachments.
     :param swept: the id of the last revision that was checked for the limit of the size.
     :param aged: the id of the last revision that was older than ``days``.
     """
@@ -46,6 +51,11 @@ class Ledger(NamedTuple):
 
 
 _COLUMNS = ", ".join(Ledger._fields)
+
+
+def has_shares(connection: Connection) -> bool:
+    """Whether the state has the tables of :data:`SHARES_LEVEL`."""
+    return engine.level(connection) >= SHARES_LEVEL
 
 
 def read_ledger(connection: Connection) -> Ledger:

@@ -24,8 +24,8 @@ from sqlalchemy import (
     text,
 )
 
-from service.features.history import restoring
-from service.features.history.rows import KEYS, LEVEL, STRIDE, Ledger
+from service.features.history import restoring, shares
+from service.features.history.rows import KEYS, LEVEL, SHARES_LEVEL, STRIDE, Ledger
 from service.store.tables import Archived, OnRestore, StateTable
 
 _tables = MetaData()
@@ -112,6 +112,42 @@ ledger = Table(
 )
 
 
+def _numbers(name: str, key: str, *columns: str) -> Table:
+    others = (Column(one, Integer, nullable=False, server_default=text("0")) for one in columns)
+    return Table(name, _tables, Column(key, Integer, primary_key=True), *others, sqlite_strict=True)
+
+
+writers = _numbers(
+    *("writers", "id", "record_bytes", "value_bytes"),
+    "counted",  # only for the writer 0: the index up to which all shares are counted
+    *("surplus_values", "oldest_values", "surplus_records", "oldest_records"),  # cursors of trims
+)
+charges = _numbers("charges", "id", "writer")
+"""Who pays for a counted revision. The revisions of the writer 0 have no row."""
+Index("charges_of_writers", charges.c.writer)
+attachments = _numbers("attachments", "at", "writer", "stamp_ms", "record_bytes", "value_bytes")
+"""What another feature keeps under the rules of the history. Its triggers follow these rows."""
+Index("attachments_of_writers", attachments.c.writer)
+own_times = _numbers("own_times", "at", "stamp_ms")
+"""The stamps of the changes whose times were raised."""
+forgotten = _numbers("forgotten", "id", "writer", "at")
+"""Like the ledger's floor, but only for a prefix. A whole key is followed by a zero byte."""
+forgotten.append_column(Column("prefix", LargeBinary, nullable=False))
+
+
+def _counting(event: str, row: str, record: str, value: str) -> str:
+    return f"""AFTER {event} ON attachments BEGIN
+        {shares.INSERT} VALUES ({row}.writer, {record}, {value}) {shares.ADD};
+        UPDATE history SET bytes = bytes + {record} + {value}; END"""
+
+
+_ATTACHED = {
+    "attachment_added": _counting("INSERT", "NEW", "NEW.record_bytes", "NEW.value_bytes"),
+    "attachment_changed": _counting("UPDATE", "NEW", "0", "NEW.value_bytes - OLD.value_bytes"),
+    "attachment_removed": _counting("DELETE", "OLD", "-OLD.record_bytes", "-OLD.value_bytes"),
+}
+
+
 def _recording(*, deleted: bool, old: str | None) -> str:
     """The body of a trigger that records the change of the key ``NEW.key`` at ``NEW.modify_index``.
     If an entry writes a key twice, only the first write is recorded.
@@ -160,4 +196,7 @@ TABLES = [
     _table(actors, archived=Archived()),
     _table(value_rules, archived=restoring.VALUE_RULES),
     _table(restores, archived=restoring.RESTORES),
+    _table(forgotten, level=SHARES_LEVEL, archived=restoring.FORGOTTEN),
+    StateTable(attachments, SHARES_LEVEL, OnRestore.EMPTY, triggers=_ATTACHED),
+    *(StateTable(one, SHARES_LEVEL, OnRestore.EMPTY) for one in (writers, charges, own_times)),
 ]

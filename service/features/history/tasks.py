@@ -1,5 +1,6 @@
 """The agent's tasks: the leader keeps the history within its limits, and each node purges."""
 
+import math
 import time
 from functools import partial
 from sqlite3 import Connection
@@ -8,7 +9,7 @@ from service.agent.feature_context import FeatureContext
 from service.domain.history import TrimHistory
 from service.domain.results import failure
 from service.errors import StateUnreadable
-from service.features.history import erasing, retention, rows
+from service.features.history import erasing, retention, rows, times
 from service.store.disk import engine
 
 PAUSE_SECONDS = 1.0
@@ -22,6 +23,28 @@ async def trim(context: FeatureContext) -> float | None:
     (result,) = await context.propose(TrimHistory(now_ms))
     is_behind = context.read(partial(retention.is_due, now_ms, urgent=True))
     return 0 if is_behind and not failure(result) else None
+
+
+class FutureTimes:
+    """Has the times of changes corrected that a clock has put into the future."""
+
+    def __init__(self, context: FeatureContext) -> None:
+        self._context, self._newest_ms, self._waited_ms = context, 0, 0.0
+
+    async def step(self) -> None:
+        """Look at the newest change. A single node can't compare its clock, which may be the wrong
+        one. So it corrects only changes that span less time than it has waited.
+        """
+        context, now_ms = self._context, time.time_ns() // 1_000_000
+        _, newest_ms = context.read(partial(times.last_until, math.inf))
+        is_ahead = newest_ms > now_ms + times.PATIENCE_MS and context.clock_agrees()
+        stays = is_ahead and newest_ms == self._newest_ms
+        self._newest_ms = newest_ms
+        self._waited_ms = self._waited_ms + PAUSE_SECONDS * 1000 if stays else 0
+        if self._waited_ms >= times.PATIENCE_MS:
+            _, earlier_ms = context.read(partial(times.last_until, newest_ms - self._waited_ms))
+            if earlier_ms <= now_ms:
+                await context.propose(TrimHistory(now_ms, corrects_times=True))
 
 
 def _size(connection: Connection) -> int:
@@ -44,4 +67,10 @@ def register(context: FeatureContext) -> None:
         purpose="trim the history",
         pause_seconds=PAUSE_SECONDS,
         level=rows.LEVEL,
+    )
+    context.add_leader_task(
+        FutureTimes(context).step,
+        purpose="correct the times of changes",
+        pause_seconds=PAUSE_SECONDS,
+        level=rows.SHARES_LEVEL,
     )

@@ -186,7 +186,12 @@ def _store(
 
     :param news: continues "rollout 812" in the list of changes; empty to add nothing there.
     """
-    rows.store(transaction.open(), index, rollout)
+    connection = transaction.open()
+    if not rollout.is_active and transaction.level >= history_rows.SHARES_LEVEL:
+        tried = rows.candidate(connection, rollout.id) or []
+        if plan.without_old_value(connection, rollout.prefix, tried) is not None:
+            connection.execute("DELETE FROM candidates WHERE id = ?", (rollout.id,))
+    rows.store(connection, index, rollout)
     transaction.changed(rows.TABLE)
     if news:
         prefix = None if kind == history_rows.KEYS else rollout.prefix

@@ -5,7 +5,7 @@ The *candidate* of a rollout is its change, which lies beside the keys until it 
 
 from collections.abc import Iterable
 from sqlite3 import Connection
-from typing import AnyStr
+from typing import Any, AnyStr
 
 import msgspec
 from msgspec.structs import replace
@@ -13,8 +13,9 @@ from msgspec.structs import replace
 from service.domain.origin import Origin
 from service.domain.redaction import Redacted
 from service.domain.rollouts import FleetRecord, Instance, NewValue, Progress, WitnessRecord
-from service.features.history.rows import LEVEL
+from service.features.history.rows import LEVEL, has_shares
 from service.store.disk import engine
+from service.store.file_format import TIME_MS_MAX
 
 TABLE = "rollouts"
 EVIDENCE_LEVEL = 5
@@ -24,9 +25,11 @@ TRYING, CONFIRMING, DONE, WITHDRAWN, UNCONFIRMED = STATES
 CONFIRM_TIME = "the end of the confirm time"
 """What a rollout waits for after the write."""
 ENDED_MAX = 1_000
-"""The number of ended rollouts that are kept. As many again are kept of those without steps."""
+"""The number of rollouts without steps that are kept. Level 4 keeps as many with steps."""
 CANDIDATES_MAX = 32
-"""The number of ended rollouts whose candidates are kept, because their keys were never written."""
+"""The number of ended rollouts whose candidates are kept at level 4."""
+OVERHEAD_BYTES = 4_096
+"""What an ended rollout counts in the history beside its record. This bounds their number."""
 
 
 class Rollout(Redacted, msgspec.Struct, array_like=True, frozen=True):
@@ -91,12 +94,18 @@ def overlap(one: AnyStr, other: AnyStr) -> bool:
     return one.startswith(other) or other.startswith(one)
 
 
-def purge(connection: Connection, name: bytes, _tree: bool) -> None:
+def purge(connection: Connection, name: bytes, tree: bool) -> None:
     """Remove the candidates of ended rollouts that may contain a value of some keys."""
     found = connection.execute(
         f"SELECT id, prefix FROM candidates CROSS JOIN rollouts USING (id) WHERE NOT {_ACTIVE}"
     )
-    purged = [(id_,) for id_, prefix in found if overlap(prefix, name)]
+
+    def has_key(id_: int, prefix: bytes) -> bool:
+        keys = (prefix + one.name for one in candidate(connection, id_) or ())
+        return any(key.startswith(name) if tree else key == name for key in keys)
+
+    near = [row for row in found if overlap(row[1], name)]
+    purged = [row[:1] for row in near if not has_shares(connection) or has_key(*row)]
     connection.executemany("DELETE FROM candidates WHERE id = ?", purged)
 
 
@@ -104,6 +113,43 @@ _ACTIVE = f"state IN ('{TRYING}', '{CONFIRMING}')"
 _RECORD = msgspec.msgpack.Decoder(Rollout)
 _FLEET_RECORD = msgspec.msgpack.Decoder(FleetRecord)
 _KEYS = msgspec.msgpack.Decoder(list[NewValue])
+
+
+def is_rollout(row: Any) -> bool:
+    """Whether an archive's row of the table of rollouts is valid."""
+    try:
+        one = _RECORD.decode(row[-1])
+    except ValueError:
+        return False
+    return (
+        row[:-1] == (one.id, one.prefix, one.state, bool(one.steps), one.ended_ms)
+        and one.state in STATES
+        and 0 <= one.written < 1 << 63
+        and all(0 <= ms <= TIME_MS_MAX for ms in (one.started_ms, one.step_ms, one.ended_ms))
+    )
+
+
+def is_candidate(row: Any) -> bool:
+    """Whether an archive's row of the table of candidates is valid."""
+    try:
+        return bool(_KEYS.decode(row[-1]))
+    except ValueError:
+        return False
+
+
+def attach(connection: Connection, first: int = 0, last: int = 1 << 62) -> None:
+    """Put the ended rollouts with steps in a range of ids under the rules of the history."""
+    query = f"SELECT record FROM rollouts WHERE id BETWEEN ? AND ? AND has_steps AND NOT {_ACTIVE}"
+    for (record,) in connection.execute(query, (first, last)):
+        one = _RECORD.decode(record)
+        connection.execute(
+            """INSERT INTO attachments VALUES (?1, coalesce(
+                (SELECT actor FROM changes WHERE at = ?1),
+                (SELECT min(id) FROM actors WHERE accessor = ?2), 0
+            ), ?3, ?4, coalesce((SELECT length(keys) FROM candidates WHERE id = ?1), 0))
+            ON CONFLICT DO NOTHING""",
+            (one.id, one.origin.actor, one.ended_ms, len(record) + OVERHEAD_BYTES),
+        )
 
 
 def version(connection: Connection) -> int:
@@ -205,10 +251,16 @@ def store(connection: Connection, index: int, rollout: Rollout) -> None:
         connection.execute("DELETE FROM rollout_fleets WHERE rollout = ?", (rollout.id,))
     if rollout.written:  # the history has the values, and its rules apply to them
         connection.execute("DELETE FROM candidates WHERE id = ?", (rollout.id,))
-    connection.execute(
-        "DELETE FROM candidates WHERE id IN (SELECT id FROM candidates CROSS JOIN rollouts"
-        f" USING (id) WHERE NOT {_ACTIVE} ORDER BY id DESC LIMIT -1 OFFSET {CANDIDATES_MAX})"
-    )
+    if not has_shares(connection):
+        connection.execute(
+            "DELETE FROM candidates WHERE id IN (SELECT id FROM candidates CROSS JOIN rollouts"
+            f" USING (id) WHERE NOT {_ACTIVE} ORDER BY id DESC LIMIT -1 OFFSET {CANDIDATES_MAX})"
+        )
+    elif has_steps:
+        if not connection.execute("SELECT 1 FROM attachments LIMIT 1").fetchall():
+            attach(connection)  # those that have ended at level 4
+        attach(connection, rollout.id, rollout.id)
+        return
     for (id_,) in connection.execute(
         f"DELETE FROM rollouts WHERE id IN (SELECT id FROM rollouts WHERE NOT {_ACTIVE}"
         f" AND has_steps = ? ORDER BY id DESC LIMIT -1 OFFSET {ENDED_MAX}) RETURNING id",

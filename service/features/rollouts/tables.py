@@ -14,19 +14,47 @@ from sqlalchemy import (
     Text,
 )
 
-from service.features.history.rows import LEVEL
+from service.features.history.rows import LEVEL, SHARES_LEVEL, has_shares
 from service.features.rollouts import rows
 from service.store.disk import engine
-from service.store.tables import OnRestore, Restore, StateTable
+from service.store.tables import Archived, OnRestore, Restore, StateTable
 
 
 @contextmanager
 def _around_restore(connection: Connection, restore: Restore) -> Iterator[None]:
+    ended = _end_all(connection, restore)
+    if not has_shares(connection):
+        connection.execute("DELETE FROM candidates")
+        yield
+        return
+    if "history" in restore.tables:  # also if the archive is too old to have rollouts
+        connection.execute("DELETE FROM candidates")
+        connection.execute("DELETE FROM rollouts")
+    yield
+    rows.attach(connection)
+    _end_all(connection, restore)
+    for rollout in ended:  # someone may wait for its outcome
+        if rollout.id > restore.last_index:
+            rows.store(connection, restore.index, rollout)
+
+
+def _end_all(connection: Connection, restore: Restore) -> list[rows.Rollout]:
+    ended = []
     for rollout in rows.active(connection):
         state = rows.cut_short(rollout, engine.level(connection))
-        ended = rollout.ended(state, "a restore has replaced the keys", restore.stamp_ms)
-        rows.store(connection, restore.index, ended)
-    yield
+        ended.append(rollout.ended(state, "a restore has replaced the keys", restore.stamp_ms))
+        rows.store(connection, restore.index, ended[-1])
+    return ended
+
+
+_FOLLOW_HISTORY = {
+    "rollout_trimmed": "AFTER DELETE ON attachments BEGIN DELETE FROM rollouts WHERE id = OLD.at;"
+    " DELETE FROM candidates WHERE id = OLD.at; END",
+    "candidate_trimmed": "AFTER UPDATE OF value_bytes ON attachments"
+    " BEGIN DELETE FROM candidates WHERE id = OLD.at; END",
+    "candidate_purged": "AFTER DELETE ON candidates"
+    " BEGIN UPDATE attachments SET value_bytes = 0 WHERE at = OLD.id AND value_bytes; END",
+}
 
 
 _tables = MetaData()
@@ -46,6 +74,7 @@ ROLLOUTS = StateTable(
     level=LEVEL,
     on_restore=OnRestore.KEEP,
     around_restore=_around_restore,
+    archived=Archived(("id",), decodes=rows.is_rollout, level=SHARES_LEVEL),
 )
 CANDIDATES = StateTable(
     Table(
@@ -56,8 +85,13 @@ CANDIDATES = StateTable(
         sqlite_strict=True,
     ),
     level=LEVEL,
-    on_restore=OnRestore.EMPTY,
+    on_restore=OnRestore.KEEP,
     purge=rows.purge,
+    archived=Archived(
+        refused={"without a rollout": "id NOT IN (SELECT id FROM rollouts WHERE has_steps)"},
+        decodes=rows.is_candidate,
+        level=SHARES_LEVEL,
+    ),
 )
 FLEETS = StateTable(
     Table(
@@ -73,6 +107,7 @@ FLEETS = StateTable(
     ),
     level=rows.EVIDENCE_LEVEL,
     on_restore=OnRestore.EMPTY,
+    triggers=_FOLLOW_HISTORY,  # declared here because the other tables are of an earlier level
 )
 
 

@@ -3,10 +3,13 @@
 from sqlite3 import Connection
 from typing import NamedTuple
 
+from kvorum.archive.names import backups_among
 from service.store.disk import engine
 
 LEVEL = 4
 """The feature level that creates the table."""
+RESTORES_LEVEL = 5
+"""The feature level from which a restore makes a backup due."""
 
 
 class Ledger(NamedTuple):
@@ -38,3 +41,16 @@ def read(connection: Connection) -> Ledger:
 def store(connection: Connection, ledger: Ledger) -> None:
     """Replace the record."""
     connection.execute("INSERT OR REPLACE INTO backups VALUES (1, ?, ?, ?, ?, ?)", ledger)
+
+
+def note_restore(connection: Connection, index: int) -> None:
+    """Forget the last good backup, because it has the data that a restore has replaced."""
+    connection.execute("UPDATE backups SET place = '', name = ''")
+    connection.execute("REPLACE INTO table_indexes VALUES ('restores', ?)", (index,))
+
+
+def is_before_restore(connection: Connection, name: str) -> bool:
+    """Whether the backup with a file name was saved before the last restore."""
+    query = "SELECT modify_index FROM table_indexes WHERE name = 'restores'"
+    found = connection.execute(query).fetchone()
+    return found is not None and any(one.index < found[0] for one in backups_among([name]))

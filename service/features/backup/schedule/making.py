@@ -20,19 +20,17 @@ from kvorum.archive.names import Backup, cluster_tag
 from kvorum.archive.places import PARTIAL, Place, place_at
 from kvorum.errors import KvorumError
 from service.errors import RequestRejected, StateUnreadable
+from service.features.backup.parts import VALUE_BYTES_MAX
 from service.features.backup.restore import check_archive
 from service.features.backup.save import open_spool, write_state
 from service.features.backup.schedule.job import Job, Outcome
 from service.features.backup.schedule.retention import surplus
 from service.process.lifetime import die_with_parent
-from service.settings import SETTINGS
 from service.settings.backups import parse_keep
 from service.store.disk import engine, files
 
 RESERVE_BYTES = 64 * 1024 * 1024
 """The free space that a backup leaves to the node."""
-_VALUE_BYTES_MAX = next(int(row.maximum) for row in SETTINGS if row.name == "kv_value_bytes_max")
-"""The highest possible limit. The state can have values from before the limit was lowered."""
 
 
 def back_up(job: Job) -> Outcome:
@@ -45,7 +43,7 @@ def back_up(job: Job) -> Outcome:
         with open_spool(directory) as archive:
             backup, detail = _save(job, archive)
             archive.seek(0)
-            check_archive(archive.read, _VALUE_BYTES_MAX, directory)
+            check_archive(archive.read, VALUE_BYTES_MAX, directory)
             _store(place, backup.name, archive)
     except ArchiveInvalid as error:
         return Outcome(failure="a restore would refuse the archive", detail=str(error))

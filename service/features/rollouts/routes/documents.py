@@ -1,7 +1,6 @@
 """The JSON of a rollout."""
 
 from collections.abc import Iterable
-from contextlib import suppress
 from sqlite3 import Connection
 from typing import Annotated, NotRequired, TypedDict
 
@@ -12,7 +11,6 @@ from service.api.openapi.annotations import note, one_of
 from service.domain.acl.authorizer import Range
 from service.domain.rollouts import Progress
 from service.features.history import changes, past
-from service.features.history.errors import Refused
 from service.features.history.past import Content, Difference
 from service.features.history.routes import common
 from service.features.history.routes.documents import (
@@ -21,6 +19,7 @@ from service.features.history.routes.documents import (
     key_text,
     time_text,
 )
+from service.features.history.rows import has_shares
 from service.features.rollouts import rows
 from service.features.rollouts.rows import CONFIRMING, DONE, STATES, TRYING, UNCONFIRMED, Rollout
 
@@ -127,7 +126,7 @@ def _counted(count: int, one: str, several: str) -> str:
 def keys_of(connection: Connection, rollout: Rollout) -> list[KeyDifference] | None:
     """What a rollout does to its keys; None if this is no longer known."""
     ranges = [Range.below(rollout.prefix)]
-    if rollout.id < past.last_restore(connection):
+    if rollout.id < past.last_restore(connection) and not has_shares(connection):
         return None
     if rollout.written:
         return shown(changes.differences(connection, rollout.written, ranges)) or None
@@ -135,14 +134,13 @@ def keys_of(connection: Connection, rollout: Rollout) -> list[KeyDifference] | N
         return None if rollout.count else []
 
     def compared(key: bytes, value: bytes | None, flags: int | None) -> Difference:
-        past.check_readable(connection, one := [Range.only(key)], rollout.id)
-        found = (Content(row.value, row.flags) for row in past.keys_at(connection, one, rollout.id))
         new = None if value is None else Content(value, flags or 0)
+        if not past.is_readable(connection, one := [Range.only(key)], rollout.id):
+            return Difference(key, Content(None, 0), new)
+        found = (Content(row.value, row.flags) for row in past.keys_at(connection, one, rollout.id))
         return Difference(key, next(found, None), new)
 
-    with suppress(Refused):
-        return shown(compared(rollout.prefix + one.name, one.value, one.flags) for one in candidate)
-    return None
+    return shown(compared(rollout.prefix + one.name, one.value, one.flags) for one in candidate)
 
 
 def shown(found: Iterable[Difference]) -> list[KeyDifference]:

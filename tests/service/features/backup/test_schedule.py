@@ -17,7 +17,14 @@ from kvorum.archive import s3
 from kvorum.archive.errors import ArchiveInvalid, PlaceFailed
 from kvorum.archive.names import Backup, backups_among
 from kvorum.archive.places import Directory
-from service.domain.commands import Command, KvPut, RaiseLevel
+from service.domain.commands import (
+    Command,
+    KvPut,
+    RaiseLevel,
+    RecordBackup,
+    RestoreBegin,
+    RestoreCommit,
+)
 from service.errors import SettingsInvalid
 from service.features.backup import tasks
 from service.features.backup.restore import rehearse
@@ -83,6 +90,23 @@ def test_a_new_leader_continues_the_schedule(leader: Leader) -> None:
         "backup_failures_total": 0,
     }
     assert [second.tries_after(seconds) for seconds in (0, 2_999, 1)] == [False, False, True]
+
+
+def test_a_lagging_leader_catches_up_before_it_makes_a_backup(leader: Leader) -> None:
+    """It then knows the backup of its predecessor."""
+    record = RecordBackup(MONDAY * 1000, "/backups", "a.snap", "")
+    leader.server.barrier = lambda: leader.context.propose(record)
+    assert not leader.tries_after(0)
+
+
+def test_a_restore_starts_a_backup(leader: Leader) -> None:
+    """A backup that was saved before the restore does not count, even if it ends later."""
+    leader.outcome = Outcome(Backup(TAG, 1, MONDAY, 0).name)
+    assert leader.tries_after(0)
+    leader.node.apply(RaiseLevel(5), RestoreBegin("r"), RestoreCommit("r", 0, 0, 0))
+    assert (leader.tries_after(1), leader.schedule.report()["backup"]["last"]) == (True, "")
+    leader.outcome = Outcome(Backup(TAG, 5, MONDAY, 0).name)
+    assert [leader.tries_after(1), leader.tries_after(1)] == [True, False]
 
 
 def test_wrong_clocks_do_not_stop_backups(leader: Leader) -> None:

@@ -136,6 +136,19 @@ def test_the_worker_finds_the_tables_of_the_registry() -> None:
     assert {"deadlines", state_bin.HISTORY} <= found
 
 
+def test_a_backup_with_values_above_the_present_limits_is_restored(worker: Any) -> None:
+    """Neither the current value nor the old one fits into a log entry."""
+    cluster, limit = Cluster(worker), worker.settings.raft_proposal_bytes_max
+    old, new = (bytes(range(256)) * (size // 256) for size in (9 << 20, 2 * limit))
+    for key, value in ((b"a", b""), (b"k", old), (b"k", new), (b"z", b"")):
+        cluster.apply(commands.KvPut(key, value))
+    cluster.log.clear()
+    cluster.restore(cluster.save())
+    assert max(len(data) for _, _, data in cluster.log) <= limit
+    query = "SELECT old, value FROM revisions JOIN kv USING (key) WHERE number = 2"
+    assert cluster.sql(query) == [(old, new)]
+
+
 def test_formats(worker: Any) -> None:
     """Only a request for kvorum's format gets tables, and only when all nodes know them."""
 

@@ -146,7 +146,7 @@ class Run:
         )
         body = {"Prefix": prefix, "To": to, "Seen": seen}
         is_stale = bool(self.model.after(seen, prefix))
-        if seen >= self.floor():
+        if seen >= self.floor(prefix):
             self.undo("/v1/rollback", body, wanted, not self.is_readable(to, prefix), is_stale)
 
     def undo(self, uri: str, body: dict[str, Any], wanted: Keys, gone: bool, stale: bool) -> None:
@@ -217,7 +217,7 @@ class Run:
                 if one[:2] in kept:
                     assert later is None or later[:2] in kept, "a key's revisions have a gap"
                     if one.old and kept[one[:2]] is None and one[:2] not in model.valueless:
-                        assert one[:2] in old
+                        assert one[:2] in old or was_full
                         model.valueless.add(one[:2])
                 elif one[:2] not in model.trimmed:
                     model.trimmed.add(one[:2])
@@ -245,9 +245,10 @@ class Run:
         """Run SQL on the leader's state."""
         return list(self.read(lambda connection: connection.execute(text).fetchall()))
 
-    def floor(self) -> int:
-        """The index before which nothing can be answered."""
-        return int(self.read(rows.read_ledger).floor)
+    def floor(self, prefix: str) -> int:
+        """The index before which nothing can be answered. Only "" has changes of other kinds."""
+        others = [] if prefix else self.query("SELECT at FROM forgotten WHERE prefix = x'00'")
+        return int(max([self.read(rows.read_ledger).floor, *(at for (at,) in others)]))
 
     def moment(self) -> int:
         """A random index, usually a recent one."""
@@ -255,7 +256,7 @@ class Run:
 
     def is_readable(self, index: int, prefix: str) -> bool:
         """Whether the keys below a prefix can be read as they were."""
-        complete = index >= self.floor() and self.model.is_complete(index, prefix)
+        complete = index >= self.floor(prefix) and self.model.is_complete(index, prefix)
         return complete and self.model.has_values(index, prefix)
 
     def pages(self, node: Worker, uri: str, name: str) -> list[Any] | None:
@@ -312,7 +313,7 @@ class Run:
         assert revisions_of(reversed(found or [])) == self.expected_changes(prefix, 0)
         found = self.pages(node, f"/v1/changes?prefix={prefix}&since={since}", "changes")
         assert (found is not None) == (
-            since >= self.floor() and self.model.is_complete(since, prefix)
+            since >= self.floor(prefix) and self.model.is_complete(since, prefix)
         )
         if found is not None:
             assert revisions_of(reversed(found)) == self.expected_changes(prefix, since)
@@ -330,7 +331,7 @@ class Run:
     def check_watch(self, node: Worker, prefix: str) -> None:
         """A watcher that resumes at this node gets what it has missed, and nothing twice."""
         position = self.watched[prefix]
-        if position < self.floor() or not self.model.is_complete(position, prefix):
+        if position < self.floor(prefix) or not self.model.is_complete(position, prefix):
             assert node.call("GET", f"/v1/watch?prefix={prefix}&since={position}").status == 410
             self.watched[prefix] = self.nodes.index
             return

@@ -9,10 +9,22 @@ from typing import Any
 import pytest
 
 from service.domain import codec
-from service.domain.commands import Command, KvDelete, KvPut, RaiseLevel
-from service.domain.history import SetRetention, TrimHistory
+from service.domain.acl.authorizer import Range
+from service.domain.commands import (
+    Command,
+    KvDelete,
+    KvLock,
+    KvPut,
+    RaiseLevel,
+    SessionCreate,
+    SessionDestroy,
+    TxnOperation,
+)
+from service.domain.entries import Session
+from service.domain.history import Revert, SetRetention, TrimHistory
 from service.domain.origin import Origin
-from service.features.history import retention, rows, tasks
+from service.domain.rollouts import EndRollout, Instance, NewValue, StartRollout
+from service.features.history import past, retention, rows, tasks, undo
 from service.features.history.retention import DAY_MS
 from tests.support.state_node import Node
 
@@ -33,18 +45,22 @@ def query(node: Node, text: str) -> list[Any]:
     return node.reader.tables(lambda connection: connection.execute(text).fetchall())[0]
 
 
-def lead(node: Node, *, clock_agrees: bool = True) -> None:
-    """Run the leader's task until it pauses."""
+def context_of(node: Node, *, clock_agrees: bool = True) -> Any:
+    """What the leader's tasks need."""
 
     async def propose(command: Command) -> tuple[bytes, ...]:
         return apply(node, command)
 
-    context: Any = SimpleNamespace(
+    return SimpleNamespace(
         read=lambda read: node.reader.tables(read)[0],
         propose=propose,
         clock_agrees=lambda: clock_agrees,
     )
-    while asyncio.run(tasks.trim(context)) is not None:
+
+
+def lead(node: Node, *, clock_agrees: bool = True) -> None:
+    """Run the leader's task until it pauses."""
+    while asyncio.run(tasks.trim(context_of(node, clock_agrees=clock_agrees))) is not None:
         pass
 
 
@@ -52,18 +68,19 @@ def lead(node: Node, *, clock_agrees: bool = True) -> None:
 def node(make_node: Callable[[str], Node]) -> Node:
     """A node whose history has begun."""
     made = make_node("node")
-    apply(made, RaiseLevel(rows.LEVEL))
+    apply(made, RaiseLevel(rows.SHARES_LEVEL))
     return made
 
 
-def test_a_busy_key_costs_a_quiet_one_nothing(node: Node) -> None:
+@pytest.mark.parametrize("size", [100, 500])
+def test_a_busy_key_costs_a_quiet_one_nothing(node: Node, size: int) -> None:
     """Only as much is removed as necessary, and the busy key keeps its newest revisions."""
     apply(node, SetRetention(bytes_max=100_000), *(KvPut(b"quiet", b"%d" % n) for n in range(10)))
     for _ in range(5):
-        apply(node, *(KvPut(b"busy", b"%0100d" % number) for number in range(500)))
+        apply(node, *(KvPut(b"busy", b"%0*d" % (size, number)) for number in range(500)))
         lead(node)
-    assert query(node, "SELECT count(*) FROM revisions WHERE key = CAST('quiet' AS BLOB)") == [
-        (10,)
+    assert query(node, "SELECT count(old) FROM revisions WHERE key = CAST('quiet' AS BLOB)") == [
+        (9,)
     ]
     assert 99_000 < query(node, "SELECT bytes FROM history")[0][0] <= 100_000
 
@@ -94,3 +111,110 @@ def test_one_entry_removes_a_bounded_part(node: Node, monkeypatch: pytest.Monkey
     apply(node, *(KvPut(b"k", b"%d" % number) for number in range(500)), SetRetention(bytes_max=0))
     apply(node, TrimHistory(0))
     assert query(node, "SELECT count(*) FROM revisions") == [(400,)]
+
+
+GREEDY = Origin("greedy")
+SESSION = Session(
+    "11111111-aaaa-4aaa-8aaa-111111111111", "", "n", 0, "delete", "", 0, None, None, 0, 0
+)
+
+
+def withdrawn(prefix: bytes, value: bytes, index: int, origin: Origin) -> list[Command]:
+    """The commands of a rollout that begins at an index, and is withdrawn."""
+    keys, chosen = [NewValue(b"k", value)], [Instance("web", [])]
+    start = StartRollout(prefix, keys, ["1"], chosen=chosen, origin=origin)
+    return [start, EndRollout(index, withdraws=True, reason="", origin=origin)]
+
+
+def put(key: bytes, value: bytes = b"") -> Command:
+    """A write of the greedy token."""
+    return KvPut(key, value, origin=GREEDY)
+
+
+FLOODS: dict[str, Callable[[bytes, int], list[Command]]] = {
+    "large values": lambda key, _: [put(key, bytes(20_000)), put(key)],
+    "small writes": lambda key, _: [put(b"%s%d" % (key, n)) for n in range(80)],
+    "one key": lambda _, __: [put(b"teams/a/k", b"%d" % n) for n in range(80)],
+    "reasons": lambda key, _: [KvPut(key, b"", origin=Origin("greedy", reason="x" * 9_000))],
+    "deletions": lambda key, _: [
+        one
+        for n in range(40)
+        for one in (put(key + bytes([n])), KvDelete(key + bytes([n]), origin=GREEDY))
+    ],
+    "ended sessions": lambda key, _: [
+        SessionCreate(SESSION),
+        KvLock(TxnOperation("lock", key, bytes(20_000), session=SESSION.id), GREEDY),
+        SessionDestroy(SESSION.id),
+    ],
+    "candidates": lambda key, index: withdrawn(key, bytes(90_000), index, GREEDY),
+    "rollouts": lambda key, index: withdrawn(key, b"", index, GREEDY),
+}
+
+
+@pytest.mark.parametrize("victim", [Origin("modest"), Origin()], ids=["token", "no token"])
+@pytest.mark.parametrize("flood", FLOODS)
+def test_a_writer_that_fills_the_history_loses_only_its_own(
+    node: Node, flood: str, victim: Origin
+) -> None:
+    """The other writer keeps each revision, its candidate, and the means to go back."""
+    apply(node, SetRetention(bytes_max=100_000), *withdrawn(b"teams/b/", b"tried", 3, victim))
+    apply(node, *(KvPut(b"teams/b/k", b"%d" % n, origin=victim) for n in range(30)))
+    kept = (
+        "SELECT at, old FROM changes LEFT JOIN revisions USING (at) WHERE at < 35"
+        " UNION ALL SELECT id, keys FROM candidates JOIN rollouts USING (id) WHERE id < 35"
+    )
+    before = query(node, kept)
+    for number in range(40):
+        apply(node, *FLOODS[flood](b"teams/a/%d/" % number, node.machine.applied_index + 1))
+        lead(node)
+    assert query(node, kept) == before
+    node.reader.tables(lambda state: past.check_complete(state, [Range.below(b"teams/b/")], 0))
+    assert node.reader.tables(lambda state: undo.plan(state, Revert(6, force=True)))[0]
+    assert node.reader.tables(
+        lambda state: past.oldest_readable(state, [Range.below(b"teams/a/")])
+    )[0]
+    assert query(node, "SELECT bytes FROM history")[0][0] > 70_000 or flood == "candidates"
+    [(size, counted)] = query(
+        node, "SELECT bytes, sum(record_bytes + value_bytes) FROM history, writers"
+    )
+    assert size == counted <= 100_000
+
+
+def test_the_record_of_a_change_outlasts_its_values(node: Node) -> None:
+    """The newest values stay."""
+    apply(
+        node, SetRetention(bytes_max=100_000), *(put(b"k", bytes([n]) * 20_000) for n in range(50))
+    )
+    lead(node)
+    assert query(node, "SELECT old IS NULL FROM revisions") == [(1,)] * 46 + [(0,)] * 4
+
+
+def test_ended_rollouts_are_kept_as_long_as_the_history(node: Node) -> None:
+    """They count towards its size until then."""
+    apply(node, *withdrawn(b"a/", b"1", 2, GREEDY), days_ago=91)
+    apply(node, *withdrawn(b"a/", bytes(9_000), 4, GREEDY), days_ago=89)
+    lead(node)
+    assert query(node, "SELECT id FROM rollouts UNION ALL SELECT id FROM candidates") == [(4,)] * 2
+    assert query(node, "SELECT bytes / 1000 FROM history") == [(13,)]
+
+
+@pytest.mark.parametrize(
+    ("stamped", "clock_agrees", "recorded"),
+    [
+        ([5, 4, 9, 2], True, [5, 4, 4, 2]),
+        ([5, -900, 3, 2], True, [5, 3, 3, 2]),
+        ([5, -900, 3, 2], False, [5, -900, -900, -900]),
+        ([-7, -8, -9, 0], True, [-7, -8, -9, -9]),  # a single node's clock was set back
+    ],
+)
+def test_times_stay_in_order_with_wrong_clocks(
+    node: Node, stamped: list[int], clock_agrees: bool, recorded: list[int]
+) -> None:
+    """The numbers are days ago. The leader corrects a time in the future."""
+    for days in stamped:
+        apply(node, KvPut(b"k", b"%d" % days), days_ago=days)
+    task = tasks.FutureTimes(context_of(node, clock_agrees=clock_agrees))
+    for _ in range(5):
+        asyncio.run(task.step())
+    found = query(node, "SELECT stamp_ms FROM changes ORDER BY at")
+    assert found == [(NOW_MS - days * DAY_MS,) for days in recorded]

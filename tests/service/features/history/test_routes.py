@@ -92,7 +92,7 @@ def test_a_rollback_to_the_first_revision_keeps_the_key(node: Worker) -> None:
         ("2001-09-09T03:46:41+02:00", (200, b"1")),  # the plus sign arrives as a space
         ("2001-09-08T23:46:41-02:00", (200, b"1")),
         ("2001-09-09T02:00:00Z", (200, b"1")),  # the cluster was down
-        ("2001-09-10T00:00:00Z", (200, b"3")),  # the third leader's clock was behind the second's
+        ("2001-09-10T00:00:00Z", (200, b"1")),  # the third leader's clock was behind the second's
         ("9999-12-31T23:59:59Z", (200, b"3")),
     ],
 )

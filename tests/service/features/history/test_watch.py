@@ -76,8 +76,8 @@ class Server:
         self.worker.until(lambda: all(one._resting and not one._dirty for one in found))
 
     def trim(self) -> None:
-        """Keep only 64 KiB of history."""
-        self.apply(SetRetention(None, 64 * KIB), *[TrimHistory(0)] * 10)
+        """Keep only 1 KiB of history, so that not only values go."""
+        self.apply(SetRetention(None, KIB), *[TrimHistory(0)] * 10)
 
     def close(self) -> None:
         """End all streams. Nothing of them may remain."""

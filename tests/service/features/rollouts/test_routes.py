@@ -161,21 +161,25 @@ def test_a_purge_removes_the_values_of_a_withdrawn_candidate(fleet: Fleet) -> No
     assert fleet.shown(id_, "?keys")["Keys"] is None
 
 
-def test_only_so_many_ended_rollouts_are_kept(
+def test_what_a_rollout_has_tried_outlasts_other_rollouts_and_a_restore(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Changes without steps don't push out those with steps."""
-    monkeypatch.setattr(rows, "ENDED_MAX", 2)
+    """A rollout that was active in the archive ends. Only those without steps have a limit."""
+    monkeypatch.setattr(rows, "ENDED_MAX", 1)
     monkeypatch.setattr(rows, "CANDIDATES_MAX", 1)
     fleet.start("web-1")
     ids = []
     for _ in range(3):
+        fleet.call("POST", "/v1/rollouts/withdraw?prefix=app/")
         ids.append(fleet.begin())
-        fleet.call("POST", f"/v1/rollouts/{ids[-1]}/withdraw")
-    for number in range(3):
-        fleet.request({"app/other": b"%d" % number})
-    assert fleet.call("GET", f"/v1/rollouts/{ids[0]}")[0] == 404
-    assert [bool(fleet.shown(one, "?keys")["Keys"]) for one in ids[1:]] == [False, True]
+    plain = [fleet.request({"app/other": value})[1]["ID"] for value in (b"1", b"2")]
+    assert [fleet.call("GET", f"/v1/rollouts/{one}")[0] for one in plain] == [404, 200]
+    fleet.call("DELETE", "/v1/history/app/other")
+    archive = fleet.worker.call("GET", "/v1/snapshot?format=kvorum").body
+    fleet.call("DELETE", "/v1/history/app/size")
+    assert fleet.worker.call("PUT", "/v1/snapshot", archive).status == 200
+    shown = [fleet.shown(one, "?keys") for one in ids]
+    assert {(one["State"], one["Keys"][0]["New"]) for one in shown} == {("withdrawn", "Mg==")}
 
 
 @pytest.mark.parametrize(

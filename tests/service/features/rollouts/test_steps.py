@@ -350,7 +350,7 @@ def test_a_restore_ends_all_rollouts(fleet: Fleet) -> None:
     fleet.apply(RestoreBegin("r"))
     fleet.apply(RestoreCommit("r", 0, 0, 0))
     rollout = fleet.shown(id_, "?keys")
-    assert (rollout["State"], rollout["Keys"]) == ("withdrawn", None)
+    assert (rollout["State"], len(rollout["Keys"])) == ("withdrawn", 1)
     assert rollout["Reason"] == "a restore has replaced the keys"
     assert "Trial" not in fleet.report_of(process)
 

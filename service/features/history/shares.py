@@ -1,0 +1,96 @@
+"""Counts how much of the history each writer uses, and notes which keys the history has forgotten.
+
+A *writer* is the id of an actor, or 0 for all changes without a token. Only a trim counts, so a
+write costs nothing more while the history has room.
+"""
+
+from bisect import bisect_right
+from collections.abc import Iterable, Mapping
+from sqlite3 import Connection
+
+from service.features.history.rows import CHANGE_BYTES, RECORD_BYTES, has_shares
+
+FORGOTTEN_MAX, FORGOTTEN_BYTES_MAX = 512, 256
+"""The number of prefixes for each writer, and their length."""
+ADD = """ON CONFLICT (id) DO UPDATE SET record_bytes = record_bytes + excluded.record_bytes,
+    value_bytes = value_bytes + excluded.value_bytes"""
+INSERT = "INSERT INTO writers (id, record_bytes, value_bytes)"
+
+_COUNTED = "(SELECT counted FROM writers WHERE id = 0)"
+_NEW = "at > :after AND at <= :last"
+# No token asks for the end of a TTL or a session, so the writer of the old value pays for it.
+_CHARGE = f"""
+    INSERT INTO charges SELECT id,
+        coalesce(actor, (SELECT actor FROM changes WHERE at = previous)) AS writer
+    FROM revisions CROSS JOIN changes USING (at)
+    WHERE EXISTS (SELECT 1 FROM actors) AND {_NEW} AND writer
+"""
+
+
+def count(connection: Connection, limit: int) -> int:
+    """Count about ``limit`` further rows. Return the id of the last counted revision."""
+    connection.execute("INSERT OR IGNORE INTO writers (id) VALUES (0)")
+    after, *ends = connection.execute(
+        """SELECT counted, (SELECT max(counted, coalesce(max(at), 0)) FROM changes),
+            (SELECT at FROM changes WHERE at > counted ORDER BY at LIMIT 1 OFFSET :limit),
+            (SELECT at FROM revisions WHERE at > counted ORDER BY at LIMIT 1 OFFSET :limit)
+        FROM writers WHERE id = 0""",
+        {"limit": limit},
+    ).fetchone()
+    new = {"after": after, "last": min(end for end in ends if end is not None)}
+    connection.execute("UPDATE writers SET counted = :last WHERE id = 0", new)
+    connection.execute(_CHARGE, new)
+    add_revisions(connection, f"revisions WHERE {_NEW}", new, RECORD_BYTES, "length(old)")
+    add_changes(connection, _NEW, new, 1)
+    last = "SELECT max(at) FROM revisions WHERE at <= :last"
+    query = f"SELECT coalesce(max(id), 0) FROM revisions WHERE at = ({last})"
+    return int(connection.execute(query, new).fetchone()[0])
+
+
+def add_revisions(
+    connection: Connection, source: str, parameters: Mapping[str, object], record: str, value: str
+) -> None:
+    """Change the shares that pay for some revisions, unless these are not counted yet.
+
+    :param source: a table with a WHERE clause.
+    :param record: SQL for the bytes to add for each row; ``value`` is the same for its value.
+    """
+    rows = f"SELECT id, {record} AS record, {value} AS value FROM {source} AND +at <= {_COUNTED}"
+    _add(connection, f"({rows}) LEFT JOIN charges USING (id)", parameters)
+
+
+def add_changes(
+    connection: Connection, condition: str, parameters: Mapping[str, object], sign: int
+) -> None:
+    """Like :func:`add_revisions`, for the changes that meet an SQL condition."""
+    rows = f"SELECT actor AS writer, {sign} * ({CHANGE_BYTES}) AS record, 0 AS value FROM changes"
+    _add(connection, f"({rows} WHERE {condition} AND +at <= {_COUNTED})", parameters)
+
+
+def _add(connection: Connection, source: str, parameters: Mapping[str, object]) -> None:
+    if has_shares(connection):
+        # Without tokens there is only one group, and sorting the rows would double the time.
+        query = "SELECT 1 FROM actors UNION ALL SELECT 1 FROM charges LIMIT 1"
+        groups = "GROUP BY 1" if connection.execute(query).fetchall() else "HAVING count(*)"
+        sums = "coalesce(writer, 0), sum(record), coalesce(sum(value), 0)"
+        connection.execute(f"{INSERT} SELECT {sums} FROM {source} {groups} {ADD}", parameters)
+
+
+def forget(connection: Connection, writer: int, keys: Iterable[tuple[bytes, int]]) -> None:
+    """Note that the changes of some keys are unknown, each up to an index. Many keys are cut to
+    prefixes, but no further than necessary, so that the folders of others are not affected.
+    """
+    if not (found := [(key + b"\0", index) for key, index in keys]):
+        return
+    connection.execute("DELETE FROM forgotten WHERE at <= (SELECT floor FROM history)")
+    query = "DELETE FROM forgotten WHERE writer = ? RETURNING prefix, at"
+    found += connection.execute(query, (writer,))
+    width = bisect_right(
+        range(1, FORGOTTEN_BYTES_MAX + 1),
+        FORGOTTEN_MAX,
+        key=lambda width: len({key[:width] for key, _ in found}),
+    )
+    newest = dict(sorted((key[:width], index) for key, index in found))
+    query = f"INSERT INTO forgotten (writer, prefix, at) VALUES ({writer:d}, ?, ?)"
+    connection.executemany(query, newest.items())
+    connection.execute("UPDATE history SET trimmed = max(trimmed, ?)", (max(newest.values()),))

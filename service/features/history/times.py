@@ -1,0 +1,47 @@
+"""Keeps the times of the changes in the order of their indexes, whatever the leaders' clocks say.
+
+If a stamp is before the previous one, the log does not tell which of them is wrong. So the change
+first gets the previous time. If that time stays in the future, the leader has it corrected.
+"""
+
+from sqlite3 import Connection
+
+PATIENCE_MS = 3_000
+"""A time is corrected if it is this far in the future, for at least this long."""
+OWN_TIMES_MAX = 100_000
+
+
+def keep_order(connection: Connection, first: int, stamps: list[int]) -> None:
+    """Raise the times that go back, in the new changes from the index ``first`` on.
+
+    :param stamps: those of their entries, in milliseconds since 1970.
+    """
+    query = "SELECT stamp_ms FROM changes WHERE at < ? ORDER BY at DESC LIMIT 1"
+    (latest,) = connection.execute(query, (first,)).fetchone() or (0,)
+    if latest <= stamps[0] and stamps == sorted(stamps):
+        return
+    query = "SELECT at, stamp_ms FROM changes WHERE at >= ? ORDER BY at"
+    for index, stamp_ms in connection.execute(query, (first,)).fetchall():
+        if stamp_ms < (latest := max(latest, stamp_ms)):
+            connection.execute("UPDATE changes SET stamp_ms = ? WHERE at = ?", (latest, index))
+            connection.execute("INSERT INTO own_times VALUES (?, ?)", (index, stamp_ms))
+            connection.execute("DELETE FROM own_times WHERE at < ?", (index - OWN_TIMES_MAX,))
+
+
+def last_until(time_ms: float, connection: Connection) -> tuple[int, int]:
+    """The index and the time of the last change up to a time; zeros if there is none."""
+    query = "SELECT at, stamp_ms FROM changes WHERE stamp_ms <= ? ORDER BY at DESC LIMIT 1"
+    return connection.execute(query, (time_ms,)).fetchone() or (0, 0)
+
+
+def correct(connection: Connection, now_ms: int) -> None:
+    """Give each change in the future its own stamp back, or else the time of the next change."""
+    connection.execute(
+        """UPDATE changes SET stamp_ms = max(?2, min(?3, coalesce(own, ?3))) FROM (
+            SELECT at, min(own_times.stamp_ms) OVER (ORDER BY at DESC) AS own
+            FROM changes LEFT JOIN own_times USING (at) WHERE at > ?1
+        ) AS future WHERE changes.at = future.at""",
+        (*last_until(now_ms, connection), now_ms),
+    )
+    connection.execute("UPDATE history SET floor_ms = min(floor_ms, ?)", (now_ms,))
+    connection.execute("UPDATE attachments SET stamp_ms = ?1 WHERE stamp_ms > ?1", (now_ms,))
