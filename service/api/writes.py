@@ -38,7 +38,7 @@ from service.domain.commands import (
     SessionDestroy,
     origin_of,
 )
-from service.domain.effects import NO_CHECKS, Checks
+from service.domain.effects import NO_CHECKS, Checks, checked_names
 from service.domain.origin import Origin
 from service.domain.quoting import quote
 from service.domain.results import UNCHECKED, OnceResult, Verdict, acl_moved, decode_once
@@ -192,7 +192,8 @@ class Writes:
                 return earlier
             self.checks, final = passed.checks, passed.command or command
             whole = final if once is None else msgspec.structs.replace(once, command=final)
-            if (result := self._send(Checked(self.checks.version, whole), seen_index)) != UNCHECKED:
+            version = passed.checks.version_for(checked_names(final))
+            if (result := self._send(Checked(version, whole), seen_index)) != UNCHECKED:
                 return unwrap(once, result, memo, passed.headers)
             check = check or self.check
         raise RequestRejected(f"the schemas have changed {CHECKS_MAX} times during this request")

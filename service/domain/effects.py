@@ -7,6 +7,7 @@ state.
 """
 
 from collections.abc import Sequence
+from hashlib import blake2b
 from typing import NamedTuple, assert_never
 
 import msgspec
@@ -14,6 +15,7 @@ import msgspec
 from service.domain import commands, history, rollouts
 from service.domain.commands import Command, TxnOperation
 from service.domain.redaction import Redacted
+from service.domain.rollouts import StartRollout
 
 
 class Effects(Redacted, msgspec.Struct, frozen=True, gc=False):
@@ -123,10 +125,32 @@ class Checks(NamedTuple):
     So they apply such a value only within a :class:`service.domain.commands.Checked`.
 
     :param version: the index at which the rules for the values have last changed.
+    :param indexes: for each prefix, the index at which its rules were set.
+    :param has_digests: whether all nodes understand the digests of :meth:`version_for`.
     """
 
     version: int = 0
     prefixes: tuple[bytes, ...] = ()
+    indexes: tuple[int, ...] = ()
+    has_digests: bool = False
+
+    def version_for(self, names: list[bytes]) -> int:
+        """A number that stands for the rules of some keys and folders. If it is a digest, a change
+        of other rules does not outdate it.
+        """
+        return self._digest(names) if self.has_digests else self.version
+
+    def is_current(self, version: int, names: list[bytes]) -> bool:
+        """Whether the rules are still those for which :meth:`version_for` has returned a number."""
+        return version == self.version or version == self._digest(names)
+
+    def _digest(self, names: list[bytes]) -> int:
+        folders = tuple(one for one in names if one[-1:] in {b"", b"/"})
+        digest = blake2b(digest_size=7)
+        for prefix, index in zip(self.prefixes, self.indexes, strict=True):
+            if prefix.startswith(folders) or any(one.startswith(prefix) for one in names):
+                digest.update(b"%d," % index)
+        return int.from_bytes(digest.digest())
 
     def stops(self, command: Command) -> bool:
         """Whether a command has a value that needs a check, and does not say that it had one."""
@@ -136,6 +160,14 @@ class Checks(NamedTuple):
 
 
 NO_CHECKS = Checks()
+
+
+def checked_names(command: Command) -> list[bytes]:
+    """The keys or the folder on whose rules the check of a command depends."""
+    inner = command.command if isinstance(command, commands.Once) else command
+    if isinstance(inner, StartRollout):
+        return [inner.prefix]
+    return [key for key, _ in unchecked_values(inner)]
 
 
 def unchecked_values(command: Command) -> list[tuple[bytes, bytes]]:

@@ -12,7 +12,7 @@ from typing import Any
 
 from service.domain import commands
 from service.domain.commands import Command
-from service.domain.effects import NO_CHECKS, Checks
+from service.domain.effects import NO_CHECKS, Checks, checked_names
 from service.domain.results import Result, Unchecked, WriteResult
 from service.errors import CommandInvalid
 from service.store import tables
@@ -141,7 +141,7 @@ class Registry:
     def _checked(
         self, transaction: Transaction, index: int, stamp_ms: int, command: commands.Checked
     ) -> Result:
-        if command.version != transaction.checks.version:
+        if not transaction.checks.is_current(command.version, checked_names(command.command)):
             return Unchecked()
         return self.apply(transaction, index, stamp_ms, command.command)
 

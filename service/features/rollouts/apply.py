@@ -99,8 +99,8 @@ def advance(transaction: Transaction, index: int, stamp_ms: int, command: Advanc
 def write(transaction: Transaction, index: int, stamp_ms: int, command: WriteRollout) -> int:
     """Write the keys, and begin to confirm them."""
     rollout = _active(transaction, command.id, (TRYING, command.step))
-    seen = command.acl_index, command.checks_version
-    if seen != (transaction.acl_index(), transaction.checks.version):
+    is_checked = transaction.checks.is_current(command.checks_version, [rollout.prefix])
+    if command.acl_index != transaction.acl_index() or not is_checked:
         return 0  # the leader checks again
     if _gives_way(transaction, index, stamp_ms, rollout):
         return 0

@@ -106,6 +106,11 @@ class Fleet:
         for members in self.groups.values():
             self._replace_the_dead(members, snapshot.busy)
 
+    def size_with(self, processes: int) -> int:
+        """The memory for following a number of processes, in processes. Ended ones need less."""
+        traces = len(self._ended) + len(self._left) + len(self.group_names)
+        return max(processes + len(self.missing), len(self.witnesses)) + traces // 8
+
     def is_exposed(self, witness: Witness) -> bool:
         """Whether an instance may have got the change. It can die before it says so."""
         return bool(self._rollout.written or witness.role or witness.crashes)

@@ -3,6 +3,7 @@
 import asyncio
 import logging
 import time
+from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -24,10 +25,9 @@ from service.features.rollouts import audience, plan, rows
 from service.features.rollouts.audience import Audience
 from service.features.rollouts.evaluation import Decision, Evaluator
 from service.features.rollouts.fleet import FleetSnapshot
+from service.features.rollouts.last_check import LastChecks
 from service.features.rollouts.recording import Recorder
 from service.features.rollouts.rows import CONFIRMING, DONE, TRYING, UNCONFIRMED, WITHDRAWN, Rollout
-from service.features.schemas import checking
-from service.features.schemas import rows as schema_rows
 from service.settings import Settings
 from service.store.disk import engine
 from service.store.rows import acl as acl_rows
@@ -42,6 +42,8 @@ BUSY_SHARE = 0.1
 """With many instances the pause is longer, so that the looks take only this share of the time."""
 GAP_SECONDS_MAX = 15.0
 """A leader that has not looked for longer was paused, so it begins again like a new leader."""
+FOLLOWED_MAX = 50_000
+"""The processes that all rollouts together follow. Each needs memory, and a record in the log."""
 REASON_CHARACTERS_MAX, FAILED_NAMED_MAX = 10_000, 250
 
 
@@ -79,6 +81,7 @@ class Driver:
     ) -> None:
         self._context, self._clock = context, clock
         self._recorders: dict[int, Recorder] = {}
+        self._checks, self._sizes = LastChecks(), Counter[int]()
         self._term, self._looked_at = 0, 0.0
 
     async def step(self) -> float | None:
@@ -111,6 +114,7 @@ class Driver:
         self._recorders = {
             one.id: self._recorder(connection, one, common.now, now_ms) for one in active
         }
+        self._sizes = Counter({one.id: self._sizes[one.id] for one in active})
         # A process that is known but not in a rollout's audience no longer uses its keys.
         gone = set(common.goodbyes).union(*known.values())
         busy, commands = plan.busy(connection, active), list[RolloutCommand]()
@@ -122,7 +126,10 @@ class Driver:
             users = Audience(connection, known, rollout.prefix, keys)
             others = busy - rows.trying(connection, rollout)
             snapshot = common._replace(processes=users.processes, goodbyes=gone, busy=others)
-            decision = recorder.evaluator.evaluate(rollout, snapshot)
+            self._sizes[rollout.id] = recorder.evaluator.fleet.size_with(len(users.processes))
+            decision = self._give_way(rollout, active) or recorder.evaluator.evaluate(
+                rollout, snapshot
+            )
             if plan.overwritten(connection, rollout) is not None:
                 decision = Decision(UNCONFIRMED, "someone changed one of its keys")
             elif not (rollout.written or _may_write(connection, rollout, keys, settings)):
@@ -131,11 +138,25 @@ class Driver:
                 commands += recorder.updates(rollout, level, room)
                 if rollout.state == TRYING:
                     busy |= {one.id for one in recorder.chosen()}
-                if decision is not None:
-                    commands.append(self._write(connection, rollout, keys, room))
+                if decision and (last := self._write(connection, rollout, keys, room)):
+                    commands.append(last)
             else:
                 commands.append(_end(rollout, _with_limits(decision, users, view), level))
+        self._checks.end_look()
         return commands
+
+    def _give_way(self, rollout: Rollout, active: list[Rollout]) -> Decision | None:
+        """At the limit of processes, end a rollout if those of its token follow the most."""
+        if self._sizes.total() <= FOLLOWED_MAX:
+            return None
+        held = Counter[str]()
+        for one in active:
+            held[one.origin.actor] += self._sizes[one.id]
+        if held[rollout.origin.actor] < max(held.values()):
+            return None
+        del self._sizes[rollout.id]
+        reason = f"all rollouts together can follow at most {FOLLOWED_MAX} processes"
+        return Decision(UNCONFIRMED if rollout.written else WITHDRAWN, reason)
 
     def _recorder(
         self, connection: Connection, rollout: Rollout, now: float, now_ms: int
@@ -150,19 +171,20 @@ class Driver:
 
     def _write(
         self, connection: Connection, rollout: Rollout, keys: list[NewValue], room: int
-    ) -> RolloutCommand:
-        """The command after the last stage of a trial."""
+    ) -> RolloutCommand | None:
+        """The command after the last stage of a trial; None while its check is running."""
         changes = {rollout.prefix + one.name: one.value for one in keys}
-        level = engine.level(connection)
-        if refusals := checking.check_result(connection, rollout.prefix, changes).refusals:
-            problem = f"the schema now refuses the result: {refusals[0]}"
+        if (checked := self._checks.outcome(connection, rollout, changes)) is None:
+            return None
+        level, (version, problem) = engine.level(connection), checked
+        if problem:
             return _end(rollout, Decision(WITHDRAWN, problem), level)
         return WriteRollout(
             rollout.id,
             rollout.step,
             self._recorders[rollout.id].watched(room) if level < rows.EVIDENCE_LEVEL else [],
             acl_rows.indexes(connection).get(acl_rows.TABLE, 0),
-            schema_rows.checks(connection).version,
+            version,
             rollout.origin,
         )
 

@@ -6,6 +6,7 @@ check, so that a node without schemas does not need its memory.
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
+from functools import partial
 from itertools import islice
 from sqlite3 import Connection
 from typing import NamedTuple
@@ -14,16 +15,14 @@ from kvorum.live import fields
 from kvorum.text import escaped
 from service.domain.effects import Checks
 from service.domain.keys import upper_bound
-from service.features.schemas import rows
-from service.features.schemas.limits import TOO_COSTLY, Budget, TooCostly
+from service.features.schemas import isolation, rows
+from service.features.schemas.limits import TOO_COSTLY, VIOLATIONS_MAX, Budget, TooCostly
 from service.features.schemas.rows import Binding
 
 WRITE_SECONDS, FOLDER_SECONDS = 2.0, 10.0
 """The processor time for the values of one write, and for whole folders."""
 KEYS_MAX, BYTES_MAX = 50_000, 16 * 1024 * 1024
 """How much one check reads of the stored keys."""
-VIOLATIONS_MAX = 100
-RULE_CHARACTERS_MAX = 500
 TOO_LARGE = f"can't be checked, because it has more than {KEYS_MAX} keys or {BYTES_MAX} bytes"
 
 Values = Sequence[tuple[bytes, bytes]]
@@ -118,7 +117,10 @@ class Stored(NamedTuple):
 
 
 def check_result(
-    connection: Connection, prefix: bytes, changes: Mapping[bytes, bytes | None]
+    connection: Connection,
+    prefix: bytes,
+    changes: Mapping[bytes, bytes | None],
+    budget: Budget | None = None,
 ) -> Verdict:
     """Check what a folder would contain after a change, against the schemas of the changed keys.
 
@@ -128,11 +130,8 @@ def check_result(
     :param prefix: the folder.
     :param changes: maps whole keys in the folder to their new values; None deletes a key.
     """
-    rules, verdict, budget = (
-        Rules.read(connection, changes),
-        Verdict([], []),
-        Budget(FOLDER_SECONDS),
-    )
+    rules, verdict = Rules.read(connection, changes), Verdict([], [])
+    budget = budget or Budget(FOLDER_SECONDS)
     for binding in sorted(rules.bindings.values(), key=lambda one: not one.enforce):
         folder = max(prefix, binding.prefix, key=len)
         try:
@@ -155,23 +154,33 @@ def describe(binding: Binding, key: bytes) -> tuple[str, str]:
     """The rule for a key in one sentence, and its description. Each is empty if there is none."""
     from service.features.schemas import validation  # noqa: PLC0415 - see the module's docstring
 
-    rule, about = validation.describe(
-        binding.schema, _relative(binding, key), Budget(WRITE_SECONDS)
-    )
-    return rule[:RULE_CHARACTERS_MAX], str(about)
+    work = partial(validation.describe, binding.schema, _relative(binding, key))
+    try:
+        rule, about = isolation.run(work, _size([(key, b"")]), Budget(WRITE_SECONDS))
+    except TooCostly:
+        return "", ""
+    return rule, str(about)
 
 
 def mistake(schema: bytes) -> str:
     """Say why a schema can't be bound; empty if it can."""
     from service.features.schemas import parsing  # noqa: PLC0415 - see the module's docstring
 
+    size = 128 * len(schema)  # the library can keep an error for every few bytes
     try:
-        parsing.examine(schema)
-    except parsing.Unusable as error:
-        return str(error)
-    except RecursionError:
-        return "it is nested too deeply"
-    return ""
+        return isolation.run(
+            partial(parsing.mistake, schema), size, Budget(parsing.BINDING_SECONDS)
+        )
+    except TooCostly:
+        return "it is too complex"
+
+
+def _size(values: Values) -> int:
+    """Estimate the bytes of decoded values. Each folder copies the rest of its keys."""
+    return sum(
+        len(key) * key.count(b"/") + len(value) + 64 * sum(map(value.count, b",[{"), 1)
+        for key, value in values
+    )
 
 
 def _longest(checks: Checks, key: bytes) -> bytes:
@@ -193,18 +202,21 @@ def _together(
     # A JSON value above such a prefix is not one of these keys.
     present = {key for key, _ in values}
     inner = tuple(
-        one
+        _relative(binding, one)
         for one in stored.checks.prefixes
-        if len(one) > len(binding.prefix)
+        if one != binding.prefix
+        and one.startswith(binding.prefix)
         and not any(one[:place] in present for place, byte in enumerate(one) if byte == ord("/"))
     )
-    for one in _violations(binding, values, None if changes is None else folder, budget):
-        if not one.key.startswith(inner):
-            yield one
+    yield from _violations(binding, values, None if changes is None else folder, budget, inner)
 
 
 def _violations(
-    binding: Binding, values: Values, complete: bytes | None, budget: Budget
+    binding: Binding,
+    values: Values,
+    complete: bytes | None,
+    budget: Budget,
+    ignored: tuple[str, ...] = (),
 ) -> Iterator[Violation]:
     """:param complete: the folder whose keys are all among ``values``, if there is one."""
     from service.features.schemas import validation  # noqa: PLC0415 - see the module's docstring
@@ -212,10 +224,17 @@ def _violations(
     keys = {_relative(binding, key): value for key, value in values}
     keys = {key: value for key, value in keys.items() if not fields.is_ignored(key, value)}
     scope = None if complete is None else _relative(binding, complete)
-    if keys or scope == "":
-        for problem in validation.problems(binding.schema, keys, scope, budget):
-            key = binding.prefix + problem.key.encode(errors="surrogateescape")
-            yield Violation(key, problem.rule[:RULE_CHARACTERS_MAX])
+    if not keys and scope != "":
+        return
+    work = partial(validation.problems, binding.schema, keys, scope, ignored=ignored)
+    try:
+        found = isolation.run(work, _size(values), budget)
+    except TooCostly:
+        found = TOO_COSTLY
+    if isinstance(found, str):  # what can't be checked counts as broken
+        found = [(next(iter(keys)) if scope is None and len(keys) == 1 else scope or "", found)]
+    for key, rule in found:
+        yield Violation(binding.prefix + key.encode(errors="surrogateescape"), rule)
 
 
 def _relative(binding: Binding, key: bytes) -> str:

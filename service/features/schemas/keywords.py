@@ -4,7 +4,7 @@ Each keyword first spends from the budget. Patterns use RE2, and references stay
 folder whose keys are not all given, the rules across keys are left out.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from contextvars import ContextVar
 from fractions import Fraction
 from typing import Any, NamedTuple
@@ -15,7 +15,7 @@ from jsonschema import Draft202012Validator, ValidationError, validators
 from kvorum.live import fields
 from kvorum.live.dataclass_models import CONVERSIONS
 from kvorum.live.options import Schema, resolve
-from service.features.schemas.limits import Budget
+from service.features.schemas.limits import VIOLATIONS_MAX, Budget
 
 _Errors = Iterator[ValidationError]
 _Keyword = Callable[[Any, Any, Any, Any], _Errors]
@@ -75,11 +75,11 @@ class KeyReader(fields.Reader):
         """Whether a value was made of only some keys of a folder."""
         return id(value) in self.folders and not self.folders[id(value)].is_complete
 
-    def errors(self, content: Any) -> list[ValidationError]:
-        """Validate the document that this object has read."""
+    def errors(self, content: Any) -> Generator[ValidationError, None, None]:
+        """Validate the document that this object has read. Close the result after use."""
         before = _reader.set(self)
         try:
-            return list(_Validator(self.root).iter_errors(content))
+            yield from _Validator(self.root).iter_errors(content)
         finally:
             _reader.reset(before)
 
@@ -173,6 +173,26 @@ def _has_format(form: str, text: str) -> bool:
     return True
 
 
+class _Alternatives:
+    """The validator for ``anyOf`` and ``oneOf``, which keep all errors of each alternative."""
+
+    def __init__(self, validator: Any, keyword: Any) -> None:
+        self._validator, self._keyword, self.evolve = validator, keyword, validator.evolve
+
+    def descend(self, value: Any, part: Any, schema_path: int) -> _Errors:
+        count = 0
+        for error in self._validator.descend(value, part, schema_path=schema_path):
+            yield error
+            if (count := count + _count(error)) >= VIOLATIONS_MAX:
+                # This error stands for the rest, because the caller may ignore all earlier ones.
+                yield ValidationError("", validator=self._keyword, schema_path=[schema_path])
+                return
+
+
+def _count(error: ValidationError) -> int:
+    return 1 + sum(map(_count, error.context))
+
+
 def _guarded(name: str, keyword: _Keyword) -> _Keyword:
     def run(validator: Any, given: Any, value: Any, schema: Any) -> _Errors:
         reader, check = _reader.get(), keyword
@@ -182,6 +202,8 @@ def _guarded(name: str, keyword: _Keyword) -> _Keyword:
                 return
             if name == "oneOf":  # the other keys may decide between the alternatives
                 check = _LIBRARY["anyOf"]
+        if name in {"anyOf", "oneOf"}:
+            validator = _Alternatives(validator, name)
         for error in check(validator, given, value, schema):
             reader.spend()
             error.message = ""  # it contains the value, which is secret and can be large

@@ -1,20 +1,18 @@
 """Limits the work of a check. Anyone who may write one folder can choose both schema and value."""
 
 import time
-from collections.abc import Iterable
 from functools import lru_cache
 from typing import Any
 
 import re2
 
 TOO_COSTLY = "can't be checked, because the value or the schema is too complex"
+VIOLATIONS_MAX = 100
 ALTERNATIVES_MAX = 256
 PATTERN_CHARACTERS_MAX = 1_000
 PATTERN_MEMORY_BYTES_MAX = 256 * 1024
 MATCH_STEPS_MAX = 50_000_000
 """Limits a pattern's size times a text's length, because nothing can interrupt a running match."""
-KEY_COPIES_CHARACTERS_MAX = 128_000_000
-"""Limits the keys' lengths times their depths, because each level copies the rest of its keys."""
 
 _OPTIONS = re2.Options()
 _OPTIONS.log_errors = False
@@ -27,11 +25,24 @@ class TooCostly(Exception):
 
 
 class Budget:
-    """An amount of processor time for the current thread. Waiting for a busy machine is free."""
+    """An amount of processor time for the current thread. Waiting for a busy machine is free.
 
-    def __init__(self, seconds: float) -> None:
+    :param is_isolated: whether the kernel limits the memory of this process.
+    """
+
+    def __init__(self, seconds: float, *, is_isolated: bool = False) -> None:
+        self.is_isolated = is_isolated
         self._end = time.thread_time() + seconds
         self._next_look = 0.0
+        self.has_run_out = False
+
+    def seconds_left(self) -> float:
+        """The time that is not used yet."""
+        return self._end - time.thread_time()
+
+    def deduct(self, seconds: float) -> None:
+        """Count the time of another process."""
+        self._end -= seconds
 
     def spend(self, alternatives: int = 1) -> None:
         """Call this before each small step.
@@ -43,6 +54,7 @@ class Budget:
             raise TooCostly
         if (now := time.monotonic()) >= self._next_look:  # this clock needs no system call
             if time.thread_time() >= self._end:
+                self.has_run_out = True
                 raise TooCostly
             self._next_look = now + 0.005
 
@@ -59,13 +71,7 @@ class Budget:
         return expression.search(data) is not None
 
 
-def check_depths(keys: Iterable[str]) -> None:
-    """Raise :class:`TooCostly` if dividing keys into their folders would need too much memory."""
-    if sum(len(key) * key.count("/") for key in keys) > KEY_COPIES_CHARACTERS_MAX:
-        raise TooCostly
-
-
-@lru_cache(maxsize=256)
+@lru_cache(maxsize=64)
 def compile_pattern(pattern: str) -> Any:
     """Compile a pattern with RE2, which matches in linear time.
 
@@ -73,6 +79,7 @@ def compile_pattern(pattern: str) -> Any:
     """
     if len(pattern) > PATTERN_CHARACTERS_MAX:
         raise ValueError(f"it has more than {PATTERN_CHARACTERS_MAX} characters")
+    re2.purge()  # the library has a larger cache of its own
     try:
         return re2.compile(pattern.encode(), _OPTIONS)
     except re2.error as error:

@@ -51,7 +51,7 @@ class Parsed(NamedTuple):
 
 
 def parse(text: bytes) -> Parsed:
-    """Read a schema. This does not look for all mistakes; :func:`examine` does.
+    """Read a schema. This does not look for all mistakes; :func:`mistake` does.
 
     :raises Unusable: when it is not safe to use.
     """
@@ -73,12 +73,19 @@ def parse(text: bytes) -> Parsed:
     return Parsed(root, parts, frozenset(names))
 
 
-def examine(text: bytes) -> None:
-    """Check a schema before it is bound.
+def mistake(text: bytes, budget: Budget) -> str:
+    """Say why a schema can't be bound; empty if it can."""
+    try:
+        _examine(text, budget)
+    except Unusable as error:
+        return str(error)
+    except RecursionError:
+        return "it is nested too deeply"
+    return ""
 
-    :raises Unusable: when it is invalid, or too complex.
-    """
-    budget, parsed = Budget(BINDING_SECONDS), parse(text)
+
+def _examine(text: bytes, budget: Budget) -> None:
+    parsed = parse(text)
     try:
         Draft202012Validator.check_schema(json.loads(text), FormatChecker(formats=()))
     except SchemaError as error:

@@ -6,7 +6,7 @@ from typing import NamedTuple
 from service.domain.effects import NO_CHECKS, Checks
 from service.store.disk import engine
 
-LEVEL = 4
+LEVEL, DIGESTS_LEVEL = 4, 5
 SCHEMAS_MAX = 256
 """Each write is compared with all bound prefixes. A change needs a new feature level."""
 SCHEMA_BYTES_MAX = 128 * 1024
@@ -34,16 +34,16 @@ class Binding(NamedTuple):
 
 def checks(connection: Connection) -> Checks:
     """Read the bound prefixes, in their order, and the index of the last change of a schema."""
-    if engine.level(connection) < LEVEL:
+    if (level := engine.level(connection)) < LEVEL:
         return NO_CHECKS
     query = "SELECT coalesce(max(modify_index), 0) FROM table_indexes WHERE name = 'schemas'"
     version = connection.execute(query).fetchone()[0]
-    found = connection.execute("SELECT prefix FROM schemas ORDER BY prefix")
-    return Checks(version, tuple(prefix for (prefix,) in found))
+    found = dict(connection.execute("SELECT prefix, at FROM schemas ORDER BY prefix").fetchall())
+    return Checks(version, tuple(found), tuple(found.values()), level >= DIGESTS_LEVEL)
 
 
 def store_version(connection: Connection, index: int) -> None:
-    """Record a change of the schemas. The nodes then stop all writes that were checked earlier."""
+    """Record a change of the schemas."""
     connection.execute("REPLACE INTO table_indexes VALUES ('schemas', ?)", (index,))
 
 

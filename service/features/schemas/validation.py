@@ -1,8 +1,9 @@
 """Checks keys against a schema, and words each broken rule as live settings do."""
 
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import lru_cache
+from itertools import chain
 from typing import Any
 
 from jsonschema import ValidationError
@@ -11,9 +12,10 @@ from kvorum.live import fields
 from kvorum.live.errors import Invalid
 from kvorum.live.options import TYPES, Schema
 from service.features.schemas.keywords import KeyReader
-from service.features.schemas.limits import TOO_COSTLY, Budget, TooCostly, check_depths
+from service.features.schemas.limits import TOO_COSTLY, VIOLATIONS_MAX, Budget, TooCostly
 from service.features.schemas.parsing import Parsed, parse
 
+RULE_CHARACTERS_MAX = 500
 UNUSABLE = "can't be checked against this schema"
 
 _RULES = {
@@ -27,45 +29,53 @@ _RULES = {
     "oneOf": "must match only one of the schema's alternatives",
 }
 _OF_TYPES = frozenset({"type", "enum", "const"})
-_parsed = lru_cache(maxsize=32)(parse)
+_SHORT_BYTES_MAX = 16 * 1024
+_parse_short, _parse_long = lru_cache(maxsize=32)(parse), lru_cache(maxsize=2)(parse)
 
 
-def problems(text: bytes, keys: fields.Keys, scope: str | None, budget: Budget) -> list[Invalid]:
-    """Find the first broken rule of each key. What can't be checked counts as broken.
+def problems(
+    text: bytes, keys: fields.Keys, scope: str | None, budget: Budget, ignored: tuple[str, ...] = ()
+) -> list[tuple[str, str]] | str:
+    """Find the first keys that break a rule, each with its rule; or say why this is impossible.
 
     :param text: the schema.
     :param scope: see :class:`service.features.schemas.keywords.KeyReader`.
+    :param ignored: the prefixes of keys that may break rules.
     """
     try:
-        budget.spend()
-        check_depths(keys)
-        parsed = _parsed(text)
+        parsed, found = _parsed(text), dict[str, str]()
         reader = KeyReader(parsed.root, scope, budget)
         read = reader.read_keys(keys)
-        found = {one.key: one for one in reversed(read.problems)}
-        if read.value is not None:
-            for one in _Wording(parsed, reader, read.value).all(reader.errors(read.value)):
-                found.setdefault(one.key, one)
-        return [found[key] for key in sorted(found)]
-    except (TooCostly, RecursionError):
-        rule = TOO_COSTLY
+        with closing(reader.errors(read.value)) as errors:
+            worded = () if read.value is None else _Wording(parsed, reader, read.value).all(errors)
+            for one in chain(read.problems, worded):
+                if not one.key.startswith(ignored):
+                    found.setdefault(one.key, one.rule[:RULE_CHARACTERS_MAX])
+                if len(found) == VIOLATIONS_MAX:
+                    break
+        return sorted(found.items())
+    except (TooCostly, RecursionError, MemoryError):
+        return TOO_COSTLY
     except Exception:  # noqa: BLE001 - a restored schema was never examined; the text may be secret
-        rule = UNUSABLE
-    return [Invalid(next(iter(keys)) if scope is None and len(keys) == 1 else scope or "", rule)]
+        return UNUSABLE
 
 
 def describe(text: bytes, key: str, budget: Budget) -> tuple[str, str]:
     """The rule for a key in one sentence, and its description. Each is empty if there is none."""
     with suppress(Exception):  # as above
-        check_depths([key])
         reader = KeyReader(_parsed(text).root, None, budget)
         options = _options_of(reader, reader.options(reader.root), key)
         about = next((one["description"] for one in options if "description" in one), "")
         if options and len({one["type"] for one in options}) < len(TYPES):
             words = [_in_words(one) for one in options]
-            return f"must be {' or '.join(dict.fromkeys(words))}", about
+            return f"must be {' or '.join(dict.fromkeys(words))}"[:RULE_CHARACTERS_MAX], about
         return "", about
     return "", ""
+
+
+def _parsed(text: bytes) -> Parsed:
+    """A parsed schema can be 30 times as large as its text, so only few long ones are kept."""
+    return _parse_short(text) if len(text) <= _SHORT_BYTES_MAX else _parse_long(text)
 
 
 def _options_of(reader: KeyReader, options: list[Schema], key: str) -> list[Schema]:

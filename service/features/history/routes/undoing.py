@@ -8,6 +8,7 @@ from typing import Annotated, NotRequired, TypedDict
 import msgspec
 from flask import Blueprint, request
 
+from service.api import shares
 from service.api.acl.guard import permission, view_checks
 from service.api.acl.resolver import denied
 from service.api.http.errors import RequestRefused
@@ -101,7 +102,7 @@ def revert() -> Answer:
         _check_change(who, connection, index)
         return Revert(index, asked.force)
 
-    return _dry_run(params, prepare) if asked.dry_run else _execute(params, prepare)
+    return _respond(params, prepare, dry_run=asked.dry_run)
 
 
 @blueprint.post("/v1/rollback")
@@ -123,7 +124,7 @@ def rollback() -> Answer:
         guard = None if seen is None or asked.force else seen.resolve(connection)
         return Rollback(name, tree, to.resolve(connection), guard)
 
-    return _dry_run(params, prepare) if asked.dry_run else _execute(params, prepare)
+    return _respond(params, prepare, dry_run=asked.dry_run)
 
 
 def _keys(asked: RollbackRequest) -> tuple[bytes, bool]:
@@ -152,6 +153,12 @@ def _check_change(who: Authorizer, connection: Connection, index: int) -> None:
         raise undo.unknown_change(connection, index)
     if not is_writable:
         raise denied(WRITE, "key")
+
+
+def _respond(params: Params, prepare: Prepare, *, dry_run: bool) -> Answer:
+    who = services().permissions.local(request.environ)
+    with shares.turn(who.accessor, "plans") if dry_run else shares.paced(who, "undoing"):
+        return _dry_run(params, prepare) if dry_run else _execute(params, prepare)
 
 
 def _dry_run(params: Params, prepare: Prepare) -> Answer:

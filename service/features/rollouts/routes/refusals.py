@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from service.api import shares
 from service.api.http.errors import RequestRefused
 from service.api.http.problem_json import problem_answer
 from service.api.http.types import Answer
@@ -20,7 +21,7 @@ _KINDS = {
     plan.TOO_MANY_ROLLOUTS: (
         409,
         "Too many rollouts are active",
-        f"at most {plan.ACTIVE_MAX} rollouts can be active at a time",
+        f"at most {plan.ACTIVE_MAX} rollouts can be active at a time, and {shares.RULE}",
     ),
     plan.NO_INSTANCES: (
         409,

@@ -11,6 +11,7 @@ from typing import Annotated, NamedTuple, NotRequired, TypedDict, TypeVar
 from flask import Blueprint, request
 from msgspec.structs import replace
 
+from service.api import shares
 from service.api.acl.guard import permission, view_checks
 from service.api.acl.resolver import denied
 from service.api.http.errors import RequestRefused
@@ -85,15 +86,16 @@ def start_rollout() -> Answer:
     """Write many keys as one change. With steps, chosen instances try the change first."""
     shared, environ = services(), request.environ
     local_params(parse_for_write)
-    if not shared.permissions.fresh(environ).may_on_any(READ, "key"):
+    if not (who := shared.permissions.fresh(environ)).may_on_any(READ, "key"):
         raise denied(WRITE, "key")  # before the body costs anything
     asked = common.body_as(RolloutRequest, body.BYTES_MAX)
     requested = body.command_of(asked, shared.settings.kv_value_bytes_max)
     planner = _Planner(requested, prune=asked.prune, dry_run=asked.dry_run)
-    if asked.dry_run:
-        planner.check_permission(shared.permissions.local(environ))
-        return json(planner.read(planner.describe)), OK, [JSON]
-    return shared.permissions.execute(environ, planner.is_permitted, partial(_execute, planner))
+    with shares.turn(who.accessor, "plans"):
+        if asked.dry_run:
+            planner.check_permission(shared.permissions.local(environ))
+            return json(planner.read(planner.describe)), OK, [JSON]
+        return shared.permissions.execute(environ, planner.is_permitted, partial(_execute, planner))
 
 
 def _execute(planner: "_Planner", who: Authorizer, seen_index: int | None) -> Answer:
@@ -183,6 +185,8 @@ class _Planner:
         def permitted(who: Authorizer, connection: Connection) -> Found:
             self.check_permission(who)
             with refusals.converted():
+                if self.command.steps:
+                    _check_share(who, connection, self.command.prefix)
                 return query(connection)
 
         if self.command.steps:
@@ -284,6 +288,14 @@ class _Planner:
             problem = f"the change needs {size} bytes, but must fit into a log entry of {limit}"
             advice = "split it, or increase KVORUM_RAFT_PROPOSAL_BYTES_MAX"
             raise RequestRefused(413, f"{problem}; {advice}")
+
+
+def _check_share(who: Authorizer, connection: Connection, prefix: bytes) -> None:
+    """A rollout on the same keys does not count, because it can't stay beside the new one."""
+    others = (one for one in rows.active(connection) if not rows.overlap(one.prefix, prefix))
+    taken = [x.origin.actor == who.accessor or who.may_on_all(WRITE, x.prefix) for x in others]
+    if not shares.has_place(who, taken, plan.ACTIVE_MAX):
+        raise Refused(plan.TOO_MANY_ROLLOUTS)
 
 
 def _with_first_instance(

@@ -8,6 +8,7 @@ from typing import Annotated, Any, TypedDict
 import msgspec
 from flask import Blueprint, request
 
+from service.api import shares
 from service.api.access import read_body
 from service.api.acl.guard import permission, view_checks
 from service.api.acl.resolver import denied
@@ -17,6 +18,7 @@ from service.api.http.problem_json import bytes_of, choice_of
 from service.api.http.responses import JSON, OK, json
 from service.api.http.types import Answer, Headers
 from service.api.openapi.annotations import STALE, Parameter, documented, note, one_of
+from service.api.reads.consistency import Freshness
 from service.api.services import local_params, request_origin, services
 from service.domain.acl.authorizer import Authorizer
 from service.domain.acl.rules import READ, WRITE
@@ -124,13 +126,15 @@ def bind_schema(prefix: bytes) -> Answer:
     """Bind a schema to a prefix, and list the existing values that don't match."""
     folder = common.folder_of("the prefix", prefix)
     enforce = choice_of(local_params(parse_for_write), "mode", MODES, "enforce") == "enforce"
-    services().permissions.local(request.environ)  # an unknown token must not cause any work
+    who = services().permissions.local(request.environ)  # an unknown token must not cause any work
     schema = read_body(request.environ, rows.SCHEMA_BYTES_MAX)
-    result, headers = _propose(SetSchema(folder, schema, enforce))
-    if result.refusal:
-        raise RequestRefused(400, f"at most {rows.SCHEMAS_MAX} prefixes can have a schema")
-    binding = Binding(folder, enforce, result.index, schema)
-    document = NewSchema(**_shown(binding), Violations=refusals.documents(_existing(binding)))
+    with shares.turn(who.accessor, "schemas"):
+        result, headers = _propose(SetSchema(folder, schema, enforce))
+        if result.refusal:
+            raise _too_many()
+        binding = Binding(folder, enforce, result.index, schema)
+        violations = _existing(who.accessor, binding)
+    document = NewSchema(**_shown(binding), Violations=refusals.documents(violations))
     return json(document), OK, [JSON, *headers]
 
 
@@ -156,9 +160,8 @@ def _propose(command: SetSchema) -> tuple[HistoryResult, Headers]:
     def write(who: Authorizer, seen_index: int | None) -> tuple[HistoryResult, Headers]:
         if not may(who):
             raise denied(WRITE, "key_prefix", command.prefix)
-        schema = command.schema
-        if schema is not None and (mistake := checker().run(partial(checking.mistake, schema))):
-            raise RequestRefused(400, f"the schema can't be used: {mistake}")
+        if command.schema is not None:
+            _admit(who, command.prefix, command.schema)
         signed = msgspec.structs.replace(command, origin=request_origin(who.accessor))
         done = access.writes.propose(signed, environ, seen_index=seen_index)
         return msgspec.msgpack.decode(done.result, type=HistoryResult), done.headers
@@ -166,7 +169,22 @@ def _propose(command: SetSchema) -> tuple[HistoryResult, Headers]:
     return access.permissions.execute(environ, may, write)
 
 
-def _existing(binding: Binding) -> list[Violation]:
+def _admit(who: Authorizer, prefix: bytes, schema: bytes) -> None:
+    """Refuse a schema that can't be used, or that exceeds the token's share."""
+    if mistake := checker().run(who.accessor, partial(checking.mistake, schema)):
+        raise RequestRefused(400, f"the schema can't be used: {mistake}")
+    bound = services().access.reads.in_transaction(rows.checks, Freshness(fresh=True)).prefixes
+    taken = [who.may_on_all(WRITE, one) for one in bound]
+    if prefix not in bound and not shares.has_place(who, taken, rows.SCHEMAS_MAX):
+        raise _too_many()
+
+
+def _too_many() -> RequestRefused:
+    text = f"at most {rows.SCHEMAS_MAX} prefixes can have a schema"
+    return RequestRefused(400, f"{text}, and {shares.RULE}")
+
+
+def _existing(accessor: str, binding: Binding) -> list[Violation]:
     """Check the stored values. The schema is already bound, so the request must not fail."""
 
     def read(who: Authorizer, connection: Connection) -> checking.Stored:
@@ -176,7 +194,7 @@ def _existing(binding: Binding) -> list[Violation]:
 
     with suppress(BackendError, RequestRefused):
         stored, _headers = common.read(services(), request.environ, NO_PARAMS, read)
-        return checker().run(partial(checking.check_stored, stored, binding))
+        return checker().run(accessor, partial(checking.check_stored, stored, binding))
     return [Violation(binding.prefix, "was not checked, because its keys could not be read")]
 
 

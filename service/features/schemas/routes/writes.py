@@ -1,6 +1,7 @@
 """Checks the values of writes, and of an editor that asks before it writes."""
 
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import nullcontext
 from functools import partial
 from sqlite3 import Connection
 from typing import Annotated, TypedDict, TypeVar
@@ -10,6 +11,7 @@ from flask import Blueprint, current_app, request
 from flask.blueprints import BlueprintSetupState
 from gevent.threadpool import ThreadPool
 
+from service.api import shares
 from service.api.acl.guard import permission, view_checks
 from service.api.acl.resolver import denied
 from service.api.http.errors import RequestRefused
@@ -21,7 +23,7 @@ from service.api.services import local_params, services
 from service.api.writes import Passed, Write
 from service.domain.acl.authorizer import Authorizer
 from service.domain.acl.rules import READ
-from service.domain.commands import Txn
+from service.domain.commands import Txn, origin_of
 from service.domain.effects import unchecked_values
 from service.features.history.routes import common
 from service.features.schemas import checking
@@ -29,7 +31,7 @@ from service.features.schemas.checking import Rules, Values, Violation
 from service.features.schemas.routes import refusals
 from service.features.schemas.routes.refusals import BrokenRule
 
-THREADS = 2
+THREADS = 4
 _LEVELS_MAX = 16
 _BELOW = "SELECT key FROM kv WHERE key > ? AND key < ? LIMIT ?"
 _Result = TypeVar("_Result")
@@ -38,17 +40,18 @@ blueprint = Blueprint("writes", __name__)
 
 
 class Checker:
-    """Runs checks in its own threads, so that a costly schema delays only other checks."""
+    """Runs checks in its own threads, of which each token gets only one."""
 
     def __init__(self, reads: StateReads) -> None:
         self._reads = reads
         self._pool: ThreadPool | None = None
 
-    def run(self, work: Callable[[], _Result]) -> _Result:
-        """Call a function in one of the threads."""
+    def run(self, accessor: str, work: Callable[[], _Result]) -> _Result:
+        """Call a function in one of the threads, for the token with this accessor."""
         if self._pool is None:
             self._pool = ThreadPool(THREADS)
-        return call_in_thread(self._pool, work)
+        with shares.turn(accessor, "checks"):
+            return call_in_thread(self._pool, work)
 
     def check(self, command: Write, freshness: Freshness) -> Passed:
         """See :data:`service.api.writes.Check`."""
@@ -59,8 +62,11 @@ class Checker:
             rules = Rules.read(connection, keys)
             return rules, list(_newly_doubled(connection, rules, command))
 
-        rules, doubled = self._reads.in_transaction(read, freshness)
-        verdict = self.run(partial(rules.check_each, values, doubled))
+        actor = origin_of(command).actor
+        # Many keys can have many schemas, which a request must not hold while it waits in line.
+        with shares.turn(actor, "transactions") if len(keys) > 1 else nullcontext():
+            rules, doubled = self._reads.in_transaction(read, freshness)
+            verdict = self.run(actor, partial(rules.check_each, values, doubled))
         if verdict.refusals:
             raise RequestRefused(refusals.STATUS, refusals.sentence(verdict.refusals))
         return Passed(rules.checks, refusals.warning_headers(verdict.warnings))
@@ -131,7 +137,7 @@ class CheckResult(TypedDict):
 def check_value() -> CheckResult:
     """Check a value without writing it, and describe the rule for its key."""
     shared, params = services(), local_params()
-    shared.permissions.local(request.environ)  # an unknown token must not cause any work
+    actor = shared.permissions.local(request.environ).accessor  # an unknown token causes no work
     asked = common.body_as(CheckRequest, 2 * shared.settings.kv_value_bytes_max + 65_536)
     key = asked.key.encode()
 
@@ -143,8 +149,8 @@ def check_value() -> CheckResult:
     rules, _headers = common.read(shared, request.environ, params, read)
     if (binding := rules.of(key)) is None:
         return CheckResult(Prefix="", Mode="", Rule="", Description="", Violations=[])
-    rule, description = checker().run(partial(checking.describe, binding, key))
-    verdict = checker().run(partial(rules.check_each, [(key, asked.value or b"")]))
+    rule, description = checker().run(actor, partial(checking.describe, binding, key))
+    verdict = checker().run(actor, partial(rules.check_each, [(key, asked.value or b"")]))
     return CheckResult(
         Prefix=binding.prefix.decode(errors="replace"),
         Mode=binding.mode,

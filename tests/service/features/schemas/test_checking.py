@@ -7,13 +7,17 @@ import tracemalloc
 from contextlib import closing
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
+from jsonschema import ValidationError
 
 from service.domain.commands import KvPut, RaiseLevel, SetSchema
+from service.domain.effects import Checks
 from service.domain.levels import FEATURE_LEVEL
 from service.features.schemas import checking, validation
 from service.features.schemas.limits import TOO_COSTLY, Budget
+from service.features.schemas.rows import Binding
 from service.store.disk import engine, files
 from tests.support.state_node import Node, entry
 
@@ -29,7 +33,10 @@ def judged(schema: object, key: str, value: bytes, seconds: float = 60) -> str:
     """The reasons why a single value is refused."""
     text = json.dumps(schema).encode()
     assert not checking.mistake(text)
-    return "; ".join(map(str, validation.problems(text, {key: value}, None, Budget(seconds))))
+    rules = checking.Rules(Checks(1, (b"/",)), {b"/": Binding(b"/", True, 1, text)})
+    with patch.object(checking, "WRITE_SECONDS", seconds):
+        found = rules.check_each([(f"/{key}".encode(), value)]).refusals
+    return "; ".join(str(one)[1:] for one in found)
 
 
 CONDITIONAL = {
@@ -145,7 +152,7 @@ def test_no_pattern_reaches_pythons_engine(draft: Any, monkeypatch: pytest.Monke
         (problem,) = validation.problems(
             json.dumps(schema).encode(), {key: text.encode()}, None, Budget(60)
         )
-        assert "can't be checked" not in problem.rule
+        assert "can't be checked" not in problem[1]
 
 
 @pytest.mark.parametrize(
@@ -235,6 +242,30 @@ def test_a_longer_prefix_wins(state: State, monkeypatch: pytest.MonkeyPatch) -> 
     assert state.result(b"app/", changes)[0] == [f"app/ {checking.TOO_LARGE}"]
 
 
+@pytest.mark.parametrize("is_nested", [False, True])
+def test_the_limit_of_errors_hides_no_violation(state: State, is_nested: bool) -> None:
+    """The first hundred errors are below a longer prefix, so they don't count."""
+    state.apply(*(KvPut(b"app/a/%d-" % number, b"50") for number in range(150)))
+    schema = {"properties": {"a": {"type": "object", "additionalProperties": NUMBER}, "b": NUMBER}}
+    state.bind(b"app/", {"anyOf": [schema]} if is_nested else schema)
+    state.bind(b"app/a/", {})
+    assert state.result(b"app/", {b"app/b": b"10"})[0]
+
+
+@pytest.mark.parametrize("keyword", ["allOf", "anyOf", "oneOf"])
+def test_a_check_stops_after_a_hundred_errors(keyword: str) -> None:
+    """This includes the errors that an alternative collects."""
+    schema = field({keyword: [{"type": "array", "items": NUMBER}]})
+    with patch("jsonschema._keywords.ValidationError", wraps=ValidationError) as created:
+        assert "at most 9" in judged(schema, "a", json.dumps([10] * 300).encode())
+    assert created.call_count <= 101
+
+
+def test_a_check_that_needs_too_much_memory_is_refused() -> None:
+    """The value is valid, and there is enough time."""
+    assert judged(field({"type": "array"}), "a", b"[" + b"[]," * 2_000_000 + b"1]")
+
+
 def test_a_key_with_very_many_folders_costs_little_memory() -> None:
     """Each level would keep its own copy of the rest of the key."""
     key = "a/" * 200_000 + "a"
@@ -242,7 +273,7 @@ def test_a_key_with_very_many_folders_costs_little_memory() -> None:
     tracemalloc.start()
     try:
         assert judged({"type": "object"}, key, b"1").endswith(TOO_COSTLY)
-        assert validation.describe(b"{}", key, Budget(60)) == ("", "")
+        assert checking.describe(Binding(b"", True, 1, b"{}"), key.encode()) == ("", "")
         assert tracemalloc.get_traced_memory()[1] < 30_000_000
     finally:
         tracemalloc.stop()

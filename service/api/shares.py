@@ -1,0 +1,76 @@
+"""Keeps one token from using up what all clients share. SECURITY.md describes the rule."""
+
+import math
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from weakref import WeakValueDictionary
+
+import gevent
+from gevent.lock import BoundedSemaphore
+
+from service.api.http.errors import RequestRefused
+from service.domain.acl.authorizer import Authorizer
+from service.domain.acl.rules import WRITE
+from service.worker.shared import client_of
+
+HELD_PER_FREE = 3
+RULE = "a token for only some keys gets three quarters of what the others leave"
+WAIT_SECONDS_MAX = 30.0
+TIME_SHARE, BURST_SECONDS = 0.1, 10.0
+
+_turns: WeakValueDictionary[tuple[str, str], BoundedSemaphore] = WeakValueDictionary()
+_paid_at: dict[str, float] = {}
+"""For each token, the moment from which its past work no longer counts."""
+
+
+def has_place(who: Authorizer, taken: Sequence[bool], limit: int) -> bool:
+    """Whether a token's share allows it one more of ``limit`` places. Hold a :func:`turn` until the
+    place is taken, or else simultaneous requests would all find it free.
+
+    :param taken: for each place in use, whether it counts as this token's.
+    """
+    return who.may_on_all(WRITE, b"") or sum(taken) < HELD_PER_FREE * (limit - len(taken))
+
+
+@contextmanager
+def turn(accessor: str, kind: str) -> Iterator[None]:
+    """Wait until a token's earlier work of a kind has ended in this worker. So other tokens never
+    wait behind its queue. Without access control, the client's address stands for the token.
+
+    :param kind: also names the work in the error.
+    :raises RequestRefused: after :data:`WAIT_SECONDS_MAX`.
+    """
+    own = _turns.setdefault((kind, accessor or client_of(gevent.getcurrent())), BoundedSemaphore())
+    if not own.acquire(timeout=WAIT_SECONDS_MAX):
+        raise _used_up(kind, 1)
+    try:
+        yield
+    finally:
+        own.release()
+
+
+@contextmanager
+def paced(who: Authorizer, kind: str) -> Iterator[None]:
+    """A :func:`turn` for work that delays all writes. After :data:`BURST_SECONDS` of such work, a
+    token gets :data:`TIME_SHARE` of the time.
+    """
+    if who.may_on_all(WRITE, b""):
+        yield
+        return
+    with turn(who.accessor, kind):
+        began = time.monotonic()
+        for accessor in [one for one, moment in _paid_at.items() if moment < began]:
+            del _paid_at[accessor]
+        paid_at = _paid_at.get(who.accessor, began)
+        if (early := paid_at - began - BURST_SECONDS / TIME_SHARE) > 0:
+            raise _used_up(kind, math.ceil(early))
+        try:
+            yield
+        finally:
+            _paid_at[who.accessor] = paid_at + (time.monotonic() - began) / TIME_SHARE
+
+
+def _used_up(kind: str, seconds: int) -> RequestRefused:
+    text = f"this client has used its share of the time for {kind}; try again in {seconds} s"
+    return RequestRefused(429, text, (("Retry-After", str(seconds)),))

@@ -1,0 +1,69 @@
+"""Checks the result of a rollout against the schemas, just before the leader writes it."""
+
+from collections.abc import Mapping
+from concurrent.futures import Future, ThreadPoolExecutor, wait
+from contextlib import closing
+from functools import partial
+from pathlib import Path
+from sqlite3 import Connection
+
+from service.features.rollouts.rows import Rollout, overlap
+from service.features.schemas import checking, isolation
+from service.features.schemas import rows as schema_rows
+from service.features.schemas.limits import TOO_COSTLY, Budget, TooCostly
+from service.store.disk import engine
+
+WAIT_SECONDS = 0.05
+
+Changes = Mapping[bytes, bytes | None]
+Outcome = tuple[int, str]
+"""The version of the schemas, and why they refuse the result; empty if they don't."""
+
+
+class LastChecks:
+    """Runs the checks in the background, so that the leader keeps watching all rollouts. Each token
+    has at most one check in line.
+    """
+
+    def __init__(self) -> None:
+        self._thread = ThreadPoolExecutor(1)
+        self._begun: dict[str, tuple[int, Future[Outcome]]] = {}
+        self._wanted: set[int] = set()
+
+    def outcome(self, connection: Connection, rollout: Rollout, changes: Changes) -> Outcome | None:
+        """Begin a check, or fetch its outcome. After None, ask again in the next look."""
+        checks, actor = schema_rows.checks(connection), rollout.origin.actor
+        if not any(overlap(one, rollout.prefix) for one in checks.prefixes):
+            return checks.version_for([rollout.prefix]), ""
+        self._wanted.add(rollout.id)
+        if actor not in self._begun:
+            state = Path(connection.execute("PRAGMA database_list").fetchone()[2])
+            new = self._thread.submit(_isolated, state, rollout.prefix, changes)
+            self._begun[actor] = rollout.id, new
+            wait([new], WAIT_SECONDS)
+        id_, check = self._begun[actor]
+        return self._begun.pop(actor)[1].result() if id_ == rollout.id and check.done() else None
+
+    def end_look(self) -> None:
+        """Forget the outcomes for which this look has not asked."""
+        for actor, (id_, check) in list(self._begun.items()):
+            if id_ not in self._wanted and check.done():
+                del self._begun[actor]
+        self._wanted.clear()
+
+
+def _isolated(state: Path, prefix: bytes, changes: Changes) -> Outcome:
+    """The child reads the state itself, so the agent needs memory for neither keys nor schemas."""
+    work = partial(_check, state, prefix, changes)
+    try:
+        return isolation.run_in_child(work, Budget(checking.FOLDER_SECONDS))
+    except TooCostly:
+        return 0, f"the result {TOO_COSTLY}"
+
+
+def _check(state: Path, prefix: bytes, changes: Changes, budget: Budget) -> Outcome:
+    with closing(engine.open_reader(state)) as connection:
+        connection.execute("BEGIN")
+        refusals = checking.check_result(connection, prefix, changes, budget).refusals
+        problem = f"the schema now refuses the result: {refusals[0]}" if refusals else ""
+        return schema_rows.checks(connection).version_for([prefix]), problem

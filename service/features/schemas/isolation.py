@@ -1,0 +1,98 @@
+"""Runs a costly check in a child process, whose memory and time the kernel limits.
+
+Starting a process takes far longer than an ordinary check. So a worker first tries a small input
+itself, for a time in which a check can't allocate much. The agent never does.
+"""
+
+import _thread
+import math
+import os
+import pickle
+import posix  # gevent replaces the functions of os and subprocess by ones that fail in a thread
+import resource
+import sys
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import TypeVar
+
+from service.features.schemas.limits import Budget, TooCostly
+
+QUICK_SECONDS, QUICK_BYTES_MAX = 0.1, 1024 * 1024
+MEMORY_BYTES_MAX = 80 * 1024 * 1024
+
+Result = TypeVar("Result")
+
+_one_child = _thread.RLock()  # gevent does not replace this lock
+
+
+def run(work: Callable[[Budget], Result], size: int, budget: Budget) -> Result:
+    """Call a function within the limits. This blocks the thread.
+
+    :param work: it can be called twice, and must be fit for ``pickle``.
+    :param size: an estimate of the bytes that its input needs when it is decoded.
+    :raises TooCostly: when it has reached a limit.
+    """
+    budget.spend()
+    if budget.is_isolated:
+        return work(budget)
+    if size <= QUICK_BYTES_MAX:
+        quick = Budget(min(QUICK_SECONDS, budget.seconds_left()))
+        result = work(quick)
+        if not quick.has_run_out:
+            return result
+    return run_in_child(work, budget)
+
+
+def run_in_child(work: Callable[[Budget], Result], budget: Budget) -> Result:
+    """Like :func:`run`, without an attempt in this process."""
+    if (seconds := budget.seconds_left()) <= 0:
+        raise TooCostly
+    try:
+        with _one_child:
+            result, seconds = _spawn(work, seconds)
+    except (OSError, EOFError, pickle.UnpicklingError):
+        raise TooCostly from None
+    finally:
+        budget.deduct(seconds)
+    return result
+
+
+def _spawn(work: Callable[[Budget], Result], seconds: float) -> tuple[Result, float]:
+    """Return the result, and the processor time that the child has used."""
+    with (
+        os.fdopen(os.memfd_create("in"), "w+b") as given,
+        os.fdopen(os.memfd_create("out"), "rb") as taken,
+    ):
+        pickle.dump(work, given)
+        given.seek(0)
+        files = [(os.POSIX_SPAWN_DUP2, one.fileno(), to) for to, one in enumerate((given, taken))]
+        argv = [sys.executable, "-P", "-m", __name__, str(seconds)]
+        environment = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)}
+        child = posix.posix_spawn(sys.executable, argv, environment, file_actions=files)
+        with suppress(ChildProcessError):  # gevent's loop has noticed the end first
+            posix.waitpid(child, 0)
+        taken.seek(0)
+        outcome: tuple[Result, float] = pickle.load(taken)  # noqa: S301 - from our own child
+        return outcome
+
+
+def _serve(seconds: float) -> None:
+    with suppress(OSError):  # if the machine lacks memory, the kernel ends this process first
+        Path("/proc/self/oom_score_adj").write_text("1000")
+    for kind, limit in (
+        (resource.RLIMIT_CORE, 0),
+        (resource.RLIMIT_DATA, MEMORY_BYTES_MAX),
+        (resource.RLIMIT_CPU, math.ceil(seconds) + 5),  # the imports need time, too
+    ):
+        resource.setrlimit(kind, (limit, limit))
+    with suppress(MemoryError):
+        work = pickle.load(sys.stdin.buffer)  # noqa: S301 - from our own parent
+        pickle.dump(
+            (work(Budget(seconds, is_isolated=True)), time.process_time()), sys.stdout.buffer
+        )
+
+
+if __name__ == "__main__":
+    _serve(float(sys.argv[1]))

@@ -1,0 +1,176 @@
+"""A token for ``blog/`` can't use up what the team of ``app/`` needs."""
+
+import itertools
+from base64 import b64encode
+from threading import Event
+from types import SimpleNamespace
+from typing import Any
+
+import gevent
+import pytest
+
+from service.api import shares
+from service.domain.commands import SetSchema
+from service.features.rollouts import last_check, plan, tasks
+from service.features.schemas import checking, isolation
+from service.features.schemas import rows as schema_rows
+from tests.support.acl_keeper import Keeper
+from tests.support.simulated_fleet import Fleet
+
+Tokens = dict[str, str]
+LISTS = {"additionalProperties": {"type": "array"}}
+
+
+@pytest.fixture
+def tokens(acl: Keeper, guarded: Fleet) -> Tokens:
+    """The secrets of two teams by their folders, and that of the operator."""
+    rules = {one: f'key_prefix "{one}/" {{ policy = "write" }}' for one in ("app", "blog")}
+    return {one: acl.token(rules[one], one)["SecretID"] for one in rules} | {"all": guarded.token}
+
+
+def bind(fleet: Fleet, token: str, folder: str) -> int:
+    """Bind a schema."""
+    return fleet.call("PUT", f"/v1/schema/{folder}", {}, X_Consul_Token=token)[0]
+
+
+def roll(fleet: Fleet, token: str, folder: str) -> int:
+    """Begin a rollout. All instances have the same name."""
+    fleet.start("web", prefixes=(folder,), token=token)
+    return fleet.request({f"{folder}a": b"1"}, Prefix=folder, Steps=["1"], X_Consul_Token=token)[0]
+
+
+def undo(fleet: Fleet, token: str, folder: str) -> int:
+    """Revert a change."""
+    body = {"Index": fleet.put(f"{folder}a")}
+    return fleet.call("POST", "/v1/revert", body, X_Consul_Token=token)[0]
+
+
+def states(fleet: Fleet) -> dict[str, str]:
+    """The states of the rollouts, by their prefixes."""
+    return {one["Prefix"]: one["State"] for one in fleet.call("GET", "/v1/rollouts")[1]["Rollouts"]}
+
+
+@pytest.mark.parametrize("take", [bind, roll, undo])
+@pytest.mark.parametrize("other", ["app", "all"])
+def test_a_token_leaves_a_part_of_each_limit(
+    guarded: Fleet,
+    tokens: Tokens,
+    monkeypatch: pytest.MonkeyPatch,
+    take: Any,
+    other: str,
+) -> None:
+    """Another team gets the rest. So does a token for all keys, although all places are its own."""
+    monkeypatch.setattr(schema_rows, "SCHEMAS_MAX", 4)
+    monkeypatch.setattr(plan, "ACTIVE_MAX", 4)
+    monkeypatch.setattr(shares, "time", SimpleNamespace(monotonic=itertools.count(0, 5).__next__))
+    found = [take(guarded, tokens["blog"], f"blog/{number}/") for number in range(4)]
+    assert found == [200, 200, 200, {bind: 400, roll: 409, undo: 429}[take]]
+    assert take(guarded, tokens[other], "app/") == 200
+
+
+def checked_requests(fleet: Fleet, folder: str, value: bytes) -> list[tuple[str, str, object]]:
+    """A request to each route that checks a value against a schema."""
+    key, text = f"{folder}a", b64encode(value).decode()
+    fleet.put(f"{folder}old", value)
+    change = fleet.put(f"{folder}old", b"[1]")
+    fleet.put(f"{folder}stored", value)
+    return [
+        ("PUT", f"/v1/schema/{folder}", LISTS),
+        ("POST", "/v1/rollouts", {"Prefix": folder, "Keys": [{"Key": key, "New": text}]}),
+        ("PUT", f"/v1/kv/{key}", value),
+        ("PUT", "/v1/txn", [{"KV": {"Verb": "set", "Key": key, "Value": text}}]),
+        ("POST", "/v1/schemas/check", {"Key": key, "Value": text}),
+        ("POST", "/v1/revert", {"Index": change, "DryRun": True}),
+    ]
+
+
+def test_costly_checks_leave_the_worker_and_block_no_other_token(
+    guarded: Fleet, tokens: Tokens, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """On each route, the other team is served while five checks hang."""
+    begun, released = Event(), Event()
+
+    def child(*_: object) -> list[object]:
+        begun.set()
+        assert released.wait(30)
+        return []
+
+    monkeypatch.setattr(isolation, "run_in_child", child)
+    monkeypatch.setattr(isolation, "QUICK_SECONDS", 60)
+    costly = checked_requests(guarded, "blog/", b"[" + b"1," * 20_000 + b"1]")
+    for hostile, usual in zip(costly, checked_requests(guarded, "app/x/", b"[]"), strict=True):
+        begun.clear()
+        released.clear()
+        flood = [
+            gevent.spawn(guarded.call, *hostile, X_Consul_Token=tokens["blog"]) for _ in range(5)
+        ]
+        while not (begun.is_set() or flood[0].dead):
+            gevent.sleep(0.001)
+        assert guarded.call(*usual, X_Consul_Token=tokens["app"])[0] == 200
+        assert begun.is_set(), hostile[1]
+        released.set()
+        assert {one.get()[0] for one in flood} == {200}
+
+
+@pytest.mark.parametrize(("changed", "passes"), [(b"blog/", True), (b"app/", False)])
+def test_only_its_own_schemas_outdate_a_check(
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch, changed: bytes, passes: bool
+) -> None:
+    """A schema changes just before each command: of a put, a rollout, and the leader's write."""
+    bind(fleet, "", "app/")
+    fleet.start("web")
+    id_, numbers, propose = fleet.begin(), itertools.count(), fleet.worker.client.propose
+
+    def change() -> None:
+        fleet.apply(SetSchema(changed, b'{"title": "%d"}' % next(numbers)))
+
+    def overtaken(*given: Any, **named: Any) -> bytes:
+        change()
+        return propose(*given, **named)
+
+    fleet.call("POST", f"/v1/rollouts/{id_}/promote")
+    fleet.look(applies=False)
+    change()
+    fleet.apply(fleet.proposed[-1])
+    assert (fleet.value() == b"2") == passes
+    monkeypatch.setattr(fleet.worker.client, "propose", overtaken)
+    assert (fleet.worker.call("PUT", "/v1/kv/app/a", b"1").status == 200) == passes
+    assert (fleet.request({"app/b": b"1"})[0] == 200) == passes
+
+
+def test_the_leader_neither_runs_a_check_nor_waits_for_it(
+    guarded: Fleet, tokens: Tokens, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The other team's rollout ends while the check can't begin."""
+    bind(guarded, tokens["blog"], "blog/")
+    assert [roll(guarded, tokens[one], f"{one}/") for one in ("blog", "app")] == [200, 200]
+    monkeypatch.delattr(checking, "check_result")
+    monkeypatch.setattr(last_check, "WAIT_SECONDS", 0)
+    with isolation._one_child:
+        guarded.live(60, lambda: states(guarded)["app/"] == "done")
+        assert states(guarded) == {"app/": "done", "blog/": "trying"}
+    while states(guarded)["blog/"] == "trying":
+        guarded.look()
+    assert guarded.value("blog/a") == b"1"
+
+
+def test_too_many_processes_end_the_rollout_that_has_most(
+    guarded: Fleet, tokens: Tokens, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The leader does not write them into the log."""
+    monkeypatch.setattr(tasks, "FOLLOWED_MAX", 5)
+    assert [roll(guarded, tokens[one], f"{one}/") for one in ("blog", "app")] == [200, 200]
+    guarded.start(*"abcde", prefixes=("blog/",), token=tokens["blog"])
+    guarded.live(2)
+    assert states(guarded) == {"app/": "trying", "blog/": "withdrawn"}
+
+
+def test_a_reader_of_other_keys_cannot_revert_a_change(guarded: Fleet, acl: Keeper) -> None:
+    """It reports a failure under the name of the real instance."""
+    reader = acl.token('key_prefix "app/public/" { policy = "read" }')["SecretID"]
+    guarded.start("web")
+    outsider = guarded.start("web", prefixes=("app/public/",), token=reader)
+    id_ = guarded.begin()
+    guarded.until(id_, "confirming")
+    outsider.fields = {"Index": 1, "Rejected": {"Index": 2**62, "Rule": "no"}}
+    assert (guarded.until(id_)["State"], guarded.value()) == ("done", b"2")
