@@ -17,7 +17,7 @@ from service.worker.shared import client_of
 HELD_PER_FREE = 3
 RULE = "a token for only some keys gets three quarters of what the others leave"
 WAIT_SECONDS_MAX = 30.0
-TIME_SHARE, BURST_SECONDS = 0.1, 10.0
+TIME_SHARE, BURST_SECONDS = 0.05, 1.0
 
 _turns: WeakValueDictionary[tuple[str, str], BoundedSemaphore] = WeakValueDictionary()
 _paid_at: dict[str, float] = {}
@@ -51,24 +51,22 @@ def turn(accessor: str, kind: str) -> Iterator[None]:
 
 
 @contextmanager
-def paced(who: Authorizer, kind: str) -> Iterator[None]:
-    """A :func:`turn` for work that delays all writes. After :data:`BURST_SECONDS` of such work, a
+def paced(accessor: str) -> Iterator[None]:
+    """A :func:`turn` for large undos, which delay all writes. After :data:`BURST_SECONDS`, a
     token gets :data:`TIME_SHARE` of the time.
     """
-    if who.may_on_all(WRITE, b""):
-        yield
-        return
-    with turn(who.accessor, kind):
+    kind = "large undos"
+    with turn(accessor, kind):
         began = time.monotonic()
-        for accessor in [one for one, moment in _paid_at.items() if moment < began]:
-            del _paid_at[accessor]
-        paid_at = _paid_at.get(who.accessor, began)
+        for paid in [one for one, moment in _paid_at.items() if moment < began]:
+            del _paid_at[paid]
+        paid_at = _paid_at.get(accessor, began)
         if (early := paid_at - began - BURST_SECONDS / TIME_SHARE) > 0:
             raise _used_up(kind, math.ceil(early))
         try:
             yield
         finally:
-            _paid_at[who.accessor] = paid_at + (time.monotonic() - began) / TIME_SHARE
+            _paid_at[accessor] = paid_at + (time.monotonic() - began) / TIME_SHARE
 
 
 def _used_up(kind: str, seconds: int) -> RequestRefused:

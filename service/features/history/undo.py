@@ -49,6 +49,18 @@ def plan(connection: Connection, command: Revert | Rollback) -> list[Step]:
     return _steps(found, None)
 
 
+def measure(connection: Connection, command: Revert | Rollback, limit: int) -> tuple[int, int]:
+    """The number of keys that :func:`plan` would compare, up to a limit, and their old bytes."""
+    if isinstance(command, Revert):
+        query, parameters = _REVERTED, dict[str, object](at=command.change)
+    else:
+        condition, bounds = past.within([keys_of(command.name, tree=command.tree)])
+        query, parameters = _ROLLED_BACK.format(condition), {**bounds, "at": command.to}
+    query = query.replace(_COLUMNS, "coalesce(length(old), 0)")
+    sizes = [size for (size,) in connection.execute(f"{query} LIMIT {limit}", parameters)]
+    return len(sizes), sum(sizes)
+
+
 def explained(connection: Connection, command: Revert | Rollback, refused: Refused) -> Refused:
     """Add the oldest index that works to a refusal of :func:`plan`. Only workers do this, because
     the search would delay all later entries.

@@ -79,6 +79,7 @@ def _spawn(work: Callable[[Budget], Result], seconds: float) -> tuple[Result, fl
 
 
 def _serve(seconds: float) -> None:
+    os.nice(10)  # the node's requests are more urgent
     with suppress(OSError):  # if the machine lacks memory, the kernel ends this process first
         Path("/proc/self/oom_score_adj").write_text("1000")
     for kind, limit in (

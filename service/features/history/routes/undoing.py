@@ -1,7 +1,7 @@
 """``/v1/revert`` and ``/v1/rollback``: undo one change, or return keys to a moment."""
 
 from collections.abc import Callable, Iterable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from sqlite3 import Connection
 from typing import Annotated, NotRequired, TypedDict
 
@@ -32,6 +32,10 @@ from service.features.history.routes.common import Moment
 from service.store.rows import acl as acl_rows
 
 KEYS_SHOWN_MAX = 1_000
+TEAM_KEYS_MAX = 10_000
+"""For a token that may not write all keys, because all later entries wait for its change."""
+SMALL_KEYS_MAX, SMALL_BYTES_MAX = 100, 1024 * 1024
+"""Such an undo costs about as much as a transaction."""
 ATTEMPTS = 3
 
 Prepare = Callable[[Authorizer, Connection], Revert | Rollback]
@@ -102,7 +106,7 @@ def revert() -> Answer:
         _check_change(who, connection, index)
         return Revert(index, asked.force)
 
-    return _respond(params, prepare, dry_run=asked.dry_run)
+    return _dry_run(params, prepare) if asked.dry_run else _execute(params, prepare)
 
 
 @blueprint.post("/v1/rollback")
@@ -124,7 +128,7 @@ def rollback() -> Answer:
         guard = None if seen is None or asked.force else seen.resolve(connection)
         return Rollback(name, tree, to.resolve(connection), guard)
 
-    return _respond(params, prepare, dry_run=asked.dry_run)
+    return _dry_run(params, prepare) if asked.dry_run else _execute(params, prepare)
 
 
 def _keys(asked: RollbackRequest) -> tuple[bytes, bool]:
@@ -155,10 +159,15 @@ def _check_change(who: Authorizer, connection: Connection, index: int) -> None:
         raise denied(WRITE, "key")
 
 
-def _respond(params: Params, prepare: Prepare, *, dry_run: bool) -> Answer:
-    who = services().permissions.local(request.environ)
-    with shares.turn(who.accessor, "plans") if dry_run else shares.paced(who, "undoing"):
-        return _dry_run(params, prepare) if dry_run else _execute(params, prepare)
+def _check_size(who: Authorizer, connection: Connection, command: Revert | Rollback) -> bool:
+    """Refuse an undo that is too large for its token. Return whether its time must be counted."""
+    if who.may_on_all(WRITE, b""):
+        return False
+    keys, size = undo.measure(connection, command, TEAM_KEYS_MAX + 1)
+    if keys > TEAM_KEYS_MAX:
+        advice = "roll back smaller folders, or use a token that may write all keys"
+        raise RequestRefused(413, f"more than {TEAM_KEYS_MAX} keys have changed; {advice}")
+    return keys > SMALL_KEYS_MAX or size > SMALL_BYTES_MAX
 
 
 def _dry_run(params: Params, prepare: Prepare) -> Answer:
@@ -166,6 +175,7 @@ def _dry_run(params: Params, prepare: Prepare) -> Answer:
 
     def query(who: Authorizer, connection: Connection) -> bytes:
         command = prepare(who, connection)
+        _check_size(who, connection, command)
         try:
             steps = undo.plan(connection, command)
         except Refused as refused:
@@ -183,7 +193,8 @@ def _dry_run(params: Params, prepare: Prepare) -> Answer:
             ]
         return json(document)
 
-    return common.read(services(), request.environ, NO_PARAMS, query)[0], OK, [JSON]
+    with shares.turn(services().permissions.local(request.environ).accessor, "plans"):
+        return common.read(services(), request.environ, NO_PARAMS, query)[0], OK, [JSON]
 
 
 def _current(connection: Connection, key: bytes) -> past.Content | None:
@@ -194,14 +205,15 @@ def _current(connection: Connection, key: bytes) -> past.Content | None:
 def _execute(params: Params, prepare: Prepare) -> Answer:
     shared, environ = services(), request.environ
 
-    def check(who: Authorizer, connection: Connection) -> tuple[Revert | Rollback, str, int]:
+    def check(who: Authorizer, connection: Connection) -> tuple[Revert | Rollback, str, int, bool]:
         acl_index = acl_rows.indexes(connection).get(acl_rows.TABLE, 0)
-        return prepare(who, connection), who.accessor, acl_index
+        command = prepare(who, connection)
+        return command, who.accessor, acl_index, _check_size(who, connection, command)
 
     for _ in range(ATTEMPTS):
-        (command, actor, acl_index), _headers = common.read(shared, environ, NO_PARAMS, check)
+        command, actor, acl_index, is_large = common.read(shared, environ, NO_PARAMS, check)[0]
         command = msgspec.structs.replace(command, origin=request_origin(actor))
-        with suppress(PermissionOutdated):
+        with suppress(PermissionOutdated), shares.paced(actor) if is_large else nullcontext():
             done = shared.access.writes.propose(command, environ, seen_index=acl_index)
             result = _outcome(command, done.result)
             return _report(params, result.index, result.count), OK, [JSON, *done.headers]

@@ -11,6 +11,7 @@ import pytest
 
 from service.api import shares
 from service.domain.commands import SetSchema
+from service.domain.rollouts import PromoteRollout
 from service.features.rollouts import last_check, plan, tasks
 from service.features.schemas import checking, isolation
 from service.features.schemas import rows as schema_rows
@@ -62,10 +63,23 @@ def test_a_token_leaves_a_part_of_each_limit(
     """Another team gets the rest. So does a token for all keys, although all places are its own."""
     monkeypatch.setattr(schema_rows, "SCHEMAS_MAX", 4)
     monkeypatch.setattr(plan, "ACTIVE_MAX", 4)
-    monkeypatch.setattr(shares, "time", SimpleNamespace(monotonic=itertools.count(0, 5).__next__))
+    monkeypatch.setattr(shares, "time", SimpleNamespace(monotonic=itertools.count(0, 0.5).__next__))
+    monkeypatch.setattr("service.features.history.routes.undoing.SMALL_KEYS_MAX", 0)
     found = [take(guarded, tokens["blog"], f"blog/{number}/") for number in range(4)]
     assert found == [200, 200, 200, {bind: 400, roll: 409, undo: 429}[take]]
     assert take(guarded, tokens[other], "app/") == 200
+
+
+@pytest.mark.parametrize("route", ["revert", "rollback"])
+def test_a_large_undo_needs_a_token_for_all_keys(
+    guarded: Fleet, tokens: Tokens, monkeypatch: pytest.MonkeyPatch, route: str
+) -> None:
+    """All other writes would wait for it."""
+    monkeypatch.setattr("service.features.history.routes.undoing.TEAM_KEYS_MAX", 1)
+    at = guarded.request({"app/a": b"1", "app/b": b"1"})[1]["Index"]
+    body = {"Index": at} if route == "revert" else {"Prefix": "app/", "To": at - 1, "Force": True}
+    for team, status in (("app", 413), ("all", 200)):
+        assert guarded.call("POST", f"/v1/{route}", body, X_Consul_Token=tokens[team])[0] == status
 
 
 def checked_requests(fleet: Fleet, folder: str, value: bytes) -> list[tuple[str, str, object]]:
@@ -128,7 +142,7 @@ def test_only_its_own_schemas_outdate_a_check(
         change()
         return propose(*given, **named)
 
-    fleet.call("POST", f"/v1/rollouts/{id_}/promote")
+    fleet.apply(PromoteRollout(int(id_)))
     fleet.look(applies=False)
     change()
     fleet.apply(fleet.proposed[-1])
