@@ -50,7 +50,7 @@ _BYTES = (_HEAD_WORDS + PLACES) * 8
 _MFD_CLOEXEC = 1
 
 
-def _memfd_create(name: bytes) -> int:
+def memfd_create(name: bytes) -> int:
     """Ask the C library, because some builds of Python, such as conda's, lack ``os.memfd_create``.
 
     :raises OSError: when the kernel refuses.
@@ -71,7 +71,7 @@ class LeasePage:
     """The agent's side of the shared memory. Only one thread may use this object."""
 
     def __init__(self) -> None:
-        self._fd = _memfd_create(b"kvorum-lease")
+        self._fd = memfd_create(b"kvorum-lease")
         os.ftruncate(self._fd, _BYTES)
         self._memory = mmap.mmap(self._fd, _BYTES)
         self._words = memoryview(self._memory).cast("Q")

@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from service.features.schemas.limits import Budget, TooCostly
+from service.ipc.shared_memory import memfd_create
 
 QUICK_SECONDS, QUICK_BYTES_MAX = 0.1, 1024 * 1024
 MEMORY_BYTES_MAX = 80 * 1024 * 1024
@@ -62,8 +63,8 @@ def run_in_child(work: Callable[[Budget], Result], budget: Budget) -> Result:
 def _spawn(work: Callable[[Budget], Result], seconds: float) -> tuple[Result, float]:
     """Return the result, and the processor time that the child has used."""
     with (
-        os.fdopen(os.memfd_create("in"), "w+b") as given,
-        os.fdopen(os.memfd_create("out"), "rb") as taken,
+        os.fdopen(memfd_create(b"in"), "w+b") as given,
+        os.fdopen(memfd_create(b"out"), "rb") as taken,
     ):
         pickle.dump(work, given)
         given.seek(0)
