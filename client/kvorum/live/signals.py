@@ -7,6 +7,7 @@ the module ``signal`` and the interpreter: a program sets and sees only its own 
 import _signal  # type: ignore[import-not-found]  # it has no stubs
 import _thread
 import ctypes
+import fcntl
 import os
 import signal
 import sys
@@ -27,6 +28,7 @@ _RESTARTING = ("gunicorn.workers", "asyncio", "uvloop")
 """The handlers of these modules don't interrupt system calls. Python can't read this flag."""
 _OWN_LOOPS = frozenset({"gevent", "eventlet", "trio"})
 """These packages allow no blocking thread, or no other user of ``set_wakeup_fd``."""
+_DESCRIPTOR_MIN = 900
 _get_native = ctypes.PYFUNCTYPE(ctypes.c_void_p, ctypes.c_int)(("PyOS_getsig", ctypes.pythonapi))
 
 
@@ -105,7 +107,7 @@ class Signals:
         """Let a thread end the process. A handler can't while the main thread waits in C code."""
         is_wanted = is_wanted and not any(name in sys.modules for name in _OWN_LOOPS)
         if is_wanted and not self._pipe:
-            self._pipe = os.pipe()
+            self._pipe = tuple(map(_moved_up, os.pipe()))
             os.set_blocking(self._pipe[1], False)
             _thread.start_new_thread(self._wait_for_sigterm, (self._pipe[0],))
         if self._pipe:
@@ -136,3 +138,14 @@ class Signals:
             self.observe()
         finally:
             self._unblock()
+
+
+def _moved_up(descriptor: int) -> int:
+    """Give a descriptor a high number. A daemon closes all descriptors, and its next files get the
+    low numbers. The interpreter would then write each signal into such a file.
+    """
+    with suppress(OSError):  # the limit of open files is lower
+        high = fcntl.fcntl(descriptor, fcntl.F_DUPFD_CLOEXEC, _DESCRIPTOR_MIN)
+        os.close(descriptor)
+        return high
+    return descriptor

@@ -102,6 +102,12 @@ def test_a_program_that_drains_leaves_at_sigterm(
     assert ends(node) == {"goodbye"}
 
 
+def test_signals_are_not_written_to_a_descriptor_that_a_daemon_would_reuse(start: Start) -> None:
+    """A daemon closes all descriptors, and then opens its own files."""
+    program = start("print(signal.set_wakeup_fd(-1))")
+    assert int(program.communicate(timeout=PATIENCE_SECONDS)[0]) > 500
+
+
 def test_a_child_ends_without_its_parent(node: TrialNode, start: Start) -> None:
     """A crash is reported even at once. A SIGTERM right after the fork ends only the child."""
     stopped = CHILD.format("until(3)") + "child.terminate(); child.join(); print(child.exitcode)"
