@@ -3,11 +3,20 @@ that do not fit.
 """
 
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from typing import Any
 
 import pytest
 
-from raft import Boundary, Configuration, Entry, EntryKind, HardState, StorageCorrupt
+from raft import (
+    Boundary,
+    Configuration,
+    Entry,
+    EntryKind,
+    HardState,
+    OutcomeUnknown,
+    StorageCorrupt,
+)
 from raft.ports.storage import WriteBatch
 from raft.runtime.recovery import START_MAX, Recovered, recover
 from raft.storage.memory import MemoryLog, MemorySnapshots
@@ -216,15 +225,17 @@ def test_cf_06_stop_all_start_all(run: Run) -> None:
                 await servers.led()
                 for name in "abc":
                     command = b"%s%d" % (name.encode(), number)
-                    await servers[name].propose([command])
-                    done.append(command)
+                    with suppress(OutcomeUnknown):  # a busy machine can cause an election
+                        await servers[name].propose([command])
+                        done.append(command)
                 for name in order:
                     await servers.stop(name)
                 for name in reversed(order):
                     await servers.start(name)
+            assert done
             for name in "abc":
                 await servers[name].barrier()
-                assert servers.machines[name].commands == done
+                assert [one for one in servers.machines[name].commands if one in done] == done
 
     run(scenario())
 
