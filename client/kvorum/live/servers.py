@@ -1,5 +1,6 @@
 """What live settings must know about the servers that run an application in child processes."""
 
+import gc
 import mmap
 import os
 import sys
@@ -51,7 +52,7 @@ def is_worker() -> bool:
     """Whether this process is the child of a server or a pool, which replaces it when it ends."""
     if is_uwsgi():
         return bool(sys.modules["uwsgi"].masterpid() not in {0, os.getpid()})
-    stacks = map(traceback.walk_stack, sys._current_frames().values())  # noqa: SLF001 - documented
+    stacks = map(traceback.walk_stack, _current_frames())
     return any(place(frame) in _WORKER_ORIGINS for stack in stacks for frame, _line in stack)
 
 
@@ -95,3 +96,16 @@ def check_uwsgi() -> None:
 def place(frame: FrameType) -> tuple[str, str]:
     """The names of a frame's module and function."""
     return frame.f_globals.get("__name__", ""), frame.f_code.co_name
+
+
+def _current_frames() -> list[FrameType]:
+    """The running frame of each thread. Python 3.11 holds a lock during this call, and hangs for
+    ever if a garbage collection within it frees a ``threading.local``.
+    """
+    collects = gc.isenabled()
+    gc.disable()
+    try:
+        return list(sys._current_frames().values())  # noqa: SLF001 - documented
+    finally:
+        if collects:
+            gc.enable()

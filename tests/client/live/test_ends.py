@@ -114,3 +114,19 @@ def test_a_child_ends_without_its_parent(node: TrialNode, start: Start) -> None:
     program = start(CHILD.format("1 / 0") + stopped)
     assert program.communicate(timeout=PATIENCE_SECONDS)[0] == "-15\n"
     assert (ends(node), ends(node, worker=True) - {"goodbye"}) == ({"goodbye"}, {"exit code 1"})
+
+
+def test_looking_at_the_stacks_survives_a_garbage_collection() -> None:
+    """Each round moves the collection by one object, so that one falls into the critical call."""
+    code = """
+import gc, threading
+from kvorum.live import servers
+for threshold in range(1, 30):
+    gc.collect()
+    gc.set_threshold(threshold)
+    garbage = [threading.local()]
+    garbage.append(garbage)
+    del garbage
+    servers.is_worker()
+"""
+    subprocess.run([sys.executable, "-c", code], check=True, timeout=PATIENCE_SECONDS)
