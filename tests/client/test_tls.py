@@ -351,7 +351,7 @@ def first_bytes(command: list[str], environ: dict[str, str]) -> str:
         with server.accept()[0] as connection:
             data = connection.recv(65_536)
             connection.sendall(b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n")
-        program.wait(60)
+    program.wait(60)  # after the close, so that a further request fails at once
     lines = data.decode("latin-1").split("\r\n")
     told = sorted(line for line in lines if line.startswith(("X-Consul-Token", "Authorization")))
     return "TLS" if data[:1] == b"\x16" else "; ".join(told)
