@@ -26,6 +26,7 @@ class Instance:
     :ivar group: the name of its group; empty if it is hidden.
     :ivar crash: how a lost process has ended, if it could still report this.
     :ivar opted_out: whether rollouts neither choose nor count the instance.
+    :ivar rollout: the id of the rollout whose candidate a process runs; empty for none.
     """
 
     name: str
@@ -40,6 +41,7 @@ class Instance:
     group: str = ""
     crash: str = ""
     opted_out: bool = False
+    rollout: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,4 +86,4 @@ class Clients(Base):
 def _instance(row: Any) -> Instance:
     names = "Name", "State", "Index", "Reason", "Processes", "Source", "Unknown", "Note", "Healthy"
     newer = {"Group": "", "Crash": "", "OptedOut": False}  # release 1.1 lacks these
-    return Instance(*((newer | row)[name] for name in (*names, *newer)))
+    return Instance(*((newer | row)[name] for name in (*names, *newer, "Rollout")))

@@ -258,6 +258,7 @@ def test_clients_explains_a_mixed_instance(node: Any, kvorum: Run) -> None:
     """The note replaces the reason, and the hint begins at the revision in use."""
     one = {"Name": "a", "State": "lost", "Index": 9, "Reason": "x is missing", "Processes": 2}
     one |= {"Source": "cluster", "Unknown": [], "Note": "1 of 2 processes lost", "Healthy": False}
+    one["Rollout"] = ""
     node.documents["/v1/clients"] = {
         "Index": 12,
         "Summary": "",
@@ -271,6 +272,8 @@ def test_clients_explains_a_mixed_instance(node: Any, kvorum: Run) -> None:
     ran = kvorum("clients", "app/")
     assert (ran.out.endswith(b"2  -\n"), ran.err) == (True, "")
     one |= {"State": "current", "Reason": "no pool", "Group": "web", "OptedOut": True}
+    one["Rollout"] = "7"
     ran = kvorum("clients", "app/")
-    assert b"a web unhealthy 9 2 no pool; takes no part" in b" ".join(ran.out.split())
+    expected = b"a web unhealthy 9 2 no pool; runs the candidate of rollout 7; takes no part"
+    assert expected in b" ".join(ran.out.split())
     assert not ran.err

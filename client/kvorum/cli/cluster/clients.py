@@ -53,6 +53,7 @@ def clients(*, prefix: str, output: str, address: str | None, token: str | None)
 def _row(one: Instance) -> tuple[object, ...]:
     unknown = one.unknown and f"unknown keys: {', '.join(one.unknown)}"
     texts = [one.note] if one.note else [one.reason, _SOURCES.get(one.source)]
+    texts.append(one.rollout and f"runs the candidate of rollout {one.rollout}")
     more = one.crash and f"crashed: {one.crash}", one.opted_out and "takes no part in rollouts"
     details = printable("; ".join(text for text in (*texts, *more, unknown) if text))
     processes = None if one.state == "fetched" else one.processes
