@@ -100,7 +100,7 @@ def test_missing_nodes_are_named(shared: Cluster) -> None:
     """The log, ``/readyz``, the metrics and the command line say which nodes are missing."""
     leader, (first, second) = shared.leader(), shared.followers()
     names = {family.name for family in text_string_to_metric_families(metrics(leader))}
-    expected = [name for name in METRICS if not name.startswith("backup_")]
+    expected = [name for name in METRICS if not name.startswith(("backup_", "redis_"))]
     assert names == {PREFIX + name.removesuffix("_total") for name in expected}
 
     first.kill()
