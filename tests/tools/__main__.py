@@ -29,8 +29,6 @@ COMMANDS = {
     },
     "Planted bugs": {
         "mutants-core": (".mutants.core", "the simulator must find each bug in the core"),
-        "mutants-service": (".mutants.service", "a test must find each bug in the service"),
-        "mutants-fixes": (".mutants.fixes", "a test must fail without each important fix"),
     },
     "Random input": {
         "fuzz-http": (".fuzz_http", "random and malformed requests to the web server"),

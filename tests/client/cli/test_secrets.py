@@ -11,7 +11,8 @@ import pytest
 from kvorum import Content, Difference
 from kvorum.cli.history import display, secrets
 from tests.client.cli.test_apply import rollout
-from tests.support.walk import TOP
+
+TOP = Path(__file__).resolve().parents[3]
 
 
 @pytest.mark.parametrize(
