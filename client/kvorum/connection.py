@@ -185,7 +185,7 @@ class Connection:
                 pool.close()
         process.session.close()
 
-    def note_write(self, index: int) -> None:
+    def record_write(self, index: int) -> None:
         """Raise :attr:`index` to the index of a write."""
         with self._process().lock:
             self.index = max(self.index, index)
@@ -329,7 +329,7 @@ class Connection:
         if cluster := response.headers.get(answers.CLUSTER_HEADER):
             self.cluster = {answers.CLUSTER_HEADER: cluster}
         if index := answers.index(response):
-            self.note_write(index)
+            self.record_write(index)
         if index or answers.OUTCOME_HEADER in response.headers:
             self._is_kvorum = True
         self._latest.headers = response.headers

@@ -17,7 +17,7 @@ import pytest
 import requests
 
 from kvorum import Client
-from kvorum.live.follower import Follower
+from kvorum.live.watcher import SettingsWatcher
 from tests.support.cluster import PATIENCE_SECONDS, Node, alive, running, wait_until
 from tests.support.programs import Run, started
 
@@ -110,7 +110,7 @@ def test_only_a_valid_difference_restarts(shop: Shop) -> None:
 
 
 def test_a_burst_is_one_change(shop: Shop) -> None:
-    """The follower applies only the end of a burst, and later skips the burst's events."""
+    """The watcher applies only the end of a burst, and later skips the burst's events."""
     applied, is_over = [], threading.Event()
 
     def pauses() -> Iterator[float]:
@@ -119,20 +119,20 @@ def test_a_burst_is_one_change(shop: Shop) -> None:
             yield 0
         is_over.set()
 
-    follower = Follower(
+    watcher = SettingsWatcher(
         shop.admin,
         shop.prefix,
         parse=lambda keys: keys["db-pool.size"],
         apply=lambda _old, new: applied.append(new),
         settle=pauses,
     )
-    follower.start()
+    watcher.start()
     try:
         shop.put("db-pool.size", "2")
         wait_until(lambda: applied, "the burst is applied")
         shop.listed("current", shop.put("db-pool.size", "5"))
     finally:
-        follower.close()
+        watcher.close()
     assert applied == [b"4", b"5"]
 
 

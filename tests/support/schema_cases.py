@@ -8,7 +8,7 @@ from typing import Annotated, Any, Literal, NamedTuple
 
 from pydantic import AnyUrl, BaseModel, Field
 
-from kvorum.live.exported import schema_of
+from kvorum.live.models.exported import schema_of
 
 
 class Database(BaseModel):

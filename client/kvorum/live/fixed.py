@@ -9,8 +9,8 @@ from datetime import timedelta
 from enum import Enum
 from typing import Any, Self
 
-from kvorum.live import fields
-from kvorum.live.fields import Keys, below
+from kvorum.live.models import fields
+from kvorum.live.models.fields import Keys, below
 
 _active: list["FixedSettings"] = []
 _stops: list[type[BaseException]] = []

@@ -143,7 +143,7 @@ class Health:
                 problem = "the health check hangs"
             self._last_result = shortened(problem or "")
             if moment is not None and problem is not None and (is_due or not problem):
-                self._note(moment, problem, is_hurried=not is_due)
+                self._record(moment, problem, is_hurried=not is_due)
         calls.put(False)
 
     def _serve(self, calls: Queue[bool], problems: Queue[str | None]) -> None:
@@ -168,7 +168,7 @@ class Health:
                 return None
             return f"the health check failed: {description(error, self._values())}"
 
-    def _note(self, began: float, problem: str, *, is_hurried: bool = False) -> None:
+    def _record(self, began: float, problem: str, *, is_hurried: bool = False) -> None:
         with self._lock:
             was_failing = self._failures >= FAILURES_MIN
             if not problem and began >= self._applied_at:

@@ -3,9 +3,9 @@
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from kvorum.live import fields
 from kvorum.live.errors import Invalid
-from kvorum.live.fields import Keys
+from kvorum.live.models import fields
+from kvorum.live.models.fields import Keys
 
 PREFIXES_MAX = 16
 

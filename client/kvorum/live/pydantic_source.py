@@ -9,16 +9,16 @@ from typing import Any
 from pydantic_settings import BaseSettings, PydanticBaseSettingsSource
 
 from kvorum.client import Client
-from kvorum.live import fields
-from kvorum.live.copies import Copy
-from kvorum.live.fields import Keys
+from kvorum.live.disk_cache import DiskCache
 from kvorum.live.fixed import fixed_keys
-from kvorum.live.models import Model, building
+from kvorum.live.models import fields
+from kvorum.live.models.fields import Keys
+from kvorum.live.models.model import Model, building
 from kvorum.live.prefixes import Prefixes
 from kvorum.live.remote import Remote
 from kvorum.live.start import Start, Timings
 
-_copies: dict[tuple[int, Path], Copy] = {}
+_copies: dict[tuple[int, Path], DiskCache] = {}
 """One for each process and file, because a program may create its settings for each request."""
 
 
@@ -60,7 +60,7 @@ class KvorumSource(PydanticBaseSettingsSource):
             return parse(keys)
         remote = Remote(self._client, self._prefixes)
         with closing(remote.node):
-            copy = Copy(self._copy_dir, remote.node.urls, self._prefixes.names, model.identity)
+            copy = DiskCache(self._copy_dir, remote.node.urls, self._prefixes.names, model.identity)
             copy = _copies.setdefault((os.getpid(), copy.path), copy)
             state, _ = Start(remote, copy, parse, self._timings).run()
         if state.source != "copy" and not copy.has(state.snapshot):

@@ -62,7 +62,7 @@ class Reporter:
 
     def start(self, delay_seconds: float) -> None:
         """Begin to report after a delay."""
-        if not self._children.note(self.id):
+        if not self._children.record(self.id):
             self._end = ""
         process.in_background("kvorum-reports", self._run, delay_seconds)
 
@@ -88,7 +88,7 @@ class Reporter:
             except RuntimeError:  # Python 3.12 starts no thread while it exits
                 self._send_last(crash, sent)
             sent.wait(self._timings.goodbye_seconds)
-        self._children.note("")
+        self._children.record("")
         self._has_left = True
 
     def close(self, crash: str) -> None:
@@ -122,7 +122,7 @@ class Reporter:
         report = {**self._describe(""), "Sequence": sequence}
         receipt, cluster = self._send(self._node, self.id, report, HURRIED_SECONDS)
         if report["Rollouts"]:
-            self._receipts.take(receipt, cluster)
+            self._receipts.receive(receipt, cluster)
         if self._receipts.is_watched:
             self._watched()
 

@@ -28,7 +28,7 @@ class Children:
         self._memory, self._parent = mmap.mmap(-1, _SLOTS * _ID_BYTES), os.getpid()
         self._is_dismissed = mmap.mmap(-1, 1)
 
-    def note(self, id_: str) -> bool:
+    def record(self, id_: str) -> bool:
         """Enter the id of this process if it is such a child. An empty text removes it.
 
         :return: False if the parent has already said goodbye.

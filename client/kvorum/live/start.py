@@ -11,9 +11,9 @@ from queue import Empty, Queue
 from typing import Generic, Literal, NamedTuple, TypeVar
 
 from kvorum.errors import ClientError, Unreachable
-from kvorum.live.copies import Copy
+from kvorum.live.disk_cache import DiskCache
 from kvorum.live.errors import Invalid, rejection
-from kvorum.live.fields import Keys
+from kvorum.live.models.fields import Keys
 from kvorum.live.prefixes import Prefixes, Snapshot
 from kvorum.live.process import in_background
 from kvorum.live.remote import Remote
@@ -99,7 +99,7 @@ class Start(Generic[T]):
     """
 
     def __init__(
-        self, remote: Remote, copy: Copy, parse: Callable[[Keys], T], timings: Timings
+        self, remote: Remote, copy: DiskCache, parse: Callable[[Keys], T], timings: Timings
     ) -> None:
         self._remote, self._copy, self._parse = remote, copy, parse
         self.fatal: Rejected | None = None
@@ -150,11 +150,11 @@ class Start(Generic[T]):
         return found, rejected
 
     def _ask_nodes(self) -> tuple[str, Snapshot]:
-        """Return the first answer that is not behind the copy."""
+        """Return the first response that is not behind the copy."""
         while True:
-            answer, failures = self._ask_each_node()
-            if answer is not None:
-                return answer
+            response, failures = self._ask_each_node()
+            if response is not None:
+                return response
             # Nodes that have just started answer 501 until they have agreed on their level.
             may_pass = any(one.status in {429, 500, 501, 502, 503, 504} for one in failures)
             if not may_pass or self._seconds_left() < _NEXT_NODE_SECONDS:
@@ -166,28 +166,28 @@ class Start(Generic[T]):
     def _ask_each_node(self) -> tuple[tuple[str, Snapshot] | None, list[ClientError]]:
         urls = self._remote.node.urls
         waiting, failures = list(urls), dict[str, ClientError]()
-        answers: Queue[tuple[str, Snapshot | ClientError]] = Queue()
+        responses: Queue[tuple[str, Snapshot | ClientError]] = Queue()
 
         def ask(url: str) -> None:
             try:
-                answers.put((url, self._remote.read_from(url)))
+                responses.put((url, self._remote.read_from(url)))
             except ClientError as error:
-                answers.put((url, error))
+                responses.put((url, error))
 
         while len(failures) < len(urls) and (seconds := self._seconds_left()):
             if waiting:
                 seconds = min(seconds / len(waiting), _NEXT_NODE_SECONDS)
                 in_background("kvorum-start", ask, waiting.pop(0))
             with suppress(Empty):
-                url, answer = answers.get(timeout=seconds)
-                if isinstance(answer, ClientError):
-                    failures[url] = answer
-                elif answer.is_behind(self._floor):
+                url, response = responses.get(timeout=seconds)
+                if isinstance(response, ClientError):
+                    failures[url] = response
+                elif response.is_behind(self._floor):
                     failures[url] = ClientError(f"{url} is behind the copy")
                 else:
                     for earlier in urls[: urls.index(url)]:
                         self._remote.node.avoid(earlier)
-                    return (url, answer), []
+                    return (url, response), []
         silence = f"did not answer within {self._seconds:g} s"
         return None, [failures.get(url) or Unreachable(f"{url} {silence}") for url in urls]
 

@@ -7,7 +7,7 @@ from typing import Any, Generic, NamedTuple, TypeVar
 
 from kvorum.live import process
 from kvorum.live.errors import Invalid, rejection, trace
-from kvorum.live.fields import Keys
+from kvorum.live.models.fields import Keys
 from kvorum.live.prefixes import Prefixes, Snapshot
 from kvorum.live.reports import UNKNOWN_KEYS_MAX, shortened
 from kvorum.live.start import Rejected, State, judge
@@ -20,7 +20,7 @@ log = logging.getLogger("kvorum")
 
 @dataclass(frozen=True)
 class Application(Generic[T]):
-    """The application's code; see :class:`kvorum.live.follower.Follower`."""
+    """The application's code; see :class:`kvorum.live.watcher.SettingsWatcher`."""
 
     parse: Callable[[Keys], T]
     apply: Callable[[T, T], object]
@@ -40,7 +40,7 @@ class Trial(NamedTuple):
     fallback: State[Any]
 
 
-class Verdict(NamedTuple):
+class SettingsStatus(NamedTuple):
     """The outcome of the last change whose callbacks have ended. Reports describe it.
 
     :ivar stored: the newest stored settings that were accepted.
@@ -89,7 +89,7 @@ class Switch(Generic[T]):
         self._prefixes, self._code = prefixes, code
         self.state = first
         self._first = self._previous = first.value
-        self.verdict = Verdict(first, rejected, self._find_unknown(first, []))
+        self.verdict = SettingsStatus(first, rejected, self._find_unknown(first, []))
         self.candidate: Candidate | None = None
 
     @property
@@ -98,13 +98,13 @@ class Switch(Generic[T]):
         return self.state.source == "trial" or self.verdict.trial is not None
 
     @property
-    def ahead(self) -> Verdict:
+    def ahead(self) -> SettingsStatus:
         """The verdict as if the callbacks that are under way had finished."""
         if (state := self.state) is (before := self.verdict).in_force:
             return before
         if state.source == "trial":
             return before._replace(candidate=self.candidate, trial=self._trial(state))
-        return Verdict(state, None, [])
+        return SettingsStatus(state, None, [])
 
     def is_plain_change(self, snapshot: Snapshot, candidate: Candidate | None) -> bool:
         """Whether new stored keys make another valid value, while no trial begins or ends."""
@@ -134,7 +134,7 @@ class Switch(Generic[T]):
             stored, refusal = self._use_stored(stored)
             rejected = rejected or refusal
         unknown = self._find_unknown(stored, before.unknown)
-        self.verdict = Verdict(stored, rejected, unknown, candidate, trial)
+        self.verdict = SettingsStatus(stored, rejected, unknown, candidate, trial)
         if before.in_force.value != self.state.value:
             self._previous = before.in_force.value
         self._log(before, self.verdict)
@@ -209,7 +209,7 @@ class Switch(Generic[T]):
             log.warning("no field reads these keys in %s: %s", self._prefixes, named)
         return found
 
-    def _log(self, before: Verdict, after: Verdict) -> None:
+    def _log(self, before: SettingsStatus, after: SettingsStatus) -> None:
         revision = after.stored.snapshot.revision
         if after.rejected is not None and after.rejected is not before.rejected:
             log.warning(

@@ -62,7 +62,7 @@ class Receipts:
         """Whether a rollout waits for the reports of this process."""
         return self.candidate is not None or self.next_seconds < math.inf
 
-    def take(self, receipt: Mapping[str, Any], cluster: str) -> None:
+    def receive(self, receipt: Mapping[str, Any], cluster: str) -> None:
         """Follow a receipt, unless it comes from a node that lags.
 
         :raises ClientError: when the receipt can't be read.

@@ -9,14 +9,15 @@ from pathlib import Path
 from typing import Any, Generic, Self, TypeVar
 
 from kvorum.client import Client
-from kvorum.live import exits, fields, process, servers
+from kvorum.live import exits, process, servers
 from kvorum.live.errors import Invalid, trace
 from kvorum.live.fixed import as_keys, fixed_keys
-from kvorum.live.follower import Follower
 from kvorum.live.identity import Identity, checksum
-from kvorum.live.models import Model
+from kvorum.live.models import fields
+from kvorum.live.models.model import Model
 from kvorum.live.prefixes import Snapshot
 from kvorum.live.start import Source, State, Timings
+from kvorum.live.watcher import SettingsWatcher
 
 T = TypeVar("T")
 _NOWHERE = Snapshot("", 0, 0, {})
@@ -30,18 +31,18 @@ class Settings(Generic[T]):
     Any thread may use them. They keep following in the child of a fork.
     """
 
-    def __init__(self, model: Model[T], follow: Callable[..., Follower[T]]) -> None:
+    def __init__(self, model: Model[T], follow: Callable[..., SettingsWatcher[T]]) -> None:
         self._model = model
         self._callbacks: list[Callable[[T, T], object]] = []
         self._notified: list[Callable[[T, T], object]] = []
         self._has_changed = False
         self._fixed: State[T] | None = None
-        self._follower: Follower[T] | None = None
+        self._watcher: SettingsWatcher[T] | None = None
         if (keys := fixed_keys()) is not None:
             self._fixed = State(model.parse(keys), keys, "fixed", _NOWHERE)
         else:
-            self._follower = follow(apply=self._changed, undo=self._undo, restore=self._restore)
-            self._follower.start()
+            self._watcher = follow(apply=self._changed, undo=self._undo, restore=self._restore)
+            self._watcher.start()
 
     @property
     def current(self) -> T:
@@ -81,8 +82,8 @@ class Settings(Generic[T]):
                 "a callback must be a plain function; call asyncio.run_coroutine_threadsafe from it"
             )
         self._callbacks.append(callback)
-        if self._has_changed and self._follower is not None and self._fixed is None:
-            self._follower.catch_up(callback)
+        if self._has_changed and self._watcher is not None and self._fixed is None:
+            self._watcher.catch_up(callback)
         return callback
 
     @contextmanager
@@ -109,21 +110,21 @@ class Settings(Generic[T]):
         """Stop following, and say goodbye. ``current`` keeps its value. While an exception is under
         way, as in a ``finally`` block, this reports a crash instead.
         """
-        if self._follower is not None:
-            self._follower.close(exits.crash_of(sys.exception()))
+        if self._watcher is not None:
+            self._watcher.close(exits.crash_of(sys.exception()))
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
-        if self._follower is not None:
-            self._follower.close(exits.crash_of(error))
+        if self._watcher is not None:
+            self._watcher.close(exits.crash_of(error))
 
     def __repr__(self) -> str:
         return f"<Settings {self._model.identity[0]}: revision {self.index}, source {self.source}>"
 
     def _state(self) -> State[T]:
-        return self._fixed or self._follower.state  # type: ignore[union-attr]  # one of them exists
+        return self._fixed or self._watcher.state  # type: ignore[union-attr]  # one of them exists
 
     def _fix(self, state: State[T] | None) -> None:
         old, self._fixed = self.current, state
@@ -199,10 +200,10 @@ def settings(
         raise TypeError("healthy must be a plain function, such as lambda: pool.ping()")
     described = Model(model)
 
-    def follow(**callbacks: Any) -> Follower[T]:
+    def follow(**callbacks: Any) -> SettingsWatcher[T]:
         servers.check_uwsgi()
         kind = f"{model.__name__}-{checksum(sorted(set(fields.field_keys(described.schema))))}"
-        return Follower(
+        return SettingsWatcher(
             client,
             prefix,
             identity=Identity(name, kind=kind, label=group, rollouts=rollouts),

@@ -122,7 +122,7 @@ class Claim:
         except (KeyError, ValueError, AttributeError) as error:
             raise ClientError(f"{self._node.url} sent a key that can't be read") from error
 
-    def take(self) -> bool:
+    def acquire(self) -> bool:
         """Try to lock the key. Return False if it is held, or has a lock delay."""
         query: Parameters = {"acquire": self.session, "flags": LOCK_FLAGS}
         return self._node.verdict(self._write(self._path, query))

@@ -180,7 +180,7 @@ class Lock:
         if claim.age > claim.terms.ttl / 4:
             claim.refresh()
         if seen.session != claim.session:
-            claim.take()
+            claim.acquire()
         seen = claim.look()
         if seen.session == claim.session and claim.age > claim.terms.ttl / 2:
             raise ClientError("the nodes answer too slowly")  # the next round renews first

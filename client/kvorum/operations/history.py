@@ -207,7 +207,7 @@ class History(Base):
         request = request if fields["DryRun"] else self._in_same_cluster(request)
         done = self._ask(request._replace(parameters=EXACT, reads=fields["DryRun"]), records.undone)
         if not fields["DryRun"]:
-            self._node.note_write(done.index)
+            self._node.record_write(done.index)
         return done
 
     def _pages(

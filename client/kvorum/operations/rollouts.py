@@ -196,7 +196,7 @@ class Rollouts(Base):
 
     def _change(self, request: Request) -> Rollout:
         found = self._ask_rollouts(request, _rollout)
-        self._node.note_write(found.index)
+        self._node.record_write(found.index)
         return found
 
     def _ask_rollouts(self, request: Request, decode: Callable[[Any], _Result]) -> _Result:

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from functools import cache
 from sqlite3 import Connection
 
-from kvorum.live import fields
+from kvorum.live.models import fields
 from service.domain.acl.authorizer import Range
 from service.domain.rollouts import NewValue
 from service.features.clients.model import LOST_SECONDS, Report, digest

@@ -11,7 +11,7 @@ from itertools import islice
 from sqlite3 import Connection
 from typing import NamedTuple
 
-from kvorum.live import fields
+from kvorum.live.models import fields
 from kvorum.text import escaped
 from service.domain.effects import Checks
 from service.domain.keys import upper_bound

@@ -12,9 +12,9 @@ from urllib.parse import urlsplit
 
 from jsonschema import Draft202012Validator, ValidationError, validators
 
-from kvorum.live import fields
-from kvorum.live.dataclass_models import CONVERSIONS
-from kvorum.live.options import Schema, resolve
+from kvorum.live.models import fields
+from kvorum.live.models.dataclass_models import CONVERSIONS
+from kvorum.live.models.options import Schema, resolve
 from service.features.schemas.limits import VIOLATIONS_MAX, Budget
 
 _Errors = Iterator[ValidationError]

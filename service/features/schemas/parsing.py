@@ -7,7 +7,7 @@ from typing import Any, NamedTuple, NoReturn
 
 from jsonschema import Draft202012Validator, FormatChecker, SchemaError
 
-from kvorum.live.options import Options, resolve
+from kvorum.live.models.options import Options, resolve
 from service.domain.quoting import quote_start
 from service.features.schemas.limits import Budget, TooCostly, compile_pattern
 

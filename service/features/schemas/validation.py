@@ -8,9 +8,9 @@ from typing import Any
 
 from jsonschema import ValidationError
 
-from kvorum.live import fields
 from kvorum.live.errors import Invalid
-from kvorum.live.options import TYPES, Schema
+from kvorum.live.models import fields
+from kvorum.live.models.options import TYPES, Schema
 from service.features.schemas.keywords import KeyReader
 from service.features.schemas.limits import TOO_COSTLY, VIOLATIONS_MAX, Budget, TooCostly
 from service.features.schemas.parsing import Parsed, parse

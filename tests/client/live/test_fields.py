@@ -18,7 +18,7 @@ from pydantic import AliasChoices, BaseModel, ConfigDict, Field, SecretStr
 
 from kvorum import Invalid
 from kvorum.cli.formats.sources import open_source
-from kvorum.live.models import Model
+from kvorum.live.models.model import Model
 from kvorum.live.prefixes import Prefixes, Snapshot
 
 SECRET = "hunter2"

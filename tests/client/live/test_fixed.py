@@ -70,7 +70,7 @@ def test_an_async_callback_is_refused() -> None:
 def test_only_what_is_needed_is_imported() -> None:
     """The rules need no package, and a dataclass does not need pydantic."""
     program = (
-        "import sys, dataclasses; sys.modules['pydantic'] = None; import kvorum.live.fields;"
+        "import sys, dataclasses; sys.modules['pydantic'] = None; import kvorum.live.models.fields;"
         " assert 'requests' not in sys.modules; kvorum.fixed_settings(x=1);"
         " print(kvorum.settings(dataclasses.make_dataclass('A', [('x', int)]), 'a/').current)"
     )

@@ -261,7 +261,7 @@ def _verdicts(results: list[Any]) -> list[bool]:
     verdicts = []
     while results:
         if (problem := health._call()) is not None:
-            health._note(time.monotonic(), problem)
+            health._record(time.monotonic(), problem)
         verdicts.append(health.describe(is_watched=False)["Failing"])
     health.close()
     return verdicts

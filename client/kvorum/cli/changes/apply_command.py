@@ -31,7 +31,7 @@ from kvorum.cli.history.common import as_json, word
 from kvorum.cli.history.display import BRIEF, FULL, counted
 from kvorum.cli.history.secrets import secrets_option
 from kvorum.errors import UNKNOWN
-from kvorum.live.fields import with_folders
+from kvorum.live.models.fields import with_folders
 from kvorum.operations.rollouts import NewValues
 from kvorum.text import is_utf8
 

@@ -22,8 +22,8 @@ from kvorum.cli.console import (
     write_options,
     writer,
 )
-from kvorum.live.exported import schema_of
 from kvorum.live.fixed import until_settings
+from kvorum.live.models.exported import schema_of
 
 _mode_option = click.option(
     "--mode",

@@ -90,8 +90,10 @@ def _settings(file: Path | None) -> dict[str, str]:
 def _get(connection: HTTPConnection, path: str) -> tuple[int, str]:
     with closing(connection):
         connection.request("GET", path)
-        answer = connection.getresponse()
-        return answer.status, answer.read(_REASON_CHARACTERS_MAX).decode("utf-8", "replace").strip()
+        response = connection.getresponse()
+        return response.status, response.read(_REASON_CHARACTERS_MAX).decode(
+            "utf-8", "replace"
+        ).strip()
 
 
 def _get_with_tls(

@@ -9,7 +9,7 @@ from os.path import commonprefix
 
 from kvorum import Client, ClientError
 from kvorum.cli.formats.sources import NOTES_MAX
-from kvorum.live.fields import with_folders
+from kvorum.live.models.fields import with_folders
 
 
 def find_leftovers(client: Client, folder: str, keys: Collection[str]) -> dict[str, str]:

@@ -152,7 +152,8 @@ class BulkWriter:
         counted.
         """
         previous = {
-            number: signal.signal(number, self._note) for number in (signal.SIGINT, signal.SIGTERM)
+            number: signal.signal(number, self._handle_signal)
+            for number in (signal.SIGINT, signal.SIGTERM)
         }
         try:
             yield
@@ -160,7 +161,7 @@ class BulkWriter:
             for number, handler in previous.items():
                 signal.signal(number, handler)
 
-    def _note(self, number: int, _frame: FrameType | None) -> None:
+    def _handle_signal(self, number: int, _frame: FrameType | None) -> None:
         if self.stopped_by is not None:
             raise KeyboardInterrupt
         self.stopped_by = signal.Signals(number)

@@ -109,7 +109,9 @@ class Child:
             number = signal.Signals[name]
             # The program inherits an ignored signal, as nohup expects.
             if name == "SIGCHLD" or signal.getsignal(number) != signal.SIG_IGN:
-                self._exit.callback(signal.signal, number, signal.signal(number, self._note))
+                self._exit.callback(
+                    signal.signal, number, signal.signal(number, self._handle_signal)
+                )
         if os.getpid() != 1:  # the end of a container's first process kills all others
             self._guard = self._exit.enter_context(
                 subprocess.Popen(
@@ -228,7 +230,7 @@ class Child:
         while runs() and time.monotonic() < deadline:
             self._step(_GLANCE_SECONDS)
 
-    def _note(self, number: int, _frame: object) -> None:
+    def _handle_signal(self, number: int, _frame: object) -> None:
         name = signal.Signals(number).name
         if name == "SIGTERM":
             self._is_ending = True

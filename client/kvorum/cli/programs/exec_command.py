@@ -18,8 +18,8 @@ from kvorum.cli.programs.child import Child, seconds_option, stop_option
 from kvorum.cli.programs.environment import Environment, without_credentials
 from kvorum.live.errors import Invalid
 from kvorum.live.exits import NORMAL_CODES, crash_of_code
-from kvorum.live.follower import Follower
 from kvorum.live.identity import Identity
+from kvorum.live.watcher import SettingsWatcher
 
 QUIET_SECONDS = 1.0
 """A burst of changes is over when no key has changed for this time."""
@@ -35,7 +35,7 @@ Variables = dict[bytes, bytes]
 
 
 class Restarts:
-    """Carries changes from the follower's thread to the main thread, which owns the program."""
+    """Carries changes from the watcher's thread to the main thread, which owns the program."""
 
     def __init__(self, child: Child) -> None:
         self._child = child
@@ -50,17 +50,17 @@ class Restarts:
         self._child.wake()
         done.wait()
 
-    def run(self, first: Variables, follower: Follower[Variables]) -> int:
+    def run(self, first: Variables, watcher: SettingsWatcher[Variables]) -> int:
         """Run the program until it ends without a restart. Return its exit code."""
         child = self._child
         child.start(first)
         while True:
             child.wait(until=lambda: not (self._wanted.empty() or child.was_told_to_end))
-            if child.code is not None and not self._outlives_trial(follower):
+            if child.code is not None and not self._outlives_trial(watcher):
                 return child.stop()
             variables, done = self._wanted.get()
-            is_trial = follower.source == "trial"
-            what = f"rollout {follower.rollout}" if is_trial else f"revision {follower.index}"
+            is_trial = watcher.source == "trial"
+            what = f"rollout {watcher.rollout}" if is_trial else f"revision {watcher.index}"
             say(f"kvorum: restarting the program with {what}")
             code = child.stop()
             if child.was_told_to_end:
@@ -68,17 +68,17 @@ class Restarts:
             child.start(variables)
             done.set()
 
-    def _outlives_trial(self, follower: Follower[Variables]) -> bool:
+    def _outlives_trial(self, watcher: SettingsWatcher[Variables]) -> bool:
         """Reject a candidate on which the program has crashed. Return True if a restart waits."""
         child = self._child
-        if child.was_told_to_end or child.code in NORMAL_CODES or not (rollout := follower.rollout):
+        if child.was_told_to_end or child.code in NORMAL_CODES or not (rollout := watcher.rollout):
             return False
         if self._wanted.empty():
             problem = Invalid("", f"the program exited with code {child.code}")
             say(f"kvorum: rollout {rollout} was rejected: {problem}")
-            follower.reject_trial(problem)
+            watcher.reject_trial(problem)
         child.stop()
-        child.idle(until=lambda: not (self._wanted.empty() and follower.rollout))
+        child.idle(until=lambda: not (self._wanted.empty() and watcher.rollout))
         return not (self._wanted.empty() or child.was_told_to_end)
 
 
@@ -172,7 +172,7 @@ def exec(  # noqa: A001 - the name of the command
     kind, rollouts = program_name(program), not (no_rollouts or once)
     inherited = os.environb if pass_token else without_credentials(os.environb)
     try:
-        follower = Follower(
+        watcher = SettingsWatcher(
             Client(address, token),
             prefixes,
             identity=Identity(name, kind, kind, group, rollouts=rollouts, restarts=not once),
@@ -186,13 +186,13 @@ def exec(  # noqa: A001 - the name of the command
         )
     except ValueError as error:
         raise click.UsageError(str(error)) from error
-    first, crash = follower.start(follow=not once), "the program can't be started"
+    first, crash = watcher.start(follow=not once), "the program can't be started"
     with child:
         try:
-            code = restarts.run(first, follower)
+            code = restarts.run(first, watcher)
             crash = crash_of_code(code)
         finally:
-            follower.close("" if child.was_told_to_end else crash)
+            watcher.close("" if child.was_told_to_end else crash)
     leave(code)
 
 

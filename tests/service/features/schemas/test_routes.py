@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from kvorum.live.errors import Invalid
-from kvorum.live.models import Model
+from kvorum.live.models.model import Model
 from service.domain import codec, commands
 from service.features.schemas import rows
 from service.ipc import protocol

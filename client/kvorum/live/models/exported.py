@@ -3,7 +3,7 @@
 from functools import partial
 from typing import Any
 
-from kvorum.live.models import Model
+from kvorum.live.models.model import Model
 
 _NAMED = frozenset({"properties", "patternProperties", "$defs"})
 _LISTED = frozenset({"allOf", "anyOf", "oneOf", "prefixItems"})

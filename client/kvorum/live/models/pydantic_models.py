@@ -10,9 +10,9 @@ from pydantic import AliasChoices, TypeAdapter, ValidationError
 from pydantic.json_schema import GenerateJsonSchema, JsonSchemaValue
 from pydantic_core import ErrorDetails, core_schema
 
-from kvorum.live import fields
 from kvorum.live.errors import Invalid, rejection
-from kvorum.live.fields import FORMATS, Keys, Schema, below
+from kvorum.live.models import fields
+from kvorum.live.models.fields import FORMATS, Keys, Schema, below
 
 _LIMITS = {
     "less_than_equal": ("maximum", "le"),

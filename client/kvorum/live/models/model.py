@@ -6,10 +6,10 @@ from contextvars import ContextVar
 from difflib import get_close_matches
 from typing import Any, Generic, Protocol, TypeVar, cast
 
-from kvorum.live import fields
-from kvorum.live.dataclass_models import DataclassModel
 from kvorum.live.errors import rejection
-from kvorum.live.fields import Keys, Schema
+from kvorum.live.models import fields
+from kvorum.live.models.dataclass_models import DataclassModel
+from kvorum.live.models.fields import Keys, Schema
 
 T = TypeVar("T")
 
@@ -34,7 +34,7 @@ class Model(Generic[T]):
     def __init__(self, model: type[T]) -> None:
         self._kind: _Kind
         if isinstance(model, type) and hasattr(model, "__pydantic_validator__"):
-            from kvorum.live.pydantic_models import PydanticModel  # noqa: PLC0415 - an extra
+            from kvorum.live.models.pydantic_models import PydanticModel  # noqa: PLC0415 - an extra
 
             self._kind = PydanticModel(model)
         elif isinstance(model, type) and dataclasses.is_dataclass(model):

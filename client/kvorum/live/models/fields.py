@@ -13,8 +13,8 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from kvorum.live.errors import Invalid
-from kvorum.live.options import CONDITIONAL, TYPES, Options, has_type
-from kvorum.live.options import Schema as Schema  # noqa: PLC0414 - exported from here
+from kvorum.live.models.options import CONDITIONAL, TYPES, Options, has_type
+from kvorum.live.models.options import Schema as Schema  # noqa: PLC0414 - exported from here
 
 Keys = Mapping[str, bytes]
 """Values by their keys, which are relative to a prefix."""
@@ -175,7 +175,7 @@ class Result:
         """Count the wrong, the missing and the unknown fields."""
         return len(self.problems), self.missing, len(self.unknown)
 
-    def take(self, part: "Result") -> Any:
+    def merge(self, part: "Result") -> Any:
         """Add what does not fit in a part, and return the part's value."""
         self.problems += part.problems
         self.missing += part.missing
@@ -297,7 +297,7 @@ class Reader:
         for count, (name, item) in enumerate(items):
             place = count if is_complete else name
             inner = fixed[place] if place < len(fixed) else schema.get("items", True)
-            result.value.append(result.take(self.read(inner, item, below(key, name))))
+            result.value.append(result.merge(self.read(inner, item, below(key, name))))
         if is_folder:
             self.gathered(result.value, key, [str(name) for name, _ in items])
         return result
@@ -309,7 +309,7 @@ class Reader:
         for name, child in children.items():
             inner = below(key, name if is_folder or name in known else HIDDEN)
             if (part := self.part_of(schema, name)) is not None:
-                result.value[name] = result.take(self.read(part, child, inner))
+                result.value[name] = result.merge(self.read(part, child, inner))
             else:
                 result.unknown += child.names(inner) if is_folder else [inner]
                 self.ignore(result.value, name, child)

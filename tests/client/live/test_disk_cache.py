@@ -8,14 +8,14 @@ from pathlib import Path
 
 import pytest
 
-from kvorum.live import copies
-from kvorum.live.copies import Copy
+from kvorum.live import disk_cache
+from kvorum.live.disk_cache import DiskCache
 from kvorum.live.prefixes import Snapshot
 
 
-def copy_in(directory: Path, version: str = "1") -> Copy:
+def copy_in(directory: Path, version: str = "1") -> DiskCache:
     """The copy of one application."""
-    return Copy(directory, ["http://a:1"], ["shop/"], ("App", version))
+    return DiskCache(directory, ["http://a:1"], ["shop/"], ("App", version))
 
 
 def snapshot(index: int, cluster: str = "c") -> Snapshot:
@@ -39,9 +39,9 @@ def test_older_keys_never_replace_newer_ones(tmp_path: Path) -> None:
 def test_copies_do_not_collide(tmp_path: Path) -> None:
     """Other addresses, prefixes and models see nothing. Another version may read, but not write."""
     copy_in(tmp_path).store(snapshot(5))
-    assert Copy(tmp_path, ["http://b:1"], ["shop/"], ("App", "1")).load() == []
-    assert Copy(tmp_path, ["http://a:1"], ["shop/", "b/"], ("App", "1")).load() == []
-    assert Copy(tmp_path, ["http://a:1"], ["shop/"], ("Other", "1")).load() == []
+    assert DiskCache(tmp_path, ["http://b:1"], ["shop/"], ("App", "1")).load() == []
+    assert DiskCache(tmp_path, ["http://a:1"], ["shop/", "b/"], ("App", "1")).load() == []
+    assert DiskCache(tmp_path, ["http://a:1"], ["shop/"], ("Other", "1")).load() == []
     assert copy_in(tmp_path, "2").load() == [snapshot(5)]
     copy_in(tmp_path, "2").store(snapshot(6))
     assert snapshot(5) in copy_in(tmp_path).load()
@@ -61,7 +61,7 @@ def test_only_another_value_puts_off_the_write(
 ) -> None:
     """A revision with an equal value takes over the write that waits."""
     copy, timers = copy_in(tmp_path), []
-    monkeypatch.setattr(copies, "in_background", lambda _name, timer: timers.append(timer))
+    monkeypatch.setattr(disk_cache, "in_background", lambda _name, timer: timers.append(timer))
     for index, value in [(1, "a"), (2, "b"), (4, "b"), (3, "late")]:
         copy.store_after(0, snapshot(index), value)
     replaced, kept = timers
@@ -99,10 +99,11 @@ def test_a_directory_that_cannot_be_written(
 
 WRITERS = """
 import itertools, os, random, sys, time
-from kvorum.live.copies import Copy
+from kvorum.live.disk_cache import DiskCache
 from kvorum.live.prefixes import Snapshot
 
-copy, dice = Copy(sys.argv[1], ["http://a:1"], ["shop/"], ("App", "1")), random.Random(sys.argv[2])
+copy = DiskCache(sys.argv[1], ["http://a:1"], ["shop/"], ("App", "1"))
+dice = random.Random(sys.argv[2])
 
 def store():
     index = time.monotonic_ns()
@@ -146,7 +147,7 @@ def test_proven_settings_remove_the_copies_of_ended_versions(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A version keeps its copy while it runs, or if it has newer keys."""
-    monkeypatch.setattr(copies, "in_background", lambda _name, timer: timer())
+    monkeypatch.setattr(disk_cache, "in_background", lambda _name, timer: timer())
     for index, version in [(1, "ended"), (2, "running"), (9, "ahead")]:
         copy_in(tmp_path, version).store(snapshot(index))
     copy, running = copy_in(tmp_path), copy_in(tmp_path, "running")

@@ -14,9 +14,9 @@ from types import NoneType, UnionType
 from typing import Any, Literal, NamedTuple, Union
 from uuid import UUID
 
-from kvorum.live import fields
 from kvorum.live.errors import Invalid, rejection
-from kvorum.live.fields import Keys, Schema, below
+from kvorum.live.models import fields
+from kvorum.live.models.fields import Keys, Schema, below
 
 _AMOUNT = r"(?:([0-9]+(?:\.[0-9]+)?){})?"
 _DURATION = re.compile(f"P(?=.*[0-9]){_AMOUNT * 2}(?:T{_AMOUNT * 3})?".format(*"WDHMS"))

@@ -43,7 +43,7 @@ class _Waiting:
     over: threading.Event = field(default_factory=threading.Event)
 
 
-class Copy:
+class DiskCache:
     """One file, which all processes with the same addresses, prefixes and model share. The id of
     the cluster can't name the file, because a process does not know this id during an outage.
 

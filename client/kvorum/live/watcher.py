@@ -18,11 +18,11 @@ from kvorum.client import Client
 from kvorum.errors import ClientError
 from kvorum.history.watch import Watch
 from kvorum.live import process, servers
-from kvorum.live.copies import Copy
+from kvorum.live.disk_cache import DiskCache
 from kvorum.live.errors import Invalid, trace
-from kvorum.live.fields import Keys
 from kvorum.live.health import Health
 from kvorum.live.identity import Identity
+from kvorum.live.models.fields import Keys
 from kvorum.live.prefixes import Prefixes, Snapshot
 from kvorum.live.remote import Remote
 from kvorum.live.reports import Reporter, shortened
@@ -38,9 +38,9 @@ log = logging.getLogger("kvorum")
 
 
 class _Run:
-    """The part of a follower that belongs to one process.
+    """The part of a watcher that belongs to one process.
 
-    :ivar news: set when the follower's thread shall stop waiting, and begin with a new read.
+    :ivar news: set when the watcher's thread shall stop waiting, and begin with a new read.
     """
 
     receipts: Receipts
@@ -65,7 +65,7 @@ class _Run:
             watch.close()
 
 
-class Follower(Generic[T]):
+class SettingsWatcher(Generic[T]):
     """Follows keys in a background thread, keeps their copy on disk, and reports to the cluster.
 
     :param client: gives the addresses and the token; None for the environment variables.
@@ -85,7 +85,7 @@ class Follower(Generic[T]):
     :param hint: returns the text that follows such a key in the log.
     :param allow_empty: True if each prefix may lack keys, or else those prefixes that may.
     :param copy_dir: replaces ``KVORUM_COPY_DIR``.
-    :param model: the name and the version of what ``parse`` accepts; see :class:`Copy`.
+    :param model: the name and the version of what ``parse`` accepts; see :class:`DiskCache`.
     :raises ValueError: when the prefixes, the name or the group can't be used.
     """
 
@@ -117,7 +117,7 @@ class Follower(Generic[T]):
         self._settle, self._healthy = settle, healthy
         self._timings = timings or Timings()
         self._remote = Remote(client, self._prefixes)
-        self._copy = Copy(copy_dir, self._remote.node.urls, self._prefixes.names, model)
+        self._copy = DiskCache(copy_dir, self._remote.node.urls, self._prefixes.names, model)
         self._fatal: Rejected | None = None
         self._is_ahead = False
         self._late: list[Callable[[T, T], object]] = []
@@ -183,7 +183,7 @@ class Follower(Generic[T]):
             self._run.interrupt()
 
     def catch_up(self, callback: Callable[[T, T], object]) -> None:
-        """Let the follower's thread tell a new callback of the changes since the start."""
+        """Let the watcher's thread tell a new callback of the changes since the start."""
         self._late.append(callback)
         self._run.interrupt()
 

@@ -1,0 +1,1 @@
+"""Turns keys into objects of the application's model, and describes a model as a JSON Schema."""
