@@ -91,7 +91,6 @@ docs: $(STAMP) ## the reference pages that are generated from the code
 	@$(BIN)/python -m service.settings.page --variables > docker/settings.env
 	@$(BIN)/python -m service.api.monitoring.metric_names > docs/metrics.md
 	@$(TOOLS) library-pages
-	@$(TOOLS) testing-page docs/testing.md
 	@$(TOOLS) compatibility-page
 
 clean: ## remove what was built and cached; data and .venv stay

@@ -6,13 +6,8 @@ from importlib import import_module
 
 COMMANDS = {
     "compare": ("compare.main", "speed beside Consul, etcd or another checkout (15 minutes)"),
-    "cpu": ("cpu", "processor time of a request, for each process"),
     "failover": ("failover", "time from killing the leader to the next acknowledged write"),
-    "growth": ("growth", "cost of more nodes, bytes, keys and connections (30 minutes)"),
-    "micro": ("micro", "cost of each part of a node (half a minute)"),
     "million": ("million", "a million keys, here and in Consul: load, memory, disk, restart"),
-    "ui": ("ui", "processor time and response times of the web UI"),
-    "wiped": ("wiped_follower", "a follower loses its disk among a million keys"),
 }
 """The module and the summary of each command. A module is imported only when its command runs."""
 

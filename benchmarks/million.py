@@ -33,7 +33,7 @@ from functools import partial
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from benchmarks import acl, hammer, workload
+from benchmarks import acl, workload
 from benchmarks.compare import machine
 from benchmarks.consul_nodes import ConsulCluster, find_consul, version
 from benchmarks.processes import MIB, disk_mib, end_on_sigterm, memory, table
@@ -236,7 +236,12 @@ def one_side(name: str, program: str, options: argparse.Namespace) -> dict[str, 
                 return measure(cluster, options)
             with sampled(cluster) as samples:
                 return measure(cluster, options) | {PEAK: max(samples)}
-        except (hammer.LoadFailed, NotInTime, subprocess.TimeoutExpired) as failed:
+        except (
+            workload.LoadFailed,
+            ConnectionError,
+            NotInTime,
+            subprocess.TimeoutExpired,
+        ) as failed:
             raise SystemExit(f"million: {name}: {failed}") from failed
         finally:
             for node in cluster.nodes:

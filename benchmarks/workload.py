@@ -1,5 +1,4 @@
-"""Requests for the load generator: writes, reads and transactions over numbered keys, as Consul's
-API has them.
+"""Fills a cluster with numbered keys through Consul's API.
 
 Every write carries a new value: to write what is there already may cost a store less.
 """
@@ -9,8 +8,11 @@ from base64 import b64encode
 from collections.abc import Iterable, Iterator
 from itertools import count, islice
 from typing import Final
+from urllib.parse import urlsplit
 
-from benchmarks import hammer
+import uvloop
+
+from benchmarks.compare.load import Closed
 
 A_PREFIX: Final = 10_000
 """How many keys have the same prefix."""
@@ -19,6 +21,11 @@ TXN_BYTES_MAX: Final = 384 * 1024
 FILLING_CONNECTIONS: Final = 16
 _HEAD: Final = b"%b /v1/%b HTTP/1.1\r\nHost: bench\r\nContent-Length: %d\r\n\r\n"
 _MARK_BYTES: Final = 16
+_FILLING_TIMEOUT_S: Final = 3600
+
+
+class LoadFailed(Exception):
+    """Not all keys were written."""
 
 
 def prefix(number: int) -> str:
@@ -48,23 +55,6 @@ class Values:
         return b"%016x" % next(self._marks) + self._rest
 
 
-def puts(keys: int, value_bytes: int, seed: int) -> Iterator[bytes]:
-    """Writes of single keys at random, without end."""
-    dice, values = random.Random(seed), Values(value_bytes, seed)
-    while True:
-        yield _HEAD % (b"PUT", b"kv/" + key(dice.randrange(keys)), value_bytes) + values.next()
-
-
-def gets(keys: int, seed: int, query: str = "") -> Iterator[bytes]:
-    """Reads of single keys at random, without end.
-
-    :param query: with its question mark.
-    """
-    dice, asked = random.Random(seed), query.encode()
-    while True:
-        yield _HEAD % (b"GET", b"kv/" + key(dice.randrange(keys)) + asked, 0)
-
-
 def transactions(numbers: Iterable[int], value_bytes: int, seed: int) -> Iterator[bytes]:
     """Transactions that set keys, 64 in each, or fewer when the values are large.
 
@@ -83,12 +73,6 @@ def transactions(numbers: Iterable[int], value_bytes: int, seed: int) -> Iterato
         yield _HEAD % (b"PUT", b"txn", len(body)) + body
 
 
-def random_transactions(keys: int, value_bytes: int, seed: int) -> Iterator[bytes]:
-    """Transactions over keys at random, without end."""
-    dice = random.Random(seed)
-    return transactions((dice.randrange(keys) for _ in count()), value_bytes, seed)
-
-
 def fill(
     url: str,
     keys: int,
@@ -104,7 +88,7 @@ def fill(
     :param told_every: after how many keys a line is printed; 0 for none.
     :param token: the ACL token for all requests; empty for none.
     :returns: the seconds it took.
-    :raises hammer.LoadFailed: when not everything was written.
+    :raises LoadFailed: when not everything was written.
     """
     numbers = _told(keys, told_every) if told_every else iter(range(keys))
     if value_bytes * 4 // 3 + 100 <= TXN_BYTES_MAX:
@@ -118,7 +102,15 @@ def fill(
     if token:
         header = f"\r\nX-Consul-Token: {token}\r\n".encode()
         requests = (request.replace(b"\r\n", header, 1) for request in requests)
-    return hammer.send_all([url], requests, connections)
+    parts = urlsplit(url)
+    load = Closed(requests, _FILLING_TIMEOUT_S)
+    figures = uvloop.run(load.run(((parts.hostname or "", parts.port or 0),), connections))
+    if figures.bad or next(requests, None) is not None:
+        raise LoadFailed(
+            f"not all keys were written: {len(figures.ended)} requests succeeded,"
+            f" {len(figures.refused)} were refused, and {figures.unanswered} got no response"
+        )
+    return figures.ended[-1] - figures.began
 
 
 def _told(keys: int, every: int) -> Iterator[int]:

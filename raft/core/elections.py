@@ -58,7 +58,7 @@ def count(state: State, voter: NodeId, *, granted: bool) -> None:
 
 def answer_pre_vote(state: State, message: PreVoteRequest) -> None:
     """Answer whether this node would vote for the sender. Answering does not change the state of
-    this node (test PV-02).
+    this node.
     """
     granted = (
         message.term > state.term
@@ -91,7 +91,7 @@ def answer_vote(state: State, message: VoteRequest) -> None:
 
 
 def own_vote_durable(state: State, number: int) -> None:
-    """Count a candidate's vote for itself once the vote is durable (test EL-09).
+    """Count a candidate's vote for itself once the vote is durable.
 
     :param number: the number of the last :class:`~raft.core.ready.Ready` whose writes are durable.
     """

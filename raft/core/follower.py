@@ -106,7 +106,7 @@ def _take(state: State, entries: tuple[Entry, ...]) -> None:
 def on_heartbeat(state: State, message: Heartbeat) -> None:
     """Respond to a heartbeat at once, even while the disk is busy. The heartbeat also contains the
     leader's commit index. Commit the entries up to this index, except entries that may differ from
-    those in the leader's log (test RE-07).
+    those in the leader's log.
     """
     if state.is_starting:
         return  # this node does not take part in the cluster yet

@@ -219,7 +219,7 @@ def _dispatch_to_leader(state: State, message: Message) -> None:
 
 
 def hear_leader(state: State, sender: NodeId) -> None:
-    """Follow the leader of the current term. A candidate becomes a follower (test EL-11)."""
+    """Follow the leader of the current term. A candidate becomes a follower."""
     if state.role is Role.LEADER:
         raise InvariantViolation(f"{sender} and this node are both leaders in term {state.term}")
     if state.role is not Role.FOLLOWER:

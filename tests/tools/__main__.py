@@ -18,17 +18,12 @@ COMMANDS = {
     },
     "Raft": {
         "sim": ("raft.testing.sim.runner", "simulated clusters with random faults"),
-        "sim-record": (".records.main", "the same; adds the results to a record file"),
-        "compiled": (".records.compiled", "the simulator, compiled to twice its speed"),
+        "mutants-core": (".mutants.core", "the simulator must find each planted bug"),
         "explore": (".explore.main", "every order of events in a small cluster"),
         "crashes": (".crashes.main", "a crash before, during and after each write to a file"),
-        "scenarios": (".scenarios", "the catalogue of scenarios, and their tests"),
     },
     "Rollouts": {
         "rollouts": (".rollouts.main", "simulated fleets with good and bad changes"),
-    },
-    "Planted bugs": {
-        "mutants-core": (".mutants.core", "the simulator must find each bug in the core"),
     },
     "Random input": {
         "fuzz-http": (".fuzz_http", "random and malformed requests to the web server"),
@@ -36,8 +31,6 @@ COMMANDS = {
         "differential": (".differential.main", "the same requests to Consul and to kvorum"),
     },
     "Clusters of processes": {
-        "renewals": (".processes.renewals", "certificates are replaced under load"),
-        "greedy-client": (".processes.greedy_client", "one client opens 18,000 connections"),
         "alerts": (".processes.alerts", "a real Prometheus must notice each fault"),
         "fleet": (".fleet", "thousands of applications watch their settings and report"),
         "upgrade": (".processes.upgrade", "clusters of earlier releases are upgraded under load"),
@@ -45,17 +38,13 @@ COMMANDS = {
     },
     "Containers": {
         "chaos": (".chaos.main", "faults of every kind, and a report (`make chaos`)"),
-        "rolling-changes": (".containers.rolling_changes", "`make upgrade` under load"),
         "three-machines": (".containers.three_machines", "the commands of the guide, as printed"),
-        "healthcheck-cpu": (".containers.healthcheck_cpu", "the processor time of a health check"),
     },
     "Generated files": {
         "library-pages": (".pages.library", "the tables in the guides of raft/"),
-        "testing-page": (".pages.testing", "the tables in docs/testing.md"),
         "compatibility-page": (".pages.compatibility", "docs/consul-compatibility.md"),
         "record-log": (".record_log", "the recorded log of a feature level, in tests/compat"),
         "ui-pictures": (".ui.pictures", "screenshots of every page of the web UI"),
-        "election-picture": (".containers.election_picture", "an election in `make up`'s cluster"),
     },
 }
 """For each command: a module with a function ``main`` or a shell script, and a summary."""

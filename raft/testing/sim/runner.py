@@ -18,7 +18,6 @@ from concurrent.futures import Future, ProcessPoolExecutor
 from dataclasses import dataclass, field
 
 from raft.testing.sim import markers
-from raft.testing.sim.same_steps import compare_twice
 from raft.testing.sim.trace import Trace
 from raft.testing.sim.world import Report, ScheduleFailed, World
 
@@ -42,11 +41,7 @@ class Summary:
     committed: int = 0
     acknowledged: int = 0
     reads: int = 0
-    digests: dict[int, str] = field(default_factory=dict)
     failures: dict[int, str] = field(default_factory=dict)
-    rules: dict[int, str] = field(default_factory=dict)
-    """The violated rule of each failed seed."""
-    cpu_s: float = 0.0
     counts: Counter[str] = field(default_factory=Counter)
 
     def add(self, report: Report) -> None:
@@ -58,7 +53,6 @@ class Summary:
         self.acknowledged += report.acknowledged
         self.reads += report.reads
         self.counts.update(report.counts)
-        self.digests[report.seed] = report.digest
 
     def merge(self, other: "Summary") -> None:
         """Add the totals of another process."""
@@ -68,10 +62,7 @@ class Summary:
         self.committed += other.committed
         self.acknowledged += other.acknowledged
         self.reads += other.reads
-        self.digests.update(other.digests)
         self.failures.update(other.failures)
-        self.rules.update(other.rules)
-        self.cpu_s += other.cpu_s
         self.counts.update(other.counts)
 
     def text(self, elapsed_s: float) -> str:
@@ -95,53 +86,47 @@ def run_seed(seed: int, *, digest: bool = False) -> Report:
     return World(seed, trace=Trace(digest=digest)).run()
 
 
-def run_seeds(seeds: Iterable[int], *, digest: bool = False) -> Summary:
+def run_seeds(seeds: Iterable[int]) -> Summary:
     """Run schedules one after the other; failures are collected."""
-    summary, began = Summary(), time.process_time()
+    summary = Summary()
     for seed in seeds:
         try:
-            summary.add(run_seed(seed, digest=digest))
+            summary.add(run_seed(seed))
         except ScheduleFailed as failure:
             summary.schedules += 1
             summary.failures[seed] = str(failure)
-            summary.rules[seed] = failure.rule
-    summary.cpu_s = time.process_time() - began
     return summary
 
 
-def run_many(start: int, count: int, *, jobs: int, digest: bool = False) -> Summary:
+def run_many(start: int, count: int, *, jobs: int) -> Summary:
     """Run ``count`` schedules from seed ``start`` on, in ``jobs`` processes."""
     total = Summary()
     end = start + count
     parts = (
         range(first, min(first + SEEDS_A_TASK, end)) for first in range(start, end, SEEDS_A_TASK)
     )
-    for _, part in run_parts(parts, jobs=jobs, digest=digest):
+    for part in run_parts(parts, jobs=jobs):
         total.merge(part)
     return total
 
 
-def run_parts(
-    parts: Iterator[range], *, jobs: int, digest: bool = False
-) -> Iterator[tuple[range, Summary]]:
+def run_parts(parts: Iterator[range], *, jobs: int) -> Iterator[Summary]:
     """Run ranges of seeds in ``jobs`` processes. Yield their totals in order, and print their
     failures.
     """
     if jobs == 1:
         for part in parts:
-            yield part, _print_failures(run_seeds(part, digest=digest))
+            yield _print_failures(run_seeds(part))
         return
     with ProcessPoolExecutor(max_workers=jobs, initializer=_serve, initargs=(os.getpid(),)) as pool:
-        waiting: deque[tuple[range, Future[Summary]]] = deque()
+        waiting: deque[Future[Summary]] = deque()
         try:
             for part in parts:
-                waiting.append((part, pool.submit(run_seeds, part, digest=digest)))
+                waiting.append(pool.submit(run_seeds, part))
                 if len(waiting) > jobs * TASKS_AHEAD:
-                    seeds, future = waiting.popleft()
-                    yield seeds, _print_failures(future.result())
+                    yield _print_failures(waiting.popleft().result())
             while waiting:
-                seeds, future = waiting.popleft()
-                yield seeds, _print_failures(future.result())
+                yield _print_failures(waiting.popleft().result())
         finally:
             pool.shutdown(cancel_futures=True)
 
@@ -176,16 +161,7 @@ def main(arguments: list[str] | None = None) -> int:
     sys.stdout.write(f"seeds {start} to {start + options.count - 1}\n")
     sys.stdout.flush()
     began = time.monotonic()
-    if options.twice:
-        different = compare_twice(start, options.count, options.jobs)
-        sys.stdout.write(
-            f"{options.count} schedules run twice in {time.monotonic() - began:.1f} s;"
-            f" {len(different)} differ {different}\n"
-        )
-        return 1 if different else 0
-    summary = run_many(start, options.count, jobs=options.jobs, digest=options.digests)
-    for seed, digest in sorted(summary.digests.items()) if options.digests else ():
-        sys.stdout.write(f"digest {seed} {digest}\n")
+    summary = run_many(start, options.count, jobs=options.jobs)
     sys.stdout.write(summary.text(time.monotonic() - began) + "\n")
     for seed in sorted(summary.failures):
         sys.stdout.write(f"failed: python -m raft.testing.sim --seed {seed}\n")
@@ -208,8 +184,6 @@ def _parser() -> argparse.ArgumentParser:
         help="the first seed (default: a fresh one)",
     )
     parser.add_argument("--jobs", type=positive, default=1, help="processes (default 1)")
-    parser.add_argument("--twice", action="store_true", help="run every schedule twice and compare")
-    parser.add_argument("--digests", action="store_true", help="print the digest of every schedule")
     parser.add_argument(
         "--require-markers",
         action="store_true",

@@ -1,4 +1,4 @@
-"""Scenario MS-13 on the core: who comes back with an empty disk is another server."""
+"""A node that returns with an empty disk is a new member, with a new id."""
 
 import pytest
 

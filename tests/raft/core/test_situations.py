@@ -1,4 +1,4 @@
-"""Situations between the numbers of the catalogue: what happens when two of its scenarios meet."""
+"""Faults that overlap, such as a change of the leader while a snapshot is installed."""
 
 import pytest
 

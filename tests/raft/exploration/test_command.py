@@ -1,23 +1,17 @@
-"""The command line, and what is kept from one run to the next."""
+"""The command line of the explorer."""
 
-import json
 import re
-from argparse import Namespace
-from pathlib import Path
 from random import Random
 
 import pytest
 
-from tests.tools.explore import table as explore_table
-from tests.tools.explore.main import main, plan
+from tests.tools.explore.main import main
 from tests.tools.explore.search import Fingerprints
-from tests.tools.explore.starts import PARTS
-from tests.tools.explore.table import Table
 
 pytestmark = pytest.mark.slow
 
 
-def test_fingerprints_are_a_set() -> None:
+def test_the_fingerprint_table_behaves_like_a_set() -> None:
     """The flat table knows exactly what was added, through many enlargements."""
     rng, table, known = Random(7), Fingerprints(), set()
     for _ in range(10_000):
@@ -28,7 +22,7 @@ def test_fingerprints_are_a_set() -> None:
     assert len(table) == len(known)
 
 
-def test_zero_is_a_fingerprint_too() -> None:
+def test_the_fingerprint_table_can_store_zero() -> None:
     """The value that marks a free slot can be added, once."""
     table = Fingerprints()
     assert table.add(0)
@@ -36,7 +30,9 @@ def test_zero_is_a_fingerprint_too() -> None:
     assert len(table) == 1
 
 
-def test_a_clean_run(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_run_without_violations_prints_its_totals_and_succeeds(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     """The wanted number of distinct states is seen, every move is counted, the exit status is 0."""
     assert main(["--states", "2000"]) == 0
     text = capsys.readouterr().out
@@ -54,12 +50,14 @@ def test_a_clean_run(capsys: pytest.CaptureFixture[str]) -> None:
         "change",
     } <= set(counts)
     assert sum(int(count.replace(",", "")) for count in counts.values()) > 2_000
-    new = re.search(r"^([\d,]+) new distinct states", text, re.MULTILINE)
+    new = re.search(r"^([\d,]+) distinct states", text, re.MULTILINE)
     assert new is not None
     assert int(new[1].replace(",", "")) >= 2_000
 
 
-def test_too_few_states_are_a_failure(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_run_fails_if_time_ends_before_enough_states_are_seen(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     """Time that is up before the wanted states were seen makes the exit status 1."""
     assert main(["--states", "10000000", "--variant", "plain", "--seconds", "0.2"]) == 1
     assert re.search(
@@ -69,14 +67,14 @@ def test_too_few_states_are_a_failure(capsys: pytest.CaptureFixture[str]) -> Non
     )
 
 
-def test_all_there_are_is_enough(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_run_succeeds_if_it_has_seen_every_state(capsys: pytest.CaptureFixture[str]) -> None:
     """A space that has fewer states than wanted is no failure once all were seen."""
     bounds = "terms=1,commands=0,crashes=0,drops=0,duplicates=0,slow=0,heartbeats=0,compactions=0"
     assert main(["--states", "1000000", "--variant", "snapshot", "--bounds", bounds]) == 0
     assert ", all there are" in capsys.readouterr().out
 
 
-def test_a_violation_can_be_seen_again(capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_printed_command_replays_a_violation(capsys: pytest.CaptureFixture[str]) -> None:
     """A broken rule makes the exit status 1; the printed command makes the same moves and breaks
     the same rule.
     """
@@ -114,7 +112,9 @@ def test_a_violation_can_be_seen_again(capsys: pytest.CaptureFixture[str]) -> No
     assert capsys.readouterr().out.endswith("no rule was broken\n")
 
 
-def test_a_fault_on_the_way_to_the_starts(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_violation_before_the_search_begins_is_reported(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     """A rule that breaks before a search can begin is reported and replayed like any other."""
     assert main(["--states", "100", "--variant", "plain", "--mutant", "M05 early replies"]) == 1
     found = re.search(
@@ -139,7 +139,7 @@ def test_a_fault_on_the_way_to_the_starts(capsys: pytest.CaptureFixture[str]) ->
         (["--states", "0"], "0 is not 1 or more"),
     ],
 )
-def test_bad_arguments(
+def test_invalid_arguments_are_explained(
     arguments: list[str], problem: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """A wrong argument is named, with what would be right."""
@@ -147,78 +147,3 @@ def test_bad_arguments(
         main(arguments)
     assert ended.value.code == 2
     assert problem in capsys.readouterr().err
-
-
-def test_runs_add_up(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A second run on the same table goes on with other walks, counts only what is new, and keeps
-    both; for other code the table is empty.
-    """
-    arguments = ["--states", "1000", "--variant", "snapshot", "--table", str(tmp_path)]
-    assert main(arguments) == 0
-    first = Table(str(tmp_path))
-    assert main(arguments) == 0
-    assert "breadth" not in capsys.readouterr().out.split("new distinct")[1]
-    second = Table(str(tmp_path))
-    assert [run["seed"] for run in second.runs] == [1, 1001]
-    assert set(first.seen) < set(second.seen)
-    assert sum(run["states"] for run in second.runs) == len(second.seen) >= 2_000
-    monkeypatch.setattr(explore_table, "code_digest", lambda: "0" * 12)
-    assert len(Table(str(tmp_path)).seen) == 0
-
-
-def test_explored_states_are_recorded(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """Runs on one table add up in a record, each goes on until the table has what is wanted, and a
-    run with enough does nothing.
-    """
-    file, table = tmp_path / "states.json", tmp_path / "table"
-    for until in ("2000", "3000", "3000"):
-        assert main(["--record", str(file), "--table", str(table), "--until", until]) == 0
-    (part,) = json.loads(file.read_text())["records"][0]["parts"]
-    assert part["states"] == len(Table(str(table)).seen) >= 3_000
-    assert set(part["breadth"]) == set(PARTS)
-    assert sum(part["moves"].values()) > part["states"]
-    assert part["violations"] == []
-    assert part["cpu_s"] > 0
-    capsys.readouterr()
-
-
-def test_a_record_needs_its_table(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """A table with fewer states than were recorded is refused: nothing would tell which states are
-    new. Neither is a part of the space recorded.
-    """
-    file = tmp_path / "states.json"
-    assert main(["--record", str(file), "--table", str(tmp_path / "one"), "--until", "1000"]) == 0
-    before = file.read_bytes()
-    for more, why in (
-        (
-            ["--table", str(tmp_path / "two"), "--until", "2000"],
-            "the table has 0 states, the record",
-        ),
-        (["--until", "2000"], "--record needs --table and --until"),
-        (
-            ["--table", str(tmp_path / "one"), "--until", "2000", "--mutant", "votes twice"],
-            "takes neither --mutant",
-        ),
-    ):
-        with pytest.raises(SystemExit) as ended:
-            main(["--record", str(file), *more])
-        assert ended.value.code == 2
-        assert why in capsys.readouterr().err
-    assert file.read_bytes() == before
-
-
-def test_a_killed_run_goes_on(tmp_path: Path) -> None:
-    """What the legs that had ended found is in the table; the others are done by the next run, the
-    breadth-first ones among them.
-    """
-    first = Table(str(tmp_path))
-    first.seen.add(7)
-    first.save(states=1, seconds=1.0, breadth=["plain"])
-    first.save(states=1, seconds=2.0, breadth=["snapshot"])
-    second = Table(str(tmp_path))
-    assert (len(second.seen), len(second.runs), second.breadth) == (1, 1, {"plain", "snapshot"})
-    legs = list(plan(Namespace(variant="all", bounds={}, mutant=""), 1_000, second, first=True))
-    assert {leg.part for leg in legs if not leg.seed} == set(PARTS) - {"plain", "snapshot"}
-    assert {leg.part for leg in legs if leg.seed} == set(PARTS)

@@ -28,7 +28,6 @@ class Report(NamedTuple):
     outcome: Outcome
     tried: Counter[str]
     seconds: float
-    cpu_s: float = 0.0
 
     def text(self) -> str:
         """Format the result as one line."""

@@ -6,10 +6,6 @@ found breadth-first, and half by random walks, which reach deeper. :mod:`tests.t
 and :mod:`tests.tools.explore.space` describe the model, and :mod:`tests.tools.explore.rules` has
 the rules.
 
-``--table FOLDER`` keeps the fingerprints of all states, so later runs count only new ones.
-``--record FILE`` also adds the results to a record. Both are saved after each leg, so a run that
-was killed can continue.
-
 For a violation, the program prints the moves that lead to it, and a command that repeats them. The
 exit status is 0 if no rule was violated, and the requested number of states, or all states, were
 seen.
@@ -17,23 +13,20 @@ seen.
 
 import argparse
 import gc
+import itertools
 import sys
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
-from pathlib import Path
 
-from tests.tools.explore import record as explore_record
 from tests.tools.explore.legs import Leg, Report
 from tests.tools.explore.search import Fingerprints, Found, Outcome, after, breadth_first, walk
 from tests.tools.explore.space import Bounds, Broken, Move, Space, State
 from tests.tools.explore.starts import PARTS, enter
-from tests.tools.explore.table import Table
 from tests.tools.mutants.core import MUTANTS
-from tests.tools.records import files as records
 
 STATES = 100_000
 ROUNDS_MAX = 8
@@ -47,7 +40,7 @@ LATER_STATES_MIN = 2_000
 
 def run(leg: Leg) -> Report:
     """Run one leg."""
-    began, began_cpu_s = time.monotonic(), time.process_time()
+    began = time.monotonic()
     gc.disable()  # nothing here is cyclic, and there are millions of tuples to look through
     outcome, tried = Outcome(), Counter[str]()
     with planted(leg.mutant):
@@ -58,7 +51,7 @@ def run(leg: Leg) -> Report:
         else:
             outcome, tried = _search(space, starts, leg, began + leg.seconds), space.tried
     gc.enable()
-    return Report(leg, outcome, tried, time.monotonic() - began, time.process_time() - began_cpu_s)
+    return Report(leg, outcome, tried, time.monotonic() - began)
 
 
 def _search(space: Space, starts: dict[str, State], leg: Leg, deadline_s: float) -> Outcome:
@@ -104,31 +97,22 @@ class Total:
             self.found = report.leg, report.outcome.found
 
 
-def explore(
-    options: argparse.Namespace,
-    table: Table,
-    ended: Callable[[Report], None] = lambda _report: None,
-) -> Total:
-    """Run legs until enough distinct states are known, time is up, a rule is broken, or nothing is
-    left.
-
-    :param ended: told of each leg, once the table has its states.
-    """
-    began, known = time.monotonic(), len(table.seen)
-    total = Total(table.seen, Counter(), exhausted=not table.runs)
+def explore(options: argparse.Namespace) -> Total:
+    """Run legs until enough states are known, time is up, a rule is broken, or no state is left."""
+    began, seeds = time.monotonic(), itertools.count(1)
+    total = Total(Fingerprints(), Counter())
     with ProcessPoolExecutor(max_workers=options.jobs) as pool:
         for round_ in range(ROUNDS_MAX):
-            missing = options.states - (len(total.seen) - known)
+            missing = options.states - len(total.seen)
             left_s = options.seconds - (time.monotonic() - began)
             if missing <= 0 or left_s <= 0 or total.failed() or (round_ and total.exhausted):
                 break
-            legs = plan(options, missing, table, first=round_ == 0)
+            legs = plan(options, missing, seeds, first=round_ == 0)
             for future in [pool.submit(run, leg._replace(seconds=left_s)) for leg in legs]:
                 if future.cancelled():
                     continue
                 report = future.result()
                 total.add(report)
-                ended(report)
                 sys.stdout.write(report.text() + "\n")
                 sys.stdout.flush()
                 if total.failed():
@@ -136,11 +120,12 @@ def explore(
     return total
 
 
-def plan(options: argparse.Namespace, states: int, table: Table, *, first: bool) -> Iterator[Leg]:
+def plan(
+    options: argparse.Namespace, states: int, seeds: Iterator[int], *, first: bool
+) -> Iterator[Leg]:
     """Divide the work equally among the variants, their parts, and the two kinds of search.
 
-    :param first: whether this is the first round. Only this round searches breadth-first, and only
-        in parts where no earlier run did.
+    :param first: whether this is the first round. Only this round searches breadth-first.
     """
     variants = (
         [options.variant]
@@ -149,14 +134,13 @@ def plan(options: argparse.Namespace, states: int, table: Table, *, first: bool)
     )
     for name, part in PARTS.items():
         if part.variant in variants:
-            breadth = first and name not in table.breadth
             parts = len(variants) * sum(other.variant == part.variant for other in PARTS.values())
-            share = -(-states // (parts * (2 if breadth else 1)))
+            share = -(-states // (parts * (2 if first else 1)))
             if not first:
                 share = max(share, LATER_STATES_MIN)
-            if breadth:
+            if first:
                 yield Leg(name, 0, share, options.bounds, options.mutant)
-            yield Leg(name, table.next_seed(), share, options.bounds, options.mutant)
+            yield Leg(name, next(seeds), share, options.bounds, options.mutant)
 
 
 # -- violations --
@@ -246,67 +230,29 @@ def main(arguments: list[str] | None = None) -> int:
             return replay(options.replay, options.bounds, options.mutant)
         except LookupError as error:
             parser.error(str(error))
-    if options.record is None:
-        return _explore(options, Table(options.table), None)
-    if (
-        not options.table
-        or options.until is None
-        or options.mutant
-        or options.bounds
-        or options.variant != "all"
-    ):
-        parser.error(
-            "--record needs --table and --until, and takes neither --mutant, --bounds nor"
-            " --variant: it is of the whole space"
-        )
-    try:
-        with records.held(options.record, explore_record.KIND) as file:
-            table = Table(options.table)
-            recorder = explore_record.Recorder(file, len(table.seen))
-            options.states = max(options.until - len(table.seen), 0)
-            return _explore(options, table, recorder)
-    except records.RecordRefused as refused:
-        parser.error(str(refused))
+    return _explore_and_print(options)
 
 
-def _explore(
-    options: argparse.Namespace, table: Table, recorder: explore_record.Recorder | None
-) -> int:
-    """Explore, and say what came of it. :returns: the exit status."""
-    began, known = time.monotonic(), len(table.seen)
-
-    def ended(report: Report) -> None:
-        if recorder is not None:
-            breadth = [] if report.leg.seed else [report.leg.part]
-            table.save(
-                states=len(table.seen) - known, seconds=time.monotonic() - began, breadth=breadth
-            )
-            recorder.add(report, len(table.seen))
-        elif not report.leg.seed:
-            breadth_first_in.append(report.leg.part)
-
-    breadth_first_in: list[str] = []
-    total = explore(options, table, ended)
+def _explore_and_print(options: argparse.Namespace) -> int:
+    """Explore, print the totals, and return the exit status."""
+    began = time.monotonic()
+    total = explore(options)
     elapsed_s = max(time.monotonic() - began, 0.001)
-    new = len(total.seen) - known
-    table.save(states=new, seconds=elapsed_s, breadth=breadth_first_in)
+    seen = len(total.seen)
     width = max(map(len, total.tried), default=0)
     lines = [f"  {name:<{width}}  {count:>12,}" for name, count in sorted(total.tried.items())]
     lines.append(
-        f"{new:,} new distinct states ({len(total.seen):,} in all), {total.looked_at:,} of them"
+        f"{seen:,} distinct states, {total.looked_at:,} of them"
         f" looked at from every side, {sum(total.tried.values()):,} moves tried, depth"
-        f" {total.depth}, in {elapsed_s:.1f} s ({new / elapsed_s:,.0f}/s)"
+        f" {total.depth}, in {elapsed_s:.1f} s ({seen / elapsed_s:,.0f}/s)"
     )
     sys.stdout.write("\n".join(lines) + "\n")
     if total.found:
-        text = described(*total.found)
-        sys.stdout.write(text + "\n")
-        if recorder is not None:
-            recorder.found(total.found[1].rule, text.rpartition("replay: ")[2])
+        sys.stdout.write(described(*total.found) + "\n")
         return 1
-    if new < options.states and not total.exhausted:
+    if seen < options.states and not total.exhausted:
         sys.stdout.write(
-            f"only {new:,} of {options.states:,} states were seen, and there are more\n"
+            f"only {seen:,} of {options.states:,} states were seen, and there are more\n"
         )
         return 1
     return 0
@@ -333,19 +279,6 @@ def _parser() -> argparse.ArgumentParser:
         type=_bounds,
         default={},
         help=f"change bounds: {', '.join(f'{k}={v}' for k, v in Bounds()._asdict().items())}",
-    )
-    parser.add_argument("--table", help="a folder that keeps what was seen")
-    parser.add_argument(
-        "--record",
-        type=Path,
-        metavar="FILE",
-        help="with --table and --until: add to what this file says was explored",
-    )
-    parser.add_argument(
-        "--until",
-        type=_count,
-        metavar="STATES",
-        help="with --record: how many states the table is to have",
     )
     parser.add_argument(
         "--mutant",

@@ -36,10 +36,8 @@ class Fingerprints:
     third of them free.
     """
 
-    def __init__(self, values: Iterable[int] = ()) -> None:
+    def __init__(self) -> None:
         self._resize(1 << 12)
-        for value in values:
-            self.add(value)
 
     def __len__(self) -> int:
         return self._count
