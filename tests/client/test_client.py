@@ -24,7 +24,7 @@ HARD_KEYS = [
 
 
 @pytest.mark.parametrize("key", HARD_KEYS)
-def test_a_key_arrives_as_it_is(node: Any, key: str) -> None:
+def test_key_reaches_the_server_unchanged(node: Any, key: str) -> None:
     """No character of a key is folded, decoded twice or lost on the way."""
     with Client() as client:
         assert client.put(key, b"value", flags=7)
@@ -139,7 +139,7 @@ def test_a_refused_connection_rejects_a_write() -> None:
 @pytest.mark.parametrize(
     "body", [b"{", b"[{}]", b'{"a": 1}', b'[{"Key": "a", "Value": "*"}]', b'"text"', b"[1]", b"["]
 )
-def test_nonsense_from_a_node_is_an_error_of_its_own(node: Any, body: bytes) -> None:
+def test_malformed_response_raises_client_error(node: Any, body: bytes) -> None:
     """An answer that makes no sense is a ClientError, never a crash."""
     node.fail(200, body.decode())
     with Client() as client:
@@ -184,7 +184,7 @@ def test_a_token_file_can_be_named_by_a_flag(
     )
 
 
-def test_the_token_can_lie_in_a_file(
+def test_token_is_read_from_a_file(
     node: Any, tmp_path: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """CONSUL_HTTP_TOKEN_FILE is read; one that can't be read is named."""
@@ -211,7 +211,7 @@ def test_the_token_can_lie_in_a_file(
         ("[::1]:3", "http://[::1]:3", "https://[::1]:3"),
     ],
 )
-def test_addresses_are_understood(address: str, url: str, with_tls: str) -> None:
+def test_address_may_omit_scheme_and_port(address: str, url: str, with_tls: str) -> None:
     """A scheme and a port may be left out; the port is that of the scheme then, as for Consul's
     client.
     """
@@ -245,7 +245,7 @@ def test_an_error_shows_no_password() -> None:
     assert "secret" not in str(caught.value)
 
 
-def test_a_write_under_a_key(node: Any) -> None:
+def test_writes_send_their_idempotency_key(node: Any) -> None:
     """Put, delete and delete of a tree carry the key and since when it is asked; others carry
     only a key of the client. What can't be a key is not sent.
     """
@@ -304,7 +304,7 @@ def test_a_forbidden_key_is_not_a_missing_key(node: Any) -> None:
 
 
 @pytest.mark.parametrize("key", ["/\udcff", "\ud800"])
-def test_a_key_that_no_request_can_carry(node: Any, key: str) -> None:
+def test_key_that_no_request_can_carry_is_refused(node: Any, key: str) -> None:
     """The client refuses the key, so that the node does not write another key instead."""
     with Client() as client, pytest.raises(ClientError, match="the key"):
         client.put(key, b"")
@@ -314,7 +314,7 @@ def test_a_key_that_no_request_can_carry(node: Any, key: str) -> None:
 @pytest.mark.parametrize(
     ("ttl", "sent"), [(30, "30s"), (1.5, "1.5s"), (timedelta(hours=1), "3600.0s"), ("7d", "7d")]
 )
-def test_a_key_with_a_ttl(node: Any, ttl: Any, sent: str) -> None:
+def test_put_sends_the_ttl_and_returns_the_deadline(node: Any, ttl: Any, sent: str) -> None:
     """The write sends the TTL, and both the write and a read tell the deadline."""
     node.extra["X_Kvorum_Expires"] = "2030-01-02T03:04:05.678Z"
     deadline = datetime(2030, 1, 2, 3, 4, 5, 678_000, UTC)

@@ -27,7 +27,9 @@ def dead() -> Any:
 
 
 @pytest.mark.parametrize("status", [0, 429, 500, 503])
-def test_a_read_moves_on_and_stays(node: Any, other: Any, dead: str, status: int) -> None:
+def test_read_fails_over_and_keeps_the_working_node(
+    node: Any, other: Any, dead: str, status: int
+) -> None:
     """Later requests go straight to the node that has worked."""
     node.fail(status)
     other.store("k", b"v")
@@ -36,7 +38,7 @@ def test_a_read_moves_on_and_stays(node: Any, other: Any, dead: str, status: int
         assert (len(node.requests), client.url) == (1, f"http://{other.address}")
 
 
-def test_a_write_is_repeated_with_its_key(node: Any, other: Any) -> None:
+def test_write_is_retried_with_its_idempotency_key(node: Any, other: Any) -> None:
     """Only the repetition has the index, which may be too old for a first attempt."""
     node.extra["X_Kvorum_Index"] = "7"
     with Client([node.address, other.address]) as client:
@@ -60,7 +62,7 @@ def test_idempotency_keys_rise_with_the_time(monkeypatch: pytest.MonkeyPatch) ->
 
 
 @pytest.mark.parametrize(("livez", "repeats"), [((200, "ok"), True), ((404, ""), False)])
-def test_only_kvorum_gets_a_write_twice(node: Any, other: Any, livez: Any, repeats: bool) -> None:
+def test_write_is_never_retried_at_consul(node: Any, other: Any, livez: Any, repeats: bool) -> None:
     """Consul would ignore the idempotency key."""
     node.fail(0)
     other.ready = livez
@@ -98,7 +100,7 @@ def test_a_write_without_a_key_is_repeated_only_if_rejected(node: Any, other: An
 
 
 @pytest.mark.parametrize(("text", "attempts"), [("No cluster leader", 4), ("Invalid policy", 1)])
-def test_only_a_passing_problem_is_waited_for(node: Any, text: str, attempts: int) -> None:
+def test_only_temporary_errors_are_retried(node: Any, text: str, attempts: int) -> None:
     """Both have the status 500."""
     node.fail(500, text, "rejected", times=3)
     with Client(retry_seconds=600) as client:
@@ -120,7 +122,7 @@ def test_without_any_node_the_error_names_all(dead: str) -> None:
 
 
 @pytest.mark.parametrize("addresses", ["https://a:1,b:2", "a:1,,b:2", "u:secret,x@a:1"])
-def test_a_bad_list_of_addresses(addresses: str) -> None:
+def test_invalid_address_list_is_refused(addresses: str) -> None:
     """A failover must never send the token without TLS."""
     with pytest.raises(AddressInvalid) as caught:
         Client(addresses, environ={})
@@ -143,7 +145,7 @@ def test_threads_share_a_client(node: Any) -> None:
 
 
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
-def test_a_child_has_its_own_connection(node: Any) -> None:
+def test_forked_child_opens_its_own_connection(node: Any) -> None:
     """The child neither uses nor closes the connection of its parent."""
     with Client() as client:
         client.put("parent", b"1")

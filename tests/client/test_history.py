@@ -56,7 +56,7 @@ def test_a_watch_resumes_within_a_change(node: Any, other: Any) -> None:
     assert other.requests == [("GET", "/v1/watch?prefix=&exact-keys&since=8")]
 
 
-def test_silence_is_a_dead_connection(node: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_watch_reconnects_after_silence(node: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """The watch reports the loss, and connects again."""
     monkeypatch.setattr(watch, "SILENCE_SECONDS", 0.2)
     node.streams = [(b"", True), *[(beat(7), False)] * 100]
@@ -70,7 +70,9 @@ def test_silence_is_a_dead_connection(node: Any, monkeypatch: pytest.MonkeyPatch
 
 
 @pytest.mark.parametrize(("status", "kind"), [(403, PermissionDenied), (410, HistoryGone)])
-def test_a_watch_that_can_not_go_on(node: Any, status: int, kind: type[ClientError]) -> None:
+def test_watch_raises_if_resuming_is_refused(
+    node: Any, status: int, kind: type[ClientError]
+) -> None:
     """After the end of a stream, the refusal of the next request is raised."""
     node.streams = [(b'event: end\ndata: {"Detail": "a restore"}\n\n', False)]
     with Client() as client:
@@ -97,7 +99,7 @@ def test_close_wakes_the_reader(node: Any, monkeypatch: pytest.MonkeyPatch) -> N
 @pytest.mark.parametrize(
     "line", ["kv get k --at 5", "kv get none --at 5", "kv list --at 5", "log", "watch", "revert 5"]
 )
-def test_a_server_without_history(node: Any, kvorum: Any, line: str) -> None:
+def test_past_read_fails_on_a_server_without_history(node: Any, kvorum: Any, line: str) -> None:
     """The current value never passes for an old one."""
     node.store("k", b"now")
     ran = kvorum(*line.split())
@@ -143,13 +145,13 @@ def _noon() -> Iterator[None]:
     ],
 )
 @pytest.mark.usefixtures("_noon")
-def test_times(moment: Any, utc: str) -> None:
+def test_times_are_parsed_as_local_without_a_zone(moment: Any, utc: str) -> None:
     """A time without a zone is local."""
     assert moment_text(moment) == f"2026-{utc}:00.000Z"
 
 
 @pytest.mark.parametrize("moment", ["", "ago", "0^", -1, "5 years ago", "25:00", "9" * 30 + "d"])
-def test_invalid_moments(moment: Any) -> None:
+def test_invalid_time_error_shows_examples(moment: Any) -> None:
     """The error shows examples."""
     with pytest.raises(ValueError, match=r"is not a moment.*10m ago"):
         moment_text(moment)
@@ -179,7 +181,7 @@ def test_no_text_controls_the_terminal(detail: str, monkeypatch: pytest.MonkeyPa
     ],
     ids=["lines", "line end", "long line", "long text", "cut", "binary"],
 )
-def test_brief_differences(old: bytes, new: bytes, shown: str) -> None:
+def test_brief_diff_shows_the_differing_part(old: bytes, new: bytes, shown: str) -> None:
     """The short form shows the place that differs."""
     lines = display.difference(Difference("k", Content(old), Content(new)), display.BRIEF)
     assert "|".join(click.unstyle(line).removeprefix("    ") for line in lines).endswith(shown)

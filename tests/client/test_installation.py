@@ -67,7 +67,7 @@ class Environment:
         return done
 
 
-def test_the_client_alone(node: Any, tmp_path: Path) -> None:
+def test_client_installs_with_only_requests(node: Any, tmp_path: Path) -> None:
     """``pip install ./client`` installs the client, requests and what requests needs. A program can
     use it beside its own package ``service``, and the command says what it lacks.
     """
@@ -87,7 +87,7 @@ def test_the_client_alone(node: Any, tmp_path: Path) -> None:
     assert len(done.stderr.splitlines()) == 1
 
 
-def test_the_command_line_without_the_server(node: Any, tmp_path: Path) -> None:
+def test_command_line_installs_without_the_server(node: Any, tmp_path: Path) -> None:
     """``pip install './client[cli]'`` gives a command line that works, without the server."""
     environment = Environment(tmp_path, "[cli]")
     assert environment.packages() == OF_COMMAND_LINE

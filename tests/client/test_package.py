@@ -61,7 +61,7 @@ def test_the_http_library_is_loaded_when_it_is_used() -> None:
     assert told.split() == [b"False", b"True"]
 
 
-def test_public_names() -> None:
+def test_public_names_exist_and_are_documented() -> None:
     """Each public name exists and has a description; others are errors as in any module."""
     assert dir(kvorum) == sorted(kvorum.__all__)
     assert all(getattr(kvorum, name).__doc__ for name in kvorum.__all__)
@@ -98,7 +98,7 @@ def test_every_package_of_the_extra_is_known() -> None:
     assert modules == _PACKAGES
 
 
-def test_other_missing_modules_are_no_excuse() -> None:
+def test_unrelated_import_error_is_not_hidden() -> None:
     """A module that the extra does not install is a fault of the program, and shown as one."""
     done = subprocess.run(
         [sys.executable, "-c", WITHOUT.format("kvorum.cli.cluster.version"), "version"],

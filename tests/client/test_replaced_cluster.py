@@ -11,7 +11,7 @@ from kvorum.live.remote import Remote
 from tests.support.trial_node import PREFIX, TrialNode
 
 
-def test_watches_end_in_another_cluster() -> None:
+def test_watch_ends_if_the_cluster_was_replaced() -> None:
     """The stand-in accepts any index, like a node of version 1.1."""
     with TrialNode(size=1) as node, Client(node.url) as client:
         watch, remote = client.watch(since=1), Remote(client, Prefixes(PREFIX))

@@ -166,7 +166,9 @@ def refused(**given: str) -> str:
         ("https://", "0"),
     ],
 )
-def test_tls_is_used(world: World, serve: Serve, scheme: str, ssl_wanted: str) -> None:
+def test_scheme_or_variable_enables_tls(
+    world: World, serve: Serve, scheme: str, ssl_wanted: str
+) -> None:
     """By the scheme or by CONSUL_HTTP_SSL: neither takes back what the other asks for."""
     server = serve(world.authority.issue_cert("127.0.0.1"))
     assert put(HTTP_ADDR=scheme + server.address, HTTP_SSL=ssl_wanted, CACERT=world.trusted)
@@ -197,7 +199,9 @@ def test_a_token_is_never_sent_in_plain_text(ssl_wanted: str) -> None:
     assert problem in told
 
 
-def test_a_wrong_certificate(world: World, serve: Serve, kvorum: Any) -> None:
+def test_invalid_server_certificate_gives_a_short_error(
+    world: World, serve: Serve, kvorum: Any
+) -> None:
     """An unknown authority, another name and an expired certificate: one line that says so and what
     helps, no traceback, nothing sent.
     """
@@ -246,7 +250,7 @@ def test_verification_can_be_switched_off(world: World, serve: Serve) -> None:
     assert put(HTTP_ADDR=address, HTTP_SSL_VERIFY="no", KVORUM_HTTP_SSL_VERIFY="0")
 
 
-def test_authorities_in_a_directory(world: World, serve: Serve) -> None:
+def test_authorities_are_loaded_from_a_directory(world: World, serve: Serve) -> None:
     """Every file below CONSUL_CAPATH counts, whatever its name; CONSUL_CACERT wins over it. What
     contains no certificate is named.
     """
@@ -265,7 +269,7 @@ def test_authorities_in_a_directory(world: World, serve: Serve) -> None:
         assert name in refused(HTTP_ADDR=address, **{name: str(world.directory / "absent")})
 
 
-def test_a_server_that_wants_a_certificate(world: World, serve: Serve) -> None:
+def test_client_certificate_is_sent(world: World, serve: Serve) -> None:
     """It gets that of CONSUL_CLIENT_CERT, with the key of CONSUL_CLIENT_KEY. One of them alone, or
     a key that needs a password, is refused.
     """
@@ -296,7 +300,7 @@ def encrypted(key: bytes) -> bytes:
     return plain.private_bytes(serialization.Encoding.PEM, form, protection)
 
 
-def test_the_variables_of_kvorum_win(world: World, serve: Serve) -> None:
+def test_kvorum_variables_override_consul_variables(world: World, serve: Serve) -> None:
     """Each of them over the one of Consul with the same name; an empty one does not count."""
     server = serve(world.authority.issue_cert(NAME), world.authority)
     own = world.authority.issue_cert("client.example")
@@ -319,7 +323,7 @@ def test_the_variables_of_kvorum_win(world: World, serve: Serve) -> None:
         assert headers["Authorization"] == "Basic c29tZW9uZTp3aXRoOmNvbG9u"
 
 
-def test_a_token_file_wins(tmp_path: Path) -> None:
+def test_token_file_overrides_the_token_variable(tmp_path: Path) -> None:
     """A file wins over the token itself, unless it is empty; both variables of kvorum win over both
     of Consul.
     """
@@ -386,7 +390,7 @@ def first_bytes(command: list[str], environ: dict[str, str]) -> str:
     ids=str,
 )
 @pytest.mark.slow
-def test_as_consuls_own_client(environ: dict[str, str], tmp_path: Path) -> None:
+def test_tls_variables_work_as_in_consuls_client(environ: dict[str, str], tmp_path: Path) -> None:
     """Under the same variables the command lines of Consul and kvorum use TLS alike, and send the
     same token and user.
     """

@@ -121,12 +121,12 @@ def _nodes(node: Any) -> Iterator[Any]:
 
 
 @pytest.mark.parametrize("path", sorted(HERE.glob("level-*.txt")), ids=lambda path: path.stem)
-def test_what_a_level_knows_never_changes(path: Path) -> None:
+def test_released_feature_levels_never_change(path: Path) -> None:
     """A command, a field or a table that is new or different has a level of its own."""
     assert listing(int(path.stem.removeprefix("level-"))) == path.read_text(encoding="utf-8"), HELP
 
 
-def test_every_later_name_exists() -> None:
+def test_everything_that_a_level_names_exists() -> None:
     """What the levels name is there, at a later level than the first that this version knows."""
     commands = _named([Command, *get_args(Result)])
     fields = {

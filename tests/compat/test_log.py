@@ -14,7 +14,7 @@ RECORDED = [listing.with_suffix(".log") for listing in RELEASED]
 
 
 @pytest.mark.parametrize("path", RECORDED, ids=lambda path: path.stem)
-def test_old_entries_mean_what_they_meant(path: Path, tmp_path: Path) -> None:
+def test_recorded_log_gives_the_digests_of_its_release(path: Path, tmp_path: Path) -> None:
     """After each batch of a recorded log the state has the digest that the recording version had.
 
     Otherwise nodes of both versions would hold different states during a rolling upgrade. What is

@@ -81,7 +81,9 @@ def test_nothing_changes_without_consent(machine: Machine, typed: bytes) -> None
 
 
 @pytest.mark.parametrize(("options", "typed"), [(["--yes"], b""), ([], b"y\n")])
-def test_own_images_have_own_names(machine: Machine, options: list[str], typed: bytes) -> None:
+def test_locally_built_image_gets_its_own_name(
+    machine: Machine, options: list[str], typed: bytes
+) -> None:
     """Only the wanted image is built, and only once. Compose finds its name in .env."""
     machine.env_file.write_text("NODE1_PORT=9001")
     assert machine.run(*options, "python", typed=typed).stdout.split() == OWN[:1]
@@ -103,7 +105,7 @@ def test_a_user_who_cannot_build_is_not_asked(machine: Machine) -> None:
     assert "Build them now" not in done.stderr
 
 
-def test_a_registry_comes_first(machine: Machine) -> None:
+def test_official_images_are_used_if_a_registry_answers(machine: Machine) -> None:
     """With a registry, the official images are used, and no file is written."""
     (machine.top / "registry").touch()
     official = ["python:3.13-slim-trixie", "redis:8.0"]

@@ -100,7 +100,7 @@ def test_the_image_lists_its_contents(cluster: Cluster) -> None:
     assert {"kvorum", "kvorum-raft", "kvorum-server", "flask", "python", "libc6"} <= names
 
 
-def test_health_check(cluster: Cluster) -> None:
+def test_container_is_healthy_if_livez_answers(cluster: Cluster) -> None:
     """The engine calls a node healthy if it answers /livez, and the check can fail."""
     health = ["docker", "inspect", "--format", "{{.State.Health.Status}}"]
     health += [node.container for node in cluster.nodes.values()]
@@ -146,7 +146,7 @@ def test_the_port_for_nodes_refuses_strangers(cluster: Cluster) -> None:
     assert int(refused) == 3 * len(peer_port.ROUTES) * 6
 
 
-def test_the_commands_of_the_readme_print_their_comments(cluster: Cluster) -> None:
+def test_readme_commands_print_the_documented_output(cluster: Cluster) -> None:
     """The block works with the changes that the README names. The last node stays healthy without
     a quorum, and the nodes use a Redis that starts after them.
     """
@@ -183,7 +183,9 @@ def test_settings_reach_the_nodes(cluster: Cluster, monkeypatch: pytest.MonkeyPa
 
 
 @with_one_compose
-def test_consul_command_line(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_consul_command_line_works_at_any_node(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The real Consul command line works at the leader and at a follower."""
     consul = find_consul()
     if not consul:
@@ -201,7 +203,7 @@ def test_consul_command_line(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) 
 
 @pytest.mark.skipif(not CHROMIUM, reason="chromium is not installed")
 @with_one_compose
-def test_the_web_ui_of_a_killed_container(cluster: Cluster) -> None:
+def test_web_ui_of_a_killed_node_links_to_the_others(cluster: Cluster) -> None:
     """The page links to the published ports of the other nodes, and reconnects by itself."""
     own = cluster.leader()
     with chromium() as browser:
@@ -224,7 +226,7 @@ def test_the_web_ui_of_a_killed_container(cluster: Cluster) -> None:
 
 
 @with_one_compose
-def test_data_outlive_containers_and_one_volume(cluster: Cluster) -> None:
+def test_data_survive_losing_all_containers_and_one_volume(cluster: Cluster) -> None:
     """Every byte survives when all containers are killed. A node without its volume gets a copy."""
     nodes, value = list(cluster.nodes.values()), bytes(range(256)) * 2048
     assert requests.put(f"{nodes[0].url}/v1/kv/outlives", value, timeout=30).json() is True
@@ -239,7 +241,7 @@ def test_data_outlive_containers_and_one_volume(cluster: Cluster) -> None:
 
 
 @with_one_compose
-def test_five_nodes_and_back(
+def test_cluster_grows_to_five_nodes_and_shrinks_back(
     cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The commands of the operations guide grow the cluster, and shrink it again. `make up`
@@ -312,7 +314,9 @@ def test_another_user_can_run_the_image(cluster: Cluster) -> None:
 
 
 @with_one_compose
-def test_the_shop(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_shop_example_starts_with_imported_settings(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """examples/compose.yml imports the settings, and starts three instances that follow them."""
     ports = free_ports(3)
     for number, port in enumerate(ports, start=1):

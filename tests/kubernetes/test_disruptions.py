@@ -50,7 +50,7 @@ def leader(release: Release) -> str:
     return str(next(one["name"] for one in release.members() if one["leader"]))
 
 
-def test_installation(release: Release, writer: Writer) -> None:
+def test_installed_chart_works_with_tokens_and_https(release: Release, writer: Writer) -> None:
     """The chart's test passes, requests need a token, and HTTPS has the name of the Service."""
     release.run("helm", "test", "kvorum")
     with pytest.raises(ClusterError, match="Forbidden"):
@@ -79,7 +79,7 @@ def test_a_bad_rollout_is_withdrawn(release: Release) -> None:
     release.kubectl("delete deployment shop")
 
 
-def test_upgrade(release: Release, writer: Writer) -> None:
+def test_no_write_fails_during_an_upgrade(release: Release, writer: Writer) -> None:
     """No write fails."""
     with writer.without_failures():
         release.helm("upgrade", {"image.tag": f"{release.values['image.tag']}-next"})
@@ -87,7 +87,7 @@ def test_upgrade(release: Release, writer: Writer) -> None:
     assert images == {f"{release.image}-next"}
 
 
-def test_drains(release: Release, writer: Writer) -> None:
+def test_no_write_fails_while_machines_are_drained(release: Release, writer: Writer) -> None:
     """No write fails. The short form drains only the leader's machine."""
     places = machines(release)
     if len(set(places.values())) < len(places):
@@ -138,7 +138,7 @@ def test_a_bad_upgrade_is_rolled_back(release: Release, writer: Writer) -> None:
         release.wait_until_whole()
 
 
-def test_all_pods_are_deleted(release: Release, writer: Writer) -> None:
+def test_cluster_returns_after_all_pods_are_deleted(release: Release, writer: Writer) -> None:
     """All nodes return with new addresses."""
     release.kubectl(f"delete pods --selector {NODES}")
     release.wait_until_whole()
@@ -149,7 +149,7 @@ def test_all_pods_are_deleted(release: Release, writer: Writer) -> None:
 @pytest.mark.parametrize(
     ("fault", "repair"), [("stop", "start"), pytest.param("cut", "heal", marks=full_form)]
 )
-def test_the_leaders_machine_fails(
+def test_writes_continue_if_the_leaders_machine_fails(
     release: Release, writer: Writer, fault: str, repair: str
 ) -> None:
     """The machine loses its power or its network. Writes continue without it. In the full form, the
@@ -178,7 +178,7 @@ def test_the_leaders_machine_fails(
     writer.check()
 
 
-def test_reinstallation(release: Release, writer: Writer) -> None:
+def test_reinstalling_keeps_secrets_and_data(release: Release, writer: Writer) -> None:
     """The Secrets and the volumes outlast the release, and all nodes have the same state."""
     names = ("kvorum-token", "kvorum-tls", "kvorum-authority")
     before = [release.secret(name) for name in names]

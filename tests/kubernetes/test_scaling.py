@@ -17,7 +17,7 @@ def writer(release: Release) -> Writer:
     return Writer(release)
 
 
-def test_resizing(release: Release, writer: Writer) -> None:
+def test_resizing_restarts_no_pod_and_fails_no_write(release: Release, writer: Writer) -> None:
     """No other pod restarts, and no write fails. The last step uses old volumes."""
     for replicas in (3, 5, 3, 5) if IS_FULL else (5, 3, 5):
         before = release.containers()
@@ -27,7 +27,7 @@ def test_resizing(release: Release, writer: Writer) -> None:
         assert {name for name in before.keys() & after if before[name] != after[name]} == set()
 
 
-def test_the_first_pod_loses_its_volume(release: Release, writer: Writer) -> None:
+def test_wiped_first_pod_forms_no_second_cluster(release: Release, writer: Writer) -> None:
     """The pod that has formed the cluster alone does not form a second one."""
     release.lose_volumes("kvorum-0")
     writer.check()

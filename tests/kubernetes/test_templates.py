@@ -69,7 +69,7 @@ def test_the_chart_has_the_version_of_the_server() -> None:
         ("settings.KVORUM_WORKERS=2", "such as log_level"),
     ],
 )
-def test_bad_values(value: str, message: str) -> None:
+def test_invalid_chart_values_are_explained(value: str, message: str) -> None:
     """The error says what is wrong."""
     argv = ["helm", "template", "kvorum", str(CHART), IMAGE, f"--set={value}"]
     done = subprocess.run(argv, capture_output=True, text=True, check=False)
@@ -77,7 +77,7 @@ def test_bad_values(value: str, message: str) -> None:
     assert message in done.stderr
 
 
-def test_replicas_change_no_pod() -> None:
+def test_changing_replicas_leaves_the_pod_template_unchanged() -> None:
     """The budget is also the same for each size."""
     sizes = [render(f"replicas={replicas}") for replicas in (1, 3, 5)]
     assert len({json.dumps(one["StatefulSet/kvorum"]["spec"]["template"]) for one in sizes}) == 1
@@ -100,7 +100,7 @@ def test_all_variables_are_settings() -> None:
     assert [setting for setting in settings if f"| `{setting}` |" not in page] == []
 
 
-def test_permissions() -> None:
+def test_nodes_and_jobs_get_minimal_permissions() -> None:
     """Nodes can't reach the authority. Jobs change only the certificate, and list nothing."""
     objects = render()
     assert "authority" not in json.dumps(pod_of(objects))
@@ -113,7 +113,7 @@ def test_permissions() -> None:
         assert changed == [["kvorum-tls"]]
 
 
-def test_existing_secrets() -> None:
+def test_existing_secrets_need_no_secret_permissions() -> None:
     """Nothing may then read or create Secrets."""
     objects = render("token.existingSecret=my-token,tls.existingSecret=my-tls")
     volumes = [one["secret"]["secretName"] for one in pod_of(objects)["volumes"] if "secret" in one]
@@ -142,7 +142,7 @@ def test_the_network_policy_admits_jobs_to_the_api_but_not_among_the_peers() -> 
     assert api["from"] == [{"podSelector": {"matchLabels": job}}]
 
 
-def test_cert_manager() -> None:
+def test_cert_manager_certificate_has_valid_fields() -> None:
     """The fields are those of ``CertificateSpec`` in the API cert-manager.io/v1."""
     objects = render("tls.issuerRef.kind=ClusterIssuer,tls.issuerRef.name=internal")
     assert objects["Certificate/kvorum"]["spec"] == {
@@ -157,7 +157,7 @@ def test_cert_manager() -> None:
     assert "authority" not in json.dumps(objects)
 
 
-def test_monitoring() -> None:
+def test_monitoring_ships_its_files_and_scrapes_each_pod_once() -> None:
     """The files arrive unchanged, and Prometheus scrapes each pod once, also if it is unready."""
     objects = render(*EVERYTHING)
     rules, monitor = objects["PrometheusRule/kvorum"], objects["ServiceMonitor/kvorum"]

@@ -60,7 +60,9 @@ def days_left(release: Release) -> set[int]:
     return found
 
 
-def test_renewal(release: Release, writer: Writer, tmp_path: Path) -> None:
+def test_cron_job_renews_the_certificate_without_restarts(
+    release: Release, writer: Writer, tmp_path: Path
+) -> None:
     """The CronJob replaces a certificate that is 80 days old. No pod restarts."""
     (tmp_path / authority.KEY).write_bytes(release.secret("kvorum-authority")[authority.KEY])
     signer, earlier = authority.Authority.load(tmp_path), authority.now() - timedelta(days=80)
@@ -83,7 +85,7 @@ def test_renewal(release: Release, writer: Writer, tmp_path: Path) -> None:
     assert release.containers() == before
 
 
-def test_replacing_the_authority(release: Release, writer: Writer) -> None:
+def test_replacing_the_authority_keeps_the_data(release: Release, writer: Writer) -> None:
     """The commands of the README work, and the data stay."""
     before = release.secret("kvorum-tls")["ca.crt"]
     release.follow("Replace the authority")
@@ -95,7 +97,7 @@ def test_replacing_the_authority(release: Release, writer: Writer) -> None:
 @needs_tool
 @needs_s3_server
 @pytest.mark.usefixtures("bucket")
-def test_all_volumes_are_lost(release: Release, writer: Writer) -> None:
+def test_backup_restores_a_cluster_that_lost_all_volumes(release: Release, writer: Writer) -> None:
     """A scheduled backup has the keys, the history and the tokens."""
     release.follow("Back up")
     release.kvorum('acl policy create app --rules \'key_prefix "app/" { policy = "read" }\'')

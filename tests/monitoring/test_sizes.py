@@ -9,7 +9,7 @@ from service.errors import StateUnreadable
 from service.store.reader import Totals
 
 
-def test_a_slow_count_is_reused_for_long() -> None:
+def test_slow_size_count_is_cached_longer() -> None:
     """Requests during a count, and for a hundred times its duration, start no other count."""
     now, counts = [0.0], []
 

@@ -166,7 +166,7 @@ def test_rules_hold_everywhere_and_survive_the_leader(acl: Acl) -> None:
         assert acl.holds(node, other)
 
 
-def test_who_waits_is_told(acl: Acl) -> None:
+def test_blocking_query_is_refused_when_its_permission_ends(acl: Acl) -> None:
     """At the leader and at a follower: who waits for a key is refused when its token or its rules
     go; who waits for a listing is not shown what it may not see any more. A scan follows the rules,
     too.

@@ -175,7 +175,9 @@ def check(target: Api, source: dict[str, Any], secrets: list[str], before: str) 
     assert target.make("acl/policy", {"Name": f"new-{uuid.uuid4()}"})["ModifyIndex"] > 0
 
 
-def test_there_and_back(consul: ConsulServer, kvorum: Api, tmp_path: Path) -> None:
+def test_acl_archive_moves_from_consul_to_kvorum_and_back(
+    consul: ConsulServer, kvorum: Api, tmp_path: Path
+) -> None:
     """`consul snapshot` takes a Consul's archive into kvorum: its tokens, policies and roles are
     there and do what they did. Then kvorum's, with more of them, goes into that Consul, which takes
     all of it.

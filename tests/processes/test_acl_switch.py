@@ -44,7 +44,7 @@ def replace_lost_token(node: Node) -> str:
     return run(node, "bootstrap", "-o", "json")["SecretID"]
 
 
-def test_the_switch_belongs_to_the_cluster(tmp_path: Path) -> None:
+def test_enabling_the_acl_applies_to_every_node(tmp_path: Path) -> None:
     """An operator turns access control on with one command. A node follows the cluster, also one
     that starts with another setting.
     """
@@ -80,7 +80,7 @@ def test_the_switch_belongs_to_the_cluster(tmp_path: Path) -> None:
             wait_until(lambda node=node: status(node) == 200, f"{node.name} needs no token")
 
 
-def test_one_node_with_the_setting_is_enough(tmp_path: Path) -> None:
+def test_acl_is_on_if_one_node_has_the_setting(tmp_path: Path) -> None:
     """A forgotten variable on the other node opens nothing."""
     cluster = Cluster(tmp_path, 2)
     cluster.nodes[1].environ["KVORUM_ACL_ENABLED"] = "true"

@@ -61,7 +61,7 @@ def test_a_node_keeps_its_name_on_a_new_host(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_one_setting_forms_and_joins(tmp_path: Path) -> None:
+def test_discover_setting_forms_and_joins_a_cluster(tmp_path: Path) -> None:
     """With the system's resolver, the node behind the name forms a cluster, and the other joins."""
     cluster = Cluster(tmp_path, 2)
     first, second = cluster.nodes
@@ -86,7 +86,7 @@ def test_one_setting_forms_and_joins(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_nodes_move(shared: Cluster) -> None:
+def test_nodes_keep_ids_and_data_when_addresses_change(shared: Cluster) -> None:
     """Nodes keep their ids and their data if two of them swap addresses, and if all move."""
     ids = [node.status()["node"]["id"] for node in shared.nodes]
     one, other = shared.leader(), shared.followers()[0]

@@ -72,9 +72,7 @@ def values(client: Client, prefix: str) -> dict[str, bytes]:
     return {one.key.removeprefix(prefix): one.value for one in client.entries(prefix)}
 
 
-def test_real_configuration_is_one_event_and_leaves_no_difference(
-    client: Client, kvorum: Run
-) -> None:
+def test_applying_a_real_config_is_one_change_without_drift(client: Client, kvorum: Run) -> None:
     """Each input replaces the one before it. A neighbor of the prefix stays."""
     client.put("real-dev/kept", "1")
     paths = [ROOT / name for name in ("docker", "pyproject.toml", "examples", "docker-compose.yml")]
@@ -94,7 +92,7 @@ def test_real_configuration_is_one_event_and_leaves_no_difference(
     assert values(client, "real-dev/") == {"kept": b"1"}
 
 
-def test_the_limits(client: Client, kvorum: Run) -> None:
+def test_apply_above_the_key_or_size_limit_changes_nothing(client: Client, kvorum: Run) -> None:
     """10,000 keys are one change. One more key, or more than 1 MiB, changes nothing."""
 
     def applied(count: int, value: str) -> Ran:
@@ -107,7 +105,7 @@ def test_the_limits(client: Client, kvorum: Run) -> None:
     assert [len(one.keys) for one in client.changes("many/")] == [10_000]
 
 
-def test_lists_and_maps_mean_what_the_file_says(client: Client, apply: Run) -> None:
+def test_apply_removes_stale_items_of_lists_and_maps(client: Client, apply: Run) -> None:
     """Without --prune, only the keys that would spoil them are deleted."""
     client.put("lists/0/other", "1")
     for text, expected in [
@@ -121,7 +119,7 @@ def test_lists_and_maps_mean_what_the_file_says(client: Client, apply: Run) -> N
 
 
 @pytest.mark.parametrize("form", ["consul", "yaml", "json", "dir"])
-def test_an_export_has_no_difference(kvorum: Run, apply: Run, form: str) -> None:
+def test_applying_an_export_finds_no_difference(kvorum: Run, apply: Run, form: str) -> None:
     """This includes empty lists, maps and values."""
     assert apply("{a: [], b: {}, c: [[], 1.10], d: }", form).code == 0
     assert kvorum("kv", "export", f"{form}/", "--format", form, "--to", "out").code == 0
@@ -129,7 +127,7 @@ def test_an_export_has_no_difference(kvorum: Run, apply: Run, form: str) -> None
     assert again.code == 0
 
 
-def test_a_write_after_the_plan_wins(
+def test_write_after_the_plan_makes_apply_fail(
     client: Client, kvorum: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Someone creates another key while the command asks."""
@@ -165,7 +163,7 @@ def test_a_repeated_apply_takes_effect_once(client: Client) -> None:
     assert values(client, "once/") == {"a": b"2"}
 
 
-def test_equal_values_are_no_success_while_something_is_pending(
+def test_unchanged_apply_reports_a_pending_rollout_or_deadline(
     client: Client, apply: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A deadline and a candidate are differences. A repeated job gets the outcome of the first."""
@@ -188,7 +186,9 @@ def test_equal_values_are_no_success_while_something_is_pending(
     assert (again.code, f"rollout {second} is still confirming" in again.err) == (15, True)
 
 
-def test_rollouts_from_the_command_line(client: Client, kvorum: Run, apply: Run) -> None:
+def test_commands_start_withdraw_and_promote_rollouts(
+    client: Client, kvorum: Run, apply: Run
+) -> None:
     """A rejected change is withdrawn. Others are withdrawn and promoted by hand."""
     client.put("shop/pool_size", "20")
     refused = apply("pool_size: 2", "shop", "--steps", "1")

@@ -60,7 +60,7 @@ def store(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[str,
         yield f"s3://{BUCKET}/shop/prod", variables
 
 
-def test_a_new_cluster_gets_everything_back(
+def test_scheduled_backup_restores_into_a_new_cluster(
     store: tuple[str, dict[str, str]], tmp_path: Path
 ) -> None:
     """The new cluster's own backups leave the lost cluster's alone. A restore from the place brings
@@ -133,7 +133,7 @@ def test_every_node_knows_of_failures_and_of_the_last_backup(tmp_path: Path) -> 
         assert follower.status()["backup"]["failure"] == ""
 
 
-def test_a_hanging_store_does_not_hold_the_node(tmp_path: Path) -> None:
+def test_hanging_backup_store_does_not_block_the_node(tmp_path: Path) -> None:
     """The node serves and stops while a backup waits, and the backup's process ends with it."""
     with socket.create_server(("127.0.0.1", 0)) as silent:
         silent.settimeout(120)

@@ -66,7 +66,9 @@ def servers() -> Iterator[list[Server]]:
 
 
 @pytest.mark.parametrize("ready", [2, 0])
-def test_choice_of_nodes_and_retries(servers: list[Server], tmp_path: Path, ready: int) -> None:
+def test_haproxy_prefers_ready_nodes_and_retries(
+    servers: list[Server], tmp_path: Path, ready: int
+) -> None:
     """HAProxy prefers ready nodes, and uses all nodes if none is ready. In both cases, it repeats a
     broken read, and reports a broken write as unknown without repeating it.
     """

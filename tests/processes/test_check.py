@@ -37,7 +37,7 @@ def check(node: Node) -> tuple[int, dict[str, Any]]:
     return done.returncode, json.loads(done.stdout)
 
 
-def test_check_under_writes(shared: Cluster) -> None:
+def test_digests_are_equal_during_writes(shared: Cluster) -> None:
     """Asked at any node, in the middle of a stream of writes, all digests are of one index and
     equal, and no write fails.
     """
@@ -88,7 +88,7 @@ def test_a_new_cluster_rises_to_its_feature_level(shared: Cluster) -> None:
     assert (code, found["verdict"]) == (0, "equal"), found
 
 
-def test_difference_is_found(shared: Cluster) -> None:
+def test_check_finds_a_changed_value_on_one_node(shared: Cluster) -> None:
     """One value changed in the state file of a stopped follower, its sums too: exit code 1, and its
     digest is the one that differs. A dead node is no match.
     """

@@ -63,7 +63,7 @@ def test_threads_take_turns_with_rising_tokens(client: Client) -> None:
     assert client.call("GET", "/v1/session/list") == before
 
 
-def test_refusals(client: Client) -> None:
+def test_held_lock_and_bad_parameters_raise_distinct_errors(client: Client) -> None:
     """A held lock, a key with data and wrong parameters each have their own error."""
     with client.lock(KEY, **LONG) as lock:
         for timeout in (0, 0.05):
@@ -83,7 +83,7 @@ def test_refusals(client: Client) -> None:
 
 
 @pytest.mark.parametrize("deleted", ["key", "session"])
-def test_a_deletion_is_a_loss(client: Client, deleted: str) -> None:
+def test_deleting_the_key_loses_the_lock(client: Client, deleted: str) -> None:
     """The holder learns of it before its next renewal, and the next token is larger."""
     errors: SimpleQueue[LockLost] = SimpleQueue()
     lock = client.lock(KEY, ttl=3600, lock_delay=0.2, on_lost=errors.put)
@@ -101,7 +101,9 @@ def test_a_deletion_is_a_loss(client: Client, deleted: str) -> None:
         assert holder(client)
 
 
-def test_the_clock_alone_ends_a_lock(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lock_counts_as_lost_once_its_ttl_has_passed(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The time counts from the sending of a renewal, and no thread has to run for the loss."""
     clock = [0.0]
     for module in (claim, tenure):
@@ -127,7 +129,7 @@ def test_the_clock_alone_ends_a_lock(client: Client, monkeypatch: pytest.MonkeyP
 
 
 @pytest.mark.parametrize("cause", ["no renewal", "closed"])
-def test_a_callback_needs_no_node(
+def test_loss_callback_runs_without_a_reachable_node(
     client: Client, monkeypatch: pytest.MonkeyPatch, cause: str
 ) -> None:
     """A holder that asks nothing is called when its time is over, or when its client is closed."""
@@ -144,7 +146,9 @@ def test_a_callback_needs_no_node(
     assert not holder(client)
 
 
-def test_unknown_outcomes_and_failover(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lock_survives_lost_responses_and_failover(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """No response to an acquisition arrives, and renewals succeed only at the second address."""
     monkeypatch.setattr(tenure, "RENEWALS_PER_TTL", 36_000)
     renewals = []
@@ -178,7 +182,7 @@ def test_a_child_leaves_the_lock_to_its_parent(client: Client) -> None:
 
 
 @pytest.mark.skipif(not find_consul(), reason="needs Consul")
-def test_consul_lock_is_excluded_and_excludes(client: Client, tmp_path: Path) -> None:
+def test_kvorum_and_consul_locks_exclude_each_other(client: Client, tmp_path: Path) -> None:
     """Each waits while the other holds the lock, and gets it afterwards."""
     command = [find_consul(), "lock", f"-http-addr={client.url}"]
     with client.lock(KEY, **LONG) as first:
@@ -199,7 +203,7 @@ def test_consul_lock_is_excluded_and_excludes(client: Client, tmp_path: Path) ->
             assert second.token > first.token
 
 
-def test_the_command_passes_everything_on(client: Client) -> None:
+def test_lock_command_forwards_input_signals_and_exit_code(client: Client) -> None:
     """The program gets the token, the umask, input and signals. Its exit code comes back."""
     script = 'trap "exit 7" USR1; read x; echo $x $KVORUM_LOCK_TOKEN $(umask); sleep 600 & wait'
     with started(client.url, "lock", KEY, script=script, umask=0o027) as run:

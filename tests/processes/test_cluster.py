@@ -96,7 +96,7 @@ def test_no_elections_under_load(shared: Cluster) -> None:
     assert shared.leader().status()["node"]["term"] == before
 
 
-def test_agents_interrupt_nobody(shared: Cluster) -> None:
+def test_agent_threads_use_batch_scheduling(shared: Cluster) -> None:
     """All threads of an agent have the policy that takes the processor from nobody; web workers
     have the usual one.
     """
@@ -107,7 +107,7 @@ def test_agents_interrupt_nobody(shared: Cluster) -> None:
     assert {os.sched_getscheduler(worker) for worker in node.worker_pids()} == {os.SCHED_OTHER}
 
 
-def test_workers_are_replaced(shared: Cluster) -> None:
+def test_killed_worker_is_replaced(shared: Cluster) -> None:
     """A web worker that is killed is replaced; the agent and the cluster notice nothing."""
     node = shared.leader()
     term = node.status()["node"]["term"]

@@ -23,13 +23,13 @@ with_consul = pytest.mark.skipif(
 
 @with_consul
 @pytest.mark.parametrize("script", ["consul-cli.sh", "consul-cli-agent.sh"])
-def test_the_consul_command_line(shared: Cluster, script: str) -> None:
+def test_consul_commands_behave_as_against_consul(shared: Cluster, script: str) -> None:
     """Every command of the script does and says what it does at a Consul."""
     run(script, shared)
 
 
 @with_consul
-def test_the_acl_commands(tmp_path: Path) -> None:
+def test_consul_acl_commands_behave_as_against_consul(tmp_path: Path) -> None:
     """The same for tokens, policies and roles, on a node that denies by default."""
     token = str(uuid.uuid4())
     settings = {

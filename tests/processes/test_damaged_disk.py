@@ -210,7 +210,7 @@ def test_a_lone_node_builds_its_state_anew_and_refuses_a_damaged_log(tmp_path: P
         assert list(node.data_dir.glob("damaged-*")) == set_aside
 
 
-def test_a_damaged_state_behind_a_short_log(short: Cluster) -> None:
+def test_damaged_state_with_a_compacted_log_is_fetched_from_peers(short: Cluster) -> None:
     """When the log does not reach back, the state comes from the peers as a snapshot, and the node
     is a new incarnation. If that snapshot is damaged later, the node starts from its state.
     """
@@ -233,7 +233,7 @@ def test_a_damaged_state_behind_a_short_log(short: Cluster) -> None:
     check_everything(short)
 
 
-def test_damage_that_is_met_while_running(short: Cluster) -> None:
+def test_running_leader_repairs_its_damaged_state(short: Cluster) -> None:
     """A leader that finds its state damaged when a follower needs it heals in its process; its
     readers do not keep the damaged file.
     """
@@ -288,7 +288,7 @@ def test_a_damaged_log_is_repaired_from_the_peers(
         node.store("its vote counts", b"again")
 
 
-def test_an_older_copy_is_repaired_from_the_peers(cluster: Cluster) -> None:
+def test_outdated_log_is_repaired_from_the_peers(cluster: Cluster) -> None:
     """A log that was put back to an older copy has forgotten what it acknowledged: the witness
     tells, and the node comes back anew.
     """
@@ -363,7 +363,7 @@ def test_a_damaged_state_is_built_anew_from_the_log(cluster: Cluster) -> None:
     check_everything(cluster)
 
 
-def test_two_damaged_of_three_wait(cluster: Cluster) -> None:
+def test_two_damaged_nodes_of_three_do_not_repair_themselves(cluster: Cluster) -> None:
     """Without a quorum of the others the damaged data may be the last copy: both wait, say why,
     and set nothing aside. They can be stopped meanwhile.
     """

@@ -38,7 +38,7 @@ OK: dict[str, str] = {"content-type": "application/json"}
 @with_consul
 @pytest.mark.processes
 @pytest.mark.timeout(200)
-def test_sessions_end_alike() -> None:
+def test_sessions_expire_as_in_consul() -> None:
     """A session whose time is up lets go of its keys or takes them along, and its keys can't be
     locked for the lock-delay, on both alike.
     """
@@ -112,7 +112,7 @@ def _after_the_end(url: str, sessions: list[str], other: str) -> dict[str, Any]:
     return {"refused at first": refused, "keys": keys, "locked": locked}
 
 
-def test_the_recorded_run() -> None:
+def test_recorded_run_has_only_intended_differences() -> None:
     """What the page tells was run without a difference that is not meant, and each that came up is
     one that has a name.
     """
@@ -130,7 +130,7 @@ def test_sequences_come_from_their_seed() -> None:
     assert len({sequence(seed, number).operations for seed in (1, 2) for number in (1, 2)}) == 4
 
 
-def test_broken_bodies_hold_nothing_of_one_server() -> None:
+def test_broken_bodies_contain_no_server_specific_values() -> None:
     """The message about one may show any byte of it, so an index or a session that each server gave
     itself would be a difference.
     """
@@ -178,7 +178,9 @@ GET = Operation("get one", "GET", "/v1/kv/<P>a")
         ),
     ],
 )
-def test_what_is_a_difference(left: Reply, right: Reply, told: list[str]) -> None:
+def test_comparison_covers_status_headers_body_and_indexes(
+    left: Reply, right: Reply, told: list[str]
+) -> None:
     """Status, headers, body, sessions and indexes are compared; names of each server's own
     are not.
     """
@@ -187,7 +189,7 @@ def test_what_is_a_difference(left: Reply, right: Reply, told: list[str]) -> Non
     assert all(message.startswith(start) for message, start in zip(found, told, strict=True))
 
 
-def test_indexes_stand_in_the_same_order() -> None:
+def test_indexes_must_have_the_same_order_on_both_servers() -> None:
     """Less, equal and greater must be so on both sides, whatever came between."""
     order = Order()
     assert [order.add(*pair) for pair in ((5, 50), (9, 90), (7, 70), (5, 50), (1, 1))] == [""] * 5
@@ -217,7 +219,7 @@ def test_below_a_deleted_prefix_the_index_is_not_compared() -> None:
     assert [message.startswith(INSIDE_DELETED) for message in found] == [False, True, False]
 
 
-def test_a_failing_sequence_is_made_short() -> None:
+def test_failing_sequence_is_minimized() -> None:
     """Only what the failure needs is left."""
     operations = tuple(Operation("", "PUT", str(number)) for number in range(40))
 
@@ -237,6 +239,6 @@ def test_a_failing_sequence_is_made_short() -> None:
     assert last.position == 2
 
 
-def test_differences_have_names_of_their_own() -> None:
+def test_known_differences_have_unique_names() -> None:
     """Each can be counted."""
     assert len({difference.name for difference in DIFFERENCES}) == len(DIFFERENCES)

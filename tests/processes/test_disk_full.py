@@ -120,7 +120,9 @@ def check_everything(cluster: Cluster, writers: Writers) -> None:
 
 
 @pytest.mark.parametrize("full", ["leader", "all"])
-def test_full_disks_heal_by_themselves(cluster: Cluster, disks: list[Path], full: str) -> None:
+def test_nodes_recover_when_disk_space_returns(
+    cluster: Cluster, disks: list[Path], full: str
+) -> None:
     """Nodes whose disks are full say so and serve what they have; a quorum of the others goes on;
     all are ready again when there is room.
     """
@@ -172,7 +174,9 @@ SHORT_LOG = {"KVORUM_RAFT_SNAPSHOT_THRESHOLD_ENTRIES": "40", "KVORUM_RAFT_TRAILI
 
 @pytest.mark.parametrize("cluster", [SHORT_LOG], indirect=True)
 @pytest.mark.parametrize("full", ["sender", "receiver"])
-def test_a_snapshot_without_room(cluster: Cluster, disks: list[Path], full: str) -> None:
+def test_follower_gets_its_snapshot_once_space_returns(
+    cluster: Cluster, disks: list[Path], full: str
+) -> None:
     """A follower that is far behind gets its snapshot once there is room, on the leader's disk or
     on its own; neither process ends.
     """

@@ -182,14 +182,14 @@ def shop(shop_of_the_file: Shop) -> Shop:
     return shop_of_the_file
 
 
-def test_they_reload(shop: Shop) -> None:
+def test_examples_reload_changed_settings(shop: Shop) -> None:
     """A change reaches each program, and each worker that gunicorn has forked."""
     shop.write(banner="Sale", discount_percent=25, pool_size=12)
     shop.await_offer("Sale", 25)
     shop.await_state("current")
 
 
-def test_they_reject_an_invalid_value(shop: Shop) -> None:
+def test_examples_reject_an_invalid_value(shop: Shop) -> None:
     """The valid half of the change does not appear either, and the cluster knows the reasons."""
     shop.write(banner="Before", discount_percent=10)
     shop.await_offer("Before", 10)
@@ -206,7 +206,7 @@ def test_they_reject_an_invalid_value(shop: Shop) -> None:
     shop.await_offer("After", 10)
 
 
-def test_they_start_during_an_outage_and_catch_up(shop: Shop) -> None:
+def test_examples_start_during_an_outage_and_catch_up(shop: Shop) -> None:
     """Stopped programs say goodbye. Without a cluster, they start from their copies."""
     shop.await_state("current")
     shop.stop()
@@ -222,7 +222,7 @@ def test_they_start_during_an_outage_and_catch_up(shop: Shop) -> None:
     shop.await_state("current")
 
 
-def test_they_lose_each_node_in_turn(shop: Shop) -> None:
+def test_examples_survive_the_loss_of_each_node(shop: Shop) -> None:
     """Each request is answered, and each change arrives while a node is down."""
     for number, node in enumerate(shop.cluster.nodes, start=1):
         shop.cluster.start_all()

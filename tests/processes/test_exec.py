@@ -90,7 +90,7 @@ def shop(node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterato
         yield Shop(admin)
 
 
-def test_only_a_valid_difference_restarts(shop: Shop) -> None:
+def test_only_a_valid_change_restarts_the_program(shop: Shop) -> None:
     """An invalid change and its repair leave the program alone. A requested end says goodbye."""
     with shop.run(SHOW) as run:
         assert run.line() == "size 1"
@@ -109,7 +109,7 @@ def test_only_a_valid_difference_restarts(shop: Shop) -> None:
     wait_until(lambda: not shop.clients(), "the goodbye has arrived")
 
 
-def test_a_burst_is_one_change(shop: Shop) -> None:
+def test_burst_of_changes_is_applied_once(shop: Shop) -> None:
     """The watcher applies only the end of a burst, and later skips the burst's events."""
     applied, is_over = [], threading.Event()
 
@@ -136,7 +136,7 @@ def test_a_burst_is_one_change(shop: Shop) -> None:
     assert applied == [b"4", b"5"]
 
 
-def test_reports_wait_for_the_restart(shop: Shop) -> None:
+def test_new_revision_is_reported_only_after_the_restart(shop: Shop) -> None:
     """While the old program stops, its index is listed. A SIGTERM in this time ends the command."""
     script = 'trap "echo stopping; read x; exit 0" TERM; sleep 600 & echo started; wait'
     with shop.run(script, "--stop-timeout=600") as run:
@@ -150,7 +150,7 @@ def test_reports_wait_for_the_restart(shop: Shop) -> None:
 
 
 @pytest.mark.parametrize(("script", "code"), [("exit 0", 0), ("exit 5", 5), ("kill -KILL $$", 137)])
-def test_a_crash_says_no_goodbye(shop: Shop, script: str, code: int) -> None:
+def test_crashed_program_stays_in_the_client_list(shop: Shop, script: str, code: int) -> None:
     """A program that has failed stays in the list, where it later counts as lost."""
     with shop.run(f"read x; {script}") as run:
         shop.listed("current", shop.first)
@@ -158,7 +158,7 @@ def test_a_crash_says_no_goodbye(shop: Shop, script: str, code: int) -> None:
     wait_until(lambda: len(shop.clients()) == bool(code), "the list shows only failures")
 
 
-def test_a_signal_that_the_program_survives(shop: Shop) -> None:
+def test_nonfatal_signal_does_not_stop_later_restarts(shop: Shop) -> None:
     """After a SIGQUIT that only causes output, changes still restart, and a crash is listed."""
     script = f"exec {sys.executable} -uc '{DUMPS}'"
     with shop.run(script, "--stop-timeout=0", before=["env", "--default-signal"]) as run:
@@ -173,7 +173,7 @@ def test_a_signal_that_the_program_survives(shop: Shop) -> None:
     assert len(shop.clients()) == 1
 
 
-def test_an_interrupt_that_ends_the_program_says_goodbye(shop: Shop) -> None:
+def test_interrupted_program_leaves_the_client_list(shop: Shop) -> None:
     """The exit code does not matter."""
     script = 'trap "exit 5" INT; echo started; while :; do read x; done'
     with shop.run(script, "--stop-timeout=600", before=["env", "--default-signal"]) as run:
@@ -184,7 +184,7 @@ def test_an_interrupt_that_ends_the_program_says_goodbye(shop: Shop) -> None:
     wait_until(lambda: not shop.clients(), "the goodbye has arrived")
 
 
-def test_a_revoked_token_changes_nothing(shop: Shop) -> None:
+def test_revoked_token_does_not_restart_the_program(shop: Shop) -> None:
     """The program is not restarted with empty variables (consul-template#1713). The next start
     uses the copy.
     """
@@ -202,7 +202,7 @@ def test_a_revoked_token_changes_nothing(shop: Shop) -> None:
         assert run.end() == (0, "1\n")
 
 
-def test_starts(shop: Shop) -> None:
+def test_program_starts_only_with_valid_keys(shop: Shop) -> None:
     """A start finds valid keys in the history. Without any, the program does not run."""
     shop.put("db_pool/size", "2")
     with shop.run("echo $APP_DB_POOL_SIZE", "--env-prefix=APP_") as run:
@@ -213,7 +213,7 @@ def test_starts(shop: Shop) -> None:
     assert "typo/ has no keys" in run.errors
 
 
-def test_the_first_process_of_a_container(shop: Shop) -> None:
+def test_exec_as_pid_1_reaps_orphans_and_forwards_sigterm(shop: Shop) -> None:
     """As process 1, the command reaps orphans and passes SIGTERM on."""
     if subprocess.run(["env", *NAMESPACE, "true"], capture_output=True, check=False).returncode:
         pytest.skip("needs PID namespaces")
@@ -224,7 +224,7 @@ def test_the_first_process_of_a_container(shop: Shop) -> None:
         assert run.end() == (128 + signal.SIGTERM, "1\n")
 
 
-def test_the_terminal(shop: Shop) -> None:
+def test_program_keeps_terminal_input_and_job_control(shop: Shop) -> None:
     """In a shell, the program reads the terminal, survives Ctrl-Z and fg, and ends with Ctrl-C."""
     ours, theirs = pty.openpty()
     program = "sh -c 'while read x; do echo got-$x-$$.; done'"

@@ -52,7 +52,7 @@ def test_a_seed_gives_the_same_batch() -> None:
         assert len({one.kind for one in first}) == 3
 
 
-def test_commands_of_every_class() -> None:
+def test_fuzzer_generates_every_command_class() -> None:
     """Each class of commands is drawn in a form that nodes can read, and many others are not."""
     dice, found, refused = Random(1), set(), 0
     for _ in range(10_000):
@@ -65,7 +65,7 @@ def test_commands_of_every_class() -> None:
     assert refused > 400
 
 
-def test_no_plausible_lie_between_nodes() -> None:
+def test_fuzzed_peer_messages_have_impossible_terms_or_indexes() -> None:
     """A message that the codec takes speaks of a term or an index that no cluster reaches."""
     dice, taken = Random(1), 0
     for _ in range(2_000):
@@ -82,7 +82,7 @@ def test_no_plausible_lie_between_nodes() -> None:
     assert taken > 200
 
 
-def test_stand_ins() -> None:
+def test_placeholders_get_the_clusters_ids_term_and_index() -> None:
     """Ids, term and index of a cluster take the place of what stands for them, byte for byte."""
     ids = tuple(f"{number}" * 36 for number in range(3))
     facts = Facts("c" * 36, ids, leader=2, term=7, last_index=99)
@@ -92,7 +92,7 @@ def test_stand_ins() -> None:
     assert len(data) == len(expected)
 
 
-def test_kept_inputs(tmp_path: Path) -> None:
+def test_saved_inputs_are_read_back_unchanged(tmp_path: Path) -> None:
     """A file gives back the inputs that were written to it, whatever their bytes."""
     kept = Kept("why\n", acl=True, inputs=batch(plan(3), 0, 200))
     kept.write(tmp_path / "kept.json")
@@ -117,14 +117,14 @@ class Planted:
 
 
 @pytest.mark.parametrize("places", [(700,), (3,), (10, 900)])
-def test_the_smallest_cause_is_found(places: tuple[int, ...]) -> None:
+def test_failing_inputs_are_minimized(places: tuple[int, ...]) -> None:
     """One or two inputs that break a cluster are found among a thousand, sent last or not."""
     inputs = [Input(HTTP, 0, b"%d" % number) for number in range(1_000)]
     needed = [inputs[place] for place in places]
     assert smallest(inputs[-100:], inputs, Planted(*needed)) == needed
 
 
-def test_growth() -> None:
+def test_memory_and_file_growth_is_reported() -> None:
     """Memory and files beyond their limits are named, unless they are there for a moment only."""
     steady = [{"n1's agent": Look(BYTES_MAX, 20)}] * 10
     assert grown(steady) == ""

@@ -50,7 +50,7 @@ def test_the_first_write_of_a_cluster_is_recorded(tmp_path: Path) -> None:
         assert get(node, "/v1/retention")["Values"] == []
 
 
-def test_all_nodes_tell_the_same_story(tmp_path: Path) -> None:
+def test_all_nodes_list_the_same_history(tmp_path: Path) -> None:
     """Each write is listed once, a watcher that moves between the nodes misses none, and the leader
     trims a busy key without harm to the others.
     """

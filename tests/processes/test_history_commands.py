@@ -68,7 +68,7 @@ def values(client: Client, prefix: str, **at: Any) -> dict[str, bytes]:
     return {one.key.removeprefix(prefix): one.value for one in client.entries(prefix, **at)}
 
 
-def test_find_and_undo_one_change(client: Client, kvorum: Run) -> None:
+def test_log_finds_a_change_and_revert_undoes_it(client: Client, kvorum: Run) -> None:
     """The log names the author and the reason, and a revert keeps later changes."""
     client.put_all([("shop/pool", "10", 0), ("shop/title", "Shop", 0)])
     assert kvorum("kv", "put", "shop/pool", "500", "--reason", "plus de débit,\nvoilà").code == 0
@@ -126,7 +126,7 @@ def test_a_rollback_writes_only_what_was_shown(
     assert list(client.diff("r/", other="none/")) == [Difference("a", Content(b"\0\1", 3), None)]
 
 
-def test_a_large_change_is_whole(client: Client) -> None:
+def test_log_and_watch_join_the_parts_of_a_large_change(client: Client) -> None:
     """The log and the watch join its parts. All pages of a difference show one moment."""
     names = [f"big/{number:04}\udcff" for number in range(14)]
     for name in names:
@@ -144,7 +144,7 @@ def test_a_large_change_is_whole(client: Client) -> None:
     assert [first, *differences] == seen.keys
 
 
-def test_watch(client: Client, kvorum: Run) -> None:
+def test_watch_starts_after_an_index_and_ends_on_close(client: Client, kvorum: Run) -> None:
     """The command begins after an index. Closing the client ends a waiting watch."""
     client.put("w/a", "1")
     start = client.index
@@ -184,7 +184,7 @@ def test_a_lost_response_does_not_write_twice(
     assert (len(sent), len(list(client.changes("l/")))) == (5, 4)
 
 
-def test_purge_and_retention(client: Client, kvorum: Run) -> None:
+def test_purge_and_retention_commands_remove_old_values(client: Client, kvorum: Run) -> None:
     """A purged value is not a deleted key. The status says how to turn old values on."""
     client.put("p/key", "leaked")
     leaked = client.index
@@ -207,7 +207,9 @@ def test_purge_and_retention(client: Client, kvorum: Run) -> None:
     assert (client.retention().days, client.retention().values) == (90, {"": True})
 
 
-def test_other_writes_have_a_reason(client: Client, kvorum: Run, tmp_path: Any) -> None:
+def test_import_delete_and_acl_changes_record_a_reason(
+    client: Client, kvorum: Run, tmp_path: Any
+) -> None:
     """An import, a deletion and a change of the ACL name their author and their reason."""
     (tmp_path / "a.env").write_text("A=1\n")
     assert kvorum("acl", "enable", "--default-policy", "allow").code == 0

@@ -40,7 +40,7 @@ def variables(tls: Path, url: str, token: str) -> dict[str, str]:
     }
 
 
-def test_clients_with_certificates_and_tokens(tmp_path: Path) -> None:
+def test_https_client_needs_a_certificate_and_a_token(tmp_path: Path) -> None:
     """The node accepts only HTTPS. A client needs a certificate and a token."""
     port, token = free_ports(1)[0], str(uuid.uuid4())
     cluster = Cluster(

@@ -33,7 +33,7 @@ def result(answer: requests.Response) -> tuple[int, str, str | None]:
     return answer.status_code, answer.text, answer.headers.get("X-Kvorum-Index")
 
 
-def test_cl_01_retries_anywhere_apply_once(shared: Cluster) -> None:
+def test_retry_at_any_node_applies_once_despite_failover(shared: Cluster) -> None:
     """Whatever became of the first attempt while its leader was killed, an attempt at another node
     has one effect and one answer; also after every node was restarted.
     """
@@ -80,7 +80,7 @@ def test_cl_01_retries_anywhere_apply_once(shared: Cluster) -> None:
     assert len({answer.headers["X-Kvorum-Index"] for answer in second}) == KEYS
 
 
-def test_cl_02_two_at_once_take_effect_once(shared: Cluster) -> None:
+def test_concurrent_duplicates_apply_once(shared: Cluster) -> None:
     """The same request at all nodes at the same time is carried out at one index, and all get that
     answer.
     """

@@ -37,7 +37,7 @@ def leadership(node: Node) -> tuple[int, str]:
     return status["term"], status["leader"]
 
 
-def test_a_late_call_to_lead_is_ignored(cluster: Cluster) -> None:
+def test_late_leadership_transfer_starts_no_election(cluster: Cluster) -> None:
     """A node that is called to lead while it is paused does not campaign when it goes on.
 
     Neither does one that was removed meanwhile. The term and the leader stay what they were.

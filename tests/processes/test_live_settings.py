@@ -57,7 +57,7 @@ def shop(node: Node, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> Iterat
     assert not any(SECRET in one.getMessage() or one.exc_info for one in caplog.get_records("call"))
 
 
-def test_changes_are_whole_validated_and_reported(shop: Shop) -> None:
+def test_changes_are_atomic_validated_and_reported(shop: Shop) -> None:
     """Keys switch together. An invalid change or an emptied prefix leaves the old settings."""
     settings, seen = shop.start(name="web"), []
     settings.on_change(lambda _old, new: seen.append((new, settings.current)))
@@ -78,7 +78,7 @@ def test_changes_are_whole_validated_and_reported(shop: Shop) -> None:
     wait_until(lambda: shop.clients() == [], "the goodbye has arrived")
 
 
-def test_a_callback_that_raises(shop: Shop) -> None:
+def test_raising_callback_restores_the_old_settings(shop: Shop) -> None:
     """The old settings return, also for earlier callbacks. A new connection does not try again."""
     settings, seen = shop.start(), []
     settings.on_change(lambda _old, _new: seen.append(settings.current.pool_size))
@@ -94,7 +94,7 @@ def test_a_callback_that_raises(shop: Shop) -> None:
     assert shop.calls == [(1, 2), (2, 1), (1, 3)]
 
 
-def test_a_callback_that_is_cancelled(shop: Shop) -> None:
+def test_cancelled_callback_rejects_the_change(shop: Shop) -> None:
     """An error that is no ``Exception`` also rejects the change. Only gevent's kill passes."""
     settings = shop.start()
 
@@ -125,7 +125,7 @@ def test_a_slow_callback_does_not_stop_the_reports(shop: Shop) -> None:
     shop.listed(State="current", Index=index)
 
 
-def test_the_last_key_of_an_optional_prefix(shop: Shop) -> None:
+def test_emptying_an_optional_prefix_reloads_once(shop: Shop) -> None:
     """The settings reload once, and do not spin (spring-cloud-consul#780)."""
     optional = shop.prefix.replace("/", "-local/")
     shop.admin.put(optional + "pool_size", "2")
@@ -138,7 +138,7 @@ def test_the_last_key_of_an_optional_prefix(shop: Shop) -> None:
     assert (shop.calls, shop.count("GET")) == ([(2, 1), (1, 3)], reads)
 
 
-def test_a_replaced_cluster_wins(shop: Shop, tmp_path: Path) -> None:
+def test_settings_follow_a_replaced_cluster_with_a_lower_index(shop: Shop, tmp_path: Path) -> None:
     """Another cluster's value is taken although its index is lower (spring-cloud-consul#731)."""
     for _ in range(20):
         index = shop.write(pool_size=1, label=uuid4())
@@ -152,7 +152,7 @@ def test_a_replaced_cluster_wins(shop: Shop, tmp_path: Path) -> None:
         assert shop.start().current.pool_size == 2
 
 
-def test_a_node_that_lags(shop: Shop) -> None:
+def test_lagging_node_never_brings_back_older_settings(shop: Shop) -> None:
     """Neither running settings nor a start go back to older keys (spring-cloud-alibaba#3600)."""
     old = json.dumps(shop.admin.call("GET", f"/v1/settings?prefix={shop.prefix}")).encode()
 
@@ -175,7 +175,7 @@ def test_a_node_that_lags(shop: Shop) -> None:
     shop.listed(State="current", Index=shop.write(pool_size=3))
 
 
-def test_a_cluster_that_has_lost_changes(shop: Shop, tmp_path: Path) -> None:
+def test_process_ahead_of_its_cluster_is_listed_as_faulty(shop: Shop, tmp_path: Path) -> None:
     """A process with a later revision is listed as faulty, until it starts without its copy."""
     shop.start().close()
     (copy,) = tmp_path.rglob("*.json")
@@ -188,7 +188,7 @@ def test_a_cluster_that_has_lost_changes(shop: Shop, tmp_path: Path) -> None:
     shop.listed(State="current", Index=index)
 
 
-def test_a_lost_permission_is_no_deletion(shop: Shop, caplog: pytest.LogCaptureFixture) -> None:
+def test_lost_permission_keeps_the_settings(shop: Shop, caplog: pytest.LogCaptureFixture) -> None:
     """A hidden key or a deleted token changes nothing, also at a start (consul-template#1713)."""
     name = uuid4().hex
     policy = shop.admin.call("PUT", "/v1/acl/policy", {"Name": name, "Rules": ""})["ID"]
@@ -215,7 +215,7 @@ def test_a_lost_permission_is_no_deletion(shop: Shop, caplog: pytest.LogCaptureF
         shop.start(token["SecretID"], copy_dir=shop.directory / "empty")
 
 
-def test_a_start_after_an_invalid_change(shop: Shop, caplog: pytest.LogCaptureFixture) -> None:
+def test_start_uses_the_newest_valid_revision(shop: Shop, caplog: pytest.LogCaptureFixture) -> None:
     """A new container uses the newest valid revision, and says so."""
     good = shop.write(pool_size=2)
     shop.write(pool_size=33)
@@ -232,7 +232,7 @@ def test_a_start_after_an_invalid_change(shop: Shop, caplog: pytest.LogCaptureFi
     shop.listed(State="current", Source="cluster", Index=shop.write(pool_size=3))
 
 
-def test_a_start_without_valid_settings(shop: Shop) -> None:
+def test_start_without_valid_settings_names_the_cause(shop: Shop) -> None:
     """The error names the empty prefix, the invalid key, or each node."""
     with pytest.raises(Invalid, match="typo/ has no keys"):
         shop.start(prefix="typo")
@@ -255,7 +255,7 @@ def test_a_silent_node_does_not_stop_a_start(shop: Shop) -> None:
 
 
 @pytest.mark.parametrize("hangs", [False, True])
-def test_a_start_during_an_outage(shop: Shop, hangs: bool) -> None:
+def test_start_during_an_outage_uses_the_disk_cache(shop: Shop, hangs: bool) -> None:
     """The copy has the first settings, because later ones have not run long enough."""
     with shop.start():
         shop.listed(Index=shop.write(pool_size=2))
@@ -271,7 +271,7 @@ def test_a_start_during_an_outage(shop: Shop, hangs: bool) -> None:
     wait_until(lambda: json.loads(path.read_text())["Revision"] == settings.index, "a new copy")
 
 
-def test_a_restore_is_followed(shop: Shop) -> None:
+def test_settings_reload_after_a_restore(shop: Shop) -> None:
     """No event describes a restore, so the settings read the keys again."""
     archive = shop.directory / "archive"
     archive.write_bytes(b"".join(shop.admin.save_snapshot()))
@@ -283,7 +283,9 @@ def test_a_restore_is_followed(shop: Shop) -> None:
     shop.listed(State="current")
 
 
-def test_the_source_for_pydantic_settings(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pydantic_settings_source_reads_valid_keys(
+    shop: Shop, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Earlier sources win, an invalid change is skipped, and an outage uses the copy."""
     client = shop.stack.enter_context(Client(shop.relay.address, environ={}))
 
@@ -348,7 +350,7 @@ until(9)
 
 
 @pytest.mark.parametrize("kind", PROGRAMS)
-def test_children_follow_and_say_their_own_goodbye(shop: Shop, kind: str) -> None:
+def test_forked_children_follow_and_report_separately(shop: Shop, kind: str) -> None:
     """Each child of a fork is a process of its own, and takes no event away from its parent."""
     program = shop.run(PROGRAMS[kind])
     shop.listed(Processes=4)
@@ -380,7 +382,7 @@ sys.exit(os.wait()[1] != 0)
 """
 
 
-def test_a_fork_during_a_callback(shop: Shop) -> None:
+def test_callback_interrupted_by_a_fork_reruns_in_the_child(shop: Shop) -> None:
     """The callback that the fork has interrupted runs again in the child."""
     program = shop.run(FORK_IN_CALLBACK)
     assert program.stdout.readline() == "ready\n"
@@ -388,7 +390,7 @@ def test_a_fork_during_a_callback(shop: Shop) -> None:
     assert (program.communicate()[1], program.returncode) == ("", 0)
 
 
-def test_settings_that_a_child_of_multiprocessing_creates(shop: Shop) -> None:
+def test_settings_work_in_a_multiprocessing_child(shop: Shop) -> None:
     """They say goodbye although the child ends with os._exit."""
     program = shop.run(
         "settings.close()\n"
@@ -403,7 +405,7 @@ def test_settings_that_a_child_of_multiprocessing_creates(shop: Shop) -> None:
     wait_until(lambda: shop.clients() == [], "the child has said goodbye")
 
 
-def test_a_short_fork_leaves_no_trace(shop: Shop) -> None:
+def test_short_lived_child_is_never_listed(shop: Shop) -> None:
     """A child that follows a change and then ends with os._exit is never listed."""
     program = shop.run(
         "delay = 600\n# start\nif not os.fork():\n  until(2); os._exit(0)\nos.wait(); input()"

@@ -38,7 +38,7 @@ def row(node: Node, key: str) -> dict[str, Any]:
     return held
 
 
-def test_sl_01_one_holder_at_a_time(shared: Cluster) -> None:
+def test_lock_has_one_holder_at_all_nodes(shared: Cluster) -> None:
     """A lock has one holder at all nodes. LockIndex counts new holders, and a holder may take its
     lock again.
     """
@@ -56,7 +56,7 @@ def test_sl_01_one_holder_at_a_time(shared: Cluster) -> None:
 
 
 @pytest.mark.parametrize("seconds", [0.001, 0.5])
-def test_a_lock_delay_lasts_as_long_as_it_says(shared: Cluster, seconds: float) -> None:
+def test_lock_is_refused_exactly_until_its_delay_ends(shared: Cluster, seconds: float) -> None:
     """At any node, each attempt before the end of the delay fails and the first one after it
     succeeds, alone or in a transaction.
     """
@@ -85,7 +85,7 @@ def acquire_in_transaction(node: Node, key: str, session: str) -> bool:
 
 
 @pytest.mark.slow
-def test_sl_06_a_paused_holder_is_fenced(shared: Cluster) -> None:
+def test_paused_holder_is_fenced_off(shared: Cluster) -> None:
     """A holder that sleeps beyond its TTL doesn't know that another has its lock: its plain writes
     go through, those that check its lock do not.
     """
@@ -120,7 +120,7 @@ def guarded(node: Node, fence: int, value: bytes) -> requests.Response:
 
 
 @pytest.mark.slow
-def test_sl_05_lock_delay(shared: Cluster) -> None:
+def test_lock_of_a_dead_session_waits_for_its_delay(shared: Cluster) -> None:
     """Once a session has died, nobody takes its lock before the delay is over, at any node, before
     and after a failover; a release has no delay.
     """

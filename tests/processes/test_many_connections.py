@@ -14,7 +14,7 @@ pytestmark = [pytest.mark.processes, pytest.mark.timeout(240)]
 FILES = 256
 
 
-def test_more_idle_connections_than_open_files(tmp_path: Path) -> None:
+def test_idle_connections_above_the_file_limit_block_nobody(tmp_path: Path) -> None:
     """Neither at the clients' port nor at the peers' do idle connections keep the node from reading
     and writing, and no part of it ends.
     """

@@ -49,7 +49,7 @@ def kvorum(node: Node, *arguments: str) -> subprocess.CompletedProcess[str]:
     )
 
 
-def test_grow_and_shrink(tmp_path: Path) -> None:
+def test_cluster_grows_and_shrinks_by_two_nodes(tmp_path: Path) -> None:
     """Two nodes join, one by a URL and one by a peer address; they become voters by themselves and
     hold what was written. A follower and the leader are removed.
     """
@@ -123,7 +123,7 @@ def _voters(node: Node) -> list[str]:
     return [member["id"] for member in node.members() if member["suffrage"] == "voter"]
 
 
-def test_second_node_of_a_name(cluster: Cluster) -> None:
+def test_second_node_with_a_members_name_is_refused(cluster: Cluster) -> None:
     """A second live node of a member's name is refused with exit code 4, named by both addresses;
     the member does not notice.
     """
@@ -145,7 +145,7 @@ def test_second_node_of_a_name(cluster: Cluster) -> None:
     ]
 
 
-def test_refused_additions(cluster: Cluster) -> None:
+def test_unreachable_foreign_or_duplicate_node_is_not_added(cluster: Cluster) -> None:
     """An address where nobody answers, a node of another cluster, a taken name, a member nobody
     knows: each refused with its reason.
     """
@@ -186,7 +186,7 @@ def test_refused_additions(cluster: Cluster) -> None:
     assert node.suffrages() == VOTERS
 
 
-def test_by_hand(cluster: Cluster) -> None:
+def test_operator_adds_promotes_and_demotes_a_node(cluster: Cluster) -> None:
     """A node that waits is added by hand as a learner, promoted, demoted, and shown so at every
     node; Consul's route shows it as no voter.
     """
@@ -222,7 +222,7 @@ def test_by_hand(cluster: Cluster) -> None:
     assert len(json.loads(stale.stdout)["members"]) == 4
 
 
-def test_joined_node_that_is_wiped_twice(cluster: Cluster) -> None:
+def test_node_rejoins_after_losing_its_disk_twice(cluster: Cluster) -> None:
     """A node that joined loses its disk, and once more before it was a voter again: one member of
     its name is left, the last one.
     """
@@ -242,7 +242,7 @@ def test_joined_node_that_is_wiped_twice(cluster: Cluster) -> None:
     )
 
 
-def test_members_without_a_quorum(cluster: Cluster) -> None:
+def test_only_a_stale_member_list_works_without_a_quorum(cluster: Cluster) -> None:
     """Without a leader a change is rejected and the list refused, but for ?stale."""
     node = cluster.followers()[0]
     for other in cluster.nodes:
@@ -255,7 +255,7 @@ def test_members_without_a_quorum(cluster: Cluster) -> None:
     assert {member["name"] for member in node.members("stale")} == {"n1", "n2", "n3"}
 
 
-def test_five_become_three_and_five_again(tmp_path: Path) -> None:
+def test_cluster_shrinks_from_five_to_three_and_grows_back(tmp_path: Path) -> None:
     """All nodes share a certificate. The command goes to a surplus leader, and the other
     surplus node is dead. An unready node still accepts writes until its removal, but closes each
     connection, so that a load balancer gives the client another node.

@@ -96,7 +96,7 @@ def test_odd_keys_and_values_survive(client: Client, tmp_path: Path, capsysbinar
 
 
 @pytest.mark.parametrize("key", ["/app/db", "a//b", "a/../b", "./x", "a/.", "..", "a\tb", "a\xa0"])
-def test_every_operation(client: Client, key: str, tmp_path: Path) -> None:
+def test_every_operation_works_with_odd_keys(client: Client, key: str, tmp_path: Path) -> None:
     """Conditions, listings, small imports and deletes work for keys that no path can carry."""
     assert (client.get(key), client.keys(key)) == (None, [])
     once = Once(key.encode().hex())
@@ -119,7 +119,7 @@ def test_every_operation(client: Client, key: str, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("form", ["consul", "json", "yaml", "dir"])
-def test_keys_that_are_not_utf8(client: Client, form: str, tmp_path: Path) -> None:
+def test_keys_with_invalid_utf8_stay_distinct(client: Client, form: str, tmp_path: Path) -> None:
     """Listings, export and import keep keys apart that Consul's JSON shows with the same name."""
     keys = ["a\udcff", "a\udcfe", "a\ufffd", "a\\udcff", "\udced\udcb3\udcbf", "ä\udcc3/😀\udc80"]
     wanted, path = {key: (ascii(key).encode(), 0) for key in keys}, str(tmp_path / "export")
@@ -134,7 +134,7 @@ def test_keys_that_are_not_utf8(client: Client, form: str, tmp_path: Path) -> No
         assert run(["kv", command]) == run(["kv", command, "-o", "json"]) == 0
 
 
-def test_a_server_without_exact_keys(
+def test_export_reports_keys_that_the_server_cannot_list(
     client: Client, capsysbinary: Capture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An export reports a key whose name the server can't list, instead of renaming the key."""
@@ -148,7 +148,9 @@ def test_a_server_without_exact_keys(
 
 
 @pytest.mark.parametrize(("key", "setting"), [("a", "KV_VALUE"), ("a//b", "TXN")])
-def test_a_value_over_the_limit(client: Client, key: str, setting: str) -> None:
+def test_oversized_value_error_names_kvorums_setting(
+    client: Client, key: str, setting: str
+) -> None:
     """The error names kvorum's setting and page instead of Consul's."""
     with pytest.raises(ClientError, match=f"KVORUM_{setting}_BYTES_MAX; see docs/") as refused:
         client.put(key, bytes(524_289))

@@ -61,7 +61,9 @@ def knows_of_outage(node: Node, witness: Node) -> bool:
     return any(one.get("over") and one["node"] == witness.name for one in overview["events"])
 
 
-def test_watching_a_cluster(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_one_node_shows_state_and_traffic_of_all_nodes(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     """One node shows the state, the traffic and the messages of all nodes, also without a quorum.
     The work ends when the client disconnects.
     """

@@ -94,20 +94,20 @@ def run(ports: list[int]) -> Client:
     return client
 
 
-def test_one_node_may_fail(store: Store) -> None:
+def test_request_retried_at_another_node_is_no_violation(store: Store) -> None:
     """Requests that fail at one node and are answered by the next are counted, and no violation."""
     client = run([store.server_port, *free_ports(1)])
     assert client.violations == []
     assert client.repeated > 0
 
 
-def test_no_request_may_fail_twice(store: Store) -> None:
+def test_request_failing_at_two_nodes_is_a_violation(store: Store) -> None:
     """A request that fails at two nodes in a row is a violation."""
     client = run([store.server_port, *free_ports(2)])
     assert any("failed each time" in line for line in client.violations)
 
 
-def test_no_acknowledged_write_may_be_lost(store: Store) -> None:
+def test_lost_acknowledged_write_is_a_violation(store: Store) -> None:
     """A value that is not there any more is a violation, when it is read back and at the end."""
     store.lost = "latest"
     client = run([store.server_port] * 3)

@@ -89,7 +89,7 @@ def test_a_command_fails_on_every_node_and_no_node_stops(cluster: Cluster) -> No
     assert not any("Traceback" in node.log() for node in cluster.nodes)
 
 
-def test_a_log_that_holds_what_is_no_command_can_be_applied(tmp_path: Path) -> None:
+def test_invalid_log_entry_does_not_stop_applying(tmp_path: Path) -> None:
     """Such an entry changes nothing, and those behind it take effect."""
     cluster = Cluster(tmp_path, 1)
     node = cluster.nodes[0]
@@ -106,7 +106,7 @@ def test_a_log_that_holds_what_is_no_command_can_be_applied(tmp_path: Path) -> N
         cluster.kill_all()
 
 
-def test_a_node_waits_in_front_of_a_command_of_a_later_version(tmp_path: Path) -> None:
+def test_node_stops_applying_at_a_command_of_a_later_version(tmp_path: Path) -> None:
     """At each start it answers ``?stale``, and names the level that it needs in log and status."""
     cluster = Cluster(tmp_path, 1)
     node = cluster.nodes[0]

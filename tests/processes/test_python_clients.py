@@ -37,7 +37,7 @@ def clients(nodes: list[Node]) -> Iterator[list[Any]]:
         client.http.close()
 
 
-def test_keys_by_py_consul(clients: list[Any]) -> None:
+def test_py_consul_reads_and_writes_keys(clients: list[Any]) -> None:
     """Values, flags, conditions, listings and deletions mean at every node what they mean at the
     others.
     """
@@ -61,7 +61,7 @@ def test_keys_by_py_consul(clients: list[Any]) -> None:
     assert third.kv.get("py/", recurse=True)[1] is None
 
 
-def test_sessions_and_locks_by_py_consul(clients: list[Any]) -> None:
+def test_py_consul_uses_sessions_and_locks(clients: list[Any]) -> None:
     """A lock has one holder; its session can be seen, renewed and ended at any node, and takes its
     keys along when it is told to.
     """
@@ -85,7 +85,7 @@ def test_sessions_and_locks_by_py_consul(clients: list[Any]) -> None:
         first.session.renew(holder)
 
 
-def test_transactions_by_py_consul(clients: list[Any]) -> None:
+def test_py_consul_runs_atomic_transactions(clients: list[Any]) -> None:
     """All of a transaction happens or none of it, and the client's error says which operation
     failed.
     """
@@ -110,7 +110,7 @@ def test_transactions_by_py_consul(clients: list[Any]) -> None:
     assert first.kv.get("py/t1")[1] is not None
 
 
-def test_waiting_by_py_consul(clients: list[Any]) -> None:
+def test_py_consul_blocking_query_wakes_on_a_write(clients: list[Any]) -> None:
     """A query that waits at one node answers when the key is written at another, with the new
     value; and unchanged when its time is up.
     """
@@ -130,7 +130,7 @@ def test_waiting_by_py_consul(clients: list[Any]) -> None:
     assert second.kv.get("py/watched", index=seen[0][0], wait="10ms") == seen[0]
 
 
-def test_consul_kv(nodes: list[Node]) -> None:
+def test_consul_kv_library_writes_and_reads_dictionaries(nodes: list[Node]) -> None:
     """Its dictionaries are written as one transaction and read as one listing; a condition that
     does not hold is an error.
     """

@@ -44,7 +44,7 @@ def refusal(node: Node) -> tuple[int, str]:
     ],
     ids=["unknown setting", "bad port", "broken rule"],
 )
-def test_unusable_settings(tmp_path: Path, variable: str, value: str) -> None:
+def test_invalid_setting_exits_with_2(tmp_path: Path, variable: str, value: str) -> None:
     """Exit code 2, naming setting and value; no data directory is made."""
     node = lone_node(tmp_path, **{variable: value})
     code, log = refusal(node)
@@ -53,7 +53,7 @@ def test_unusable_settings(tmp_path: Path, variable: str, value: str) -> None:
     assert not node.data_dir.exists()
 
 
-def test_two_nodes_with_one_name(tmp_path: Path) -> None:
+def test_duplicate_member_name_exits_with_2(tmp_path: Path) -> None:
     """The same name twice among the initial members: exit code 2, naming it."""
     node = lone_node(
         tmp_path, KVORUM_INITIAL_CLUSTER="n1=http://127.0.0.1:1001,n1=http://127.0.0.1:1002"
@@ -63,7 +63,7 @@ def test_two_nodes_with_one_name(tmp_path: Path) -> None:
     assert "n1" in log
 
 
-def test_directory_of_another_node(tmp_path: Path) -> None:
+def test_directory_of_another_node_is_refused(tmp_path: Path) -> None:
     """A data directory keeps its node: another name is refused with exit code 3, both names
     named.
     """
@@ -78,7 +78,7 @@ def test_directory_of_another_node(tmp_path: Path) -> None:
     assert "n2" in log
 
 
-def test_directory_in_use(tmp_path: Path) -> None:
+def test_directory_in_use_is_refused(tmp_path: Path) -> None:
     """Exactly one process owns a data directory: a second one ends with exit code 3, the first does
     not notice.
     """
@@ -96,7 +96,7 @@ def test_directory_in_use(tmp_path: Path) -> None:
         first.kill()
 
 
-def test_directory_of_a_newer_version(tmp_path: Path) -> None:
+def test_directory_of_a_newer_version_exits_with_3(tmp_path: Path) -> None:
     """Data written by a newer version are left alone: exit code 3."""
     node = lone_node(tmp_path)
     node.start()
@@ -109,7 +109,7 @@ def test_directory_of_a_newer_version(tmp_path: Path) -> None:
     assert "999" in log
 
 
-def test_full_disk_at_start(tmp_path: Path) -> None:
+def test_full_disk_at_start_exits_with_3(tmp_path: Path) -> None:
     """No space left: exit code 3 and a message that says so."""
     place = tmp_path / "small"
     place.mkdir()
@@ -136,7 +136,7 @@ def test_full_disk_at_start(tmp_path: Path) -> None:
         subprocess.run(["umount", str(place)], check=True)
 
 
-def test_port_in_use(tmp_path: Path) -> None:
+def test_port_in_use_exits_with_7(tmp_path: Path) -> None:
     """A taken address: exit code 7, naming it."""
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
@@ -146,7 +146,7 @@ def test_port_in_use(tmp_path: Path) -> None:
     assert str(port) in log
 
 
-def test_members_that_disagree(tmp_path: Path) -> None:
+def test_different_member_lists_form_no_cluster(tmp_path: Path) -> None:
     """Members that were given different lists don't form a cluster: whoever notices first ends with
     exit code 4 and names both lists.
     """
@@ -166,7 +166,7 @@ def test_members_that_disagree(tmp_path: Path) -> None:
         cluster.kill_all()
 
 
-def test_strangers_at_the_peer_port(tmp_path: Path) -> None:
+def test_peer_port_refuses_garbage_and_other_clusters(tmp_path: Path) -> None:
     """Garbage, another cluster and bodies over the limit are refused at the peer port with a
     status; the node goes on. With TLS, a stranger does not get that far.
     """

@@ -37,7 +37,9 @@ def kvorum(capsys: pytest.CaptureFixture[str]) -> Iterator[Run]:
     signal.signal(signal.SIGTERM, previous)
 
 
-def test_the_commands_agree_with_the_table(client: Client, kvorum: Run, tmp_path: Path) -> None:
+def test_commands_accept_and_refuse_the_shared_schema_cases(
+    client: Client, kvorum: Run, tmp_path: Path
+) -> None:
     """An import that fits into one change writes nothing if one value is refused."""
     for model, prefix in {case.model.__name__: case.prefix for case in CASES}.items():
         name = f"tests.support.schema_cases:{model}"
@@ -63,7 +65,9 @@ def test_the_commands_agree_with_the_table(client: Client, kvorum: Run, tmp_path
     assert (code, "shop/prod/pool_size must be a whole number" in err) == (1, True)
 
 
-def test_the_commands(client: Client, kvorum: Run, tmp_path: Path) -> None:
+def test_schema_commands_print_violations_and_warnings(
+    client: Client, kvorum: Run, tmp_path: Path
+) -> None:
     """Violations and warnings appear on standard error."""
     schema = {"properties": {"a": {"type": "integer", "maximum": 9}}}
     (file := tmp_path / "schema.json").write_text(json.dumps(schema))

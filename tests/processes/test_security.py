@@ -38,7 +38,9 @@ def context(
     return made
 
 
-def test_strangers_get_nowhere(shared: Cluster, tmp_path: Path) -> None:
+def test_peer_port_refuses_clients_without_a_node_certificate(
+    shared: Cluster, tmp_path: Path
+) -> None:
     """Without a certificate of a node, no route answers. With one, a server can only add itself
     under its own name.
     """

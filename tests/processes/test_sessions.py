@@ -72,7 +72,7 @@ class Contender:
 
 
 @pytest.mark.smoke
-def test_one_holder_at_a_time_through_a_failover(cluster: Cluster) -> None:
+def test_lock_has_one_holder_throughout_a_failover(cluster: Cluster) -> None:
     """Contenders at the two other nodes never hold a lock at once, before, while and after the
     leader is killed, and all get their turn.
     """

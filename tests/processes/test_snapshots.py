@@ -79,7 +79,9 @@ def send(node: Node, archive: bytes) -> requests.Response | None:
 
 
 @pytest.mark.parametrize("whom", ["leader", "follower", "worker"])
-def test_killed_while_restoring(shared: Cluster, whom: str, request: pytest.FixtureRequest) -> None:
+def test_restore_is_atomic_if_a_node_is_killed(
+    shared: Cluster, whom: str, request: pytest.FixtureRequest
+) -> None:
     """Whoever is killed at some moment of a restore, nobody ever sees anything but the whole old or
     the whole new state; all agree at the end.
     """

@@ -109,7 +109,7 @@ def test_no_request_goes_unanswered_when_a_node_stops(shared: Cluster, stopped: 
     )
 
 
-def test_idle_connections(shared: Cluster) -> None:
+def test_request_on_an_idle_connection_is_answered_at_shutdown(shared: Cluster) -> None:
     """A request that comes on an idle connection while the node stops is answered, as the last; one
     that stays idle does not hold the node up.
     """
@@ -147,7 +147,7 @@ def exchange(
     return answer.status, answer.read(), answer.getheader("Connection")
 
 
-def test_who_waits_for_a_leader_is_answered(shared: Cluster) -> None:
+def test_shutdown_answers_requests_that_wait_for_a_leader(shared: Cluster) -> None:
     """Without a leader requests wait; when the node stops meanwhile they are answered all the same,
     a write with its outcome.
     """

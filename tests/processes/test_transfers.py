@@ -42,7 +42,7 @@ def transfer(cluster: Cluster, number: int) -> bool:
     return bool(told["Success"])
 
 
-def test_leadership_is_handed_over_again_and_again(cluster: Cluster) -> None:
+def test_repeated_leadership_transfers_lose_no_write(cluster: Cluster) -> None:
     """Many transfers that succeed, under writers and readers: no acknowledged write is lost, and
     every answer fits one copy of the data.
     """

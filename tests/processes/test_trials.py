@@ -61,7 +61,7 @@ def roll_out(shop: Shop, pool_size: int, bake: str, instances: int = 1) -> dict[
     return dict(shop.admin.call("GET", path))
 
 
-def test_a_good_change_is_one_callback(shop: Shop) -> None:
+def test_good_change_calls_back_once(shop: Shop) -> None:
     """The process keeps the value while the trial ends and the keys are written."""
     settings = shop.start(healthy=lambda: True)
     rollout = roll_out(shop, 2, "1s")
@@ -81,7 +81,7 @@ def test_bad_changes_are_withdrawn(shop: Shop) -> None:
     assert shop.calls == [(1, 2), (2, 1)]
 
 
-def test_a_check_that_hangs(shop: Shop) -> None:
+def test_hanging_health_check_withdraws_the_change(shop: Shop) -> None:
     """The change is withdrawn. A client of Consul sees the stored value during the trial."""
     ended, read = Event(), set()
 
@@ -98,14 +98,14 @@ def test_a_check_that_hangs(shop: Shop) -> None:
 
 
 @pytest.mark.slow
-def test_a_process_that_is_killed_by_the_candidate(shop: Shop) -> None:
+def test_candidate_that_kills_its_process_is_withdrawn(shop: Shop) -> None:
     """It can't say goodbye, so its silence withdraws the change."""
     shop.run("import os; until(2); os.kill(os.getpid(), 9)")
     rollout = roll_out(shop, 2, "1h")
     assert (rollout["State"], rollout["Index"]) == ("withdrawn", 0)
 
 
-def test_a_change_that_fails_only_on_the_whole_fleet(shop: Shop) -> None:
+def test_change_that_fails_on_the_whole_fleet_is_reverted(shop: Shop) -> None:
     """The keys are written, and then reverted."""
 
     def connect(_old: App, new: App) -> None:
@@ -120,7 +120,7 @@ def test_a_change_that_fails_only_on_the_whole_fleet(shop: Shop) -> None:
     wait_until(lambda: all(one.current.pool_size == 1 for one in fleet), "all have returned")
 
 
-def test_a_program_that_crashes_on_the_candidate(shop: Shop) -> None:
+def test_crashed_program_restarts_with_the_stored_keys(shop: Shop) -> None:
     """It runs again with the stored keys, and the outcome names the exit code."""
     script = 'echo "size $POOL_SIZE"; [ "$POOL_SIZE" = 1 ] || exit 3; exec sleep 600'
     with started(
@@ -219,9 +219,7 @@ def test_a_real_server_passes_a_good_change_and_stops_a_bad_one(shop: Shop, name
         wait_until(lambda: not shop.clients(), "all processes have said goodbye")
 
 
-def test_uwsgi_without_the_hooks_of_python_is_refused(
-    shop: Shop, capfd: pytest.CaptureFixture[str]
-) -> None:
+def test_uwsgi_without_fork_hooks_is_refused(shop: Shop, capfd: pytest.CaptureFixture[str]) -> None:
     """Its workers would keep their first settings. The error names the options to set."""
     assert serve(shop, UWSGI).wait() != 0
     assert "--enable-threads and --lazy-apps" in capfd.readouterr().err

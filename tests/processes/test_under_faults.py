@@ -18,7 +18,7 @@ from tests.tools.chaos.workloads import Equal, Expiry, Keys, Locks, Writes
 pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.timeout(400)]
 
 
-def test_sl_02_no_session_dies_early(shared: Cluster) -> None:
+def test_no_session_expires_early_while_leaders_are_killed(shared: Cluster) -> None:
     """While leaders are killed, no session or key ends early, and no lock has two holders."""
     with working(shared, Locks, Expiry, Equal) as run:
         for _ in range(2):
@@ -28,7 +28,7 @@ def test_sl_02_no_session_dies_early(shared: Cluster) -> None:
         await_checks(run, Promise.LOCKS, 40)
 
 
-def test_cl_05_failed_means_not_applied(shared: Cluster) -> None:
+def test_rejected_write_is_never_applied(shared: Cluster) -> None:
     """Through a lost quorum and a killed worker, no rejected write appears and no other is lost.
 
     The leader keeps the writes that it took without a quorum, and commits them later. So it must
@@ -58,7 +58,7 @@ print(bool(lock.lost), flush=True)
 """
 
 
-def test_a_paused_holder_knows_its_loss_at_once(shared: Cluster) -> None:
+def test_paused_lock_holder_notices_the_loss_on_resuming(shared: Cluster) -> None:
     """The leader fails during the pause. The next holder has a larger token."""
     urls = [node.url for node in shared.nodes]
     command = [sys.executable, "-c", HOLDER, "paused/.lock", *urls]

@@ -29,7 +29,7 @@ SEEN_SECONDS = 90.0
     ("target", "key"),
     [("k?", "k"), ("t/?recurse&", "t/leaf"), ("t/?keys&", "t/leaf"), ("none?", "none")],
 )
-def test_wa_01_a_change_ends_the_wait(shared: Cluster, target: str, key: str) -> None:
+def test_write_wakes_blocking_queries_at_every_node(shared: Cluster, target: str, key: str) -> None:
     """At each node a query with the last index waits; a write at another node ends it with a later
     index, else its time does, with the same one.
     """
@@ -144,7 +144,7 @@ def large(number: int) -> bytes:
 
 
 @pytest.mark.slow
-def test_wa_07_many_watchers_and_slow_ones(shared: Cluster) -> None:
+def test_slow_watchers_do_not_hold_up_a_thousand_others(shared: Cluster) -> None:
     """A thousand watchers, a tenth of whom do not read: each sees the last value, and a worker's
     memory stays bounded.
     """

@@ -21,7 +21,7 @@ def report(node: Node, name: str, sequence: int, **fields: Any) -> None:
     wait_until(lambda: requests.put(url, json=body, timeout=REQUEST_SECONDS), "the node takes it")
 
 
-def test_any_node_answers_for_the_cluster(
+def test_any_node_lists_the_clients_of_the_whole_cluster(
     cluster: Cluster, capfd: pytest.CaptureFixture[str]
 ) -> None:
     """A goodbye outlives its node, and the last node still answers without a quorum."""

@@ -27,7 +27,7 @@ def drawn(text: str) -> list[tuple[int, str]]:
     return found
 
 
-def test_the_drawing_is_the_tree() -> None:
+def test_documented_error_tree_matches_the_classes() -> None:
     """Each class is drawn once, below its base class."""
     tree = drawn(errors.__doc__ or "")
     assert sorted(name for _, name in tree) == sorted(CLASSES)
@@ -39,7 +39,7 @@ def test_the_drawing_is_the_tree() -> None:
 
 
 @pytest.mark.parametrize("name", sorted(CLASSES))
-def test_outcome_and_exit_code(name: str) -> None:
+def test_every_error_has_an_outcome_and_an_exit_code(name: str) -> None:
     """Only an unknown outcome is unknown, and every error has a text and an exit code a command
     line can end with.
     """

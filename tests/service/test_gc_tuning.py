@@ -27,7 +27,7 @@ print(sum(isinstance(found, Cycle) for found in gc.get_objects()) < GROWTH + 1_0
 """
 
 
-def test_waves_of_requests_are_not_looked_at_and_cycles_are_freed() -> None:
+def test_gc_skips_request_bursts_but_frees_cycles() -> None:
     """Ten thousand containers that come and go cause no search, as with Python's own threshold;
     cycles never pile up beyond the limit.
     """

@@ -53,7 +53,9 @@ def failing_lookups(port: int) -> Callable[..., Any]:
 
 
 @pytest.mark.parametrize("outside_raft", [False, True])
-def test_a_peer_is_reached_again(monkeypatch: pytest.MonkeyPatch, outside_raft: bool) -> None:
+def test_peer_is_reached_again_after_a_long_outage(
+    monkeypatch: pytest.MonkeyPatch, outside_raft: bool
+) -> None:
     """This covers Raft's messages, other calls between nodes, and their name lookups."""
     limits = replace(PATIENT, control=replace(PATIENT.control, redial_seconds_max=0))
 
@@ -91,7 +93,7 @@ def test_a_worker_reaches_its_agent_again(worker: Any, monkeypatch: pytest.Monke
     assert open_files() <= files
 
 
-def test_a_watch_continues(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_watch_continues_after_a_long_outage(monkeypatch: pytest.MonkeyPatch) -> None:
     """A node refuses it meanwhile."""
     monkeypatch.setattr(watch, "PAUSE_SECONDS_MAX", 0)
     with TrialNode(pool_size=1) as node, kvorum.Client(node.url, environ={}) as client:
@@ -126,9 +128,7 @@ def test_live_settings_follow_and_report_again(
             wait_until(lambda: open_files() <= files + 5, "only a stream and a report are open")
 
 
-def test_a_disk_may_be_full_again_and_again(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
+def test_full_disk_backoff_never_overflows(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     """The growing pause does not overflow."""
     monkeypatch.setattr(full_disk, "PAUSE_SECONDS_MAX", 0)
     monkeypatch.setattr(full_disk, "has_room", lambda _directory: True)

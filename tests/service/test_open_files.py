@@ -18,7 +18,7 @@ print(resource.getrlimit(resource.RLIMIT_NOFILE)[0], fit(16_000), fit(100))
 
 
 @pytest.mark.parametrize(("soft", "hard"), [(300, 800), (800, 800)])
-def test_the_limit_is_raised(soft: int, hard: int) -> None:
+def test_open_file_limit_is_raised_to_the_maximum(soft: int, hard: int) -> None:
     """A process gets what the system allows; an eighth of it is kept for other files than
     connections.
     """

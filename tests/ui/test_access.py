@@ -15,7 +15,7 @@ AWAIT_REFUSAL = """async () => {
 }"""
 
 
-def test_a_limited_token(tab: Tab, api: Api) -> None:
+def test_limited_token_sees_only_what_it_may_read(tab: Tab, api: Api) -> None:
     """The page shows what the token may see, explains the rest, and keeps the token in the tab."""
     token = api.limited_token("shop-team")
     tab.open("")
@@ -45,7 +45,7 @@ def test_a_limited_token(tab: Tab, api: Api) -> None:
     assert tab.page.evaluate("sessionStorage.length") == 0
 
 
-def test_a_limited_token_loses_its_node(tab: Tab, api: Api) -> None:
+def test_page_explains_missing_node_links_to_a_limited_token(tab: Tab, api: Api) -> None:
     """The page says why it has no links to the other nodes."""
     tab.open("")
     tab.sign_in(api.limited_token("offline-team")["SecretID"])
@@ -54,7 +54,7 @@ def test_a_limited_token_loses_its_node(tab: Tab, api: Api) -> None:
     tab.sees('only for a token with operator = "read"', "#banner")
 
 
-def test_managing_policies_and_tokens(tab: Tab, api: Api) -> None:
+def test_policies_and_tokens_can_be_created_edited_and_deleted(tab: Tab, api: Api) -> None:
     """A policy and a token are created, changed and deleted with the page alone."""
     tab.open("access")
     tab.follow("Sign in")

@@ -46,7 +46,9 @@ def shows_a_vote(tab: Tab) -> bool:
     return False
 
 
-def test_the_leader_is_killed_and_returns(new_tab: Callable[..., Tab], cluster: Cluster) -> None:
+def test_pages_show_the_election_after_the_leader_is_killed(
+    new_tab: Callable[..., Tab], cluster: Cluster
+) -> None:
     """The followers' pages show the election. The leader's page links to them, and reconnects."""
     tabs = {node: new_tab(node.url, reduced_motion="reduce") for node in cluster.nodes}
     for tab in tabs.values():
@@ -76,7 +78,7 @@ def test_the_leader_is_killed_and_returns(new_tab: Callable[..., Tab], cluster: 
     watcher.sees("All three nodes agree")
 
 
-def test_replay_with_script_in_names(tab: Tab, api: Api) -> None:
+def test_election_replay_shows_script_in_names_as_text(tab: Tab, api: Api) -> None:
     """A replay tells an election step by step. Names, reasons and addresses from nodes are text."""
     overview = api.call("GET", "cluster/overview")
     own = overview["nodes"][0] | {"role": "follower"}
@@ -116,7 +118,7 @@ def test_replay_with_script_in_names(tab: Tab, api: Api) -> None:
     tab.sees("wins the election", ".events")
 
 
-def test_an_earlier_outage_and_a_slow_request(tab: Tab, api: Api) -> None:
+def test_page_shows_an_earlier_outage_and_a_slow_request(tab: Tab, api: Api) -> None:
     """A page tells of an outage from before it was opened. A slow request flattens no line."""
     overview = api.call("GET", "cluster/overview")
     now_ms = overview["at_ms"]
@@ -138,7 +140,9 @@ def test_an_earlier_outage_and_a_slow_request(tab: Tab, api: Api) -> None:
     tab.sees("n1 can't save changes for 42 s", ".events")
 
 
-def test_adding_and_removing_a_member(new_tab: Callable[..., Tab], tmp_path: Path) -> None:
+def test_member_is_added_and_removed_with_a_preview(
+    new_tab: Callable[..., Tab], tmp_path: Path
+) -> None:
     """Each change has a preview. The new node gets no vote, so no election can interfere."""
     cluster = Cluster(tmp_path, 1)
     try:
@@ -169,9 +173,7 @@ def test_adding_and_removing_a_member(new_tab: Callable[..., Tab], tmp_path: Pat
         cluster.kill_all()
 
 
-def test_replacing_a_member_and_making_it_leader(
-    new_tab: Callable[..., Tab], tmp_path: Path
-) -> None:
+def test_member_is_replaced_and_made_leader(new_tab: Callable[..., Tab], tmp_path: Path) -> None:
     """n3 replaces n2, and then leads. The long timeout prevents any other election."""
     cluster = Cluster(tmp_path, 1, {"KVORUM_RAFT_ELECTION_TIMEOUT_MS": "6000"})
     try:

@@ -35,7 +35,7 @@ def revert(tab: Tab, text: str) -> None:
     tab.sees("Revert this change?")
 
 
-def test_one_prefix_on_a_phone(new_tab: Callable[..., Tab], api: Api) -> None:
+def test_prefix_token_reverts_a_change_on_a_phone(new_tab: Callable[..., Tab], api: Api) -> None:
     """A token for one prefix finds a change below many later ones, reverts it, and undoes that."""
     keys = ("shop/test/limit", "shop/test/added")
     api.put({keys[0]: b"120"})
@@ -75,7 +75,7 @@ def test_one_prefix_on_a_phone(new_tab: Callable[..., Tab], api: Api) -> None:
     tab.sees("This change can't be reverted")
 
 
-def test_reverting_after_later_changes(admin: Tab, api: Api) -> None:
+def test_revert_keeps_later_changes_or_asks(admin: Tab, api: Api) -> None:
     """Later changes of other lines stay. Others are dropped only after the user has seen them."""
     admin.open("")
     api.put({"later": b"a\nb\nc\n"})
@@ -100,7 +100,7 @@ def test_reverting_after_later_changes(admin: Tab, api: Api) -> None:
     assert values(api, "later") == [b"a\nb\nc\n"]
 
 
-def test_revisions_of_a_key(admin: Tab, api: Api) -> None:
+def test_key_page_lists_and_restores_revisions(admin: Tab, api: Api) -> None:
     """The page follows its key, keeps the focus, and restores a value with its flags."""
     key = "revised/../é"
     api.by("maria", "first").put({key: b"one"}, Flags=2**64 - 1)
@@ -145,7 +145,7 @@ def test_a_deleted_folder_is_found_and_brought_back(admin: Tab, api: Api) -> Non
     assert requests.get(url, headers=headers, timeout=60).content == b"\0binary"
 
 
-def test_secret_and_missing_values(admin: Tab, api: Api) -> None:
+def test_history_hides_secrets_and_marks_purged_values(admin: Tab, api: Api) -> None:
     """Old secrets stay hidden. Pages name purged values, and say how to turn old values on."""
     api.put({"vault/db": b"password=hunter2"})
     api.put({"vault/db": b"moved"})
@@ -176,7 +176,7 @@ def test_secret_and_missing_values(admin: Tab, api: Api) -> None:
         api.call("PUT", "retention", {"Values": [{"Prefix": "", "Keep": None}]})
 
 
-def test_who_runs_what(new_tab: Callable[..., Tab], api: Api) -> None:
+def test_clients_page_follows_the_reports(new_tab: Callable[..., Tab], api: Api) -> None:
     """The pages follow the reports, with the words of the node. Names and rules are only text."""
     prefix = "shop/fleet/"
     api.put({f"{prefix}pool_size": b"20", f"{prefix}currency": b"EUR"})
@@ -208,7 +208,7 @@ def test_who_runs_what(new_tab: Callable[..., Tab], api: Api) -> None:
     tab.sees("EUR", ".value")
 
 
-def test_a_server_without_a_history(admin: Tab) -> None:
+def test_pages_omit_history_if_the_server_has_none(admin: Tab) -> None:
     """The pages lack these parts, and use no other route of the history."""
     admin.page.route("**/v1/heads*", lambda route: route.fulfill(status=404))
     admin.open("keys/shop/prod/")

@@ -45,7 +45,7 @@ def save(tab: Tab, text: str) -> None:
 
 
 @pytest.mark.parametrize("has_clipboard_api", [True, False])
-def test_copying_a_value(tab: Tab, has_clipboard_api: bool) -> None:
+def test_copied_value_has_no_line_numbers(tab: Tab, has_clipboard_api: bool) -> None:
     """The copy has no line numbers and keeps its last line end, also on a page without HTTPS."""
     tab.page.context.grant_permissions(["clipboard-read", "clipboard-write"])
     tab.open("keys/shop/prod/limits.toml")
@@ -58,7 +58,7 @@ def test_copying_a_value(tab: Tab, has_clipboard_api: bool) -> None:
     assert copied == "[orders]\nper_minute = 600\nburst = 50\n"
 
 
-def test_browse_and_search(tab: Tab, api: Api) -> None:
+def test_keys_can_be_browsed_and_searched(tab: Tab, api: Api) -> None:
     """Every place has an address, long folders have pages, and the keyboard alone finds a key."""
     api.put({f"many/{number:02} %": b"" for number in range(60)})
     tab.open("keys/")
@@ -109,7 +109,7 @@ def test_secrets_are_hidden_until_one_asks(tab: Tab, api: Api) -> None:
         tab.sees("hunter2")
 
 
-def test_edit_check_review_save(tab: Tab, api: Api) -> None:
+def test_edit_is_validated_and_reviewed_before_saving(tab: Tab, api: Api) -> None:
     """Invalid JSON is stopped, the difference marks the word, and only Save writes."""
     api.put({"edit/db": DATABASE.encode()}, Flags=FLAGS_MAX)
     tab.open("keys/edit/db")
@@ -187,13 +187,13 @@ def test_line_ends_are_shown_and_can_be_changed(tab: Tab, api: Api) -> None:
     assert api.entry("ends.yaml")["Value"] == b"c: 3\nd: 4\n"
 
 
-def test_differences_lose_nothing(tab: Tab) -> None:
+def test_merging_reproduces_the_edited_text(tab: Tab) -> None:
     """Merging and restoring line ends reproduce the edited text, for all short texts."""
     tab.open("search")
     assert tab.page.evaluate(BROKEN_PAIRS) == []
 
 
-def test_conflicts(tab: Tab, api: Api) -> None:
+def test_edit_conflict_shows_both_versions(tab: Tab, api: Api) -> None:
     """A conflict shows both versions, at the review or when saving. Only changes of different lines
     can be combined.
     """
@@ -225,7 +225,7 @@ def test_conflicts(tab: Tab, api: Api) -> None:
     assert api.entry("conflict")["Value"] == b"red"
 
 
-def test_editing_after_a_conflict_keeps_their_change(tab: Tab, api: Api) -> None:
+def test_editing_after_a_conflict_keeps_both_changes(tab: Tab, api: Api) -> None:
     """If both changes can be combined, the editor begins with both."""
     api.put({"beside": b"a\nb\nc\n"})
     tab.open("keys/beside")
@@ -237,7 +237,7 @@ def test_editing_after_a_conflict_keeps_their_change(tab: Tab, api: Api) -> None
     expect(tab.page.locator("textarea:visible")).to_have_value("theirs\nb\nmine\n")
 
 
-def test_a_lost_response_is_no_failure(tab: Tab, api: Api) -> None:
+def test_lost_response_is_shown_as_an_unknown_outcome(tab: Tab, api: Api) -> None:
     """The page says that the outcome is unknown, until an attempt finds it out."""
 
     def lose_response(route: Route) -> None:
@@ -265,7 +265,7 @@ def test_a_lost_response_is_no_failure(tab: Tab, api: Api) -> None:
     assert api.entry("lost") == first
 
 
-def test_odd_names(tab: Tab, api: Api) -> None:
+def test_keys_with_odd_names_are_edited_exactly(tab: Tab, api: Api) -> None:
     """The page changes exactly the key that its link names."""
     shown = {"odd/..": "..", "odd/?#%2F+é": "?#%2F+é", "odd/a\n": r"a\u{a}"}
     shown["odd/"] = "(the folder's own key)"
@@ -340,7 +340,7 @@ def test_copied_commands_work(tab: Tab, api: Api) -> None:
         assert b"copied" in subprocess.check_output([program, "-c", text], env=environ)
 
 
-def test_ending_a_session(tab: Tab, api: Api) -> None:
+def test_page_ends_the_session_that_holds_a_lock(tab: Tab, api: Api) -> None:
     """The page shows which session holds a lock, and ends it."""
     api.lock("jobs/report", SCRIPT)
     tab.open("keys/jobs/report")
@@ -356,7 +356,7 @@ def test_ending_a_session(tab: Tab, api: Api) -> None:
     assert not api.entry("jobs/report").get("Session")
 
 
-def test_below_the_path_of_a_proxy(new_tab: Callable[..., Tab], api: Api) -> None:
+def test_ui_works_under_a_proxy_path(new_tab: Callable[..., Tab], api: Api) -> None:
     """Below another path, all requests stay there. This tab is a phone with the dark theme."""
     outside = f"{api.url}/tools/config"
     tab = new_tab(outside, color_scheme="dark", viewport={"width": 390, "height": 800})

@@ -61,7 +61,7 @@ def test_a_bad_change_is_withdrawn(new_tab: Callable[..., Tab], api: Api) -> Non
     expect(tab.page.locator(".diff :is(del, ins)")).to_have_text(["20", "2"])
 
 
-def test_following_and_steering(tab: Tab, api: Api) -> None:
+def test_page_follows_promotes_and_withdraws_rollouts(tab: Tab, api: Api) -> None:
     """One address shows each new rollout. Its buttons write the keys, revert them, and finish."""
     api.put({"good/size": b"1"})
     tab.keep_token(MANAGEMENT)
@@ -94,7 +94,7 @@ def test_following_and_steering(tab: Tab, api: Api) -> None:
     expect(tab.page.locator(".changes strong")).to_have_text(["Unconfirmed", "Done", "Withdrawn"])
 
 
-def test_many_instances_and_an_outage(tab: Tab, api: Api) -> None:
+def test_page_shows_many_instances_and_survives_an_outage(tab: Tab, api: Api) -> None:
     """Bars replace the marks. Without the node, the page says so, and catches up afterwards."""
     api.put({"many/size": b"1"})
     usual = {"State": "current", "Healthy": True, "Rollout": "", "Reason": ""}

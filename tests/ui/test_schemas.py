@@ -10,7 +10,7 @@ from tests.support.ui.tab import SCRIPT, Tab
 pytestmark = pytest.mark.processes
 
 
-def test_the_editor_agrees_with_every_other_way(tab: Tab, api: Api) -> None:
+def test_editor_accepts_the_same_values_as_the_api(tab: Tab, api: Api) -> None:
     """It covers each case that can be typed. Only an accepted value reaches the review."""
     for prefix, schema in SCHEMAS.items():
         api.call("PUT", f"schema/{prefix}", schema)
@@ -27,7 +27,7 @@ def test_the_editor_agrees_with_every_other_way(tab: Tab, api: Api) -> None:
             expect(tab.page.locator(".violation")).to_have_count(0)
 
 
-def test_rules_refusals_and_warnings(tab: Tab, api: Api) -> None:
+def test_editor_shows_rules_refusals_and_warnings(tab: Tab, api: Api) -> None:
     """The rule shows while one types. A schema that changes after the review still counts."""
 
     def bind(maximum: int, mode: str) -> None:

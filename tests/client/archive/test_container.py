@@ -63,7 +63,7 @@ GOOD = {META: b'{"Version":1,"ID":"3-57-1","Index":57,"Term":3,"Unknown":[1]}', 
 
 
 @given(st.binary(max_size=5000), st.integers(1, 5000))
-def test_what_is_written_can_be_read(data: bytes, piece: int) -> None:
+def test_written_archive_can_be_read_back(data: bytes, piece: int) -> None:
     """However the stream is cut into pieces."""
     meta, found = read(written(data), piece)
     assert (meta.index, meta.term, meta.id, meta.size, found) == (
@@ -75,7 +75,7 @@ def test_what_is_written_can_be_read(data: bytes, piece: int) -> None:
     )
 
 
-def test_others_can_read_it() -> None:
+def test_archive_is_readable_by_gzip_and_tar() -> None:
     """Python's own gzip and tar find three files that only their owner may read, and digests that
     are right.
     """
@@ -88,14 +88,14 @@ def test_others_can_read_it() -> None:
 
 
 @pytest.mark.parametrize("order", [(META, STATE, SUMS), (SUMS, STATE, META), (STATE, SUMS, META)])
-def test_any_order(order: tuple[str, ...]) -> None:
+def test_files_may_come_in_any_order(order: tuple[str, ...]) -> None:
     """The order of the files does not matter, and unknown fields are passed over."""
     files = GOOD | {SUMS: sums(GOOD)}
     meta, found = read(made({name: files[name] for name in order}))
     assert (meta.index, found) == (57, DATA)
 
 
-def test_cut_off() -> None:
+def test_truncated_archive_is_refused() -> None:
     """An archive is refused wherever it ends early."""
     archive = written(DATA[:2000])
     for end in range(len(archive)):
@@ -103,7 +103,7 @@ def test_cut_off() -> None:
             read(archive[:end])
 
 
-def test_flipped() -> None:
+def test_bit_flip_is_detected_or_harmless() -> None:
     """A flipped bit is noticed, or is one that means nothing (the time in a header of gzip,
     say).
     """
@@ -145,7 +145,7 @@ def test_flipped() -> None:
         ),
     ],
 )
-def test_refused(archive: bytes, text: str) -> None:
+def test_malformed_archive_is_refused(archive: bytes, text: str) -> None:
     """Consul's words where it has some."""
     with pytest.raises(ArchiveInvalid) as refused:
         read(archive)
@@ -168,7 +168,7 @@ def test_refused(archive: bytes, text: str) -> None:
         ),
     ],
 )
-def test_refused_meta(meta: bytes, text: str) -> None:
+def test_invalid_metadata_is_refused(meta: bytes, text: str) -> None:
     """The digest may be right and the text still say something else."""
     files = {STATE: DATA, META: meta}
     with pytest.raises(ArchiveInvalid) as refused:
@@ -184,13 +184,13 @@ def with_size(size: bytes) -> bytes:
 
 
 @pytest.mark.parametrize("size", [b"\xff" * 12, b"-0000000001\0"])
-def test_a_negative_length(size: bytes) -> None:
+def test_negative_file_length_is_refused(size: bytes) -> None:
     """A length below zero is refused, in both forms that a tar has for it."""
     with pytest.raises(ArchiveInvalid, match="has a negative length"):
         read(with_size(size))
 
 
-def test_without_room() -> None:
+def test_state_larger_than_the_free_space_is_refused() -> None:
     """A state for which there is no room is refused by its length, before any of it is unpacked."""
     archive = io.BytesIO(with_size(b"%011o\0" % (1 << 30)))
     with pytest.raises(
@@ -199,7 +199,7 @@ def test_without_room() -> None:
         Reader(archive.read, room_bytes=1000).read_all(lambda _: pytest.fail("it was looked at"))
 
 
-def test_what_follows_the_end_is_not_unpacked_for_ever() -> None:
+def test_trailing_data_is_unpacked_only_up_to_a_limit() -> None:
     """A few bytes of an archive can stand for gigabytes of zeros: they are counted up to a
     limit.
     """
@@ -210,7 +210,7 @@ def test_what_follows_the_end_is_not_unpacked_for_ever() -> None:
     assert len(pieces) < 40
 
 
-def test_wrong_digest_is_told_first() -> None:
+def test_wrong_digest_is_reported_before_other_errors() -> None:
     """When the digest says that the state is damaged, that is the reason, whatever else is found
     wrong in it.
     """

@@ -49,7 +49,7 @@ def unpacker(data: bytes, piece: int = 1 << 20) -> Unpacker:
 
 
 @given(st.lists(values, max_size=4), st.integers(1, 64))
-def test_what_is_packed_comes_back(given_values: list[Value], piece: int) -> None:
+def test_values_survive_packing_and_unpacking(given_values: list[Value], piece: int) -> None:
     """Values one after another, however the stream is cut; the position is how far they reach."""
     data = b"".join(map(pack, given_values))
     taking = unpacker(data, piece)
@@ -59,7 +59,7 @@ def test_what_is_packed_comes_back(given_values: list[Value], piece: int) -> Non
 
 
 @pytest.mark.parametrize("size", [31, 32, 255, 256, 65_535, 65_536, 70_000])
-def test_lengths_of_text(size: int) -> None:
+def test_every_string_length_format_is_read(size: int) -> None:
     """Every form of a length is read, and none of the forms is written that the old specification
     does not know.
     """
@@ -69,7 +69,7 @@ def test_lengths_of_text(size: int) -> None:
 
 
 @given(values)
-def test_cut_off(value: Value) -> None:
+def test_truncated_data_is_refused(value: Value) -> None:
     """Whatever ends early is refused, wherever it is cut."""
     data = pack(value)
     for end in {0, len(data) // 2, len(data) - 1}:
@@ -90,14 +90,14 @@ def test_cut_off(value: Value) -> None:
         (b"\xd4\x05\x00", "the unknown type 5"),
     ],
 )
-def test_refused(data: bytes, reason: str) -> None:
+def test_invalid_data_is_refused_with_its_position(data: bytes, reason: str) -> None:
     """The reason names what is wrong and where; a length alone takes no memory."""
     with pytest.raises(ArchiveInvalid, match=reason) as refused:
         unpacker(data).value()
     assert "at byte" in str(refused.value)
 
 
-def test_limits_hold_for_all_that_is_inside_of_a_value() -> None:
+def test_limits_apply_to_nested_values() -> None:
     """Many small lists or texts inside of one value count together; the next value begins anew."""
     lists = b"\xdc\x00\x03" + b"\xdc\x9c\x40" + b"\xc0" * 40_000
     with pytest.raises(ArchiveInvalid, match="holds more than 100000 values"):

@@ -45,7 +45,7 @@ def in_each_pause(monkeypatch: pytest.MonkeyPatch, *events: Callable[[], object]
     monkeypatch.setattr(following, "_pause", pause)
 
 
-def test_a_withdrawal_after_an_outage(
+def test_apply_reports_a_withdrawal_despite_an_outage(
     node: Any, kvorum: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The start is repeatable and names the plan. Failed reads don't end the command."""
@@ -81,7 +81,7 @@ def test_an_unconfirmed_change_fails(node: Any, kvorum: Run, end: dict[str, obje
 
 
 @pytest.mark.parametrize(("quiet_seconds", "shown"), [(0, "abc"), (3600, "ac")])
-def test_a_wait_is_printed_once_and_not_too_often(
+def test_waiting_messages_are_not_repeated(
     node: Any, kvorum: Run, monkeypatch: pytest.MonkeyPatch, quiet_seconds: int, shown: str
 ) -> None:
     """A new step is always printed."""
@@ -94,7 +94,7 @@ def test_a_wait_is_printed_once_and_not_too_often(
 
 
 @pytest.mark.parametrize("status", [403, 503])
-def test_a_rollout_that_is_out_of_sight_has_an_unknown_outcome(
+def test_unreachable_rollout_has_an_unknown_outcome(
     node: Any, kvorum: Run, monkeypatch: pytest.MonkeyPatch, status: int
 ) -> None:
     """The token is revoked, or the outage lasts too long."""
@@ -119,7 +119,7 @@ def test_ctrl_c_leaves_the_rollout_running(
     assert not any("withdraw" in path for _method, path in node.requests)
 
 
-def test_no_text_of_an_instance_reaches_the_terminal(node: Any, kvorum: Run) -> None:
+def test_instance_text_cannot_control_the_terminal(node: Any, kvorum: Run) -> None:
     """This holds for the list, the details and a refusal."""
     found = rollout(
         "trying", Instances=[EVIL], Failed=[EVIL], Summary=EVIL, Purpose=EVIL, Waiting=EVIL
@@ -163,7 +163,7 @@ def test_bad_input_changes_nothing(
 
 
 @pytest.mark.parametrize("method", ["iterdir", "read_bytes"])
-def test_an_unreadable_part_is_not_an_empty_one(
+def test_unreadable_source_is_an_error_and_not_empty(
     node: Any, kvorum: Run, monkeypatch: pytest.MonkeyPatch, method: str
 ) -> None:
     """The fault is planted, because root can read every file."""
@@ -183,7 +183,7 @@ def test_an_unreadable_part_is_not_an_empty_one(
 
 
 @pytest.mark.parametrize("method", ["GET", "POST"])
-def test_a_failed_read_is_neither_drift_nor_agreement(node: Any, kvorum: Run, method: str) -> None:
+def test_failed_read_makes_the_drift_check_an_error(node: Any, kvorum: Run, method: str) -> None:
     """The listing and the plan must both succeed."""
     node.fail(500, "No cluster leader", method=method)
     assert kvorum(*APPLY, "--dry-run")[:2] == (1, b"")

@@ -38,7 +38,9 @@ def answers(monkeypatch: pytest.MonkeyPatch) -> list[dict[str, Any]]:
     return given
 
 
-def test_equal(answers: list[dict[str, Any]], capsys: pytest.CaptureFixture[str]) -> None:
+def test_equal_digests_exit_with_0(
+    answers: list[dict[str, Any]], capsys: pytest.CaptureFixture[str]
+) -> None:
     """It waits for those that still compute, prints every node, and ends with 0."""
     answers += [
         {"verdict": "computing", "nodes": [node("n1"), node("n2", "computing")]},
@@ -66,7 +68,7 @@ def test_equal(answers: list[dict[str, Any]], capsys: pytest.CaptureFixture[str]
         ("computing", [node("n1"), node("n2", "behind")], "after 1 s; all other digests are equal"),
     ],
 )
-def test_anything_else(
+def test_different_or_missing_digests_fail_the_check(
     answers: list[dict[str, Any]],
     capsys: pytest.CaptureFixture[str],
     verdict: str,
@@ -94,7 +96,9 @@ def test_a_difference_waits_for_all_digests(
     assert capsys.readouterr().out.count("done") == 3
 
 
-def test_json(answers: list[dict[str, Any]], capsys: pytest.CaptureFixture[str]) -> None:
+def test_json_output_is_the_nodes_response(
+    answers: list[dict[str, Any]], capsys: pytest.CaptureFixture[str]
+) -> None:
     """With -o json the answer is passed on as it is."""
     answers.append({"verdict": "different", "nodes": [node("n1"), node("n2", sha256="b" * 64)]})
     assert run(["check", "-o", "json"]) == 1

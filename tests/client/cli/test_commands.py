@@ -98,14 +98,14 @@ def test_status_shows_node_and_peers(node: Any, kvorum: Run) -> None:
     assert lines[20].split() == ["n3", "h3:8300", "no", "-", "-", "-", "-", "-"]
 
 
-def test_status_of_a_node_whose_log_is_closed(node: Any, kvorum: Run) -> None:
+def test_status_omits_log_numbers_if_the_log_is_closed(node: Any, kvorum: Run) -> None:
     """A node with a full disk reports 0 for its log. The table shows only the known index."""
     node.status = {"node": {"role": "", "last_index": 0, "commit_index": 0, "applied_index": 41}}
     lines = kvorum("status").out.decode().splitlines()
     assert [line.split()[-1] for line in lines if " index " in line] == ["-", "-", "-", "41", "-"]
 
 
-def test_status_of_a_peer_that_never_responded(node: Any, kvorum: Run) -> None:
+def test_status_shows_no_contact_for_a_silent_peer(node: Any, kvorum: Run) -> None:
     """The time since a learner was added is not shown as its last contact."""
     learner = {"name": "n4", "match_index": 0, "state": "probe", "last_contact_ms": 40}
     node.status = STATUS | {"peers": [learner]}
@@ -145,7 +145,7 @@ def test_status_begins_with_the_verdict(
     )
 
 
-def test_status_without_an_overview(node: Any, kvorum: Run) -> None:
+def test_status_without_an_overview_is_not_healthy(node: Any, kvorum: Run) -> None:
     """A cluster whose state is unknown is not called healthy, and the node is still shown."""
     node.status, node.documents = STATUS, {}
     ran = kvorum("status")
@@ -153,7 +153,7 @@ def test_status_without_an_overview(node: Any, kvorum: Run) -> None:
     assert ran.out.startswith(b"The state of the cluster is unknown: ")
 
 
-def test_status_of_a_node_that_cannot_reach_its_leader(node: Any, kvorum: Run) -> None:
+def test_status_reports_an_unreachable_leader(node: Any, kvorum: Run) -> None:
     """A node that only hears its leader is not ready. A missing follower is only a warning."""
     follower = {"name": "n1", "leader": "inc-2", "leader_name": "n2"}
     for missing, code in (("n2", 11), ("n3", 10)):
@@ -161,7 +161,7 @@ def test_status_of_a_node_that_cannot_reach_its_leader(node: Any, kvorum: Run) -
         assert kvorum("status").code == code
 
 
-def test_status_of_a_node_without_a_leader(node: Any, kvorum: Run) -> None:
+def test_status_reports_a_missing_leader(node: Any, kvorum: Run) -> None:
     """Missing fields are no crash, and a missing leader is said in words."""
     node.status = {"node": {"name": "n1", "role": "follower", "leader": ""}, "peers": []}
     assert b"none known" in kvorum("status").out
@@ -219,7 +219,7 @@ def test_help_is_complete(kvorum: Run, arguments: tuple[str, ...]) -> None:
     assert "Usage: kvorum" in ran.out.decode() + ran.err
 
 
-def test_reload(node: Any, kvorum: Run) -> None:
+def test_reload_prints_every_reason_of_a_failure(node: Any, kvorum: Run) -> None:
     """The node is asked as Consul's client asks; every reason why it did not reload is told,
     however many, and that nothing has changed.
     """
@@ -244,7 +244,7 @@ def test_reload(node: Any, kvorum: Run) -> None:
     assert kvorum("reload").code == 9
 
 
-def test_the_module_can_be_run(node: Any, spawn: Spawn) -> None:
+def test_python_m_kvorum_runs_the_command_line(node: Any, spawn: Spawn) -> None:
     """``python -m kvorum`` is the same command, and reads the value from a real standard
     input.
     """
@@ -254,7 +254,7 @@ def test_the_module_can_be_run(node: Any, spawn: Spawn) -> None:
     assert node.data[b"k"].value == b"from a pipe\n"
 
 
-def test_clients_explains_a_mixed_instance(node: Any, kvorum: Run) -> None:
+def test_clients_explains_an_instance_with_mixed_revisions(node: Any, kvorum: Run) -> None:
     """The note replaces the reason, and the hint begins at the revision in use."""
     one = {"Name": "a", "State": "lost", "Index": 9, "Reason": "x is missing", "Processes": 2}
     one |= {"Source": "cluster", "Unknown": [], "Note": "1 of 2 processes lost", "Healthy": False}

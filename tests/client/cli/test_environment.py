@@ -12,7 +12,7 @@ from kvorum.live.errors import Invalid
 SECRET = b"hunter2"
 
 
-def test_names() -> None:
+def test_keys_become_environment_variables() -> None:
     """Keys replace inherited variables, and a prefix makes reserved names harmless."""
     keys = {"db-pool.size": b"8", "db/host": b"\xff\n", "path/x": b""}
     assert Environment("", [], {b"DB_HOST": b"old", b"HOME": b"/"}).build(keys) == {
@@ -27,14 +27,14 @@ def test_names() -> None:
 @pytest.mark.parametrize(
     "key", ["path", "ld/preload", "kvorum.http-addr", "a=b", "1st", "straße", "a\nb", "db_host"]
 )
-def test_refused_names(key: str) -> None:
+def test_invalid_variable_name_is_refused_without_its_value(key: str) -> None:
     """The error names the key, and not its value."""
     with pytest.raises(Invalid) as caught:
         Environment("", [], {}).build({"db/host": SECRET, key: SECRET})
     assert (caught.value.key, SECRET.decode() in str(caught.value)) == (key, False)
 
 
-def test_values_that_the_system_would_refuse() -> None:
+def test_values_that_exec_cannot_pass_are_refused() -> None:
     """The largest environment that is accepted can start a program."""
     rules, longest = Environment("", ["true"], {}), b"x" * (VARIABLE_BYTES_MAX - len("K000="))
     for value in (b"a\0b", longest + b"x"):
@@ -61,6 +61,6 @@ def test_values_that_the_system_would_refuse() -> None:
         "lock a//b",
     ],
 )
-def test_wrong_options(kvorum: Callable[..., Any], node: Any, line: str) -> None:
+def test_wrong_options_are_usage_errors(kvorum: Callable[..., Any], node: Any, line: str) -> None:
     """They are usage errors, and no request is sent."""
     assert (kvorum(*line.split(), "--", "true").code, node.requests) == (2, [])

@@ -39,7 +39,7 @@ def running(node: TrialNode, *options: str) -> AbstractContextManager[Run]:
     return started(node.url, *arguments, script=SHOW, before=[sys.executable, "-c", QUICK])
 
 
-def test_a_candidate_restarts_at_once(node: TrialNode) -> None:
+def test_candidate_restarts_the_program_at_once(node: TrialNode) -> None:
     """A withdrawal restarts the program again, and the write of the keys does not."""
     with running(node) as run:
         assert run.line() == "size 1"
@@ -57,7 +57,7 @@ def test_a_candidate_restarts_at_once(node: TrialNode) -> None:
     assert "restarting the program with rollout 8" in run.errors
 
 
-def test_a_crash_on_a_candidate(node: TrialNode) -> None:
+def test_crash_on_a_candidate_is_reported_and_reverted(node: TrialNode) -> None:
     """The cluster learns of it, and the program starts again without waiting for the cluster."""
     with running(node) as run:
         assert run.line() == "size 1"
@@ -69,7 +69,7 @@ def test_a_crash_on_a_candidate(node: TrialNode) -> None:
         assert run.end() == (128 + signal.SIGTERM, "")
 
 
-def test_a_crash_on_a_candidate_that_equals_the_keys(node: TrialNode) -> None:
+def test_crash_on_a_candidate_equal_to_the_keys_ends_exec(node: TrialNode) -> None:
     """There is nothing to return to, so the command ends."""
     with running(node) as run:
         assert run.line() == "size 1"
@@ -106,7 +106,7 @@ def test_a_check_that_hangs_is_killed(node: TrialNode, tmp_path: Path) -> None:
     wait_until(lambda: not any(alive(int(one)) for one in pids.read_text().split()), "all are gone")
 
 
-def test_a_job_that_finishes_on_a_candidate_leaves(node: TrialNode) -> None:
+def test_job_that_finishes_on_a_candidate_is_not_rerun(node: TrialNode) -> None:
     """It neither rejects the candidate nor runs again."""
     with running(node) as run:
         assert run.line() == "size 1"
@@ -115,7 +115,7 @@ def test_a_job_that_finishes_on_a_candidate_leaves(node: TrialNode) -> None:
     assert any(one.get("Goodbye") for one in node.reports)
 
 
-def test_once_never_restarts(node: TrialNode) -> None:
+def test_once_option_never_restarts_the_program(node: TrialNode) -> None:
     """The reports keep the revision with which the job has started."""
     with running(node, "--once", "--restart-delay=0", "--group=eu") as run:
         assert run.line() == "size 1"
@@ -127,7 +127,7 @@ def test_once_never_restarts(node: TrialNode) -> None:
         assert run.end() == (128 + signal.SIGTERM, "")
 
 
-def test_without_a_check_the_start_period_is_no_success(node: TrialNode) -> None:
+def test_program_without_a_check_is_not_healthy_while_starting(node: TrialNode) -> None:
     """Otherwise the next batch would restart while this program is still starting."""
     with running(node, "--start-period=600"):
         node.begin(size=2)

@@ -27,7 +27,7 @@ COMMANDS = dict(walk(cli, "kvorum"))
 
 
 @pytest.mark.parametrize("path", COMMANDS)
-def test_examples_and_common_options(
+def test_each_command_has_valid_examples_and_common_options(
     kvorum: Run, path: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each command has --version and two examples. Each example is valid, also with -o json."""
@@ -70,7 +70,9 @@ def test_a_wrong_command_gets_a_suggestion(kvorum: Run, typed: str, meant: str) 
 
 
 @pytest.mark.usefixtures("node")
-def test_results_as_json(kvorum: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_json_output_is_a_single_document(
+    kvorum: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """With -o json, standard output contains one JSON document and nothing else."""
     monkeypatch.chdir(tmp_path)
 
@@ -96,7 +98,7 @@ def test_results_as_json(kvorum: Run, tmp_path: Path, monkeypatch: pytest.Monkey
 
 @pytest.mark.parametrize(("typed", "offered"), [("sn", "snapshot"), ("kv put k v --fl", "--flags")])
 @pytest.mark.slow
-def test_shell_completion(spawn: Run, typed: str, offered: str) -> None:
+def test_bash_completion_suggests_commands(spawn: Run, typed: str, offered: str) -> None:
     """The command answers the requests of the completion script for bash."""
     process = spawn(
         _KVORUM_COMPLETE="bash_complete",

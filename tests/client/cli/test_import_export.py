@@ -44,7 +44,7 @@ def files(tmp_path: Path) -> Path:
     return root
 
 
-def test_a_directory_goes_in_and_comes_out_the_same(
+def test_directory_survives_import_and_export(
     node: Any, kvorum: Run, files: Path, tmp_path: Path
 ) -> None:
     """Every regular file becomes a key, byte for byte; links and pipes are told; the export makes
@@ -65,7 +65,9 @@ def test_a_directory_goes_in_and_comes_out_the_same(
 
 
 @pytest.mark.parametrize("form", ["consul", "json", "yaml", "env"])
-def test_every_form_can_be_read_back(node: Any, kvorum: Run, tmp_path: Path, form: str) -> None:
+def test_every_export_format_can_be_imported(
+    node: Any, kvorum: Run, tmp_path: Path, form: str
+) -> None:
     """Export, delete, import: the same keys and values."""
     values = {
         "p/host": b"db one",
@@ -124,7 +126,7 @@ def test_only_what_differs_is_written(node: Any, kvorum: Run, files: Path) -> No
     assert [method for method, _path in node.requests].count("PUT") == 1
 
 
-def test_a_passing_refusal_is_tried_again(node: Any, kvorum: Run, files: Path) -> None:
+def test_temporary_refusal_is_retried(node: Any, kvorum: Run, files: Path) -> None:
     """While there is no leader the refused writes are repeated, and nothing is lost."""
     node.fail(500, "No cluster leader", "rejected", times=6)
     ran = kvorum("kv", "import", str(files), "-o", "json")
@@ -162,7 +164,9 @@ def test_an_unknown_write_to_a_consul_is_counted_and_never_repeated(
 
 
 @pytest.mark.usefixtures("one_by_one")
-def test_an_unknown_write_is_made_again_under_its_key(node: Any, kvorum: Run, files: Path) -> None:
+def test_unknown_write_is_retried_with_its_idempotency_key(
+    node: Any, kvorum: Run, files: Path
+) -> None:
     """A connection that breaks does not end an import: the write comes again as the same one, since
     the same index; no two records share a key.
     """
@@ -188,7 +192,7 @@ def many(directory: Path, count: int = MANY) -> Path:
     return path
 
 
-def test_an_import_that_fits_is_one_change(node: Any, kvorum: Run, tmp_path: Path) -> None:
+def test_small_import_is_one_atomic_change(node: Any, kvorum: Run, tmp_path: Path) -> None:
     """Only the keys to write count. A refusal for the size is no error."""
 
     def imported(count: int, *options: str) -> tuple[int, str]:
@@ -204,7 +208,7 @@ def test_an_import_that_fits_is_one_change(node: Any, kvorum: Run, tmp_path: Pat
     assert imported(TOGETHER_MAX + 5, "--skip-unchanged") == (1, "one change")
 
 
-def test_old_keys_that_spoil_a_list_are_named(node: Any, kvorum: Run, tmp_path: Path) -> None:
+def test_import_warns_of_leftover_list_items(node: Any, kvorum: Run, tmp_path: Path) -> None:
     """Other old keys are not, and a token that can't list gets no warning."""
     spoiling = ["p/as json", "p/dbs/0/port", "p/dbs/1/host", "p/domains/2", "p/single/0"]
     for key in [*spoiling, "p", "p/domains/1", "p/domains2", "p/map/old", "p/other/1"]:
@@ -253,7 +257,7 @@ def test_long_values_fit_into_transactions(node: Any, kvorum: Run, tmp_path: Pat
     assert max(map(len, node.bodies)) < 512 * 1024
 
 
-def test_a_refused_transaction_is_taken_apart(node: Any, kvorum: Run, tmp_path: Path) -> None:
+def test_refused_transaction_is_retried_key_by_key(node: Any, kvorum: Run, tmp_path: Path) -> None:
     """One key that is not wanted costs no other."""
     node.unwanted = {"k70"}
     ran = kvorum("kv", "import", str(many(tmp_path)), "-o", "json")
@@ -267,7 +271,9 @@ def test_a_refused_transaction_is_taken_apart(node: Any, kvorum: Run, tmp_path: 
     assert "k70" in ran.err
 
 
-def test_a_transaction_of_unknown_outcome(node: Any, kvorum: Run, tmp_path: Path) -> None:
+def test_unknown_transaction_is_retried_only_at_kvorum(
+    node: Any, kvorum: Run, tmp_path: Path
+) -> None:
     """It is made again under its key; at a Consul all its keys are unknown."""
     node.fail(0, times=1, method="PUT")
     ran = kvorum("kv", "import", str(many(tmp_path)), "--parallel", "1", "-o", "json")
@@ -294,7 +300,7 @@ def test_a_transaction_of_unknown_outcome(node: Any, kvorum: Run, tmp_path: Path
         ((0, "", ""), (503, "No cluster leader", "rejected"), True),
     ],
 )
-def test_what_stays_unknown_is_counted_as_that(
+def test_unanswered_writes_are_counted_as_unknown(
     *,
     node: Any,
     kvorum: Run,
@@ -383,7 +389,7 @@ def test_ctrl_c_waits_for_what_is_under_way_and_tells_the_counts(
         ("dir", {"a": b"1", "a/b": b"2"}, "'a/b' has both a value and keys below it"),
     ],
 )
-def test_a_key_that_a_form_can_not_hold_is_named(
+def test_export_names_a_key_that_its_format_cannot_hold(
     *, node: Any, kvorum: Run, tmp_path: Path, form: str, keys: dict[str, bytes], expected: str
 ) -> None:
     """The export fails with the key's name and leaves no half-written file."""
@@ -404,7 +410,7 @@ def test_an_export_never_overwrites_a_directory(node: Any, kvorum: Run, tmp_path
     assert (ran.code, (tmp_path / "k").read_text()) == (1, "old")
 
 
-def test_a_reader_that_goes_away_is_no_traceback(node: Any, spawn: Spawn) -> None:
+def test_export_into_a_closed_pipe_ends_quietly(node: Any, spawn: Spawn) -> None:
     """An export into a closed pipe ends quietly."""
     for number in range(40):
         node.store(f"k{number}", b"x" * 50_000)

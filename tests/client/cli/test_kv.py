@@ -43,7 +43,7 @@ def test_get_of_a_missing_key_is_exit_code_1(node: Any, kvorum: Run) -> None:
     )
 
 
-def test_a_key_with_a_ttl(node: Any, kvorum: Run) -> None:
+def test_put_and_get_show_the_deadline_of_a_ttl(node: Any, kvorum: Run) -> None:
     """The write and the read tell the deadline. A server that names none is an error."""
     ran = kvorum("kv", "put", "k", "v", "--ttl", "30s")
     assert (ran.code, "does not support TTLs" in ran.err) == (9, True)
@@ -56,7 +56,7 @@ def test_a_key_with_a_ttl(node: Any, kvorum: Run) -> None:
     assert document["expires"] == "2030-01-15T03:04:05.678+00:00"
 
 
-def test_a_write_under_a_key(node: Any, kvorum: Run) -> None:
+def test_put_and_delete_send_the_idempotency_key(node: Any, kvorum: Run) -> None:
     """--idempotency-key goes with a put and with both kinds of delete; one that can't be is refused
     before anything is sent.
     """
@@ -79,7 +79,7 @@ def test_a_write_under_a_key(node: Any, kvorum: Run) -> None:
 
 
 @pytest.mark.parametrize("source", ["argument", "file", "standard input"])
-def test_put_takes_the_value_from_three_places(
+def test_put_reads_the_value_from_argument_file_or_stdin(
     node: Any, kvorum: Run, source: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The value comes as an argument, from @file or from standard input, unchanged."""
@@ -93,7 +93,7 @@ def test_put_takes_the_value_from_three_places(
     assert node.data[b"k"][:2] == (b"line\n", 42)
 
 
-def test_a_lost_condition_has_its_own_exit_code(node: Any, kvorum: Run) -> None:
+def test_failed_cas_has_its_own_exit_code(node: Any, kvorum: Run) -> None:
     """--cas that does not hold is exit code 8, and nothing was changed."""
     assert kvorum("kv", "put", "k", "1", "--cas", "0").code == 0
     ran = kvorum("kv", "put", "k", "2", "--cas", "0")
@@ -124,7 +124,7 @@ def test_delete_recurse_prints_the_count(node: Any, kvorum: Run) -> None:
     assert kvorum("kv", "delete", "app/", "--recurse", "--yes").out == b"0\n"
 
 
-def test_delete_recurse_asks_and_tells_of_strays(
+def test_delete_recurse_asks_and_names_lookalike_keys(
     node: Any, kvorum: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """On a terminal it asks, naming keys that merely begin alike; without one it refuses; "no"
@@ -245,7 +245,7 @@ def test_the_argument_after_the_key_is_the_value(node: Any, kvorum: Run, value: 
     }
 
 
-def test_literal_values(node: Any, kvorum: Run) -> None:
+def test_literal_option_disables_at_sign_and_dash(node: Any, kvorum: Run) -> None:
     """--literal turns off the meaning of "@" and "-". The form KEY -- VALUE works, too."""
     kvorum("kv", "put", "a", "@daily", "--literal")
     kvorum("kv", "put", "b", "-", "--literal")

@@ -40,7 +40,7 @@ MEMBERS = {
 }
 
 
-def test_the_list(node: Any, kvorum: Run) -> None:
+def test_list_shows_every_member_field(node: Any, kvorum: Run) -> None:
     """Every field is in the table, what is not known as a dash; JSON is what the node said; --stale
     asks the node itself.
     """
@@ -88,7 +88,7 @@ def test_the_list(node: Any, kvorum: Run) -> None:
         (("remove", "n4", "--yes"), ("DELETE", "/n4"), None),
     ],
 )
-def test_changes(
+def test_each_change_sends_one_request_and_prints_the_members(
     node: Any,
     kvorum: Run,
     arguments: tuple[str, ...],
@@ -124,7 +124,7 @@ def test_changes(
         ),
     ],
 )
-def test_transfer(
+def test_transfer_reports_the_new_leader(
     node: Any, kvorum: Run, arguments: tuple[str, ...], query: str, ends: tuple[int, str]
 ) -> None:
     """Leadership is handed over by one request; that somebody else leads than was asked for is a
@@ -139,7 +139,9 @@ def test_transfer(
 @pytest.mark.parametrize(
     ("status", "outcome", "code"), [(409, "rejected", 1), (404, "rejected", 1), (500, "unknown", 9)]
 )
-def test_refusals(node: Any, kvorum: Run, status: int, outcome: str, code: int) -> None:
+def test_refusal_prints_the_detail_of_the_problem(
+    node: Any, kvorum: Run, status: int, outcome: str, code: int
+) -> None:
     """A problem is told by its detail, without the JSON around it; an unknown outcome has an exit
     code of its own.
     """

@@ -35,7 +35,9 @@ def test_the_server_adds_its_commands() -> None:
 
 
 @pytest.mark.parametrize("name", sorted(plugins.OF_SERVER))
-def test_without_the_server(kvorum: Run, monkeypatch: pytest.MonkeyPatch, name: str) -> None:
+def test_server_commands_say_what_to_install_if_missing(
+    kvorum: Run, monkeypatch: pytest.MonkeyPatch, name: str
+) -> None:
     """The help does not list the server's commands, and each says what to install."""
     add(monkeypatch)
     listed = kvorum("--help").out.decode()
@@ -47,7 +49,9 @@ def test_without_the_server(kvorum: Run, monkeypatch: pytest.MonkeyPatch, name: 
     assert "kvorum-server" in ran.err
 
 
-def test_an_added_command(kvorum: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_command_of_another_package_is_listed_and_runs(
+    kvorum: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A command of any other distribution is listed behind the known ones, and runs."""
     add(monkeypatch, "greet")
     assert "  greet        Say hello." in kvorum("--help").out.decode()

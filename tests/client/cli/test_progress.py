@@ -10,7 +10,7 @@ import pytest
 from kvorum.cli import progress
 
 
-def test_lines_without_a_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_progress_prints_lines_without_a_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
     """A task prints lines while it runs, and the lines count its steps."""
     lines: SimpleQueue[str] = SimpleQueue()
     monkeypatch.setattr(progress, "say", lines.put)
@@ -21,7 +21,7 @@ def test_lines_without_a_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
         assert any("1 of 2 after" in lines.get(timeout=30) for _line in range(1_000))
 
 
-def test_the_first_setup(tmp_path: Path) -> None:
+def test_first_setup_prints_progress_while_pip_runs(tmp_path: Path) -> None:
     """The setup of ``make run`` prints lines while pip is silent, and fails if pip fails."""
     (tmp_path / "bin").mkdir()
     for name in ("python", "pip"):

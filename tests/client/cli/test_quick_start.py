@@ -56,7 +56,7 @@ def test_the_first_running_node_is_used(
     assert "Unsupported method" in ran.err
 
 
-def test_nothing_is_searched_if_an_address_applies(
+def test_no_node_is_searched_if_an_address_is_known(
     port: Port, kvorum: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An option, a variable, and a program at the default port all have priority."""

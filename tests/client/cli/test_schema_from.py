@@ -39,19 +39,19 @@ def _program(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     sys.modules.pop("relay", None)
 
 
-def test_the_program_stops_before_it_connects(node: Any, kvorum: Run) -> None:
+def test_schema_is_extracted_before_the_program_connects(node: Any, kvorum: Run) -> None:
     """Without --strict, a dataclass lets unknown keys pass."""
     ran = kvorum("schema", "from", "relay:App", "--print")
     assert (ran.code, node.requests) == (0, [])
     assert "additionalProperties" not in json.loads(ran.out)["$defs"]["App0"]
 
 
-def test_a_model_that_comes_too_late(kvorum: Run) -> None:
+def test_model_created_too_late_is_explained(kvorum: Run) -> None:
     """The error says why the model is missing."""
     assert "is not defined before" in kvorum("schema", "from", "relay:Late", "--print").err
 
 
-def test_unknown_keys(kvorum: Run) -> None:
+def test_strict_schema_forbids_unknown_keys(kvorum: Run) -> None:
     """--strict closes each model, but no dict."""
     models = json.loads(kvorum("schema", "from", "relay:App", "--print", "--strict").out)["$defs"]
     assert [one["additionalProperties"] for one in models.values()] == [False, False]

@@ -52,7 +52,9 @@ def sent(monkeypatch: pytest.MonkeyPatch) -> list[bytes]:
     return pieces
 
 
-def test_save(sent: list[bytes], tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_save_writes_the_archive_to_a_private_file(
+    sent: list[bytes], tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     """The file is what the node sent, in place of an older one, and nobody but its owner may read
     it, whatever the umask is.
     """
@@ -69,7 +71,7 @@ def test_save(sent: list[bytes], tmp_path: Path, capsys: pytest.CaptureFixture[s
     assert "saved: 1 keys at index 9" in capsys.readouterr().err
 
 
-def test_a_server_that_ignores_the_format(
+def test_save_warns_if_the_server_ignores_the_format(
     sent: list[bytes], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """The file is saved, with a warning unless Consul's format was asked for."""
@@ -79,7 +81,7 @@ def test_a_server_that_ignores_the_format(
         assert ("without history and deadlines" in capsys.readouterr().err) == warns
 
 
-def test_an_archive_with_a_history(
+def test_restoring_a_history_warns_of_purged_values(
     sent: list[bytes], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Its tables are shown, and a restore warns that purged values come back."""
@@ -107,7 +109,7 @@ def test_an_archive_with_a_history(
 
 
 @pytest.mark.parametrize("cut", [0, 10, 200])
-def test_save_that_breaks(
+def test_interrupted_save_keeps_the_old_file(
     sent: list[bytes], tmp_path: Path, capsys: pytest.CaptureFixture[str], cut: int
 ) -> None:
     """What did not come whole takes no name, and leaves what was there as it was."""
@@ -119,7 +121,7 @@ def test_save_that_breaks(
     assert [(one.name, one.read_bytes()) for one in tmp_path.iterdir()] == [("state.tgz", b"older")]
 
 
-def test_inspect(capsys: pytest.CaptureFixture[str]) -> None:
+def test_inspect_shows_contents_and_skipped_records(capsys: pytest.CaptureFixture[str]) -> None:
     """What a Consul's archive holds, and what of it a restore would pass over."""
     assert run(["snapshot", "inspect", str(REAL), "-o", "json"]) == 0
     found = json.loads(capsys.readouterr().out)
@@ -136,7 +138,9 @@ def test_inspect(capsys: pytest.CaptureFixture[str]) -> None:
     assert "leaves out: registrations" in told.err
 
 
-def test_an_acl_is_told_of(sent: list[bytes], capsys: pytest.CaptureFixture[str]) -> None:
+def test_inspect_shows_the_acl_of_an_archive(
+    sent: list[bytes], capsys: pytest.CaptureFixture[str]
+) -> None:
     """What an archive holds of an ACL, which tokens a restore would pass over, and that it would
     replace the ACL.
     """
@@ -157,7 +161,7 @@ def test_an_acl_is_told_of(sent: list[bytes], capsys: pytest.CaptureFixture[str]
     assert sent == []
 
 
-def test_what_was_left_out(
+def test_save_and_inspect_report_omitted_data(
     sent: list[bytes], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Saving tells of it, and so does the file from then on."""
@@ -172,7 +176,9 @@ def test_what_was_left_out(
     assert "left out when it was saved: 3 ACL tokens" in capsys.readouterr().err
 
 
-def test_restore(sent: list[bytes], tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_restore_sends_the_file_after_confirmation(
+    sent: list[bytes], tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     """It is sent as it is, after somebody said yes."""
     path = tmp_path / "state.tgz"
     path.write_bytes(archive())
@@ -187,7 +193,7 @@ def test_restore(sent: list[bytes], tmp_path: Path, capsys: pytest.CaptureFixtur
     assert "ignored: 3 registrations" in capsys.readouterr().err
 
 
-def test_restore_of_a_damaged_file(
+def test_damaged_file_is_refused_before_it_is_sent(
     sent: list[bytes], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """It is noticed before anything is sent."""
@@ -198,7 +204,7 @@ def test_restore_of_a_damaged_file(
     assert sent == []
 
 
-def test_a_node_that_refuses(
+def test_refusal_by_the_node_is_printed_with_its_outcome(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """The node's words, and an exit code of its own when nobody knows what happened."""

@@ -189,7 +189,7 @@ def test_an_alias_bomb_without_keys_is_refused(
 @pytest.mark.parametrize(
     ("name", "content"), [("a.yaml", "a: &a {}\nb: [{}]"), ("a.json", '{{"{}":[{}]}}')]
 )
-def test_what_is_repeated_is_limited(
+def test_expanded_size_of_a_file_is_limited(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str, content: str
 ) -> None:
     """A long value that many aliases stand for, or a long name above many values, does not fill the
@@ -201,14 +201,14 @@ def test_what_is_repeated_is_limited(
         read(tmp_path, name, content.format("x" * 1_000, repeated))
 
 
-def test_many_names_of_which_one_appears_twice(tmp_path: Path) -> None:
+def test_duplicate_among_many_names_is_found_quickly(tmp_path: Path) -> None:
     """The names of an object are counted once, not once for each of them."""
     names = ",".join(f'"{number}":1' for number in range(200_000))
     with pytest.raises(ImportInvalid, match="'z' appears twice in one object"):
         read(tmp_path, "a.json", f'{{{names},"z":1,"z":2}}')
 
 
-def test_merged_maps(tmp_path: Path) -> None:
+def test_own_keys_win_over_yaml_merge_keys(tmp_path: Path) -> None:
     """A map's own keys win over merged ones, whatever their order; of a list of maps the first one
     wins. A map merged into itself adds nothing.
     """
@@ -259,12 +259,12 @@ def test_a_missing_path_is_reported_as_missing(tmp_path: Path, form: str) -> Non
         (": b=c", "b=c"),
     ],
 )
-def test_env_values(tmp_path: Path, written: str, value: str) -> None:
+def test_env_values_support_quotes_and_escapes(tmp_path: Path, written: str, value: str) -> None:
     """A quoted value can span lines, and only known escapes lose their backslash."""
     assert read(tmp_path, ".env", f"A{written}\nZ=1") == {"A": value.encode(), "Z": b"1"}
 
 
-def test_a_mounted_volume_and_a_checkout(tmp_path: Path) -> None:
+def test_directory_import_follows_inner_links_and_reports_skips(tmp_path: Path) -> None:
     """Links inside the directory become keys. Every entry that is left out is named."""
     root = tmp_path / "root"
     for name in ("..d/level", "..d/sub/deep", ".git/config", ".hidden", "../secret"):

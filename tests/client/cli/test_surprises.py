@@ -45,7 +45,9 @@ def test_an_update_names_the_policies_that_it_takes_away(node: Any, kvorum: Run)
 
 
 @pytest.mark.parametrize("headers", [FILTERED, {}])
-def test_an_empty_export_keeps_the_backup(node: Any, kvorum: Run, headers: dict[str, str]) -> None:
+def test_empty_export_does_not_overwrite_a_file(
+    node: Any, kvorum: Run, headers: dict[str, str]
+) -> None:
     """This also holds for an older server, which does not report that it hides keys."""
     node.store("a", b"1")
     assert kvorum("kv", "export", "--to", "backup.json").code == 0
@@ -56,7 +58,7 @@ def test_an_empty_export_keeps_the_backup(node: Any, kvorum: Run, headers: dict[
     assert kvorum("kv", "export")[:2] == ((1, b"") if headers else (0, b"[]\n"))
 
 
-def test_partial_results_say_so(node: Any, kvorum: Run) -> None:
+def test_commands_warn_if_the_acl_hides_keys(node: Any, kvorum: Run) -> None:
     """An export and a listing warn. A deletion of only hidden keys fails."""
     node.store("app/a", b"1")
     assert "warning" not in kvorum("kv", "export").err

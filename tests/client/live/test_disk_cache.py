@@ -36,7 +36,7 @@ def test_older_keys_never_replace_newer_ones(tmp_path: Path) -> None:
     assert [one.stat().st_mode & 0o777 for one in (copy.path, copy.path.parent)] == [0o600, 0o700]
 
 
-def test_copies_do_not_collide(tmp_path: Path) -> None:
+def test_different_configurations_use_separate_files(tmp_path: Path) -> None:
     """Other addresses, prefixes and models see nothing. Another version may read, but not write."""
     copy_in(tmp_path).store(snapshot(5))
     assert DiskCache(tmp_path, ["http://b:1"], ["shop/"], ("App", "1")).load() == []
@@ -56,7 +56,7 @@ def test_the_newest_revision_of_the_last_cluster_comes_first(tmp_path: Path) -> 
     assert copy_in(tmp_path).load() == [snapshot(14), snapshot(10), snapshot(99, "replaced")]
 
 
-def test_only_another_value_puts_off_the_write(
+def test_only_a_changed_value_postpones_the_write(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A revision with an equal value takes over the write that waits."""
@@ -85,9 +85,7 @@ def test_a_bad_file_is_ignored(tmp_path: Path) -> None:
         assert copy.load() == [snapshot(4)]
 
 
-def test_a_directory_that_cannot_be_written(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_unwritable_directory_warns_once(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     """There is one warning, and no error."""
     (tmp_path / "file").touch()
     copy = copy_in(tmp_path / "file" / "below")
@@ -133,7 +131,7 @@ finally:
 
 
 @pytest.mark.slow
-def test_processes_that_are_killed_leave_a_whole_copy(tmp_path: Path) -> None:
+def test_killed_writers_leave_a_valid_file(tmp_path: Path) -> None:
     """Eight processes share a copy, and are killed at random. Each read finds one whole revision,
     and never an older one (apollo#4727).
     """
@@ -143,7 +141,7 @@ def test_processes_that_are_killed_leave_a_whole_copy(tmp_path: Path) -> None:
     assert len(list(tmp_path.iterdir())) <= 3
 
 
-def test_proven_settings_remove_the_copies_of_ended_versions(
+def test_files_of_ended_versions_are_removed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A version keeps its copy while it runs, or if it has newer keys."""

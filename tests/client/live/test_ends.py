@@ -91,7 +91,7 @@ def test_sigterm_ends_a_program_that_waits_outside_of_python(
 
 
 @pytest.mark.parametrize(("before", "after"), [(HANDLER, ""), ("", HANDLER)])
-def test_a_program_that_drains_leaves_at_sigterm(
+def test_draining_program_signs_off_at_sigterm(
     node: TrialNode, start: Start, before: str, after: str
 ) -> None:
     """Its own handler runs, it still follows the keys, and its later failure is no crash."""
@@ -108,7 +108,7 @@ def test_signals_are_not_written_to_a_descriptor_that_a_daemon_would_reuse(start
     assert int(program.communicate(timeout=PATIENCE_SECONDS)[0]) > 500
 
 
-def test_a_child_ends_without_its_parent(node: TrialNode, start: Start) -> None:
+def test_forked_child_reports_its_own_end(node: TrialNode, start: Start) -> None:
     """A crash is reported even at once. A SIGTERM right after the fork ends only the child."""
     stopped = CHILD.format("until(3)") + "child.terminate(); child.join(); print(child.exitcode)"
     program = start(CHILD.format("1 / 0") + stopped)

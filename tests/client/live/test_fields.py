@@ -173,7 +173,7 @@ INVALID = [
 
 
 @pytest.mark.parametrize(("hint", "given", "expected"), VALID, ids=lambda one: repr(one)[:30])
-def test_valid_keys(hint: Any, given: Any, expected: Any) -> None:
+def test_dataclass_and_pydantic_parse_values_alike(hint: Any, given: Any, expected: Any) -> None:
     """Both kinds of models read the same value, of the same type."""
     for model in models(hint):
         found = model.parse(as_keys(given)).x
@@ -181,7 +181,7 @@ def test_valid_keys(hint: Any, given: Any, expected: Any) -> None:
 
 
 @pytest.mark.parametrize(("hint", "given", "reason"), INVALID, ids=lambda one: repr(one)[:30])
-def test_invalid_keys(hint: Any, given: Any, reason: str) -> None:
+def test_invalid_value_error_names_key_and_rule_only(hint: Any, given: Any, reason: str) -> None:
     """Both kinds of models name the same key and rule, and never the value."""
     assert [refusal(model, as_keys(given)) for model in models(hint)] == [reason, reason]
 
@@ -219,7 +219,7 @@ FILES = {
 
 
 @pytest.mark.parametrize("name", FILES)
-def test_what_an_import_writes(name: str, tmp_path: Path) -> None:
+def test_imported_keys_give_the_values_of_the_file(name: str, tmp_path: Path) -> None:
     """The keys of ``kvorum kv import`` give the values of the file."""
     (tmp_path / name).write_text(FILES[name])
     keys = {one.key: one.read() for one in open_source(tmp_path / name, "auto", bytes).records}
@@ -258,7 +258,7 @@ class Checked:
         raise ValueError(f"{self.mode} is unknown")
 
 
-def test_messages_of_the_application() -> None:
+def test_only_literal_validation_messages_are_shown() -> None:
     """A literal message is shown. A computed one is replaced by its place in the code."""
     first, second, third = (
         refusal(Model(Checked), {"mode": mode.encode()}) for mode in ("a", "b", SECRET)
@@ -294,7 +294,7 @@ class Strict(BaseModel):
         raise (KeyError if value.endswith("!") else ValueError)(value)
 
 
-def test_aliases_and_secrets_of_pydantic() -> None:
+def test_pydantic_aliases_and_secrets_are_read() -> None:
     """Each name of a field is read, also by a model that is strict and forbids other fields."""
     keys = as_keys({"pool_size": "8", "PORT": "2", "password": "123", "home": "/a", "typo": ""})
     found = Model(Strict).parse(keys)
@@ -315,12 +315,12 @@ def test_aliases_and_secrets_of_pydantic() -> None:
         ("word", SECRET + "!", "the application refused it: KeyError in _word, test_fields.py"),
     ],
 )
-def test_rules_of_pydantic(key: str, value: str, reason: str) -> None:
+def test_pydantic_errors_omit_the_value(key: str, value: str, reason: str) -> None:
     """Constraints and validators are worded without the value."""
     assert refusal(Model(Strict), {key: value.encode()}).startswith(reason)
 
 
-def test_a_model_that_cannot_be_used() -> None:
+def test_unsupported_model_is_refused_by_name() -> None:
     """The error names the class or the field."""
     with pytest.raises(TypeError, match="must be a dataclass or a class of pydantic, not dict"):
         Model(dict)
@@ -371,7 +371,7 @@ def test_an_unknown_key_gets_a_hint() -> None:
         assert (model.hint("x.host"), model.hint("colour")) == (" (did you mean x/host?)", "")
 
 
-def test_an_error_of_a_library_names_the_own_line() -> None:
+def test_library_error_names_the_applications_line() -> None:
     """The library's line would not say which call has failed."""
 
     @dataclass

@@ -75,7 +75,7 @@ def shop(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> Iterator[Shop]:
     assert SECRET not in json.dumps(made.node.reports)
 
 
-def test_a_withdrawn_candidate(shop: Shop) -> None:
+def test_withdrawn_candidate_restores_the_stored_settings(shop: Shop) -> None:
     """Callbacks run in one thread, and reports keep describing the stored keys."""
     settings, threads = shop.start(), set()
     settings.on_change(lambda _old, _new: threads.add(threading.get_ident()))
@@ -92,7 +92,7 @@ def test_a_withdrawn_candidate(shop: Shop) -> None:
 
 
 @pytest.mark.parametrize("is_stream_late", [False, True])
-def test_a_successful_rollout_is_one_change(shop: Shop, is_stream_late: bool) -> None:
+def test_successful_rollout_calls_back_once(shop: Shop, is_stream_late: bool) -> None:
     """The old values never return, even if the receipt is faster than the event of the write."""
     settings = shop.start()
     shop.try_out(pool_size=2)
@@ -111,7 +111,7 @@ def test_the_notice_of_a_rollout_causes_a_report(shop: Shop) -> None:
     wait_until(lambda: settings.current.pool_size == 3, "the candidate is in force")
 
 
-def test_rejected_candidates(shop: Shop) -> None:
+def test_rejected_candidate_is_tried_only_once(shop: Shop) -> None:
     """The model or a callback can reject a candidate. It is tried only once."""
     settings = shop.start()
     settings.on_change(lambda _old, new: new.pool_size == 2 and int(new.label))
@@ -124,7 +124,7 @@ def test_rejected_candidates(shop: Shop) -> None:
     assert (shop.calls, settings.source) == ([(1, 2), (2, 1), (1, 3)], "cluster")
 
 
-def test_stored_changes_lie_under_the_candidate(shop: Shop) -> None:
+def test_candidate_overrides_later_stored_changes(shop: Shop) -> None:
     """A candidate can also repair stored keys. Their rejection is still reported."""
     settings = shop.start()
     shop.try_out(pool_size=2)
@@ -138,7 +138,7 @@ def test_stored_changes_lie_under_the_candidate(shop: Shop) -> None:
     assert settings.current == App(pool_size=3, label="new")
 
 
-def test_no_callback_can_keep_a_candidate(shop: Shop) -> None:
+def test_failing_callback_cannot_block_a_withdrawal(shop: Shop) -> None:
     """All callbacks learn of the return, even if one of them raises."""
     settings, later = shop.start(), []
     settings.on_change(lambda old, new: old.pool_size == 2 and int(new.label))
@@ -148,7 +148,7 @@ def test_no_callback_can_keep_a_candidate(shop: Shop) -> None:
     assert (settings.current.pool_size, later) == (1, [2, 1])
 
 
-def test_a_bad_write_that_the_candidate_has_hidden(shop: Shop) -> None:
+def test_bad_stored_value_is_rejected_after_the_trial(shop: Shop) -> None:
     """A callback can still reject it when the trial ends."""
     settings = shop.start()
     settings.on_change(lambda _old, new: new.pool_size == 3 and int(new.label))
@@ -171,7 +171,7 @@ def test_old_and_broken_receipts_change_nothing(shop: Shop, receipt: dict[str, A
 
 
 @pytest.mark.parametrize("refused", ["/", "/v1/clients", "/v1/settings"])
-def test_a_process_returns_by_itself(shop: Shop, refused: str) -> None:
+def test_process_drops_an_expired_candidate_by_itself(shop: Shop, refused: str) -> None:
     """It needs neither a receipt nor a read."""
     settings = shop.start(trial_seconds=0.5)
 
@@ -184,7 +184,7 @@ def test_a_process_returns_by_itself(shop: Shop, refused: str) -> None:
     wait_until(lambda: shop.calls[:2] == [(1, 2), (2, 1)], "the stored keys have returned")
 
 
-def test_a_candidate_never_enters_the_copy(shop: Shop) -> None:
+def test_candidate_is_never_cached_on_disk(shop: Shop) -> None:
     """Nor do stored keys that have not run, because a candidate hides them."""
 
     def copied() -> str:
@@ -222,7 +222,9 @@ def explain() -> None:
         (lambda: asyncio.sleep(0), "the health check returned an awaitable"),
     ],
 )
-def test_what_fails(shop: Shop, check: Callable[[], object], problem: str) -> None:
+def test_failed_health_check_is_reported_without_values(
+    shop: Shop, check: Callable[[], object], problem: str
+) -> None:
     """The report says why, without a value."""
     shop.start(check)
     found = shop.node.reported(lambda one: one["Check"]["Problem"].startswith(problem))["Check"]
@@ -240,7 +242,7 @@ def test_a_check_must_be_a_plain_function(shop: Shop) -> None:
             shop.start(wrong)  # type: ignore[arg-type]  # wrong on purpose
 
 
-def test_three_failures_in_a_row_count(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_three_failed_checks_in_a_row_mean_unhealthy(monkeypatch: pytest.MonkeyPatch) -> None:
     """A success begins the count again. An undefined variable does not count at the start."""
     results = [None, False, False, True, False, *[NameError] * 4, False, False]
     monkeypatch.setattr("kvorum.live.health._UNDEFINED_SECONDS", 3600)
@@ -267,7 +269,7 @@ def _verdicts(results: list[Any]) -> list[bool]:
     return verdicts
 
 
-def test_a_check_that_hangs(shop: Shop) -> None:
+def test_hanging_health_check_counts_as_failing(shop: Shop) -> None:
     """It counts as failing, and is not called again until it returns."""
     release, calls = threading.Event(), []
     shop.start(lambda: calls.append(threading.get_ident()) or release.wait(PATIENCE_SECONDS))
@@ -281,7 +283,7 @@ def test_a_check_that_hangs(shop: Shop) -> None:
     assert len(set(calls)) == 1
 
 
-def test_a_failure_clears_during_a_trial(shop: Shop) -> None:
+def test_recovery_during_a_trial_is_reported(shop: Shop) -> None:
     """The cluster must see the recovery, because one failure may be chance."""
     works = threading.Event()
     shop.start(works.is_set)
@@ -294,7 +296,7 @@ def test_a_failure_clears_during_a_trial(shop: Shop) -> None:
     assert not shop.passed()["Failing"]
 
 
-def test_a_rollout_gets_a_check_before_the_period_ends(shop: Shop) -> None:
+def test_rollout_triggers_an_early_health_check(shop: Shop) -> None:
     """A recycled worker does not live long. The failures of such early checks don't count."""
     results = [False] * 5
     shop.start(lambda: not results or results.pop(), check_seconds=3600)
@@ -316,7 +318,7 @@ def test_a_callback_that_hangs_makes_the_process_unhealthy(shop: Shop, healthy: 
     shop.node.reported(lambda one: not ("Trial" in one or one.get("Check", {}).get("Failing")))
 
 
-def test_a_late_callback_catches_up(shop: Shop) -> None:
+def test_callback_registered_late_gets_missed_changes(shop: Shop) -> None:
     """It can still reject a candidate, and also learns of a change that was taken back."""
     settings, seen = shop.start(), []
     shop.try_out(pool_size=2)
@@ -339,7 +341,7 @@ def test_a_job_outside_of_rollouts_ignores_a_candidate(shop: Shop) -> None:
     assert re.fullmatch(r".+@.+:shop App-\w{6}/eu", f"{report['Name']} {report['Group']}")
 
 
-def test_only_a_later_check_speaks_for_a_candidate(shop: Shop) -> None:
+def test_check_begun_before_the_candidate_does_not_count(shop: Shop) -> None:
     """A check that began with the old settings proves nothing."""
     begun, results = [], SimpleQueue[bool]()
     shop.start(lambda: begun.append(1) or results.get(timeout=PATIENCE_SECONDS))
@@ -353,7 +355,7 @@ def test_only_a_later_check_speaks_for_a_candidate(shop: Shop) -> None:
     shop.passed()
 
 
-def test_the_start_period(shop: Shop) -> None:
+def test_failures_in_the_start_period_count_only_after_a_success(shop: Shop) -> None:
     """Within it, failures count only after the first success."""
     works, calls = threading.Event(), []
     shop.start(lambda: calls.append(1) or works.is_set(), start_period_seconds=3600)
@@ -381,7 +383,7 @@ sys.exit(pid and os.waitpid(pid, 0)[1])
 
 
 @pytest.mark.parametrize("prelude", ["", "from gevent import monkey; monkey.patch_all()"])
-def test_the_child_of_a_fork(shop: Shop, prelude: str) -> None:
+def test_forked_child_inherits_the_candidate_and_checks_itself(shop: Shop, prelude: str) -> None:
     """It inherits the candidate, checks its own health, and leaves the trial like its parent."""
 
     def both(matches: Callable[[Report], object]) -> None:

@@ -149,7 +149,7 @@ def token(**fields: Any) -> Token:
     return made(Token(ACCESSOR, secret_hash("s"), "s", **fields))
 
 
-def test_nothing_without_an_acl(make_node: Callable[..., Node]) -> None:
+def test_nothing_is_written_while_the_acl_is_off(make_node: Callable[..., Node]) -> None:
     """Where the ACL is off the maintenance waits and writes nothing, builtin records neither."""
     node = make_node()
 
@@ -164,7 +164,7 @@ def test_nothing_without_an_acl(make_node: Callable[..., Node]) -> None:
     assert (node.proposed, node.acl().last_index, node.told) == ([], 0, [])
 
 
-def test_what_is_builtin(make_node: Callable[..., Node]) -> None:
+def test_first_leader_writes_the_builtin_policy_and_token(make_node: Callable[..., Node]) -> None:
     """The first leader writes the policy of management and nobody's token, once; that is no
     bootstrap.
     """
@@ -177,7 +177,9 @@ def test_what_is_builtin(make_node: Callable[..., Node]) -> None:
 
 
 @pytest.mark.parametrize(("secrets", "kept"), [("shown", INITIAL), ("hashed", "")])
-def test_the_token_of_the_settings(make_node: Callable[..., Node], secrets: str, kept: str) -> None:
+def test_token_from_the_settings_is_created_as_a_management_token(
+    make_node: Callable[..., Node], secrets: str, kept: str
+) -> None:
     """It may do everything, counts for the bootstrap, comes back when it is deleted, and its secret
     is kept only where secrets are.
     """
@@ -198,7 +200,9 @@ def test_the_token_of_the_settings(make_node: Callable[..., Node], secrets: str,
 @pytest.mark.parametrize(
     "expiry", [{"lifetime_ns": 90 * SECOND_NS}, {"expires_ns": 1_090 * SECOND_NS}]
 )
-def test_a_token_ends_in_its_time(make_node: Callable[..., Node], expiry: dict[str, int]) -> None:
+def test_leader_deletes_a_token_when_it_expires(
+    make_node: Callable[..., Node], expiry: dict[str, int]
+) -> None:
     """Not a nanosecond before; then the leader proposes that it is forgotten, once, and the others
     stay.
     """
@@ -234,7 +238,7 @@ def test_followers_propose_nothing(make_node: Callable[..., Node]) -> None:
     assert MANAGEMENT_ID in node.acl().policies
 
 
-def test_a_failed_proposal_ends_nothing(make_node: Callable[..., Node]) -> None:
+def test_a_failed_proposal_is_retried(make_node: Callable[..., Node]) -> None:
     """It is tried again with the next pass."""
     node = make_node(enabled="true")
     node.failing = 3
@@ -243,7 +247,9 @@ def test_a_failed_proposal_ends_nothing(make_node: Callable[..., Node]) -> None:
 
 
 @pytest.mark.parametrize("leads", [True, False])
-def test_not_ready_before_the_acl_is_there(make_node: Callable[..., Node], leads: bool) -> None:
+def test_node_is_not_ready_until_the_builtin_acl_records_exist(
+    make_node: Callable[..., Node], leads: bool
+) -> None:
     """A node says that it waits until its own state holds what is builtin and the token of the
     settings: before, every client is refused.
     """
@@ -273,7 +279,9 @@ def test_no_follower_waits_for_a_leader_with_other_settings(make_node: Callable[
     assert (node.told, node.proposed) == ([acl_maintenance.WAITING, ""], [])
 
 
-def test_ready_at_once_with_an_acl_from_before(make_node: Callable[..., Node]) -> None:
+def test_node_is_ready_at_once_if_its_state_has_the_acl_records(
+    make_node: Callable[..., Node],
+) -> None:
     """At a start over a state that has all of it nobody waits, not even where tokens are to be
     forgotten.
     """

@@ -90,7 +90,7 @@ def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Node]:
     made.machine.close()
 
 
-def test_one_member_is_enough(node: Node) -> None:
+def test_acl_is_on_if_any_member_has_it_on(node: Node) -> None:
     """Access control is on for all if it is on for any."""
     node.others["n3"] = True
     node.run()
@@ -98,7 +98,7 @@ def test_one_member_is_enough(node: Node) -> None:
     assert node.told[-1] == node.switch.now == Switch(enabled=True, denies=False)
 
 
-def test_all_must_say_that_it_is_off(node: Node) -> None:
+def test_acl_is_off_only_if_all_members_say_so(node: Node) -> None:
     """A silent member could have it on."""
     node.others["n3"] = None
     node.run()
@@ -110,7 +110,7 @@ def test_all_must_say_that_it_is_off(node: Node) -> None:
     assert not node.switch.enabled
 
 
-def test_a_follower_trusts_the_others(node: Node) -> None:
+def test_new_follower_takes_the_acl_mode_from_the_others(node: Node) -> None:
     """So a node that has just joined is not open until it has the state."""
     node.leads = False
     node.others["n2"] = True
@@ -118,7 +118,9 @@ def test_a_follower_trusts_the_others(node: Node) -> None:
     assert (node.proposed, node.switch.enabled) == ([], True)
 
 
-def test_the_cluster_decides(node: Node, caplog: pytest.LogCaptureFixture) -> None:
+def test_acl_mode_of_the_cluster_overrides_the_nodes_setting(
+    node: Node, caplog: pytest.LogCaptureFixture
+) -> None:
     """The setting of the node has no effect, and the log says so. A late first switch changes
     nothing.
     """

@@ -37,7 +37,7 @@ def streaming(monkeypatch: pytest.MonkeyPatch) -> ApplyBatching:
     return batching
 
 
-def test_only_a_stream_is_gathered() -> None:
+def test_only_a_steady_stream_of_writes_is_batched() -> None:
     """The first writes, and the writes after a pause, have the usual delay."""
     times: Iterator[float] = iter([5.0, 5.01, 6.0])
     batching = ApplyBatching(lambda: next(times))
@@ -59,7 +59,7 @@ def test_only_a_stream_is_gathered() -> None:
         PUT._replace(data=PUT.data[:-3]),
     ],
 )
-def test_only_plain_puts_are_gathered(streaming: ApplyBatching, other: Entry) -> None:
+def test_only_plain_puts_are_batched(streaming: ApplyBatching, other: Entry) -> None:
     """Other entries have the usual delay, and no delay while any blocking query waits."""
     assert streaming.delay([PUT, entry(Permitted(1, KvPut(b"k", b"v")))], USUAL) == NEVER
     assert streaming.delay([PUT, other, PUT], USUAL) == USUAL
@@ -82,7 +82,7 @@ def test_only_plain_puts_are_gathered(streaming: ApplyBatching, other: Entry) ->
         (b"zz", None, NEVER),
     ],
 )
-def test_watched_keys_do_not_wait(
+def test_writes_of_watched_keys_are_applied_without_delay(
     streaming: ApplyBatching, first: bytes, end: bytes | None, delay: float
 ) -> None:
     """A key is urgent until the last worker stops watching it."""
@@ -102,7 +102,7 @@ def test_a_transaction_of_puts_counts_as_puts(streaming: ApplyBatching) -> None:
     assert streaming.delay([puts], USUAL) == 0
 
 
-def test_many_prefixes_end_gathering(streaming: ApplyBatching) -> None:
+def test_batching_stops_if_many_prefixes_are_watched(streaming: ApplyBatching) -> None:
     """No query gets a change later than without gathering."""
     for number in range(RANGES_MAX + 1):
         streaming.note("worker", Interest(b"%d" % number, b"%d~" % number, on=True))
@@ -120,7 +120,9 @@ def gather(node: Node, batching: ApplyBatching, applied: list[Entry]) -> Backlog
 
 
 @pytest.mark.parametrize("message", [Subscribe(1, on=True), Interest(b"a/b", b"a/c", on=True)])
-def test_a_new_query_gets_the_gathered_entries(streaming: ApplyBatching, message: Any) -> None:
+def test_a_new_blocking_query_applies_the_batched_entries(
+    streaming: ApplyBatching, message: Any
+) -> None:
     """A ``?stale`` blocking query has no barrier that would apply them."""
 
     async def scenario(node: Node) -> None:
@@ -132,7 +134,7 @@ def test_a_new_query_gets_the_gathered_entries(streaming: ApplyBatching, message
     run(scenario)
 
 
-def test_gathered_entries_count_for_max_stale(streaming: ApplyBatching) -> None:
+def test_unapplied_entries_count_towards_max_stale(streaming: ApplyBatching) -> None:
     """A follower reports an earlier contact with the leader while entries wait."""
 
     async def scenario(node: Node) -> None:

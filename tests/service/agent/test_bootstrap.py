@@ -98,7 +98,7 @@ async def rounds(count: int = 50) -> None:
 @pytest.mark.parametrize(
     "order", [("n1", "n2", "n3"), ("n3", "n2", "n1"), ("n2", "n3", "n1"), ("n3", "n1", "n2")]
 )
-def test_any_order_of_start(order: tuple[str, ...]) -> None:
+def test_cluster_forms_in_any_start_order(order: tuple[str, ...]) -> None:
     """In whatever order the members start: nobody forms before the last is there, and all end with
     the same record.
     """
@@ -127,13 +127,13 @@ def test_a_cluster_of_one_forms_at_once() -> None:
     assert network.asked == []
 
 
-def test_every_formation_has_an_id_of_its_own() -> None:
+def test_each_new_cluster_gets_a_random_id() -> None:
     """Ids are random: two clusters of the same names are not mistaken for one another."""
     ids = {run(join(Network().start("n1", members=MEMBERS[:1]))).cluster_id for _ in range(5)}
     assert len(ids) == 5
 
 
-def test_one_is_missing(caplog: pytest.LogCaptureFixture) -> None:
+def test_no_cluster_forms_while_a_member_is_missing(caplog: pytest.LogCaptureFixture) -> None:
     """While a member is missing nobody forms, and everybody says whom they wait for, in the log not
     with every round.
     """
@@ -154,7 +154,7 @@ def test_one_is_missing(caplog: pytest.LogCaptureFixture) -> None:
     assert 2 <= caplog.text.count("waiting for n3") <= 10
 
 
-def test_a_late_member_takes_the_record_over() -> None:
+def test_late_member_learns_the_formed_cluster_from_others() -> None:
     """A member that was formed with, but had not learned of it, learns it from anybody who knows,
     whoever wrote it.
     """
@@ -168,7 +168,9 @@ def test_a_late_member_takes_the_record_over() -> None:
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_a_wiped_member_is_outside(name: str, caplog: pytest.LogCaptureFixture) -> None:
+def test_wiped_member_neither_rejoins_nor_forms_a_new_cluster(
+    name: str, caplog: pytest.LogCaptureFixture
+) -> None:
     """A member that came back empty neither joins as its old self nor forms another cluster; it
     learns whom to ask, and says so.
     """
@@ -184,7 +186,7 @@ def test_a_wiped_member_is_outside(name: str, caplog: pytest.LogCaptureFixture) 
     )
 
 
-def test_a_stranger_is_outside() -> None:
+def test_node_missing_from_the_formed_cluster_is_no_member() -> None:
     """A node that the cluster was formed without, and one that meets only a node that was added
     later, stand outside.
     """
@@ -207,7 +209,7 @@ def test_a_node_that_has_found_the_cluster_may_be_added() -> None:
     check_empty(node.hello(), by_operator, "c1", moved.configuration())
 
 
-def test_one_formed_member_forbids_another_formation() -> None:
+def test_no_second_cluster_forms_while_a_member_is_in_one() -> None:
     """While any member belongs to a cluster, the first of the names forms no second one, though the
     others are empty.
     """
@@ -230,7 +232,7 @@ def test_one_formed_member_forbids_another_formation() -> None:
         (hello("n3"), r"n2:8300 was expected to be 'n2', but is node 'n3'"),
     ],
 )
-def test_disagreement_ends_the_start(body: bytes, text: str) -> None:
+def test_conflicting_member_lists_fail_the_start(body: bytes, text: str) -> None:
     """Another list of members, or another node at an address: a clear error that names it, and no
     cluster.
     """
@@ -269,7 +271,7 @@ UNREADABLE = "n2:8300 has sent a response that this version can't read"
         ),
     ],
 )
-def test_garbage_is_warned_of_and_asked_again(
+def test_invalid_peer_response_is_logged_and_retried(
     body: bytes, text: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Whatever answers nonsense at a member's address is named in one warning; once the member
@@ -339,7 +341,7 @@ def test_a_tls_error_is_named(attribute: str, value: str, text: str) -> None:
     assert text in run(scenario()).partition("to form the cluster (n2: ")[2]
 
 
-def test_what_a_node_tells() -> None:
+def test_node_reports_its_identity_before_and_after_forming() -> None:
     """Before and after it belongs to a cluster a node tells who it is; the order in which its
     members were given does not matter.
     """

@@ -149,7 +149,7 @@ def _no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(bootstrap, "PAUSE_SECONDS", 0)
 
 
-def test_all_members_end_with_the_same_record() -> None:
+def test_all_members_agree_on_one_cluster_despite_faults() -> None:
     """Whatever is late, lost or crashes: as soon as it is calm every member keeps the same record,
     and nobody ever kept another.
     """

@@ -36,7 +36,7 @@ async def until(condition: Callable[[], bool]) -> None:
             await asyncio.sleep(0.01)
 
 
-def test_new_files_are_used(
+def test_renewed_certificate_files_are_loaded_if_valid(
     directory: Path,
     monkeypatch: pytest.MonkeyPatch,
     caplog: pytest.LogCaptureFixture,
@@ -74,7 +74,7 @@ def test_new_files_are_used(
         ({"node_id": "joining"}, True),
     ],
 )
-def test_an_id_belongs_to_one_name(
+def test_peer_id_must_match_the_name_in_its_certificate(
     directory: Path, situation: dict[str, Any], accepts_unknown: bool
 ) -> None:
     """A node accepts an unknown id only if its list of members may be outdated."""
@@ -90,7 +90,7 @@ def test_an_id_belongs_to_one_name(
     assert not may_send((), "new")
 
 
-def test_without_tls(tmp_path: Path) -> None:
+def test_cluster_without_tls_needs_no_certificates(tmp_path: Path) -> None:
     """An open cluster needs no certificates."""
     assert Certificates(settings(tmp_path, peer_tls="off")).security is None
 

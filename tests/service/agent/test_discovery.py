@@ -109,7 +109,7 @@ def world(monkeypatch: pytest.MonkeyPatch) -> World:
 
 
 @pytest.mark.parametrize("seed", [f"{ALIAS}:1", "new-b:1"])
-def test_all_members_move(world: World, seed: str) -> None:
+def test_members_find_each_other_after_all_addresses_change(world: World, seed: str) -> None:
     """A shared host name is enough to find all members, and so is the address of one member."""
     world.at.clear()
     for name in "abc":
@@ -137,7 +137,7 @@ def test_old_addresses_do_not_delay_the_search(world: World) -> None:
 
 
 @pytest.mark.parametrize("name", ["a", "b"])
-def test_a_wrong_setting_cuts_no_member_off(world: World, name: str) -> None:
+def test_unreachable_advertised_address_is_not_used(world: World, name: str) -> None:
     """An advertised address is reported, but not used, if the member does not respond there."""
     world.start(name, f"{name}:1", advertised="c:1")
     assert world.settle() == ["a:1", "b:1", "c:1"]
@@ -156,7 +156,7 @@ def test_a_copy_of_a_running_member_is_not_used(world: World) -> None:
     assert world.settle() == ["a:1", "copy:1", "c:1"]
 
 
-def test_an_unreachable_member_is_named(world: World, caplog: pytest.LogCaptureFixture) -> None:
+def test_unreachable_member_is_logged_once(world: World, caplog: pytest.LogCaptureFixture) -> None:
     """The warning is logged once. A member with an earlier version counts as reachable."""
     caplog.set_level(logging.INFO, "service.agent.membership.discovery")
     del world.at["b:1"], world.at["c:1"]
@@ -194,7 +194,9 @@ def refused_certificate() -> OSError:
         (refused_certificate(), "not yet valid; check clocks"),
     ],
 )
-def test_the_warning_has_the_cause(world: World, error: OSError, cause: str) -> None:
+def test_unreachable_member_warning_gives_the_cause(
+    world: World, error: OSError, cause: str
+) -> None:
     """An operator can tell a firewall from a refused certificate."""
     world.errors["b:1"], world.delay_seconds = error, SILENT_SECONDS
     world.settle()
@@ -202,7 +204,9 @@ def test_the_warning_has_the_cause(world: World, error: OSError, cause: str) -> 
     assert cause in warning
 
 
-def test_a_refusal_is_quoted(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_warning_quotes_the_reason_of_a_members_refusal(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The warning repeats the member's reason, without characters that could split a header."""
 
     async def refuse(_body: bytes) -> tuple[int, bytes]:
@@ -214,7 +218,7 @@ def test_a_refusal_is_quoted(world: World, monkeypatch: pytest.MonkeyPatch) -> N
     assert world.at["a:1"].warnings[0].endswith("(it reports: another??cluster)")
 
 
-def test_a_wrong_clock_is_named(world: World) -> None:
+def test_clock_difference_is_reported_on_both_sides(world: World) -> None:
     """Both sides report the difference, in a text that stays the same while the clock drifts. Slow
     responses cause no warning.
     """
@@ -238,7 +242,7 @@ def test_a_wrong_clock_is_named(world: World) -> None:
         (Announcement("c1", "b", "p" * BODY_BYTES_MAX, "x:1"), "b", 400),
     ],
 )
-def test_refused_announcements(
+def test_only_a_member_itself_can_announce_its_address(
     world: World, announcement: Announcement, sender: str, status: int
 ) -> None:
     """Only a member itself can announce its address."""
@@ -248,7 +252,7 @@ def test_refused_announcements(
     assert discovery.warnings == []
 
 
-def test_a_clock_must_be_known_to_agree_with_a_majority(
+def test_clock_is_trusted_only_if_it_agrees_with_a_majority(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """One wrong clock does not affect the others. A jump counts before the next announcement."""

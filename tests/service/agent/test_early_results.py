@@ -205,7 +205,7 @@ def written(index: int, data: bytes) -> Entry:
 
 @settings(max_examples=150, deadline=None, derandomize=True, print_blob=True)
 @given(log=logs, step=st.sampled_from([1, 3, 30]))
-def test_what_is_told_is_what_happens(log: list[Command | None], step: int) -> None:
+def test_predicted_result_equals_the_applied_result(log: list[Command | None], step: int) -> None:
     """Whenever a result is told, the machine gives the same but for the key's ModifyIndex, however
     many entries it applies at once.
     """
@@ -248,7 +248,7 @@ may be.
 
 @settings(max_examples=150, deadline=None, derandomize=True, print_blob=True)
 @given(writes=st.lists(raw_writes, min_size=1, max_size=12), permitted=st.booleans())
-def test_what_is_told_before_it_is_applied_can_not_fail(
+def test_command_with_a_predicted_result_never_fails(
     writes: list[tuple[Any, ...]], permitted: bool
 ) -> None:
     """Whatever bytes are proposed as a plain write: a leader refuses them, or they succeed on every
@@ -276,7 +276,7 @@ def test_what_is_told_before_it_is_applied_can_not_fail(
 
 @settings(max_examples=150, deadline=None, derandomize=True, print_blob=True)
 @given(log=logs)
-def test_a_reader_is_asked_for_every_change_of_its_key(log: list[Command | None]) -> None:
+def test_read_waits_for_every_pending_change_of_its_key(log: list[Command | None]) -> None:
     """Whichever entry changes a key, makes it or removes it: from its commit on a reader of that
     key must have seen it.
     """
@@ -293,7 +293,7 @@ def test_a_reader_is_asked_for_every_change_of_its_key(log: list[Command | None]
         leader.close()
 
 
-def test_plain_writes_spare_the_readers_of_other_keys(tmp_path: Path) -> None:
+def test_plain_write_does_not_delay_reads_of_other_keys(tmp_path: Path) -> None:
     """A put or a deletion of one key is about that key alone, under a condition or not."""
     leader = Leader(tmp_path)
     a, b = place_of(b"a"), place_of(b"b")
@@ -312,7 +312,7 @@ def test_plain_writes_spare_the_readers_of_other_keys(tmp_path: Path) -> None:
     leader.close()
 
 
-def test_a_permission_counts_until_the_acl_changes(tmp_path: Path) -> None:
+def test_permitted_write_is_predicted_until_the_acl_changes(tmp_path: Path) -> None:
     """What was permitted by the ACL as it is succeeds; behind a change of it only the machine can
     tell, until it has looked at the ACL again.
     """
@@ -368,7 +368,7 @@ PUT = codec.encode(KvPut(b"a", b"1"))
         "a new term",
     ],
 )
-def test_what_is_no_command_is_not_judged(entry: Entry) -> None:
+def test_invalid_command_gets_no_predicted_result(entry: Entry) -> None:
     """Nothing is told of it, and every reader must have seen it."""
     page = LeasePage()
     assert EarlyResults(page, lambda: (0, 0), lambda: (0, 0))([entry]) == [None]
@@ -379,7 +379,7 @@ def test_what_is_no_command_is_not_judged(entry: Entry) -> None:
     page.close()
 
 
-def test_predictions_after_a_restore(tmp_path: Path) -> None:
+def test_nothing_is_predicted_while_a_restore_is_pending(tmp_path: Path) -> None:
     """A write is not predicted before an earlier restore is applied, even if another leader has
     committed the restore. Afterwards, the prediction has the data index.
     """
@@ -404,7 +404,7 @@ checked = st.builds(commands.Checked, indexes, plain_puts)
     log=st.lists(st.one_of(plain_puts, permitted, bindings, checked), min_size=8, max_size=30),
     step=st.sampled_from([1, 3, 30]),
 )
-def test_no_success_is_told_of_a_stopped_put(log: list[Command], step: int) -> None:
+def test_put_refused_by_a_schema_is_not_predicted_to_succeed(log: list[Command], step: int) -> None:
     """Schemas come and go, also in the batch of the put."""
     with TemporaryDirectory(dir=MEMORY if MEMORY.is_dir() else None) as directory:
         leader = Leader(Path(directory))
@@ -415,7 +415,7 @@ def test_no_success_is_told_of_a_stopped_put(log: list[Command], step: int) -> N
         leader.close()
 
 
-def test_predictions_beside_a_schema(tmp_path: Path) -> None:
+def test_puts_outside_a_schemas_prefix_are_predicted(tmp_path: Path) -> None:
     """Once the schema is applied, puts outside its prefix are predicted again."""
     leader, inside, outside = Leader(tmp_path), KvPut(b"a/b", b"1"), KvPut(b"ab", b"1")
     leader.commit([commands.RaiseLevel(FEATURE_LEVEL)])
@@ -426,7 +426,7 @@ def test_predictions_beside_a_schema(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("kind", get_args(Command), ids=lambda kind: kind.__name__)
-def test_the_effects_of_every_command(tmp_path: Path, kind: type) -> None:
+def test_every_command_has_only_its_declared_effects(tmp_path: Path, kind: type) -> None:
     """Random commands of each class do only what ``effects`` says, and a put that follows in the
     same batch gets the predicted result.
     """

@@ -78,7 +78,7 @@ def _brisk(monkeypatch: pytest.MonkeyPatch) -> None:
         ("incomplete", 0, "not all states could be compared at index 40: n1: aa, n2: missed"),
     ],
 )
-def test_the_leader_has_all_states_compared(
+def test_leader_compares_all_states_after_a_failed_command(
     caplog: pytest.LogCaptureFixture, verdict: str, differences: int, text: str
 ) -> None:
     """It tries until it has an answer, and logs and counts it; each failure is looked at once."""
@@ -99,7 +99,7 @@ def test_the_leader_has_all_states_compared(
     }
 
 
-def test_a_follower_leaves_that_to_the_leader_until_it_leads() -> None:
+def test_follower_compares_states_only_once_it_leads() -> None:
     """It looks at its own file only; a new leader does what the one before it may not have done."""
 
     async def changes(node: Node) -> None:

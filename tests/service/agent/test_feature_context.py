@@ -103,7 +103,7 @@ def test_a_task_starts_when_the_node_begins_to_lead(leader: Leader) -> None:
     leader.run(scenario)
 
 
-def test_a_task_waits_for_its_level(leader: Leader) -> None:
+def test_a_task_waits_for_its_feature_level(leader: Leader) -> None:
     """Its tables may not exist before."""
 
     async def scenario() -> None:
@@ -130,7 +130,7 @@ def test_a_task_wakes_when_its_table_changes(leader: Leader) -> None:
     leader.run(scenario, tables=[acl_rows.SWITCH])
 
 
-def test_a_step_can_shorten_the_pause(leader: Leader) -> None:
+def test_a_task_can_ask_for_an_earlier_next_step(leader: Leader) -> None:
     """It returns the time until its next deadline, which may have passed already."""
     leader.outcomes = [0.001, 0, -5]
     leader.run(lambda: leader.has_made(4))

@@ -117,7 +117,7 @@ ALONE: dict[str, Hello | None] = {"a": empty("a")}
         ({"b": empty("b", cluster=OURS), "c": empty("c", cluster=THEIRS)}, "only one cluster"),
     ],
 )
-def test_any_doubt_holds_forming_back(
+def test_no_cluster_forms_while_another_might_exist(
     others: dict[str, Hello | None], reason: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     """One node would be enough, but it waits, and logs its reason once."""
@@ -126,7 +126,7 @@ def test_any_doubt_holds_forming_back(
     assert caplog.text.count(reason) == 1
 
 
-def test_a_node_remembers_whom_it_has_met() -> None:
+def test_no_cluster_forms_while_a_known_member_is_absent() -> None:
     """A founder from before a restart, or a member, must return empty before a cluster forms."""
     disk: set[str] = set()
     assert "until b can also reach" in outcome(ALONE | {"b": empty("b")}, disk=disk)
@@ -144,7 +144,7 @@ def test_a_node_joins_only_its_own_cluster() -> None:
     assert outcome(listed) == Outside("ours", ("b",))
 
 
-def test_a_learner_founds_nothing() -> None:
+def test_a_learner_neither_forms_nor_blocks_a_cluster() -> None:
     """A node that wants no vote neither forms a cluster nor holds the others back."""
     assert "to join it" in outcome(ALONE, votes=False)
     formed = outcome(ALONE | {"b": empty("b", votes=False)})

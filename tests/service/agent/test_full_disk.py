@@ -43,7 +43,7 @@ def no_room(connection: Connection) -> None:
     connection.execute(f"PRAGMA max_page_count = {pages}").fetchall()
 
 
-def test_an_apply_without_room(machine: ObservedMachine) -> None:
+def test_apply_on_a_full_disk_changes_nothing(machine: ObservedMachine) -> None:
     """It is a full disk by name, nothing of the batch is visible, and the same entry fits once
     there is room.
     """
@@ -57,7 +57,9 @@ def test_an_apply_without_room(machine: ObservedMachine) -> None:
     machine.store.close()
 
 
-def test_a_capture_without_room(machine: ObservedMachine, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_snapshot_on_a_full_disk_leaves_no_files(
+    machine: ObservedMachine, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A copy that does not fit is a full disk, too, and leaves nothing behind."""
 
     def refuse(**_arguments: object) -> None:
@@ -71,7 +73,9 @@ def test_a_capture_without_room(machine: ObservedMachine, monkeypatch: pytest.Mo
     machine.store.close()
 
 
-def test_a_copy_without_room(tmp_path: Path, machine: ObservedMachine) -> None:
+def test_sqlite_backup_error_is_recognized_as_a_full_disk(
+    tmp_path: Path, machine: ObservedMachine
+) -> None:
     """SQLite's online copy tells of a full disk by its text alone."""
     put(machine, 2, bytes(3_000_000))
     with closing(dbapi2.connect(str(tmp_path / "copy"), isolation_level=None)) as target:
@@ -81,7 +85,7 @@ def test_a_copy_without_room(tmp_path: Path, machine: ObservedMachine) -> None:
     machine.store.close()
 
 
-def test_a_failing_disk_is_not_a_full_one(
+def test_other_io_errors_are_not_reported_as_a_full_disk(
     machine: ObservedMachine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Whatever else the disk says is passed on as it is: the node stops."""
@@ -97,7 +101,9 @@ def test_a_failing_disk_is_not_a_full_one(
     machine.store.close()
 
 
-def test_a_restore_without_room(machine: ObservedMachine, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_restore_on_a_full_disk_keeps_the_state(
+    machine: ObservedMachine, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A snapshot that does not fit is a full disk; the state stays what it was."""
 
     def refuse(_new: Path, _path: Path) -> None:
@@ -116,7 +122,7 @@ def test_a_restore_without_room(machine: ObservedMachine, monkeypatch: pytest.Mo
 
 
 @pytest.mark.parametrize("reason", [errno.ENOSPC, errno.EDQUOT, errno.EIO])
-def test_a_sync_that_fails_is_no_full_disk(
+def test_failed_fsync_is_never_treated_as_a_full_disk(
     machine: ObservedMachine, monkeypatch: pytest.MonkeyPatch, reason: int
 ) -> None:
     """Whatever the reason, also for want of space: what the disk holds is not known then, so it is
@@ -140,7 +146,7 @@ def test_a_sync_that_fails_is_no_full_disk(
     machine.store.close()
 
 
-def test_a_damaged_state_has_a_name(tmp_path: Path, machine: ObservedMachine) -> None:
+def test_damaged_page_is_reported_as_state_damage(tmp_path: Path, machine: ObservedMachine) -> None:
     """A page that is rubbish is damage of the state, whether it is met at work or at the start."""
     for index in range(2, 200):
         put(machine, index, bytes(2_000))
@@ -163,7 +169,9 @@ def test_a_damaged_state_has_a_name(tmp_path: Path, machine: ObservedMachine) ->
         open_stores(tmp_path, "n1", REGISTRY)
 
 
-def test_waiters_look_again_after_a_reopening(tmp_path: Path, machine: ObservedMachine) -> None:
+def test_blocking_queries_are_rechecked_after_reopening(
+    tmp_path: Path, machine: ObservedMachine
+) -> None:
     """What was applied just before the disk was full may never have been published: everything
     counts as changed.
     """
@@ -175,7 +183,9 @@ def test_waiters_look_again_after_a_reopening(tmp_path: Path, machine: ObservedM
     machine.store.close()
 
 
-def test_room_is_tried(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_free_space_is_checked_by_a_trial_write(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Free bytes that a quota does not give are no room; any other refusal is told; and nothing
     stays behind.
     """
@@ -196,7 +206,9 @@ def test_room_is_tried(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
-def test_waiting_for_room(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_node_waits_for_free_space_with_growing_pauses(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """It looks until there is room; who comes back soon waits longer each time, up to a bound."""
     answers = iter([False, False, True, True, True, True, True, True, True])
     slept: list[float] = []

@@ -52,7 +52,7 @@ def test_a_fresh_directory_gets_an_incarnation(log: SqliteLog, tmp_path: Path) -
     other.close()
 
 
-def test_another_name_is_refused(log: SqliteLog) -> None:
+def test_directory_of_another_node_is_refused(log: SqliteLog) -> None:
     """A directory of another node is refused; the text names both, and the directory stays what it
     was.
     """
@@ -75,7 +75,7 @@ def test_a_newer_format_is_refused(log: SqliteLog) -> None:
     assert ForeignDirectory.exit_code == 3
 
 
-def test_the_record_of_a_formation(log: SqliteLog) -> None:
+def test_joining_stores_the_cluster_and_its_first_members(log: SqliteLog) -> None:
     """A node belongs to no cluster before it joined one; then its log begins with the members as
     voters, and the record is kept.
     """
@@ -106,7 +106,7 @@ def test_members_are_found_by_incarnation() -> None:
     assert cluster.member("n2") is None
 
 
-def test_a_node_that_is_added_later(log: SqliteLog) -> None:
+def test_node_added_later_starts_with_an_empty_log(log: SqliteLog) -> None:
     """It begins with an empty log and without a configuration, and keeps where the members are; one
     that was formed with has none to keep.
     """
@@ -117,7 +117,7 @@ def test_a_node_that_is_added_later(log: SqliteLog) -> None:
     assert load_addresses(log) == {"i1": "h1:8300"}
 
 
-def test_a_removal_is_kept(log: SqliteLog, tmp_path: Path) -> None:
+def test_removal_is_remembered_after_a_restart(log: SqliteLog, tmp_path: Path) -> None:
     """That a node was removed outlives its process."""
     assert not was_removed(log)
     keep_removal(log)

@@ -15,7 +15,7 @@ from tests.support.agent.agent_cluster import AgentCluster, Holder, run, settled
 pytestmark = pytest.mark.slow
 
 
-def test_a_used_or_expired_invitation_is_worthless() -> None:
+def test_a_used_or_expired_invitation_is_refused() -> None:
     """This includes the invitation of the first node, and one for the name of a running member.
     The member that has used its invitation still returns after it has lost its data.
     """
@@ -71,7 +71,7 @@ def test_the_key_of_a_replaced_machine_is_refused() -> None:
     run(scenario)
 
 
-def test_a_proof_is_valid_for_one_connection() -> None:
+def test_invitation_proof_cannot_be_replayed_on_another_connection() -> None:
     """A node that has received a proof can't show it to another node."""
     secret = node_keys.Secret(b"content")
     assert node_keys.verify(secret.prove(b"one"), b"one") == secret.public

@@ -27,7 +27,7 @@ def _impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     be_impatient(monkeypatch)
 
 
-def test_leadership_is_handed_over_at_any_node() -> None:
+def test_any_node_accepts_a_leadership_transfer() -> None:
     """Asked of a follower, the leader hands over to the member that was named by name or id, or to
     any voter; the answer says who leads then.
     """
@@ -50,7 +50,7 @@ def test_leadership_is_handed_over_at_any_node() -> None:
     run(scenario)
 
 
-def test_leadership_is_not_handed_over_to_just_anybody() -> None:
+def test_transfer_to_an_unsuitable_member_is_refused() -> None:
     """Nobody's name, the leader itself, a learner, a silent voter: rejected, and the leader of
     before leads on in its term.
     """
@@ -94,7 +94,7 @@ def test_leadership_is_not_handed_over_to_just_anybody() -> None:
     run(scenario)
 
 
-def test_nobody_could_take_over() -> None:
+def test_transfer_fails_if_all_followers_are_silent() -> None:
     """A leader whose followers are all silent hands over to nobody."""
 
     async def scenario(cluster: MembershipCluster) -> None:
@@ -115,7 +115,7 @@ def test_nobody_could_take_over() -> None:
     run(scenario)
 
 
-def test_the_successor_is_that_of_a_stop() -> None:
+def test_transfer_without_a_name_picks_the_best_ranked_voter() -> None:
     """Without a name leadership goes to the first of the server's own ranking that is not silent,
     not to the longest log.
     """
@@ -201,7 +201,7 @@ def test_a_leader_that_is_replaced_hands_over_first(at_the_leader: bool) -> None
     run(scenario)
 
 
-def test_a_replacement_that_is_refused_moves_nobody() -> None:
+def test_refused_replacement_keeps_the_leader() -> None:
     """A name that another member has is no reason to hand over: the leader leads on in its term."""
 
     async def scenario(cluster: MembershipCluster) -> None:
@@ -221,7 +221,7 @@ def test_a_replacement_that_is_refused_moves_nobody() -> None:
     run(scenario)
 
 
-def test_a_leader_that_nobody_replaces_removes_itself() -> None:
+def test_leader_removes_itself_if_no_successor_takes_over() -> None:
     """When no successor takes over, the leader makes the change as it did before: the removal is
     not refused for it.
     """
@@ -238,7 +238,7 @@ def test_a_leader_that_nobody_replaces_removes_itself() -> None:
     run(scenario)
 
 
-def test_a_successor_that_does_not_take_over() -> None:
+def test_transfer_to_a_silent_voter_has_an_unknown_outcome() -> None:
     """A voter that falls silent after it was chosen: the outcome is unknown, since it may still
     have been told, and the answer says who leads.
     """

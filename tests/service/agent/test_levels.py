@@ -134,14 +134,14 @@ def test_the_level_rises_once_all_members_know_it(leader: Leader) -> None:
     assert leader.commands == [encode(RaiseLevel(FEATURE_LEVEL))]
 
 
-def test_a_server_at_the_address_of_a_member_does_not_speak_for_it(leader: Leader) -> None:
+def test_level_of_another_server_at_a_members_address_is_ignored(leader: Leader) -> None:
     """Only the incarnation that the configuration names can tell what that member knows."""
     leader.members[1] = Member("old", "n2", "n2")
     assert leader.poll() == FIRST
     assert leader.levels.held_by == ["n2 does not answer: n2 is i2"]
 
 
-def test_a_member_that_joins_meanwhile_is_asked_first(leader: Leader) -> None:
+def test_level_does_not_rise_before_a_new_member_is_asked(leader: Leader) -> None:
     """The level does not rise on answers to an earlier configuration."""
     leader.joins = [Member("i5", "n5", "n5")]
     assert leader.poll() == FIRST
@@ -151,7 +151,7 @@ def test_a_member_that_joins_meanwhile_is_asked_first(leader: Leader) -> None:
     assert leader.poll() == FEATURE_LEVEL
 
 
-def test_a_joining_server_must_know_what_is_being_raised(leader: Leader) -> None:
+def test_joining_server_must_support_the_pending_level(leader: Leader) -> None:
     """From the moment at which the new level is on its way, a server must know it; in another term
     only the state counts.
     """

@@ -94,7 +94,7 @@ def leader(tmp_path: Path) -> Iterator[Leader]:
 
 
 @pytest.mark.parametrize("delay_ns", [MILLISECOND, 500 * MILLISECOND, DELAY])
-def test_a_delay_lasts_as_long_as_it_says(leader: Leader, delay_ns: int) -> None:
+def test_key_cannot_be_locked_until_its_delay_ends(leader: Leader, delay_ns: int) -> None:
     """One nanosecond before its end the key can't be locked; at its end it can, without any tick in
     between.
     """
@@ -108,7 +108,7 @@ def test_a_delay_lasts_as_long_as_it_says(leader: Leader, delay_ns: int) -> None
     assert decode_result(leader.apply(*ends, lock(b"k"))[1]).ok
 
 
-def test_every_command_that_takes_a_lock_ends_its_delay(leader: Leader) -> None:
+def test_every_locking_command_clears_an_elapsed_delay(leader: Leader) -> None:
     """Also inside a transaction, under a condition, with an idempotency key and with a permission;
     each key once.
     """
@@ -141,7 +141,7 @@ def test_other_commands_end_no_delay(leader: Leader) -> None:
     assert leader.delays.ends_before([b"", b"\xff\xff"]) == []
 
 
-def test_a_later_loss_begins_a_delay_of_its_own(leader: Leader) -> None:
+def test_second_lock_loss_starts_a_new_delay(leader: Leader) -> None:
     """The end of the first delay does not shorten the second one, even if a leader appended it too
     late.
     """
@@ -155,7 +155,7 @@ def test_a_later_loss_begins_a_delay_of_its_own(leader: Leader) -> None:
     assert not decode_result(leader.apply(lock(b"k"))[0]).ok
 
 
-def test_a_restarted_node_counts_from_its_start(leader: Leader) -> None:
+def test_restarted_node_waits_the_whole_delay_again(leader: Leader) -> None:
     """A node that did not see when the lock was lost counts the whole delay from when it learned of
     it.
     """
@@ -209,7 +209,9 @@ class Server:
         self.leader.apply(*(decode(stamp(data, 1))[1] for data in batch))
 
 
-def test_other_delays_end_too(leader: Leader, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_leader_clears_elapsed_delays_in_batches(
+    leader: Leader, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Only a leader proposes their ends, in small batches, and again after a refusal; then the
     state holds none of them.
     """

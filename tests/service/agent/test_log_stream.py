@@ -49,7 +49,7 @@ async def _follow(stream: io.StringIO) -> tuple[list[str], list[str]]:
     return errors.lines, everything.lines
 
 
-def test_who_hears_what() -> None:
+def test_each_worker_gets_the_log_lines_of_its_level() -> None:
     """Each worker hears the lines of its level, from all threads; the stream goes on as it was set,
     also when it is set anew meanwhile.
     """

@@ -41,7 +41,7 @@ def _impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     be_impatient(monkeypatch)
 
 
-def test_additions() -> None:
+def test_adding_a_member_picks_whom_it_replaces() -> None:
     """Whom a new member replaces: nobody, a voter in its turn, a learner at once, or both of its
     name. Who comes back is as before.
     """
@@ -83,13 +83,13 @@ def test_additions() -> None:
         ("z", "no member has the name or id 'z'"),
     ],
 )
-def test_additions_that_make_no_sense(replaces: str, text: str) -> None:
+def test_taken_name_or_unknown_predecessor_is_refused(replaces: str, text: str) -> None:
     """A name that another member keeps, and a predecessor that nobody knows."""
     with pytest.raises(Refused, match=text):
         addition(Configuration(voters=(A, B)), NEW, wanted(replaces=replaces))
 
 
-def test_a_name_of_two() -> None:
+def test_ambiguous_member_name_requires_an_id() -> None:
     """Where two members have a name, an id is asked for; an id always finds its member."""
     twins = Configuration(voters=(A, Member("old", "b", "b:1")), learners=(NEW,))
     with pytest.raises(Refused, match=r"the name 'b'; use an id: old \(voter\), new \(learner\)"):
@@ -97,7 +97,7 @@ def test_a_name_of_two() -> None:
     assert find(twins, "new") is NEW
 
 
-def test_a_server_is_added_at_any_node() -> None:
+def test_any_node_accepts_a_request_to_add_a_server() -> None:
     """Asked of a follower, the leader adds the server as a learner, which becomes a voter by
     itself; asked again, nothing changes.
     """
@@ -132,7 +132,7 @@ def test_a_server_is_added_at_any_node() -> None:
     run(scenario)
 
 
-def test_servers_that_are_not_added() -> None:
+def test_unreachable_or_foreign_server_is_not_added() -> None:
     """Nobody there, another name or incarnation, another cluster's, a former member, one about to
     form a cluster: refused, nothing is changed.
     """
@@ -187,7 +187,7 @@ def test_a_server_of_an_earlier_version_is_not_added() -> None:
     run(scenario)
 
 
-def test_a_name_is_not_taken_from_the_living() -> None:
+def test_name_of_a_running_member_cannot_be_taken() -> None:
     """A server of a member's name is refused while the member answers elsewhere, or was heard of
     lately; once it is silent, it is replaced.
     """
@@ -234,7 +234,7 @@ def test_a_name_is_not_taken_from_the_living() -> None:
         (TimeoutError("late"), ask.Members(), ask.NO_LEADER),
     ],
 )
-def test_a_leader_that_does_not_answer(
+def test_change_has_an_unknown_outcome_if_the_leader_is_silent(
     failure: OSError, operation: ask.Operation, expected: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A change that may have reached the leader has an unknown outcome and is sent once; what
@@ -263,7 +263,7 @@ def test_a_leader_that_does_not_answer(
     run(scenario)
 
 
-def test_nonsense_between_nodes() -> None:
+def test_malformed_peer_request_is_refused() -> None:
     """A body that can't be read is refused by name; a request that was passed on already is not
     passed on again.
     """
@@ -304,7 +304,7 @@ def joins(
     return Joining(Identity(FORMAT, name, id_), id_, targets, role, world.call, returning=returning)
 
 
-def test_a_server_asks_until_it_is_a_member() -> None:
+def test_joining_server_retries_until_it_is_a_member() -> None:
     """It asks in turn, takes its former self's place when its name is known, and starts with the
     addresses of all members.
     """
@@ -333,7 +333,7 @@ def test_a_server_asks_until_it_is_a_member() -> None:
     run(scenario)
 
 
-def test_servers_that_wait() -> None:
+def test_server_that_cannot_join_by_itself_waits() -> None:
     """One that waits to be added by hand, and one that comes back to a cluster without its name,
     add nothing and say what they wait for.
     """
@@ -364,7 +364,7 @@ def test_servers_that_wait() -> None:
     run(scenario)
 
 
-def test_a_second_node_gives_up() -> None:
+def test_node_with_a_running_members_name_exits() -> None:
     """A server whose name a living member has ends with an error that names both."""
 
     async def scenario(world: MembershipCluster) -> None:
@@ -379,7 +379,7 @@ def test_a_second_node_gives_up() -> None:
     run(scenario)
 
 
-def test_a_removed_server_learns_it() -> None:
+def test_removed_server_learns_of_its_removal_from_peers() -> None:
     """A server that hears no leader asks the others; it counts as removed only when their leader
     says so.
     """
@@ -407,7 +407,7 @@ def test_a_removed_server_learns_it() -> None:
     run(scenario)
 
 
-def test_silence_is_no_removal() -> None:
+def test_member_without_a_leader_does_not_assume_its_removal() -> None:
     """A server that knows no leader but is a member learns where the others are; only a committed
     view without it counts as its removal.
     """
@@ -446,7 +446,7 @@ def test_silence_is_no_removal() -> None:
     asyncio.run(asyncio.wait_for(scenario(), 30))
 
 
-def test_a_later_self_shows_an_older_copy() -> None:
+def test_node_replaced_by_itself_reports_an_outdated_disk() -> None:
     """A node whose place was taken by itself was not removed: its disk is an older copy.
 
     Another machine at another address may have taken the name on purpose.

@@ -31,7 +31,7 @@ def test_a_node_that_formed_a_second_cluster_says_what_to_do() -> None:
     run(scenario)
 
 
-def test_only_a_node_that_is_alone_and_listed_stops() -> None:
+def test_only_a_lone_node_stops_if_another_cluster_lists_it() -> None:
     """Other nodes warn. The problem ends when the other cluster has stopped."""
     now = [0.0]
     alone = OtherCluster("a", "ours", lambda: True, lambda: now[0])

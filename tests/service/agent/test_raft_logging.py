@@ -47,7 +47,7 @@ MEMBERS = Configuration(voters=(ONE, TWO), learners=(THREE,))
         (SnapshotMoved("compacted", 9), "this node compacted the log up to entry 9"),
     ],
 )
-def test_an_observation_is_a_sentence(observation: Observation, sentence: str) -> None:
+def test_raft_events_are_logged_as_sentences(observation: Observation, sentence: str) -> None:
     """Each kind of observation has its sentence, and members appear by their names."""
     assert describe(observation, MEMBERS) == sentence
 
@@ -60,7 +60,7 @@ def test_an_observation_is_a_sentence(observation: Observation, sentence: str) -
         (OlderCopyNoticed("n2", 2, 52), "ended at entry 2, but n2 remembers entry 52"),
     ],
 )
-def test_trouble_is_a_warning_for_ten_minutes(trouble: Observation, words: str) -> None:
+def test_a_raft_problem_stays_a_warning_for_ten_minutes(trouble: Observation, words: str) -> None:
     """``/readyz`` and ``kvorum status`` name the problem, although another node leads by then."""
     now = [60.0]
     events = RaftEventLog(lambda: now[0])

@@ -64,7 +64,7 @@ def run(
     asyncio.run(asyncio.wait_for(main(), 30))
 
 
-def test_what_was_read_is_in_force_everywhere(tmp_path: Path) -> None:
+def test_reloaded_settings_reach_raft_listeners_and_log(tmp_path: Path) -> None:
     """The library, the listeners and the log have the new settings; nothing to change is a success,
     too.
     """
@@ -113,7 +113,7 @@ def test_what_was_read_is_in_force_everywhere(tmp_path: Path) -> None:
     ],
     ids=["unknown and unusable", "a rule", "needs a restart", "fits", "a limit of the library"],
 )
-def test_all_or_nothing(
+def test_one_invalid_setting_rejects_the_whole_reload(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, values: dict[str, object], named: list[str]
 ) -> None:
     """Beside a change that could be made: every problem is named, with the file where it stands
@@ -146,7 +146,7 @@ def test_all_or_nothing(
     run(tmp_path / "k.toml", scenario)
 
 
-def test_what_the_library_refuses_is_named_as_the_setting_is(tmp_path: Path) -> None:
+def test_raft_error_names_the_refused_setting(tmp_path: Path) -> None:
     """An append may not outgrow what the transport was made for, which only the library knows."""
 
     async def scenario(agent: Agent, _servers: Servers) -> None:
@@ -187,7 +187,7 @@ def test_reloads_at_the_same_time_happen_one_after_the_other(tmp_path: Path) -> 
     run(tmp_path / "k.toml", scenario)
 
 
-def test_readers_never_see_half(tmp_path: Path) -> None:
+def test_readers_never_see_partly_reloaded_settings(tmp_path: Path) -> None:
     """While the file goes back and forth between two settings, who looks at any moment sees the one
     or the other, in the library and here.
     """
@@ -241,7 +241,7 @@ def test_a_stopping_node_reloads_nothing(tmp_path: Path) -> None:
     run(tmp_path / "k.toml", scenario)
 
 
-def test_a_server_that_was_made_with_older_settings_goes_on_with_those_in_force(
+def test_server_created_before_a_reload_gets_the_new_settings(
     tmp_path: Path,
 ) -> None:
     """A node starts anew within its agent (its disk was full) after a reload: what it was made with
@@ -259,7 +259,7 @@ def test_a_server_that_was_made_with_older_settings_goes_on_with_those_in_force(
     run(tmp_path / "k.toml", scenario)
 
 
-def test_the_supervisor_is_told(tmp_path: Path) -> None:
+def test_reload_sends_the_new_settings_to_the_supervisor(tmp_path: Path) -> None:
     """A line of JSON with what may change, before anything has changed; a supervisor that can't be
     told leaves everything as it was.
     """

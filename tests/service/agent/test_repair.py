@@ -129,7 +129,9 @@ def test_a_repaired_node_remembers_its_cluster(directory: Path) -> None:
         "other node",
     ],
 )
-def test_refusals(directory: Path, peers: Peers, settings: dict[str, str], why: str) -> None:
+def test_unsafe_repair_is_refused_and_moves_nothing(
+    directory: Path, peers: Peers, settings: dict[str, str], why: str
+) -> None:
     """Whatever is not certain is refused by name, with the damage, and nothing moves."""
     before = names(directory)
     with pytest.raises(RepairRefused, match="entry 7") as caught:
@@ -147,7 +149,7 @@ def test_refusals(directory: Path, peers: Peers, settings: dict[str, str], why: 
     ],
     ids=["no leader", "uncommitted"],
 )
-def test_a_repair_waits_until_it_is_safe(
+def test_repair_waits_until_the_others_have_a_quorum(
     directory: Path,
     caplog: pytest.LogCaptureFixture,
     status: int,
@@ -182,7 +184,7 @@ def test_a_removed_node_is_not_repaired(directory: Path) -> None:
         heal(directory, LOG_DAMAGE, Peers())
 
 
-def test_a_state_follows_from_a_whole_log(directory: Path) -> None:
+def test_state_is_rebuilt_from_a_complete_log(directory: Path) -> None:
     """Nobody is asked, the log stays and the state goes."""
     peers = Peers(503)
     heal(directory, STATE_DAMAGE, peers)
@@ -196,7 +198,7 @@ def test_a_state_follows_from_a_whole_log(directory: Path) -> None:
 
 
 @pytest.mark.parametrize("short", [True, False], ids=["short log", "damaged log"])
-def test_a_state_does_not_follow_from_half_a_log(tmp_path: Path, *, short: bool) -> None:
+def test_state_is_not_rebuilt_from_an_incomplete_log(tmp_path: Path, *, short: bool) -> None:
     """A log that begins later, without a snapshot, or is damaged itself, can't rebuild the state:
     the others are asked.
     """
@@ -210,7 +212,7 @@ def test_a_state_does_not_follow_from_half_a_log(tmp_path: Path, *, short: bool)
     assert "CURRENT" in names(tmp_path)
 
 
-def test_one_of_a_kind_is_kept(directory: Path) -> None:
+def test_only_the_newest_set_aside_directory_of_a_kind_is_kept(directory: Path) -> None:
     """The newest directory of each kind stays; an older one goes when a newer is there."""
     heal(directory, STATE_DAMAGE, Peers())
     for _ in range(2):
@@ -221,7 +223,9 @@ def test_one_of_a_kind_is_kept(directory: Path) -> None:
     assert kept[1].startswith("damaged-state-")
 
 
-def test_a_crash_while_files_move(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_next_start_finishes_an_interrupted_repair(
+    directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Whatever the moment, the next start finishes: nothing of the old node is left behind beside
     the new one.
     """
@@ -247,7 +251,7 @@ def test_a_crash_while_files_move(directory: Path, monkeypatch: pytest.MonkeyPat
     assert len(list(directory.iterdir())) == 3
 
 
-def test_a_disk_that_damages_again_and_again(directory: Path) -> None:
+def test_too_many_repairs_within_an_hour_are_refused(directory: Path) -> None:
     """After so many repairs within the hour the node refuses: the disk may be defective."""
     made = heal(directory, LOG_DAMAGE, Peers())
     for _ in range(REPAIRS_MAX - 1):

@@ -87,7 +87,7 @@ def received(made: NodeContext) -> report.NodeReport:
     return report.read(message.fields)
 
 
-def test_before_the_cluster_is_formed(tmp_path: Path) -> None:
+def test_report_has_no_role_before_the_cluster_forms(tmp_path: Path) -> None:
     """A node that belongs to no cluster tells who it is, and nothing of a role."""
     told = received(context(tmp_path))
     assert (told.name, told.id, told.cluster_id, told.version) == (
@@ -101,7 +101,7 @@ def test_before_the_cluster_is_formed(tmp_path: Path) -> None:
     assert 0 <= told.uptime_seconds < 60
 
 
-def test_a_leader_and_its_peers(tmp_path: Path) -> None:
+def test_leader_reports_indexes_members_and_peer_progress(tmp_path: Path) -> None:
     """A leader tells indexes, members with their parts, and of each peer how far it is, with times
     in milliseconds.
     """
@@ -161,7 +161,7 @@ def test_a_leader_and_its_peers(tmp_path: Path) -> None:
 
 
 @pytest.mark.timeout(60)
-def test_a_real_server(tmp_path: Path) -> None:
+def test_report_is_filled_from_a_real_raft_server(tmp_path: Path) -> None:
     """The fields exist on a real server: a cluster of one elects itself, applies a write, and tells
     so.
     """
@@ -200,7 +200,7 @@ def test_a_real_server(tmp_path: Path) -> None:
     assert told.numbers["raft_disk_entries_total"] >= 2
 
 
-def test_older_and_newer_agents() -> None:
+def test_reports_of_older_and_newer_agents_are_decoded() -> None:
     """A report of an older agent has defaults where it is silent; what a newer one tells besides is
     passed over.
     """

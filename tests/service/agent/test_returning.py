@@ -37,7 +37,7 @@ async def until_it_says(node: Node, text: str) -> None:
     await until(lambda: text in node.waits_for, text)
 
 
-def test_three_become_one_and_three_again() -> None:
+def test_cluster_shrinks_to_one_node_and_grows_back_to_three() -> None:
     """The leader is surplus and gets the request. One node runs during its removal, and one is
     down. With access control, both return without an invitation, and only one old copy stays.
     """
@@ -102,7 +102,7 @@ def test_a_node_returns_although_its_first_attempt_fails(monkeypatch: pytest.Mon
     run(scenario)
 
 
-def test_a_removal_ends_a_release() -> None:
+def test_released_node_cannot_return_after_its_removal() -> None:
     """The node can't return with its data, and its key is refused without them."""
 
     async def scenario(cluster: AgentCluster) -> None:
@@ -124,7 +124,7 @@ def test_a_removal_ends_a_release() -> None:
     run(scenario)
 
 
-def test_a_change_is_prepared_withdrawn_or_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_resize_can_be_prepared_withdrawn_or_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     """A removal by ``member remove`` stays final, even after an interrupted ``member keep``."""
     monkeypatch.setattr(changes, "CONTACT_SECONDS", 0.1)
 

@@ -52,7 +52,7 @@ def damage(machine: ObservedMachine, page: int) -> None:
 
 
 @pytest.mark.parametrize("rate", [100, 0])
-def test_damage_is_found(machine: ObservedMachine, rate: int) -> None:
+def test_scrubber_finds_a_damaged_page(machine: ObservedMachine, rate: int) -> None:
     """It is the library's typed error, with the page. Without a rate it takes somebody's
     suspicion.
     """
@@ -77,7 +77,7 @@ def test_damage_is_found(machine: ObservedMachine, rate: int) -> None:
     asyncio.run(scenario())
 
 
-def test_a_sound_state_stands_suspicion(machine: ObservedMachine) -> None:
+def test_false_damage_report_does_not_stop_the_scrubber(machine: ObservedMachine) -> None:
     """A suspicion that is wrong costs one reading; it goes on."""
     check = machine.store.check_all
 
@@ -101,7 +101,7 @@ def test_a_sound_state_stands_suspicion(machine: ObservedMachine) -> None:
     asyncio.run(scenario())
 
 
-def test_the_port_says_storage_corrupt(machine: ObservedMachine) -> None:
+def test_state_damage_reaches_raft_as_storage_corrupt(machine: ObservedMachine) -> None:
     """Snapshots, checkpoints and applying report damage as the library's own error; nothing of the
     state leaves the node.
     """
@@ -114,7 +114,7 @@ def test_the_port_says_storage_corrupt(machine: ObservedMachine) -> None:
     assert pieces == []
 
 
-def test_what_sqlite_finds_while_applying(tmp_path: Path) -> None:
+def test_damage_found_while_applying_stops_the_node(tmp_path: Path) -> None:
     """A tree that SQLite can't follow any more stops the node at that entry with the same error;
     nothing of the batch is applied.
     """

@@ -99,7 +99,7 @@ def test_a_session_ends_after_twice_its_ttl(node: Node) -> None:
 
 
 @pytest.mark.parametrize("phase_seconds", [0.01, 0.05, 0.09])
-def test_the_ticks_do_not_delay_the_end(node: Node, phase_seconds: float) -> None:
+def test_session_expires_on_time_between_two_ticks(node: Node, phase_seconds: float) -> None:
     """A session that begins between two ticks ends within 2 ms of its deadline, and not before."""
     node.now += phase_seconds
     deadline = node.now + 2 * TTL
@@ -110,7 +110,7 @@ def test_the_ticks_do_not_delay_the_end(node: Node, phase_seconds: float) -> Non
     assert 0 <= round(node.now - deadline, 6) < 0.002
 
 
-def test_a_renewal_begins_anew(node: Node) -> None:
+def test_renewal_restarts_the_ttl(node: Node) -> None:
     """The time counts from the last renewal that was applied."""
     node.apply(SessionCreate(session()))
     for _ in range(5):
@@ -121,7 +121,7 @@ def test_a_renewal_begins_anew(node: Node) -> None:
     assert node.due() == [Timer(TimerKind.SESSION, ONE.encode(), 6, int(TTL * SECOND))]
 
 
-def test_what_has_ended_is_not_due(node: Node) -> None:
+def test_destroyed_session_and_session_without_ttl_never_expire(node: Node) -> None:
     """A session that was destroyed, and one without a TTL, never come up; keys don't matter."""
     node.apply(SessionCreate(session()), SessionCreate(session(TWO, 0)))
     node.apply(KvPut(b"k", b"v"), SessionDestroy(ONE))
@@ -129,7 +129,7 @@ def test_what_has_ended_is_not_due(node: Node) -> None:
     assert node.due() == []
 
 
-def test_time_without_a_leader_does_not_count(node: Node) -> None:
+def test_time_without_a_leader_extends_the_ttl(node: Node) -> None:
     """While nobody leads nobody can renew, so the session gets that time on top; so it does when
     this process did not run.
     """
@@ -143,7 +143,7 @@ def test_time_without_a_leader_does_not_count(node: Node) -> None:
     assert len(node.due()) == 1
 
 
-def test_a_restart_counts_from_the_start(node: Node) -> None:
+def test_node_restart_restarts_the_ttl(node: Node) -> None:
     """A node that did not see the renewal counts from when it learned of it: never a moment too
     short.
     """
@@ -157,7 +157,7 @@ def test_a_restart_counts_from_the_start(node: Node) -> None:
     assert len(node.due()) == 1
 
 
-def test_a_snapshot_replaces_what_was_known(node: Node, tmp_path: Path) -> None:
+def test_snapshot_replaces_the_session_timers(node: Node, tmp_path: Path) -> None:
     """Sessions that a snapshot brings count from its installation; what it does not hold is
     forgotten, what was known goes on.
     """
@@ -184,7 +184,7 @@ def test_a_snapshot_replaces_what_was_known(node: Node, tmp_path: Path) -> None:
     giver.machine.close()
 
 
-def test_a_timer_put_back_comes_again() -> None:
+def test_postponed_timer_is_due_again_later() -> None:
     """A timer whose end did not show is due again later; one that began anew meanwhile only at its
     own time.
     """
@@ -204,7 +204,7 @@ def test_a_timer_put_back_comes_again() -> None:
     assert deadlines.due(9.0) == []
 
 
-def test_what_is_known_goes_on() -> None:
+def test_timer_set_twice_for_one_entry_keeps_its_deadline() -> None:
     """A timer that is told again with the same entry keeps its time, and comes up once."""
     deadlines = Deadlines()
     timer = Timer(TimerKind.SESSION, ONE.encode(), 1, SECOND // TTL_FACTOR)
@@ -253,7 +253,7 @@ def run(node: Node, server: Server, monkeypatch: pytest.MonkeyPatch, steps: Any)
     asyncio.run(drive())
 
 
-def test_only_a_leader_proposes(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_the_leader_proposes_an_expiry(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     """A follower keeps the time and proposes nothing; when it comes to lead, what is up is ended,
     with the entry that its time began with.
     """
@@ -296,7 +296,7 @@ def test_a_refused_proposal_is_made_again(node: Node, monkeypatch: pytest.Monkey
     run(node, server, monkeypatch, steps())
 
 
-def test_sl_02_the_wall_clock_does_not_count(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_wall_clock_jumps_do_not_affect_expiry(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     """A wall clock that is set forward and back ends no session and prolongs none: the leader
     counts on a clock that nobody sets.
     """

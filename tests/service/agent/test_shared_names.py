@@ -22,7 +22,7 @@ async def call(address: str, _path: str, _body: bytes, _seconds: float) -> tuple
     return STATUSES[address], b""
 
 
-def test_all_addresses_are_tried(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_all_addresses_of_a_host_name_are_tried(monkeypatch: pytest.MonkeyPatch) -> None:
     """The first response of a member counts. Any response says more than a failed connection."""
     monkeypatch.setattr(Resolver, "resolve", resolve)
 

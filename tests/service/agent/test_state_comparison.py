@@ -81,7 +81,7 @@ def node(make_node: Callable[[str], Node]) -> Node:
     return make_node("n1")
 
 
-def test_command() -> None:
+def test_check_command_survives_encoding_and_is_recognized() -> None:
     """A check survives encoding, and is told from every other command by its bytes alone."""
     check = stamp(encode(CheckState()), 7)
     assert decode(check) == (7, CheckState())
@@ -90,7 +90,9 @@ def test_command() -> None:
     assert not any(is_check(stamp(encode(other), 7)) for other in others)
 
 
-def test_digest_is_of_its_own_index(make_node: Callable[[str], Node]) -> None:
+def test_digest_covers_exactly_the_entries_before_the_check(
+    make_node: Callable[[str], Node],
+) -> None:
     """A check in the middle of a batch holds what stands before it and nothing behind it, however
     the batches were cut.
     """
@@ -110,7 +112,7 @@ def test_digest_is_of_its_own_index(make_node: Callable[[str], Node]) -> None:
     assert whole.machine.store.digest() == pieces.machine.store.digest()
 
 
-def test_results_stay_in_order(node: Node) -> None:
+def test_checks_in_a_batch_do_not_change_other_results(node: Node) -> None:
     """Checks at the ends of a batch and side by side change no results; what changed is still
     announced.
     """
@@ -120,7 +122,7 @@ def test_results_stay_in_order(node: Node) -> None:
     assert node.digest(4).keys == 1
 
 
-def test_states_that_differ(make_node: Callable[[str], Node]) -> None:
+def test_one_different_byte_gives_different_digests(make_node: Callable[[str], Node]) -> None:
     """One byte of one value tells two nodes apart."""
     left, right = make_node("left"), make_node("right")
     left.apply(KvPut(b"a", b"1"), CheckState())
@@ -129,7 +131,7 @@ def test_states_that_differ(make_node: Callable[[str], Node]) -> None:
     assert verdict([left.digest(2), right.digest(2)]) == "different"
 
 
-def test_what_is_known_of_an_index(node: Node) -> None:
+def test_digest_lookup_reports_behind_or_missed_indexes(node: Node) -> None:
     """An index not reached is behind, one passed without a check is missed; only the latest digests
     are kept.
     """
@@ -162,7 +164,7 @@ class SlowState:
         self.closed.set()
 
 
-def test_slow_digest_holds_up_nothing(node: Node) -> None:
+def test_slow_digest_does_not_block_applying(node: Node) -> None:
     """While a digest is under way entries are applied; a later check takes its place, and stopping
     ends it.
     """
@@ -185,7 +187,7 @@ def test_slow_digest_holds_up_nothing(node: Node) -> None:
     assert late.closed.is_set()
 
 
-def test_state_that_cannot_be_read() -> None:
+def test_unreadable_state_fails_only_the_check() -> None:
     """A state that can't be opened for a digest stops nothing: the check says why."""
 
     def broken() -> Held:
@@ -210,7 +212,7 @@ def test_state_that_cannot_be_read() -> None:
         (("failed", "failed"), "incomplete"),
     ],
 )
-def test_verdict(answers: tuple[str, ...], due: str) -> None:
+def test_states_are_equal_only_if_all_digests_match(answers: tuple[str, ...], due: str) -> None:
     """Equal only when everybody is; different as soon as two differ; what is not known is never
     called equal.
     """
@@ -250,7 +252,7 @@ def checks(
     return StateComparison(cast("NodeContext", FakeContext(node, server, cluster_id)), call)
 
 
-def test_everybody_is_asked(make_node: Callable[[str], Node]) -> None:
+def test_voters_and_learners_are_asked_for_their_digests(make_node: Callable[[str], Node]) -> None:
     """Voters and learners are asked for the same index; one that is dead, of another cluster or mad
     is unreachable, and the reason is told.
     """
@@ -286,7 +288,7 @@ def test_everybody_is_asked(make_node: Callable[[str], Node]) -> None:
     assert "cluster c2" in found["nodes"][4]["problem"]
 
 
-def test_questions_that_make_no_sense(node: Node) -> None:
+def test_malformed_or_foreign_digest_request_is_refused(node: Node) -> None:
     """A malformed question is answered 400, one of another cluster 409; a node outside of a cluster
     compares nothing.
     """

@@ -72,7 +72,7 @@ def test_followers_propose_nothing() -> None:
     assert server.proposed == []
 
 
-def test_a_failed_proposal_ends_nothing() -> None:
+def test_cleanup_continues_after_a_failed_proposal() -> None:
     """When the proposal fails the next one comes all the same."""
     server = Server(leads=True)
     server.fail = True

@@ -63,7 +63,7 @@ def damage(node: Node, pattern: str) -> None:
         path.write_bytes(b"junk" * 4096)
 
 
-def test_a_removed_member_has_no_power() -> None:
+def test_removed_member_loses_all_access_to_its_peers() -> None:
     """Its open connections end, it learns nothing about the log, and it can't join again. Neither a
     renewed certificate, nor a node that has restarted and reaches no other member, changes this.
     """
@@ -108,7 +108,7 @@ def test_a_removed_member_has_no_power() -> None:
     run(scenario)
 
 
-def test_an_operator_admits_a_name_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_removed_name_can_be_admitted_with_a_new_key(monkeypatch: pytest.MonkeyPatch) -> None:
     """The new key and its renewals count. The key of the removed machine stays revoked."""
 
     async def scenario(cluster: AgentCluster) -> None:
@@ -182,7 +182,7 @@ def test_a_lagging_node_finds_a_leader_that_it_does_not_know() -> None:
     run(scenario)
 
 
-def test_a_new_node_does_not_believe_the_machine_that_it_replaces() -> None:
+def test_new_node_distrusts_the_machine_that_it_replaces() -> None:
     """The old machine is still in the list of members, and claims to have the newest view."""
 
     async def scenario(cluster: AgentCluster) -> None:
@@ -264,7 +264,7 @@ def test_a_node_knows_revoked_keys_while_it_rebuilds_its_state(
     run(scenario)
 
 
-def test_strangers_share_a_list_of_members() -> None:
+def test_requests_of_unknown_peers_share_one_member_lookup() -> None:
     """Many requests at once cause one question to the leader."""
 
     async def scenario(cluster: AgentCluster) -> None:

@@ -27,7 +27,7 @@ from service.store.changes import Changes
 from tests.support.agent.fake_workers import Node, Worker, run
 
 
-def test_results_go_to_those_who_asked() -> None:
+def test_results_return_to_the_worker_that_proposed() -> None:
     """The commands of one frame are proposed together, and their results come back under
     their ids.
     """
@@ -44,7 +44,7 @@ def test_results_go_to_those_who_asked() -> None:
     run(scenario)
 
 
-def test_a_command_that_failed_is_told_apart() -> None:
+def test_failed_command_does_not_affect_others_in_its_frame() -> None:
     """Who sent it learns its index and that nothing was changed; the others of the frame get their
     results.
     """
@@ -90,7 +90,7 @@ def test_failures_say_whether_they_had_an_effect(
     run(scenario)
 
 
-def test_barriers() -> None:
+def test_barrier_returns_the_read_index_and_generation() -> None:
     """A barrier is answered with the index to read at and the generation of the state file, or with
     the lack of a leader.
     """
@@ -151,7 +151,7 @@ def test_requests_wait_for_the_cluster() -> None:
     run(scenario)
 
 
-def test_patience_ends() -> None:
+def test_request_times_out_if_no_cluster_forms() -> None:
     """When the cluster is not formed in time the request fails without effect, and says what the
     node waits for.
     """
@@ -173,7 +173,7 @@ def test_patience_ends() -> None:
     run(scenario, patience=0.02)
 
 
-def test_closing_ends_the_waiting() -> None:
+def test_closing_cancels_waiting_requests() -> None:
     """Nothing is left behind when the handler closes while requests wait."""
 
     async def scenario(node: Node) -> None:
@@ -189,7 +189,7 @@ def test_closing_ends_the_waiting() -> None:
     run(scenario)
 
 
-def test_watching() -> None:
+def test_only_subscribed_workers_are_notified_of_changes() -> None:
     """Only workers that watch hear of changes; the answer to a watch says up to where the state is
     already, so nothing falls in between.
     """
@@ -222,7 +222,7 @@ def test_watching() -> None:
     run(scenario)
 
 
-def test_following_the_log() -> None:
+def test_monitoring_worker_receives_the_agents_log() -> None:
     """A worker that asked hears the lines of the agent; nothing is kept for one that has gone, and
     nobody listens then.
     """
@@ -249,7 +249,7 @@ def test_following_the_log() -> None:
     run(scenario)
 
 
-def test_a_new_state_is_told_to_all() -> None:
+def test_replaced_state_is_announced_to_all_workers() -> None:
     """When everything may have changed, a snapshot was installed perhaps, workers that don't watch
     learn the new generation at once, too.
     """
@@ -265,7 +265,7 @@ def test_a_new_state_is_told_to_all() -> None:
     run(scenario)
 
 
-def test_the_state_of_the_node() -> None:
+def test_worker_gets_the_node_state_on_connect_and_change() -> None:
     """A worker learns the node's state when it connects, at every observation, every tenth of a
     second, and when the node is about to stop.
     """
@@ -296,7 +296,7 @@ def test_the_state_of_the_node() -> None:
     run(scenario)
 
 
-def test_the_state_is_told_again_and_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_node_state_is_sent_periodically(monkeypatch: pytest.MonkeyPatch) -> None:
     """Once open, the handler tells the state by itself, so that a worker notices an agent that
     hangs.
     """
@@ -311,7 +311,7 @@ def test_the_state_is_told_again_and_again(monkeypatch: pytest.MonkeyPatch) -> N
     run(scenario)
 
 
-def test_the_state_is_told_while_the_node_stops() -> None:
+def test_node_state_is_still_sent_during_shutdown() -> None:
     """Between the stop of the node and that of the handler, workers are told that no leader is
     known; nothing fails.
     """
@@ -330,7 +330,7 @@ def test_the_state_is_told_while_the_node_stops() -> None:
     asyncio.run(asyncio.wait_for(scenario(), 30))
 
 
-def test_the_membership() -> None:
+def test_membership_requests_are_forwarded_and_answered() -> None:
     """What is asked about the membership is carried out while the node takes part; before and
     after, it is refused with the reason.
     """
@@ -372,7 +372,7 @@ def test_the_membership() -> None:
     run(scenario)
 
 
-def test_settings_are_told_first_of_all_and_at_every_change() -> None:
+def test_settings_are_sent_first_and_after_each_change() -> None:
     """A worker learns what is in force before anything else, whenever it comes; those that are
     there, at each change.
     """
@@ -418,7 +418,7 @@ def test_a_request_waits_as_long_as_the_settings_say() -> None:
 
 
 @pytest.mark.parametrize("problems", [(), ("workers: no", "log_level: no")])
-def test_a_reload_is_answered_after_it_was_told(problems: tuple[str, ...]) -> None:
+def test_reload_response_follows_the_new_settings(problems: tuple[str, ...]) -> None:
     """The answer to a reload follows the settings on the same socket; nobody else hears of the
     answer.
     """
@@ -447,7 +447,7 @@ def test_a_reload_is_answered_after_it_was_told(problems: tuple[str, ...]) -> No
     run(scenario)
 
 
-def test_status_and_frames_without_meaning() -> None:
+def test_status_is_answered_and_unexpected_frames_are_not() -> None:
     """A question for the status is answered with the report, before the cluster is formed, too; a
     second hello is passed over.
     """
@@ -460,7 +460,7 @@ def test_status_and_frames_without_meaning() -> None:
     run(scenario)
 
 
-def test_the_machine_passes_on_what_changed(tmp_path: Path) -> None:
+def test_applied_changes_reach_the_listeners(tmp_path: Path) -> None:
     """Every batch's changes are laid aside for the loop, and told to listeners."""
     from service.store.machine import KvMachine  # noqa: PLC0415 - the real machine is used here only
 

@@ -33,7 +33,7 @@ def test_the_switch_is_replicated(worker: Any) -> None:
 
 
 @pytest.mark.parametrize("was_on", [False, True])
-def test_no_route_reads_past_the_switch(
+def test_no_waiting_route_leaks_data_once_the_acl_is_on(
     worker: Any, monkeypatch: pytest.MonkeyPatch, was_on: bool
 ) -> None:
     """The state denies, but the worker hears of it only while it waits. Each route must respond as
@@ -82,13 +82,13 @@ def test_no_route_reads_past_the_switch(
         b'{"enabled": true, "default_policy": "x"}',
     ],
 )
-def test_bad_bodies(worker: Any, body: bytes) -> None:
+def test_invalid_body_is_refused_with_the_expected_form(worker: Any, body: bytes) -> None:
     """The error shows what is expected."""
     reply = worker.call("POST", PATH, body)
     assert (reply.status, json.loads(reply.body)["type"]) == (400, "urn:kvorum:problem:malformed")
 
 
-def test_only_managers_turn_it_off(acl: Keeper) -> None:
+def test_only_management_tokens_turn_the_acl_off(acl: Keeper) -> None:
     """The permission to change the members is not enough."""
     weak = acl.token('operator = "write"')["SecretID"]
     reply = acl.worker.call("POST", PATH, b'{"enabled": false}', X_Consul_Token=weak)

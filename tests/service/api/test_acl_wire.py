@@ -38,14 +38,14 @@ RULES = (
         ("GET", "policy/x"),
     ],
 )
-def test_off(worker: Any, method: str, path: str) -> None:
+def test_acl_routes_report_that_the_acl_is_disabled(worker: Any, method: str, path: str) -> None:
     """Without an ACL every route of it says so, and tokens mean nothing."""
     reply = worker.call(method, f"/v1/acl/{path}")
     assert (reply.status, reply.body) == (401, b"ACL support disabled")
     assert worker.call("PUT", "/v1/kv/k", b"v", X_Consul_Token="zz").body == b"true"
 
 
-def test_nobody_is_quicker_than_the_settings(make_worker: Any) -> None:
+def test_bootstrap_is_refused_if_a_token_is_configured(make_worker: Any) -> None:
     """Where the settings name the first token there is no bootstrap, also before the leader has
     written it.
     """
@@ -57,7 +57,7 @@ def test_nobody_is_quicker_than_the_settings(make_worker: Any) -> None:
     )
 
 
-def test_bootstrap_once(acl: Keeper) -> None:
+def test_bootstrap_works_only_once(acl: Keeper) -> None:
     """The first token is made once; the refusal names the index that a file on the node has to hold
     for another.
     """
@@ -76,7 +76,7 @@ def test_bootstrap_once(acl: Keeper) -> None:
     assert not file.exists()
 
 
-def test_commands_say_who(acl: Keeper) -> None:
+def test_commands_carry_the_accessor_and_never_the_secret(acl: Keeper) -> None:
     """The accessor of whoever asks, never the secret, is replicated with a change."""
     seen: list[Any] = []
     acl.worker.agent.on_command = seen.append
@@ -85,7 +85,7 @@ def test_commands_say_who(acl: Keeper) -> None:
     assert {command.origin.actor for command in seen} == {acl.first["AccessorID"]}
 
 
-def test_enforcement_on_keys(acl: Keeper) -> None:
+def test_forbidden_keys_are_refused_or_filtered(acl: Keeper) -> None:
     """Single keys are refused, listings filtered, deletions of a prefix refused for what is denied
     below it.
     """
@@ -112,7 +112,7 @@ def test_enforcement_on_keys(acl: Keeper) -> None:
     assert acl.get("/v1/kv/b", NOBODY) == (403, "ACL not found")
 
 
-def test_enforcement_in_transactions(acl: Keeper) -> None:
+def test_forbidden_write_fails_the_whole_transaction(acl: Keeper) -> None:
     """Writes that are not allowed fail one by one, and with them the whole; what is read is
     filtered.
     """
@@ -180,7 +180,7 @@ def test_a_revoked_token_does_not_share_a_result(acl: Keeper) -> None:
     assert [job.get(timeout=30) for job in waiting] == [(200, "new"), (403, "ACL not found")]
 
 
-def test_changes_take_effect_at_once(acl: Keeper) -> None:
+def test_policy_changes_apply_to_the_next_request(acl: Keeper) -> None:
     """A policy that is changed or deleted holds for the next request, however often the token was
     resolved before.
     """
@@ -199,7 +199,7 @@ def test_changes_take_effect_at_once(acl: Keeper) -> None:
     assert acl.get("/v1/kv/a/1", made["SecretID"]) == (403, "Permission denied")
 
 
-def test_a_write_of_who_is_known_asks_for_no_barrier(acl: Keeper) -> None:
+def test_write_with_a_cached_token_needs_no_barrier(acl: Keeper) -> None:
     """Once a token was looked up, keys are written, deleted and changed together without asking
     anybody first.
     """
@@ -233,7 +233,9 @@ WRITES = {
 
 @pytest.mark.parametrize("what", WRITES)
 @pytest.mark.parametrize("change", ["token", "policy", "another"])
-def test_a_permission_counts_when_the_write_is_applied(acl: Keeper, what: str, change: str) -> None:
+def test_permission_must_still_hold_when_a_write_is_applied(
+    acl: Keeper, what: str, change: str
+) -> None:
     """The ACL changes while a write is on its way: what was allowed until then is refused, and what
     still is, is done.
     """
@@ -275,7 +277,7 @@ def test_a_permission_counts_when_the_write_is_applied(acl: Keeper, what: str, c
     assert acl.get("/v1/kv/a/1?raw") == (200, "v")
 
 
-def test_a_change_is_judged_again_when_the_acl_has_moved(acl: Keeper) -> None:
+def test_write_is_authorized_again_after_an_acl_change(acl: Keeper) -> None:
     """Of two that make the same policy at once, one is refused: nobody's judgement is applied to
     another ACL.
     """
@@ -309,7 +311,7 @@ def test_secrets_may_be_kept_as_hashes_only(make_worker: Callable[..., Any]) -> 
     assert made["SecretID"].encode() not in files
 
 
-def test_readers_see_no_secrets(acl: Keeper) -> None:
+def test_acl_read_permission_hides_token_secrets(acl: Keeper) -> None:
     """Who may read the ACL but not write it gets the tokens without what they could be used by."""
     reader = acl.token('acl = "read"')["SecretID"]
     assert (
@@ -337,7 +339,9 @@ def test_readers_see_no_secrets(acl: Keeper) -> None:
         ("", "GET", "/v1/status/leader", 200),
     ],
 )
-def test_routes_of_operators(acl: Keeper, rules: str, method: str, path: str, status: int) -> None:
+def test_cluster_routes_need_operator_or_agent_rules(
+    acl: Keeper, rules: str, method: str, path: str, status: int
+) -> None:
     """What tells of the cluster needs the operator's or the agent's rule; what changes it, the
     right to write.
     """
@@ -362,7 +366,7 @@ def test_a_route_must_name_its_permission(misplaced: bool) -> None:
         create_app(MagicMock(), MagicMock(), load({}), [feature])
 
 
-def test_bearer_and_query(acl: Keeper) -> None:
+def test_token_is_accepted_in_query_header_or_as_bearer(acl: Keeper) -> None:
     """A token comes in the query, in Consul's header or as a bearer's; the query counts most."""
     assert (
         acl.worker.call("GET", "/v1/acl/tokens", Authorization=f"Bearer {acl.secret}").status == 200
@@ -377,7 +381,7 @@ def test_bearer_and_query(acl: Keeper) -> None:
 
 
 @pytest.mark.parametrize("carrier", ["header", "bearer", "query"])
-def test_tokens_of_requests_that_are_answered_directly(acl: Keeper, carrier: str) -> None:
+def test_fast_path_checks_tokens(acl: Keeper, carrier: str) -> None:
     """The short cut before WSGI's environment knows each way in which a token comes, and lets
     nobody in without one.
     """

@@ -64,7 +64,9 @@ def settle(worker: Any) -> None:
         ("a?consistent&raw", ("PUT", "a", b"new")),
     ],
 )
-def test_wakes(worker: Any, uri: str, write: tuple[str, str, bytes | None]) -> None:
+def test_query_returns_when_its_result_changes(
+    worker: Any, uri: str, write: tuple[str, str, bytes | None]
+) -> None:
     """A change to what was asked for ends the wait with the new result and its higher index."""
     for key in ("a", "t/a"):
         worker.put(key)
@@ -93,7 +95,9 @@ def test_wakes(worker: Any, uri: str, write: tuple[str, str, bytes | None]) -> N
         ("none", ("PUT", "other", b"v")),
     ],
 )
-def test_sleeps(worker: Any, uri: str, write: tuple[str, str, bytes | None]) -> None:
+def test_query_keeps_waiting_if_its_result_is_unchanged(
+    worker: Any, uri: str, write: tuple[str, str, bytes | None]
+) -> None:
     """What does not change the result wakes nobody: other keys, unchanged values, failed
     conditions; also for a key that does not exist.
     """
@@ -110,7 +114,7 @@ def test_sleeps(worker: Any, uri: str, write: tuple[str, str, bytes | None]) -> 
 
 
 @pytest.mark.parametrize("query", ["", "&keys"])
-def test_a_client_that_has_gone(worker: Any, query: str) -> None:
+def test_disconnect_ends_only_that_clients_query(worker: Any, query: str) -> None:
     """Its wait ends with what there is, and nobody else's does; a greenlet that waits for nothing
     is left alone.
     """
@@ -132,7 +136,7 @@ def test_a_client_that_has_gone(worker: Any, query: str) -> None:
 
 
 @pytest.mark.parametrize("offset", [-1, -2])
-def test_old_index(worker: Any, offset: int) -> None:
+def test_query_with_an_old_index_returns_at_once(worker: Any, offset: int) -> None:
     """An index that was passed already is answered at once, and a missing key counts the whole
     table's index.
     """
@@ -146,7 +150,7 @@ def test_old_index(worker: Any, offset: int) -> None:
 @pytest.mark.parametrize(
     ("uri", "status"), [("a?raw", 200), ("t?keys", 200), ("none", 404), ("none?recurse", 404)]
 )
-def test_time_is_up(worker: Any, uri: str, status: int) -> None:
+def test_timeout_returns_the_unchanged_result(worker: Any, uri: str, status: int) -> None:
     """When nothing changed, the answer is the same as without waiting; a future index
     waits, too.
     """
@@ -161,7 +165,9 @@ def test_time_is_up(worker: Any, uri: str, status: int) -> None:
     assert reply == plain
 
 
-def test_wait_times(worker: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_wait_has_a_default_a_maximum_and_jitter(
+    worker: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The wait has a default, a greatest value, and up to a sixteenth on top."""
     waits: list[float] = []
     monkeypatch.setattr(random, "random", lambda: 1.0)
@@ -172,7 +178,7 @@ def test_wait_times(worker: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     assert waits == [seconds * 17 / 16 for seconds in (300, 300, 300, 600, 16)]
 
 
-def test_one_evaluation_for_each_query(worker: Any) -> None:
+def test_identical_queries_share_one_read(worker: Any) -> None:
     """However many wait for the same result, a change reads it once; those with a later
     index stay.
     """
@@ -191,7 +197,7 @@ def test_one_evaluation_for_each_query(worker: Any) -> None:
     worker.until(patient.ready)
 
 
-def test_others_come_in_between(worker: Any) -> None:
+def test_waking_many_queries_does_not_block_other_requests(worker: Any) -> None:
     """Of many who wait for the same, some are woken at a time: a request that comes meanwhile does
     not wait for the last of them.
     """
@@ -211,7 +217,7 @@ def test_others_come_in_between(worker: Any) -> None:
     assert {job.value.status for job in jobs} == {200}
 
 
-def test_too_many(make_worker: Any) -> None:
+def test_queries_above_the_limit_get_429(make_worker: Any) -> None:
     """More than the limit are refused with 429 and the advice to come again; plain reads still go
     through.
     """
@@ -227,7 +233,7 @@ def test_too_many(make_worker: Any) -> None:
     assert [job.value.status for job in jobs] == [200, 200]
 
 
-def test_quitting_answers_everyone(worker: Any) -> None:
+def test_shutdown_answers_all_waiting_queries(worker: Any) -> None:
     """When the node stops, those who wait are answered with what there is, and nobody waits from
     then on.
     """
@@ -310,7 +316,7 @@ class Landing:
 
 @pytest.mark.slow
 @pytest.mark.timeout(400)
-def test_wa_02_no_wakeup_is_lost(make_worker: Any) -> None:
+def test_write_racing_with_a_new_query_always_wakes_it(make_worker: Any) -> None:
     """A write that lands at any moment between a query's arrival and its waiting ends it: four
     thousand interleavings, forced and at random.
     """
@@ -337,7 +343,7 @@ def test_wa_02_no_wakeup_is_lost(make_worker: Any) -> None:
         index = job.value.index
 
 
-def test_reconnection_evaluates_everything(worker: Any) -> None:
+def test_changes_during_a_lost_agent_connection_are_noticed(worker: Any) -> None:
     """What changed while the socket was broken is noticed after the reconnection."""
     index = worker.put("a")
     job, other = (
@@ -356,7 +362,7 @@ def test_reconnection_evaluates_everything(worker: Any) -> None:
     worker.until(other.ready)
 
 
-def test_new_state_file_answers_everyone(worker: Any) -> None:
+def test_restored_snapshot_wakes_all_queries(worker: Any) -> None:
     """A restored snapshot answers all at once, with indexes that may be lower than theirs."""
     index = worker.put("a")
     job = wait(worker, f"/v1/kv/a?index={index + 1000}&{LONG}")
@@ -365,7 +371,7 @@ def test_new_state_file_answers_everyone(worker: Any) -> None:
     assert job.value.headers["X-Consul-Index"] == str(index)
 
 
-def test_too_many_changes_to_name(worker: Any) -> None:
+def test_batch_without_key_names_rechecks_all_queries(worker: Any) -> None:
     """A batch that names no keys evaluates everything, and wakes only those whose result
     changed.
     """
@@ -385,7 +391,9 @@ def test_too_many_changes_to_name(worker: Any) -> None:
     worker.until(other.ready)
 
 
-def test_watching_follows_the_need(worker: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_worker_subscribes_only_while_queries_wait(
+    worker: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The agent announces changes only while somebody waits, or did a moment ago."""
     monkeypatch.setattr(module, "UNSUBSCRIBE_SECONDS", 0.01)
     index = worker.put("a")
@@ -400,7 +408,7 @@ def test_watching_follows_the_need(worker: Any, monkeypatch: pytest.MonkeyPatch)
     worker.until(job.ready)
 
 
-def test_no_leader(worker: Any) -> None:
+def test_only_stale_queries_work_without_a_leader(worker: Any) -> None:
     """A blocking query begins with a barrier like any read, unless it is stale."""
     index = worker.put("a")
     worker.agent.failing = "no-leader"
@@ -409,7 +417,7 @@ def test_no_leader(worker: Any) -> None:
     assert worker.blocking.waiting == 0
 
 
-def test_unreadable_state(worker: Any) -> None:
+def test_unreadable_state_fails_the_waiting_queries(worker: Any) -> None:
     """When a change can't be evaluated, those who wait are told; the worker lives on."""
     index = worker.put("a")
     job = wait(worker, f"/v1/kv/a?index={index}&{LONG}")
@@ -426,7 +434,7 @@ def test_unreadable_state(worker: Any) -> None:
     assert worker.call("GET", "/v1/kv/a").status == 200
 
 
-def test_the_greediest_client_gives_way(make_worker: Any) -> None:
+def test_client_with_most_queries_loses_one_at_the_limit(make_worker: Any) -> None:
     """At the limit, a client with many queries can't keep others out. Its oldest query gets its
     response early, and its next one is refused.
     """

@@ -52,7 +52,7 @@ def answer(backend: Backend, method: str, query: str = "") -> tuple[int, dict[st
     return response.status_code, dict(response.headers), found
 
 
-def test_begin_and_look() -> None:
+def test_post_starts_a_check_and_get_returns_its_result() -> None:
     """POST proposes a check and tells its index; GET with that index tells how far everybody is."""
     backend = Backend()
     assert answer(backend, "POST")[::2] == (200, {"index": 17})
@@ -78,7 +78,7 @@ def test_begin_and_look() -> None:
         "index=17",
     ],
 )
-def test_bad_index(query: str) -> None:
+def test_invalid_index_is_refused(query: str) -> None:
     """An index that is none is a problem that names it; nobody is asked."""
     backend = Backend()
     status, headers, problem = answer(backend, "GET", query)
@@ -95,7 +95,9 @@ def test_bad_index(query: str) -> None:
     ("error", "status", "outcome"),
     [(NoLeader(), 503, "rejected"), (OutcomeUnknown("the connection broke"), 500, "unknown")],
 )
-def test_failures(error: BackendError, status: int, outcome: str) -> None:
+def test_failed_check_says_whether_it_may_have_started(
+    error: BackendError, status: int, outcome: str
+) -> None:
     """A check that did not begin says so, and one that may have begun says that."""
     found, headers, problem = answer(Backend(error), "POST")
     assert (found, headers["X-Kvorum-Outcome"], problem["outcome"], problem["status"]) == (
@@ -112,7 +114,7 @@ def test_failures(error: BackendError, status: int, outcome: str) -> None:
     )
 
 
-def test_other_methods() -> None:
+def test_other_methods_get_405() -> None:
     """Any other method is not allowed, and the answer says which are."""
     status, headers, _ = answer(Backend(), "PUT")
     assert (status, headers["Allow"]) == (405, "OPTIONS,GET,POST")

@@ -40,7 +40,7 @@ def apart(worker: Any) -> Iterator[Any]:
     return worker
 
 
-def test_handshake(worker: Any) -> None:
+def test_handshake_sends_version_and_process_id(worker: Any) -> None:
     """The first frame says which version and process speaks; the agent's word about the node is
     kept.
     """
@@ -50,7 +50,7 @@ def test_handshake(worker: Any) -> None:
     assert worker.client.node_state == worker.agent.node_state
 
 
-def test_another_version(worker: Any, caplog: pytest.LogCaptureFixture) -> None:
+def test_agent_of_another_version_is_refused(worker: Any, caplog: pytest.LogCaptureFixture) -> None:
     """An agent of another version is not spoken to."""
     worker.agent.hello = protocol.Hello(protocol.VERSION + 1, 1)
     other = AgentClient(worker.agent.path)
@@ -60,7 +60,7 @@ def test_another_version(worker: Any, caplog: pytest.LogCaptureFixture) -> None:
     other.close()
 
 
-def test_proposals_of_one_turn_travel_together(worker: Any) -> None:
+def test_concurrent_proposals_share_one_frame(worker: Any) -> None:
     """All proposals of one turn of the loop are one frame, and each gets its own result."""
     jobs = [gevent.spawn(worker.client.propose, put(f"k{number}")) for number in range(50)]
     gevent.joinall(jobs, raise_error=True)
@@ -69,7 +69,7 @@ def test_proposals_of_one_turn_travel_together(worker: Any) -> None:
     assert [decode(job.value).index for job in jobs] == list(range(4, 54))
 
 
-def test_large_proposals_are_spread(worker: Any) -> None:
+def test_large_proposals_are_split_into_frames(worker: Any) -> None:
     """A frame ends after about a megabyte, in order, so that large values do not hold up others for
     long.
     """
@@ -83,7 +83,9 @@ def test_large_proposals_are_spread(worker: Any) -> None:
     assert [decode(job.value).index for job in jobs] == list(range(4, 12))
 
 
-def test_too_much_under_way(worker: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_proposals_above_the_in_flight_limit_are_refused(
+    worker: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """What is in flight is bounded; what is above is refused at once, and there is room again
     afterwards.
     """
@@ -109,7 +111,7 @@ def test_reads_share_a_barrier(worker: Any) -> None:
     assert len(worker.agent.received(protocol.Barrier)) == 1
 
 
-def test_one_that_is_not_content_with_the_lease_asks_for_all(worker: Any) -> None:
+def test_one_consistent_read_makes_a_shared_barrier_use_a_quorum(worker: Any) -> None:
     """A shared barrier may be answered under the lease only when that will do for every read that
     waits for it.
     """
@@ -124,7 +126,7 @@ def test_one_that_is_not_content_with_the_lease_asks_for_all(worker: Any) -> Non
     ]
 
 
-def test_a_read_joins_only_a_later_barrier(worker: Any) -> None:
+def test_read_never_joins_a_barrier_already_sent(worker: Any) -> None:
     """Reads that come while barriers are under way share the next one, which is sent when one of
     those was answered, the first or another.
     """
@@ -163,7 +165,9 @@ def test_a_read_joins_only_a_later_barrier(worker: Any) -> None:
         ("of later", OutcomeUnknown),
     ],
 )
-def test_failures(worker: Any, kind: str, error: type[BackendError]) -> None:
+def test_agent_failures_become_errors_with_an_outcome(
+    worker: Any, kind: str, error: type[BackendError]
+) -> None:
     """The agent's kinds of failure become errors that know the outcome; the next barrier is not
     held up by a failed one.
     """
@@ -204,7 +208,7 @@ def test_unsent_requests_wait_for_the_agent(apart: Any) -> None:
     assert apart.client.node_state.leader_known
 
 
-def test_reads_under_way_are_asked_again(worker: Any) -> None:
+def test_pending_barrier_is_resent_after_reconnecting(worker: Any) -> None:
     """A barrier whose socket broke is asked again on the next one."""
     worker.agent.mute = True
     read = gevent.spawn(worker.client.barrier)
@@ -215,7 +219,7 @@ def test_reads_under_way_are_asked_again(worker: Any) -> None:
     assert read.value == (3, 1)
 
 
-def test_time_limits(apart: Any) -> None:
+def test_unsent_request_is_rejected_at_its_timeout(apart: Any) -> None:
     """What was never sent is rejected when its time is up; a read fails; neither is sent later."""
     proposal = gevent.spawn(outcome, apart.client.propose, put("a"), timeout=0.05)
     read = gevent.spawn(outcome, apart.client.barrier, timeout=0.05)
@@ -228,7 +232,7 @@ def test_time_limits(apart: Any) -> None:
     assert [frame.ids for frame in apart.agent.received(protocol.Propose)] == [[2]]
 
 
-def test_time_limits_of_what_was_sent(worker: Any) -> None:
+def test_sent_proposal_has_an_unknown_outcome_at_its_timeout(worker: Any) -> None:
     """A proposal that was sent and not answered is unknown; a late answer disturbs nobody; reads
     that came later are not held up.
     """
@@ -249,7 +253,7 @@ def test_time_limits_of_what_was_sent(worker: Any) -> None:
     assert worker.client.barrier() == (3, 1)
 
 
-def test_status(worker: Any) -> None:
+def test_status_returns_the_agents_report_or_none(worker: Any) -> None:
     """The agent's report arrives; without an agent there is none, at once."""
     assert worker.client.status()["name"] == "n1"
     worker.agent.stop()
@@ -258,7 +262,7 @@ def test_status(worker: Any) -> None:
         worker.client.status()
 
 
-def test_watching_outlives_the_socket(worker: Any) -> None:
+def test_subscription_is_renewed_after_reconnecting(worker: Any) -> None:
     """After a reconnection the client asks for changes again, and says that anything may have
     changed meanwhile.
     """
@@ -277,7 +281,9 @@ def test_watching_outlives_the_socket(worker: Any) -> None:
     assert len(seen) == 2
 
 
-def test_a_failing_listener_costs_nothing(worker: Any, caplog: pytest.LogCaptureFixture) -> None:
+def test_failing_listener_does_not_break_the_connection(
+    worker: Any, caplog: pytest.LogCaptureFixture
+) -> None:
     """An error in a listener is logged, and the connection goes on."""
 
     def fail(_: Any) -> None:
@@ -289,7 +295,9 @@ def test_a_failing_listener_costs_nothing(worker: Any, caplog: pytest.LogCapture
     assert worker.client.barrier() == (3, 1)
 
 
-def test_frames_in_pieces_and_too_long(worker: Any, caplog: pytest.LogCaptureFixture) -> None:
+def test_split_frames_are_joined_and_oversized_ones_refused(
+    worker: Any, caplog: pytest.LogCaptureFixture
+) -> None:
     """Frames may arrive in any pieces; a length beyond the limit ends the connection, and a new one
     is made.
     """
@@ -305,7 +313,7 @@ def test_frames_in_pieces_and_too_long(worker: Any, caplog: pytest.LogCaptureFix
     assert worker.client.barrier() == (3, 1)
 
 
-def test_closing_fails_what_waits(apart: Any) -> None:
+def test_closing_fails_waiting_requests(apart: Any) -> None:
     """When the worker ends, nobody waits for ever."""
     proposal = gevent.spawn(outcome, apart.client.propose, put("a"))
     read = gevent.spawn(outcome, apart.client.barrier)
@@ -342,7 +350,7 @@ def test_waiting_for_the_agent_has_a_limit_of_its_own(
     assert isinstance(proposal.value, OutcomeUnknown)
 
 
-def test_a_client_that_was_closed(worker: Any) -> None:
+def test_closed_client_fails_pending_and_new_requests(worker: Any) -> None:
     """Closing answers everybody who waits, by what is known of each; who comes later is refused at
     once, instead of waiting for ever.
     """

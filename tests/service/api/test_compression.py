@@ -28,7 +28,7 @@ def test_long_text_is_compressed(worker: Any, uri: str, copies: int) -> None:
     }
 
 
-def test_the_cache_keeps_both_forms(worker: Any) -> None:
+def test_cache_separates_compressed_and_plain_responses(worker: Any) -> None:
     """A client without gzip never gets the cached response of a client with gzip."""
     worker.put("a", TEXT)
     for variables, decode in ((GZIP, gzip.decompress), ({}, bytes)):
@@ -45,7 +45,7 @@ def is_compressed(body: bytes, **environ: str) -> bool:
     return compression.Compression().apply(GZIP | environ, (body, 200, []))[0] != body
 
 
-def test_what_is_not_compressed() -> None:
+def test_short_random_and_acl_bodies_are_not_compressed() -> None:
     """Short bodies, random bytes and the ACL stay as they are. A client can refuse gzip."""
     for accepts in ("br, GZip", "gzip, deflate", "gzip;q=0.05", "br;q=0, gzip ; q=1.0"):
         assert is_compressed(TEXT, HTTP_ACCEPT_ENCODING=accepts), accepts
@@ -56,7 +56,7 @@ def test_what_is_not_compressed() -> None:
     assert not is_compressed(TEXT, PATH_INFO="/v1/acl/tokens")
 
 
-def test_the_budget(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_compressed_bytes_per_second_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     """In each second, a worker compresses a limited number of bytes. Idle time is not saved up."""
     one, clock = compression.Compression(), SimpleNamespace()
     monkeypatch.setattr(compression, "time", clock)

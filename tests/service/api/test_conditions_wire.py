@@ -39,7 +39,7 @@ def test_a_write_tells_its_index_and_the_version_of_its_key(call: Any, worker: A
     assert call("DELETE", "/v1/kv/t?recurse").headers["X-Kvorum-Index"] == "9"
 
 
-def test_a_condition_that_always_holds_asks_for_the_version(call: Any) -> None:
+def test_write_with_an_always_true_condition_returns_the_version(call: Any) -> None:
     """No key has the empty tag. A write that names it is judged where it is applied, whatever is
     there, so its answer knows the version.
     """
@@ -50,7 +50,7 @@ def test_a_condition_that_always_holds_asks_for_the_version(call: Any) -> None:
     assert tags == ['"4"', '"4"', '"6"']
 
 
-def test_a_lock_tells_them_too(call: Any, worker: Any) -> None:
+def test_lock_write_returns_its_index_and_key_version(call: Any, worker: Any) -> None:
     """Taking a lock moves the key's version; taking it again does not. What a transaction changed
     has one index and no one tag.
     """
@@ -80,7 +80,7 @@ def test_a_lock_tells_them_too(call: Any, worker: Any) -> None:
         ("", 200),
     ],
 )
-def test_a_client_that_has_it_is_told_so(call: Any, worker: Any, tags: str, status: int) -> None:
+def test_read_with_a_matching_etag_gets_304(call: Any, worker: Any, tags: str, status: int) -> None:
     """A read with the tag that the client has is an empty 304 with all headers but those of the
     body; any other text changes nothing.
     """
@@ -116,7 +116,7 @@ WRITES = [
 
 @pytest.mark.parametrize("method", ["PUT", "DELETE"])
 @pytest.mark.parametrize("case", WRITES)
-def test_conditional_writes(
+def test_write_applies_only_if_its_etag_condition_holds(
     call: Any, worker: Any, method: str, case: tuple[str, str, bool]
 ) -> None:
     """A write under a condition that holds is one as any other; under one that does not, it is a
@@ -141,7 +141,7 @@ def test_conditional_writes(
 
 
 @pytest.mark.parametrize("method", ["PUT", "DELETE"])
-def test_a_key_that_is_not_there(call: Any, method: str) -> None:
+def test_no_etag_matches_a_missing_key(call: Any, method: str) -> None:
     """No tag matches a key that does not exist, not even ``*``: nothing is deleted or made."""
     for tags in ("*", '"4"'):
         reply = call(method, "/v1/kv/a", b"w", If_Match=tags)
@@ -181,7 +181,9 @@ def test_a_key_that_is_not_there(call: Any, method: str) -> None:
         ),
     ],
 )
-def test_nonsense(call: Any, worker: Any, uri: str, headers: dict[str, str], text: str) -> None:
+def test_invalid_conditions_are_refused(
+    call: Any, worker: Any, uri: str, headers: dict[str, str], text: str
+) -> None:
     """Conditions that can't be read, or can never hold together with ``?cas``, are a 400 that
     changes nothing.
     """
@@ -196,7 +198,7 @@ def test_nonsense(call: Any, worker: Any, uri: str, headers: dict[str, str], tex
     assert worker.reader.get(b"a").row.modify_index == 4
 
 
-def test_trees_have_no_version(call: Any, worker: Any) -> None:
+def test_condition_on_a_prefix_deletion_is_refused(call: Any, worker: Any) -> None:
     """Deleting a prefix is about no one key, so a condition is refused; a listing has no tag."""
     worker.put("a/b")
     reply = call("DELETE", "/v1/kv/a?recurse", If_Match="*")
@@ -207,7 +209,7 @@ def test_trees_have_no_version(call: Any, worker: Any) -> None:
     assert "ETag" not in call("GET", "/v1/kv/a?recurse").headers
 
 
-def test_with_cas_and_locks(call: Any, worker: Any) -> None:
+def test_etag_condition_is_checked_before_cas_and_locks(call: Any, worker: Any) -> None:
     """Beside a condition of Consul's the header counts first: 412 when it fails, false when only
     the other does.
     """
@@ -220,7 +222,7 @@ def test_with_cas_and_locks(call: Any, worker: Any) -> None:
     assert call("PUT", f"/v1/kv/a?acquire={session}", b"y", If_Match="*").body == b"true"
 
 
-def test_judged_where_it_is_applied(call: Any, worker: Any) -> None:
+def test_condition_is_checked_when_the_write_is_applied(call: Any, worker: Any) -> None:
     """The condition travels with the command: a key that changes between the request and its entry
     fails it. A plain write carries none.
     """

@@ -39,7 +39,9 @@ def barriers(worker: Any) -> int:
     ("mode", "flag", "asked"),
     [("default", "", 1), ("consistent", "consistent", 1), ("stale", "stale", 0)],
 )
-def test_modes_that_have_a_flag(worker: Any, mode: str, flag: str, asked: int) -> None:
+def test_named_modes_behave_like_consuls_flags(
+    worker: Any, mode: str, flag: str, asked: int
+) -> None:
     """They are the flags by another name: the same answer, the same questions to the agent."""
     worker.put("a", b"v")
     before = barriers(worker)
@@ -52,7 +54,7 @@ def test_modes_that_have_a_flag(worker: Any, mode: str, flag: str, asked: int) -
 @pytest.mark.parametrize(
     "uri", ["/v1/kv/a?raw", "/v1/kv/a?recurse&x", "/v1/session/list?x", "/v1/catalog/nodes?x"]
 )
-def test_available_asks_the_leader_while_there_is_one(
+def test_available_mode_is_a_default_read_with_a_leader(
     worker: Any, uri: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """With a leader ``available`` is a default read, and says so."""
@@ -67,7 +69,7 @@ def test_available_asks_the_leader_while_there_is_one(
 @pytest.mark.parametrize(
     "uri", ["/v1/kv/a?raw", "/v1/kv/a?recurse&x", "/v1/session/list?x", "/v1/catalog/nodes?x"]
 )
-def test_available_gives_what_there_is_without_a_leader(worker: Any, uri: str) -> None:
+def test_available_mode_reads_locally_without_a_leader(worker: Any, uri: str) -> None:
     """Without a leader it gives at once what the node has, and its age; a default read fails."""
     worker.put("a", b"v")
     alone(worker, 5)
@@ -84,7 +86,7 @@ def test_available_gives_what_there_is_without_a_leader(worker: Any, uri: str) -
     assert (refused.status, refused.body) == NO_LEADER
 
 
-def test_available_does_not_wait_long_for_a_leader_that_is_gone(
+def test_available_mode_soon_gives_up_on_a_silent_leader(
     worker: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A leader that is known and does not answer is given up soon, not after the time that a
@@ -100,7 +102,7 @@ def test_available_does_not_wait_long_for_a_leader_that_is_gone(
     assert barrier.call_args_list[0].kwargs["timeout"] == 0.01
 
 
-def test_available_waits_for_changes_too(worker: Any) -> None:
+def test_available_mode_supports_blocking_queries(worker: Any) -> None:
     """A blocking query without a leader answers with what the node applies meanwhile."""
     index = worker.put("a", b"v")
     alone(worker, 1)
@@ -114,7 +116,7 @@ def test_available_waits_for_changes_too(worker: Any) -> None:
     assert (job.value.body, job.value.headers[EFFECTIVE]) == (b"w", "stale")
 
 
-def test_available_transactions(worker: Any) -> None:
+def test_available_mode_supports_read_only_transactions(worker: Any) -> None:
     """A transaction that only reads is as any other read."""
     worker.put("a", b"v")
     alone(worker, 5)
@@ -129,7 +131,7 @@ def test_available_transactions(worker: Any) -> None:
     ("age", "limit", "asked"),
     [(5, "1s", 1), (5, "1m", 0), (5, "0s", 0), (5, "-1s", 0), (0, "1m", 0)],
 )
-def test_what_is_too_old_goes_to_the_leader(
+def test_read_older_than_max_stale_asks_the_leader(
     worker: Any, age: float, limit: str, asked: int
 ) -> None:
     """A stale read older than ``max_stale`` is a default read instead; a limit of nothing limits
@@ -150,7 +152,7 @@ def test_what_is_too_old_goes_to_the_leader(
     assert barriers(worker) == before + 2 * asked
 
 
-def test_too_old_and_no_leader(worker: Any) -> None:
+def test_read_older_than_max_stale_fails_without_a_leader(worker: Any) -> None:
     """What is older than allowed is never given: without a leader that is the error of a default
     read, also with ``available``.
     """
@@ -192,7 +194,7 @@ def test_too_old_and_no_leader(worker: Any) -> None:
         ("consistency=available&max_stale=5", 'Invalid max_stale value "5"'),
     ],
 )
-def test_nonsense(worker: Any, query: str, text: str) -> None:
+def test_invalid_consistency_options_are_refused(worker: Any, query: str, text: str) -> None:
     """What can't be meant is refused, with the value."""
     reply = worker.call("GET", f"/v1/kv/a?{query}")
     assert (reply.status, reply.body.decode()) == (400, text)

@@ -52,7 +52,9 @@ def lose_leader(worker: Any) -> None:
 
 
 @pytest.mark.parametrize("fault", ["no leader", "the agent hangs", "the agent has ended"])
-def test_waiting_queries_end(acl: Keeper, monkeypatch: pytest.MonkeyPatch, fault: str) -> None:
+def test_blocking_queries_fail_when_the_node_is_cut_off(
+    acl: Keeper, monkeypatch: pytest.MonkeyPatch, fault: str
+) -> None:
     """Every kind of query ends with Consul's error, unless the client accepts old data."""
     worker = acl.worker
     monkeypatch.setattr(cut_off, "PAUSE_SECONDS", 0.005)
@@ -75,7 +77,9 @@ def test_waiting_queries_end(acl: Keeper, monkeypatch: pytest.MonkeyPatch, fault
     gevent.killall(staying)
 
 
-def test_an_election_ends_nothing(worker: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_short_election_does_not_end_blocking_queries(
+    worker: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Barriers that fail for less than the limit raise no alarm."""
     monkeypatch.setattr(cut_off, "PAUSE_SECONDS", 0.005)
     monkeypatch.setattr(cut_off, "CUT_OFF_SECONDS", 600)
@@ -93,7 +97,7 @@ def test_an_election_ends_nothing(worker: Any, monkeypatch: pytest.MonkeyPatch) 
 @pytest.mark.parametrize(
     ("mode", "consistency"), [("", None), ("consistent", None), ("consistency=available", "stale")]
 )
-def test_headers_describe_the_end_of_the_wait(
+def test_leader_headers_are_those_at_the_end_of_the_wait(
     worker: Any, monkeypatch: pytest.MonkeyPatch, mode: str, consistency: str | None
 ) -> None:
     """A query that ends before the alarm does not claim that a leader has confirmed it."""

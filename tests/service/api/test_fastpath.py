@@ -103,7 +103,7 @@ def pair(make_worker: Any) -> tuple[Any, Any]:
     max_examples=150, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture]
 )
 @given(st.lists(requests, min_size=1, max_size=6))
-def test_answers_are_identical(
+def test_fast_path_and_flask_give_identical_responses(
     pair: tuple[Any, Any], script: list[tuple[str, str, bytes | None]]
 ) -> None:
     """The same requests, one by one, have the same answers with and without the short cut."""
@@ -120,7 +120,7 @@ def test_answers_are_identical(
     max_examples=150, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture]
 )
 @given(st.lists(requests, min_size=1, max_size=12))
-def test_answers_without_an_environment_are_identical(
+def test_direct_responses_equal_those_through_wsgi(
     pair: tuple[Any, Any], script: list[tuple[str, str, bytes | None]]
 ) -> None:
     """What is answered to the web server directly is what WSGI answers, header by header; what is
@@ -142,7 +142,7 @@ def test_answers_without_an_environment_are_identical(
         )
 
 
-def test_the_usual_needs_no_environment(worker: Any) -> None:
+def test_plain_get_and_put_bypass_wsgi(worker: Any) -> None:
     """GET and PUT of one key are answered directly, a chunked body and one that is too long
     included, and transactions; nothing else is.
     """
@@ -206,7 +206,9 @@ def test_unusual_requests_reach_flask(worker: Any, uri: str) -> None:
     assert seen == [uri]
 
 
-def test_unexpected_failure(worker: Any, caplog: pytest.LogCaptureFixture) -> None:
+def test_unexpected_error_is_logged_and_answered(
+    worker: Any, caplog: pytest.LogCaptureFixture
+) -> None:
     """An error nobody foresaw is an answer, too: logged, without a traceback in it, and a write's
     outcome is unknown.
     """

@@ -29,7 +29,7 @@ SECOND = 10**9
         ("2562047h47m16.854775807s", 2**63 - 1),
     ],
 )
-def test_durations(text: str, nanoseconds: int) -> None:
+def test_durations_are_parsed_as_in_go(text: str, nanoseconds: int) -> None:
     """Every unit, fractions, signs and the greatest duration are read as Go reads them."""
     assert parse_duration(text) == nanoseconds
 
@@ -65,7 +65,7 @@ DURATIONS_REFUSED = [
 
 
 @pytest.mark.parametrize(("text", "reason"), DURATIONS_REFUSED)
-def test_durations_refused(text: str, reason: str) -> None:
+def test_invalid_durations_get_gos_error_text(text: str, reason: str) -> None:
     """What Go's time.ParseDuration refuses is refused, with its text."""
     with pytest.raises(ValueError, match="time") as refused:
         parse_duration(text)
@@ -75,7 +75,7 @@ def test_durations_refused(text: str, reason: str) -> None:
 @pytest.mark.parametrize(
     ("text", "value"), [("0", 0), ("007", 7), (str(UINT64_MAX), UINT64_MAX), ("0" * 300 + "1", 1)]
 )
-def test_numbers(text: str, value: int) -> None:
+def test_unsigned_64_bit_numbers_are_parsed(text: str, value: int) -> None:
     """All of 64 bits, with leading zeros."""
     assert parse_uint64(text) == value
 
@@ -83,14 +83,14 @@ def test_numbers(text: str, value: int) -> None:
 @pytest.mark.parametrize(
     "text", ["", "-1", "+1", " 1", "1 ", "0x1", "1_0", "a", "1.0", "\u0661", "1\n"]
 )
-def test_numbers_refused(text: str) -> None:
+def test_malformed_numbers_are_a_syntax_error(text: str) -> None:
     """Signs, spaces, other notations and other digits are a syntax error."""
     with pytest.raises(ValueError, match=r"^strconv.ParseUint: parsing .*: invalid syntax$"):
         parse_uint64(text)
 
 
 @pytest.mark.parametrize("text", [str(UINT64_MAX + 1), "9" * 5000])
-def test_numbers_out_of_range(text: str) -> None:
+def test_numbers_above_64_bits_are_out_of_range(text: str) -> None:
     """One more than 64 bits hold is out of range, and so is a number that would take long to
     convert.
     """
@@ -110,7 +110,7 @@ def test_numbers_out_of_range(text: str) -> None:
         ("\udcff", r'"\xff"'),
     ],
 )
-def test_quoting(text: str, quoted: str) -> None:
+def test_strings_are_quoted_as_in_go(text: str, quoted: str) -> None:
     """Texts are quoted as strconv.Quote does it."""
     assert quote(text) == quoted
 
@@ -131,7 +131,7 @@ def test_quoting(text: str, quoted: str) -> None:
         (3600 * 10**9, "1h0m0s"),
     ],
 )
-def test_format_duration(nanoseconds: int, text: str) -> None:
+def test_durations_are_formatted_as_in_go(nanoseconds: int, text: str) -> None:
     """Durations are written as Go writes them, and what is written can be read."""
     assert format_duration(nanoseconds) == text
     assert parse_duration(text) == nanoseconds

@@ -49,7 +49,7 @@ REFUSED = [
 
 
 @pytest.mark.parametrize(("data", "reason"), REFUSED)
-def test_refused(data: bytes, reason: str) -> None:
+def test_invalid_json_gets_gos_error_text(data: bytes, reason: str) -> None:
     """What is no JSON is refused with the text of Go's decoder."""
     with pytest.raises(JsonRefused) as refused:
         gojson.decode(data)
@@ -70,7 +70,7 @@ TAKEN: list[tuple[bytes, Any]] = [
 
 
 @pytest.mark.parametrize(("data", "value"), TAKEN)
-def test_taken(data: bytes, value: Any) -> None:
+def test_valid_json_is_decoded_as_in_go(data: bytes, value: Any) -> None:
     """The first value counts; an object keeps its pairs as they came, a number its digits, and what
     is no Unicode becomes U+FFFD.
     """
@@ -78,7 +78,7 @@ def test_taken(data: bytes, value: Any) -> None:
     assert (type(found), found) == (type(value), value)
 
 
-def test_fields_go_by_any_case() -> None:
+def test_field_names_are_case_insensitive() -> None:
     """A name finds its field whatever its case, the long s and the Kelvin sign included; other
     names find none.
     """
@@ -100,7 +100,7 @@ BASE64_WRONG = {
 
 
 @pytest.mark.parametrize(("text", "at"), BASE64_WRONG.items())
-def test_base64_that_is_wrong(text: str, at: int) -> None:
+def test_invalid_base64_names_the_same_byte_as_go(text: str, at: int) -> None:
     """The byte that is named is Go's."""
     with pytest.raises(Base64Refused) as refused:
         gobase64.decode(text)
@@ -121,6 +121,6 @@ BASE64_RIGHT = {
 
 
 @pytest.mark.parametrize(("text", "data"), BASE64_RIGHT.items())
-def test_base64_that_is_right(text: str, data: bytes) -> None:
+def test_base64_ignores_line_ends_and_spare_bits(text: str, data: bytes) -> None:
     """Line ends count for nothing, wherever they stand; neither do bits left over."""
     assert gobase64.decode(text) == data

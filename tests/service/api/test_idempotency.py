@@ -40,7 +40,7 @@ WRITES = [
 
 
 @pytest.mark.parametrize("write", WRITES)
-def test_the_same_answer_again(
+def test_repeated_write_gets_the_first_response(
     call: Any, worker: Any, write: tuple[str, str, bytes | None, dict[str, str]]
 ) -> None:
     """The second of two alike changes nothing and has the answer of the first, whatever that was,
@@ -77,7 +77,7 @@ def test_the_same_answer_again(
         ("DELETE", "/v1/kv/a", None),
     ],
 )
-def test_a_key_stands_for_one_request(
+def test_key_reused_for_another_request_gets_422(
     call: Any, worker: Any, other: tuple[str, str, bytes | None]
 ) -> None:
     """Another request under a key that is taken is a 422 that changes nothing and says so."""
@@ -92,7 +92,7 @@ def test_a_key_stands_for_one_request(
     assert [row.value for row in worker.reader.list(b"").rows] == [b"v"]
 
 
-def test_cl_04_lost_answers(call: Any, worker: Any) -> None:
+def test_retry_after_a_lost_response_gets_the_true_result(call: Any, worker: Any) -> None:
     """The answer to a cas write is lost. Without a key the retry says false, though the value is
     there; with one it says true.
     """
@@ -106,7 +106,7 @@ def test_cl_04_lost_answers(call: Any, worker: Any) -> None:
         assert worker.reader.get(key.encode()).row.value == b"mine"
 
 
-def test_cl_03_what_is_forgotten_is_not_done_twice(make_worker: Any) -> None:
+def test_retry_with_a_forgotten_key_is_refused(make_worker: Any) -> None:
     """Once a key is forgotten, a retry that says since when it asks is refused, and its outcome is
     unknown; others are done again.
     """
@@ -132,7 +132,7 @@ def test_cl_03_what_is_forgotten_is_not_done_twice(make_worker: Any) -> None:
     assert worker.call("PUT", "/v1/kv/a", b"v", Idempotency_Key="k").body == b"true"
 
 
-def test_limits_in_force_travel_along(worker: Any) -> None:
+def test_changed_limits_apply_to_the_next_request(worker: Any) -> None:
     """A changed setting counts from the next request on."""
     worker.agent.configure(idempotency_bytes=1)
     worker.until(lambda: worker.app.extensions["kvorum"].live.now.idempotency_bytes == 1)
@@ -166,7 +166,9 @@ def test_limits_in_force_travel_along(worker: Any) -> None:
         ),
     ],
 )
-def test_nonsense(call: Any, worker: Any, headers: dict[str, str], text: str) -> None:
+def test_invalid_key_or_index_is_refused(
+    call: Any, worker: Any, headers: dict[str, str], text: str
+) -> None:
     """A key or an index that can't be is refused with the value and the limit; nothing is
     proposed.
     """
@@ -180,7 +182,7 @@ def test_nonsense(call: Any, worker: Any, headers: dict[str, str], text: str) ->
     assert worker.agent.machine.applied_index == 3
 
 
-def test_reads_pass_it_over(call: Any, worker: Any) -> None:
+def test_reads_ignore_the_idempotency_key(call: Any, worker: Any) -> None:
     """On a read the header means nothing."""
     worker.put("a")
     assert call("GET", "/v1/kv/a", Idempotency_Key="k") == call("GET", "/v1/kv/a")

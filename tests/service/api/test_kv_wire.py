@@ -69,7 +69,9 @@ REFUSED_WRITES = [
 
 
 @pytest.mark.parametrize("case", REFUSED_WRITES)
-def test_refused_writes(call: Any, worker: Any, case: tuple[str, str, int, str]) -> None:
+def test_invalid_write_gets_consuls_error(
+    call: Any, worker: Any, case: tuple[str, str, int, str]
+) -> None:
     """A write that can't be meant so has Consul's status and text, says that it was rejected, and
     never reaches the agent.
     """
@@ -99,7 +101,7 @@ REFUSED_READS = [
 
 
 @pytest.mark.parametrize(("uri", "status", "text"), REFUSED_READS)
-def test_refused_reads(call: Any, uri: str, status: int, text: str) -> None:
+def test_invalid_read_gets_consuls_error(call: Any, uri: str, status: int, text: str) -> None:
     """A read that can't be meant so has Consul's status and text, and no index headers."""
     reply = call("GET", f"/v1/kv/{uri}")
     assert (reply.status, reply.body.decode(), reply.headers["Content-Type"]) == (
@@ -121,7 +123,7 @@ def test_refused_reads(call: Any, uri: str, status: int, text: str) -> None:
         ("Cache_Control", "max-age=abc", "Invalid Cache-Control header."),
     ],
 )
-def test_refused_headers(call: Any, header: str, value: str, text: str) -> None:
+def test_invalid_header_gets_consuls_error(call: Any, header: str, value: str, text: str) -> None:
     """Headers that Consul refuses are refused with its text."""
     reply = call("GET", "/v1/kv/a", **{header: value})
     assert (reply.status, reply.body.decode()) == (400, text)
@@ -138,7 +140,7 @@ def test_refused_headers(call: Any, header: str, value: str, text: str) -> None:
         "",
     ],
 )
-def test_cache_control_that_is_taken(call: Any, value: str) -> None:
+def test_valid_cache_control_is_accepted(call: Any, value: str) -> None:
     """A directive without its number is none."""
     assert call("PUT", "/v1/kv/a", b"v", Cache_Control=value).body == b"true"
 
@@ -161,7 +163,7 @@ def test_cache_control_that_is_taken(call: Any, value: str) -> None:
         ],
     ],
 )
-def test_reads(call: Any, worker: Any, query: str) -> None:
+def test_get_returns_the_entry_and_index_headers(call: Any, worker: Any, query: str) -> None:
     """Whatever is no reason to refuse answers with the entry and the index headers."""
     index = worker.put("a", b"v")
     reply = call("GET", f"/v1/kv/a{query}")
@@ -182,7 +184,7 @@ def test_reads(call: Any, worker: Any, query: str) -> None:
     }
 
 
-def test_missing_key(call: Any) -> None:
+def test_missing_key_is_an_empty_404_with_an_index(call: Any) -> None:
     """A key that is not there is an empty 404 with index headers and without a Content-Type; an
     empty store has index 1.
     """
@@ -196,7 +198,7 @@ def test_missing_key(call: Any) -> None:
     }
 
 
-def test_raw(call: Any, worker: Any) -> None:
+def test_raw_returns_the_bytes_with_safe_headers(call: Any, worker: Any) -> None:
     """``?raw`` gives the bytes, and the headers that keep a browser from running them."""
     value = bytes(range(256))
     worker.put("a", value)
@@ -209,7 +211,7 @@ def test_raw(call: Any, worker: Any) -> None:
     assert call("GET", "/v1/kv/none?raw").status == 404
 
 
-def test_puts(call: Any, worker: Any) -> None:
+def test_put_stores_body_and_flags(call: Any, worker: Any) -> None:
     """A PUT stores its body verbatim with its flags, and answers true; an unmet condition answers
     false and changes nothing.
     """
@@ -240,7 +242,7 @@ def test_puts(call: Any, worker: Any) -> None:
     assert row.value == b""
 
 
-def test_size_limit(call: Any, worker: Any) -> None:
+def test_value_one_byte_over_the_limit_is_refused(call: Any, worker: Any) -> None:
     """Exactly the limit is stored; one byte more is refused with Consul's text, also when the
     length is not told, after the parameters.
     """
@@ -257,7 +259,7 @@ def test_size_limit(call: Any, worker: Any) -> None:
     assert [row.value for row in worker.reader.list(b"").rows] == [b"x" * 524288, b"abcd"]
 
 
-def test_short_body(call: Any, worker: Any) -> None:
+def test_truncated_body_is_not_stored(call: Any, worker: Any) -> None:
     """A body that ends before its announced length is not stored; one without a length is empty."""
     reply = call("PUT", "/v1/kv/b", b"abc", announced=9)
     assert (reply.status, reply.body) == (400, b"The request's body ended after 3 of 9 bytes.")
@@ -266,7 +268,7 @@ def test_short_body(call: Any, worker: Any) -> None:
     assert worker.reader.get(b"b").row.value == b""
 
 
-def test_deletes(call: Any, worker: Any) -> None:
+def test_delete_removes_a_key_or_a_prefix(call: Any, worker: Any) -> None:
     """DELETE takes one key, or a whole prefix of bytes with ``?recurse``; a missing key counts as
     deleted.
     """
@@ -284,7 +286,7 @@ def test_deletes(call: Any, worker: Any) -> None:
     assert worker.reader.keys(b"").keys == [b"u"]
 
 
-def test_listings(call: Any, worker: Any) -> None:
+def test_recurse_lists_entries_and_keys_lists_names(call: Any, worker: Any) -> None:
     """``?recurse`` gives entries and ``?keys`` names, under a prefix of bytes, in byte order;
     ``?keys`` wins; a separator folds.
     """
@@ -302,7 +304,7 @@ def test_listings(call: Any, worker: Any) -> None:
     )
 
 
-def test_empty_root(call: Any) -> None:
+def test_empty_store_has_an_empty_key_list_and_no_entries(call: Any) -> None:
     """The names of an empty store are an empty list; its entries are not found."""
     assert (call("GET", "/v1/kv/?keys").status, call("GET", "/v1/kv/?keys").body) == (200, b"[]")
     assert call("GET", "/v1/kv/?recurse").status == 404
@@ -320,7 +322,9 @@ def test_empty_root(call: Any) -> None:
         ("a#b", b"a#b"),
     ],
 )
-def test_keys(call: Any, worker: Any, path: str, key: bytes) -> None:
+def test_key_is_the_decoded_path_byte_for_byte(
+    call: Any, worker: Any, path: str, key: bytes
+) -> None:
     """A key is what the path decodes to, byte for byte."""
     assert call("PUT", f"/v1/kv/{path}", b"v").body == b"true"
     assert worker.reader.get(key).row.value == b"v"
@@ -328,7 +332,7 @@ def test_keys(call: Any, worker: Any, path: str, key: bytes) -> None:
 
 
 @pytest.mark.parametrize("method", ["POST", "PATCH", "FOO", "get", "HEAD"])
-def test_methods(call: Any, method: str) -> None:
+def test_other_methods_get_405(call: Any, method: str) -> None:
     """Another method is refused before anything else is looked at, with the methods that are
     served.
     """
@@ -346,7 +350,7 @@ def test_methods(call: Any, method: str) -> None:
 
 
 @pytest.mark.parametrize("kind", ["no-leader", "rejected", "unknown"])
-def test_failures(call: Any, worker: Any, kind: str) -> None:
+def test_failed_write_says_whether_it_may_have_happened(call: Any, worker: Any, kind: str) -> None:
     """A write that fails says whether it may have happened; a read without a leader has Consul's
     text.
     """
@@ -380,7 +384,7 @@ def test_stale_reads_tell_their_age(call: Any, worker: Any) -> None:
     assert len(worker.agent.frames) == barriers
 
 
-def test_origin(call: Any, worker: Any) -> None:
+def test_request_id_and_reason_are_replicated(call: Any, worker: Any) -> None:
     """The request's id comes back and is replicated with the reason; an id that is no plain text is
     ignored; a long reason is refused.
     """
@@ -403,7 +407,7 @@ def test_origin(call: Any, worker: Any) -> None:
     )
 
 
-def test_restored_snapshot(call: Any, worker: Any) -> None:
+def test_read_sees_a_restored_snapshot(call: Any, worker: Any) -> None:
     """After a snapshot was restored, a read opens the new state file, whose indexes may be
     lower.
     """
@@ -421,7 +425,7 @@ def test_restored_snapshot(call: Any, worker: Any) -> None:
 
 
 @pytest.mark.parametrize("uri", ["/v1/kv/a?keys", "/v1/kv/?recurse&pretty", "/v1/scan?pretty"])
-def test_exact_keys(worker: Any, uri: str) -> None:
+def test_listing_keeps_invalid_utf8_only_on_request(worker: Any, uri: str) -> None:
     """A listing keeps a byte that is not UTF-8 only if the client asks for exact keys."""
     worker.call("PUT", "/v1/kv/a%FF", b"")
     assert rb'"a\ufffd"' in worker.call("GET", uri).body

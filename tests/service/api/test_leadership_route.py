@@ -31,7 +31,9 @@ def asked(worker: Any) -> membership.Operation:
     ("query", "member", "success"),
     [("", "", True), ("?id=i2", "i2", True), ("?id=n2", "n2", True), ("?id=i1", "i1", False)],
 )
-def test_consul_path(worker: Any, method: str, query: str, member: str, success: bool) -> None:
+def test_consuls_route_transfers_leadership(
+    worker: Any, method: str, query: str, member: str, success: bool
+) -> None:
     """PUT and POST hand over; success means that the one that was asked for leads, or anybody when
     nobody was.
     """
@@ -46,7 +48,7 @@ def test_consul_path(worker: Any, method: str, query: str, member: str, success:
 
 
 @pytest.mark.parametrize(("query", "member"), [("", ""), ("?to=n2", "n2")])
-def test_native_path(worker: Any, query: str, member: str) -> None:
+def test_native_route_returns_the_agents_response(worker: Any, query: str, member: str) -> None:
     """The agent's answer is passed on."""
     tell(worker, (200, DONE))
     reply = worker.call("POST", NATIVE + query, b"")
@@ -66,7 +68,9 @@ def test_native_path(worker: Any, query: str, member: str) -> None:
         (membership.OUTCOME_UNKNOWN, "unknown"),
     ],
 )
-def test_problems(worker: Any, kind: str, outcome: str) -> None:
+def test_failed_transfer_says_whether_leadership_may_have_moved(
+    worker: Any, kind: str, outcome: str
+) -> None:
     """A problem keeps its status and says whether leadership may have moved: as problem+json, and
     as plain text on Consul's path.
     """
@@ -88,7 +92,7 @@ def test_problems(worker: Any, kind: str, outcome: str) -> None:
     assert reply.body == b"because"
 
 
-def test_no_leader(worker: Any) -> None:
+def test_transfer_fails_without_a_leader_or_agent(worker: Any) -> None:
     """Without a leader, or an agent, Consul's path answers as Consul does everywhere."""
     tell(worker, membership.problem(membership.NO_LEADER, "nobody votes"))
     reply = worker.call("PUT", CONSUL, b"")
@@ -112,7 +116,7 @@ def test_no_leader(worker: Any) -> None:
     )
 
 
-def test_bad_requests(worker: Any) -> None:
+def test_invalid_request_never_reaches_the_agent(worker: Any) -> None:
     """Other methods, a name that is none, and another datacenter never reach the agent."""
     assert worker.call("GET", CONSUL).headers["Allow"] == "OPTIONS,PUT,POST"
     assert worker.call("PUT", NATIVE, b"").headers["Allow"] == "OPTIONS,POST"

@@ -89,7 +89,7 @@ def asked(worker: Any, uri: str = "/v1/kv/a") -> int:
     return len(worker.agent.received(protocol.Barrier)) - before
 
 
-def test_a_read_under_the_lease_asks_nobody(worker: Any, page: LeasePage) -> None:
+def test_read_under_the_lease_needs_no_barrier(worker: Any, page: LeasePage) -> None:
     """Exactly as far as the state has applied is far enough."""
     page.publish(FAR, worker.agent.machine.applied_index)
     assert [asked(worker), asked(worker, "/v1/kv/a?raw"), asked(worker, "/v1/kv/a?dc=dc1")] == [
@@ -100,7 +100,7 @@ def test_a_read_under_the_lease_asks_nobody(worker: Any, page: LeasePage) -> Non
 
 
 @pytest.mark.parametrize("uri", ["/v1/kv/a?consistent", "/v1/kv/a?recurse", "/v1/kv/a?keys"])
-def test_other_reads_ask(worker: Any, page: LeasePage, uri: str) -> None:
+def test_consistent_and_costly_reads_need_a_barrier(worker: Any, page: LeasePage, uri: str) -> None:
     """``?consistent`` relies on no clock; what costs more than the question is not read for
     nothing.
     """
@@ -117,7 +117,7 @@ def test_other_reads_ask(worker: Any, page: LeasePage, uri: str) -> None:
     ],
     ids=["committed and not applied", "run out", "none"],
 )
-def test_without_it_the_agent_is_asked(
+def test_expired_lease_or_lagging_state_needs_a_barrier(
     worker: Any, page: LeasePage, publish: Callable[[LeasePage, int], None]
 ) -> None:
     """A state that lacks something committed, and a lease that is over, are nothing to rely on."""
@@ -126,7 +126,7 @@ def test_without_it_the_agent_is_asked(
 
 
 @pytest.mark.usefixtures("page")
-def test_an_agent_that_is_gone_shows_nothing(worker: Any) -> None:
+def test_lease_ends_when_the_agent_disconnects(worker: Any) -> None:
     """With the socket goes the page: another agent has another one."""
     worker.agent.drop()
     worker.until(lambda: worker.client.lease_index() is None)
@@ -134,7 +134,7 @@ def test_an_agent_that_is_gone_shows_nothing(worker: Any) -> None:
     assert asked(worker) == 1
 
 
-def test_a_page_that_can_not_be_opened_costs_only_its_use(
+def test_reads_work_if_the_lease_page_cannot_be_opened(
     worker: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
     """The worker says so, and asks as before."""
@@ -144,7 +144,7 @@ def test_a_page_that_can_not_be_opened_costs_only_its_use(
     assert asked(worker) == 1
 
 
-def test_an_entry_about_another_key_is_not_waited_for(worker: Any, behind: Behind) -> None:
+def test_read_ignores_pending_writes_of_other_keys(worker: Any, behind: Behind) -> None:
     """A key that exists is read at once while others are written, whether their entries are applied
     or not.
     """
@@ -168,7 +168,7 @@ def test_an_entry_about_another_key_is_not_waited_for(worker: Any, behind: Behin
     ],
     ids=["put", "delete", "cas", "tree"],
 )
-def test_an_entry_about_the_key_is_waited_for(
+def test_read_waits_for_a_pending_write_of_its_key(
     worker: Any, behind: Behind, mode: str, command: Command, body: bytes
 ) -> None:
     """What was acknowledged before a read at the leader is seen by it, also by one that may
@@ -179,7 +179,7 @@ def test_an_entry_about_the_key_is_waited_for(
     assert [barrier.lease for barrier in behind.barriers] == [True]
 
 
-def test_a_missing_key_is_as_new_as_any(worker: Any, behind: Behind) -> None:
+def test_read_of_a_missing_key_waits_for_all_writes(worker: Any, behind: Behind) -> None:
     """Its index is that of the last change of any key, so all entries are waited for."""
     index = behind.commit(KvPut(b"b", b"1"))
     reply = waited(worker, behind, "/v1/kv/none")
@@ -222,7 +222,7 @@ class Changing:
 
 @pytest.mark.parametrize("uri", ["/v1/kv/a?raw&stale", "/v1/kv/none"])
 @pytest.mark.parametrize("look", range(1, 12))
-def test_a_page_that_changes_hides_no_entry(
+def test_read_racing_with_a_lease_update_misses_no_write(
     worker: Any, page: LeasePage, behind: Behind, uri: str, look: int
 ) -> None:
     """A reader that meets a change of the page, at whichever look, does not take it for a node that

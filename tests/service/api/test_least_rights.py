@@ -201,7 +201,7 @@ def test_rows_count_towards_the_limit_unless_they_are_hidden(
 
 
 @pytest.mark.parametrize("verb", ["get", "get-tree"])
-def test_values_that_a_transaction_has_written_count_too(
+def test_written_values_count_towards_the_result_limit(
     acl: Any, monkeypatch: pytest.MonkeyPatch, verb: str
 ) -> None:
     """A transaction can't multiply its own value without a limit."""
@@ -212,7 +212,9 @@ def test_values_that_a_transaction_has_written_count_too(
     assert acl.put("/v1/txn", [write, *[kv(verb, "a")] * 2])[0] == 200
 
 
-def test_a_transaction_that_writes_returns_less(acl: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_writing_transaction_has_a_lower_result_limit(
+    acl: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The lower limit applies only if the result passes through the agents."""
     upgrade(acl.worker)
     store(acl, "a", "ab")
@@ -221,7 +223,7 @@ def test_a_transaction_that_writes_returns_less(acl: Any, monkeypatch: pytest.Mo
     assert acl.put("/v1/txn", [kv("get-tree", "a"), kv("delete", "b")])[0] == 409
 
 
-def test_get_or_empty(acl: Any) -> None:
+def test_get_or_empty_returns_an_empty_entry_for_a_missing_key(acl: Any) -> None:
     """A missing key is an empty entry. Together with a write, the verb needs feature level 3."""
     store(acl, "a")
     reads = [kv("get-or-empty", "a"), kv("get-or-empty", "b")]
@@ -242,7 +244,7 @@ def test_get_or_empty(acl: Any) -> None:
 # -- log entries and idempotency keys --
 
 
-def test_no_log_entry_without_a_right(acl: Any) -> None:
+def test_forbidden_request_creates_no_log_entry(acl: Any) -> None:
     """A missing session is no excuse, with or without an idempotency key."""
     secret = acl.token(APP)["SecretID"]
     sent = proposed(acl)
@@ -254,7 +256,7 @@ def test_no_log_entry_without_a_right(acl: Any) -> None:
     assert sent == []
 
 
-def test_a_repeated_destruction_gets_the_stored_result(acl: Any) -> None:
+def test_repeated_session_destroy_gets_the_stored_result(acl: Any) -> None:
     """The session is missing at the second attempt, but the token may write sessions."""
     secret = acl.token('session "n1" { policy = "write" }')["SecretID"]
     uri = "/v1/session/destroy/" + json.loads(acl.put("/v1/session/create", token=secret)[1])["ID"]
@@ -336,7 +338,7 @@ def test_the_filters_of_an_event_are_compiled_only_with_a_right(acl: Any) -> Non
 
 
 @pytest.mark.parametrize("resource", ["mesh", "peering"])
-def test_the_rules_of_newer_versions_of_consul(acl: Any, resource: str) -> None:
+def test_newer_consul_resources_default_to_the_operator_rule(acl: Any, resource: str) -> None:
     """Without a rule of its own, the resource follows ``operator``. An invalid rule is refused, but
     does not spoil a policy that is already stored.
     """

@@ -40,7 +40,7 @@ def test_a_request_above_the_level_is_a_501(
     assert worker.call(method, uri, body).status != 501
 
 
-def test_a_route_of_our_own_tells_it_as_a_problem(worker: Any) -> None:
+def test_native_route_reports_a_missing_level_as_problem_json(worker: Any) -> None:
     """The same under a path that Consul does not have."""
     worker.agent.tell(level=0)
     worker.until(lambda: worker.client.node_state.level == 0)

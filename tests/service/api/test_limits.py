@@ -48,7 +48,7 @@ ACL_BODIES = {"token": "PUT", "policy": "PUT", "role": "PUT"}
         ("GET", "/v1/status/leader"),
     ],
 )
-def test_too_many_parameters(worker: Any, method: str, path: str) -> None:
+def test_too_many_query_parameters_are_refused(worker: Any, method: str, path: str) -> None:
     """A query with more parameters than are allowed is refused, with the limit, before any of them
     is read.
     """
@@ -57,14 +57,14 @@ def test_too_many_parameters(worker: Any, method: str, path: str) -> None:
     assert (reply.status, reply.body.decode()) == (400, text)
 
 
-def test_many_parameters(worker: Any) -> None:
+def test_parameters_up_to_the_limit_are_accepted(worker: Any) -> None:
     """Up to the limit everything is as with few: the first of repeated parameters counts."""
     worker.put("x", b"v")
     query = "index=0&" + "index=x&" * (PARAMETERS_MAX - 2) + "raw"
     assert worker.call("GET", f"/v1/kv/x?{query}").body == b"v"
 
 
-def test_too_many_entity_tags(worker: Any) -> None:
+def test_too_many_entity_tags_are_refused(worker: Any) -> None:
     """A condition with more tags than are allowed is refused; a read only looks at the
     first ones.
     """
@@ -78,7 +78,7 @@ def test_too_many_entity_tags(worker: Any) -> None:
 
 
 @pytest.mark.parametrize("path", BODIES)
-def test_nesting(worker: Any, path: str) -> None:
+def test_deeply_nested_body_is_refused(worker: Any, path: str) -> None:
     """A body that is nested deeper than any reader can follow is the client's mistake."""
     for body in (DEEP, b"[" * 10_000, b'[{"KV":' * 3_000, b'{"name":"a","address":' + DEEP):
         reply = worker.call(BODIES[path], path, body)
@@ -86,7 +86,7 @@ def test_nesting(worker: Any, path: str) -> None:
 
 
 @pytest.mark.parametrize("kind", ACL_BODIES)
-def test_nesting_in_the_acl(acl: Any, kind: str) -> None:
+def test_deeply_nested_acl_body_is_refused(acl: Any, kind: str) -> None:
     """The same for the bodies of the ACL, and for rules in JSON."""
     for body in (DEEP, b"[" * 10_000, b'{"Policies":' * 3_000):
         assert acl.call("PUT", f"/v1/acl/{kind}", body).status == 400
@@ -95,7 +95,7 @@ def test_nesting_in_the_acl(acl: Any, kind: str) -> None:
     assert (reply.status, reply.body[:27]) == (500, b"Failed to parse ACL rules: ")
 
 
-def test_too_many_values(worker: Any) -> None:
+def test_body_with_too_many_values_is_refused(worker: Any) -> None:
     """The number of values in a body is limited, and the answer names the limit."""
     body = b'{"NodeChecks":[%b""]}' % (b'"",' * gojson.VALUES_MAX)
     reply = worker.call("PUT", "/v1/session/create", body)
@@ -105,7 +105,7 @@ def test_too_many_values(worker: Any) -> None:
     )
 
 
-def test_values_of_a_transaction(make_worker: Any) -> None:
+def test_value_limit_grows_with_the_operation_limit(make_worker: Any) -> None:
     """Where more operations are allowed, more values are, too: as many as Consul's own client
     writes for them.
     """
@@ -121,7 +121,9 @@ def test_values_of_a_transaction(make_worker: Any) -> None:
     assert (reply.status, reply.body.count(b"doesn't exist")) == (409, count)
 
 
-def test_the_whole_state_many_times(worker: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_read_transaction_has_a_limited_result_size(
+    worker: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A transaction that reads can't have more than a limit put together, by naming the same keys
     in each of its operations.
     """
@@ -137,7 +139,7 @@ def test_the_whole_state_many_times(worker: Any, monkeypatch: pytest.MonkeyPatch
     )
 
 
-def test_too_many_authorizations(acl: Any) -> None:
+def test_too_many_authorization_questions_are_refused(acl: Any) -> None:
     """As many questions as in Consul can be asked at once."""
     question = {"Resource": "key", "Access": "read", "Segment": "a"}
     for count, status in ((QUESTIONS_MAX, 200), (QUESTIONS_MAX + 1, 400)):
@@ -149,7 +151,9 @@ def test_too_many_authorizations(acl: Any) -> None:
 
 
 @pytest.mark.parametrize("path", ["/v1/session/create", "/v1/txn"])
-def test_others_have_their_turn(worker: Any, path: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_parsing_a_long_body_does_not_block_other_requests(
+    worker: Any, path: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """While a long body is read, other requests of the worker are answered."""
     decode, began, served = gojson.decode, threading.Event(), threading.Event()
 
@@ -166,7 +170,7 @@ def test_others_have_their_turn(worker: Any, path: str, monkeypatch: pytest.Monk
     assert job.get().status == 400
 
 
-def test_others_have_their_turn_while_rules_are_read(
+def test_parsing_long_rules_does_not_block_other_requests(
     acl: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Long rules of the ACL, which are text inside of a body, are read in another thread too."""
@@ -219,7 +223,7 @@ def test_parsed_parameters_are_small() -> None:
 
 
 @pytest.mark.parametrize(("age", "status"), [("-+5", 400), ("+-5", 400), ("+5", 404), ("-5", 404)])
-def test_an_age_has_one_sign(worker: Any, age: str, status: int) -> None:
+def test_age_with_two_signs_is_refused(worker: Any, age: str, status: int) -> None:
     """A second sign is the client's mistake."""
     assert worker.call("GET", "/v1/kv/x", Cache_Control=f"max-age={age}").status == status
 
@@ -247,7 +251,7 @@ def test_errors_quote_the_start_of_long_text(worker: Any) -> None:
 @pytest.mark.parametrize(
     ("end", "status"), [(b"x", 200), ("é".encode(), 200), (b"<", 409), (b"\xff", 409)]
 )
-def test_escapes_count(
+def test_escapes_count_towards_the_transaction_limit(
     worker: Any, monkeypatch: pytest.MonkeyPatch, end: bytes, status: int
 ) -> None:
     """The limit of a transaction counts a key as it is sent."""
@@ -265,7 +269,9 @@ def test_escapes_count(
     ],
     ids=["encode", "escapes", "invalid bytes"],
 )
-def test_no_call_for_each_character(convert: Callable[[bytes], object], data: bytes) -> None:
+def test_long_text_needs_no_function_call_per_character(
+    convert: Callable[[bytes], object], data: bytes
+) -> None:
     """A call for each character would occupy the event loop, or the thread for long input."""
     events: list[str] = []
     before = sys.getprofile()

@@ -38,7 +38,7 @@ def test_a_long_response_needs_little_memory(worker: Any, uri: str) -> None:
 @pytest.mark.parametrize("query", ["recurse", "keys", "keys&separator=/"])
 @pytest.mark.parametrize("pretty", ["", "&pretty"])
 @pytest.mark.parametrize("prefix", ["k", "%6b"], ids=["fast path", "Flask"])
-def test_pieces_and_files_change_nothing(
+def test_listing_sent_from_a_file_is_identical(
     worker: Any, monkeypatch: pytest.MonkeyPatch, query: str, pretty: str, prefix: str
 ) -> None:
     """A listing has the same headers and bytes if it is read in pieces and sent from a file."""
@@ -54,7 +54,9 @@ def test_pieces_and_files_change_nothing(
     assert worker.call("GET", uri) == whole
 
 
-def test_a_file_is_not_cached(worker: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_listing_sent_from_a_file_is_not_cached(
+    worker: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The cache of responses would keep the headers without the body."""
     monkeypatch.setattr(listings, "IN_MEMORY_BYTES_MAX", 10)
     worker.put("k")
@@ -136,7 +138,9 @@ def test_a_long_transaction_is_sent_from_a_file(
     assert b"".join(worker.fast.fast("PUT", "/v1/txn", variables, body).spool) == whole.body
 
 
-def test_writes_that_return_values_take_turns(worker: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_one_clients_transactions_with_results_run_one_at_a_time(
+    worker: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """While such a transaction waits for the agent, only another client can send one more."""
     monkeypatch.setattr("service.api.txn.endpoints.REQUEST_SECONDS_MAX", 0.0)
     monkeypatch.setattr("service.api.reads.queries.StateReads.barrier", lambda _: None)
@@ -152,7 +156,7 @@ def test_writes_that_return_values_take_turns(worker: Any, monkeypatch: pytest.M
     gevent.killall(calls)
 
 
-def test_long_reads_leave_a_pause(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_client_is_throttled_after_long_reads(monkeypatch: pytest.MonkeyPatch) -> None:
     """After two long reads, a client's next read waits. Another client's read does not."""
     monkeypatch.setattr(listings, "LONG_SECONDS", -1.0)
     monkeypatch.setattr(listings, "PAUSE_SECONDS", 600.0)
@@ -176,7 +180,7 @@ def started(threads: listings.Threads, client: str, read: Any, name: str | None 
 
 
 @pytest.mark.parametrize(("busy", "asking"), [("aa", "aaa"), ("abc", "def")])
-def test_equal_reads_share_a_call_that_has_not_begun(busy: str, asking: str) -> None:
+def test_equal_reads_are_merged_only_before_they_start(busy: str, asking: str) -> None:
     """A call that has begun is not shared, because it may miss a write."""
     threads, gate = listings.Threads(), get_original("threading", "Event")()
     running = [started(threads, client, gate.wait, "x") for client in busy]
@@ -196,7 +200,7 @@ def test_a_shared_read_does_not_wait_in_the_queue_of_another_client() -> None:
     gevent.joinall(stuck, raise_error=True)
 
 
-def test_the_end_of_a_shared_read_does_not_end_the_others() -> None:
+def test_cancelling_a_shared_read_spares_the_other_clients() -> None:
     """They read for themselves."""
     threads, gate = listings.Threads(), get_original("threading", "Event")()
     stuck = [started(threads, "a", gate.wait) for _ in range(2)]

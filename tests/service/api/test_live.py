@@ -158,7 +158,7 @@ def test_a_worker_serves_nobody_before_it_knows_the_settings_in_force(
         node.stop()
 
 
-def test_on_the_wire(node: Node) -> None:
+def test_real_server_handles_unusual_requests(node: Node) -> None:
     """Raw UTF-8, unusual methods, long keys, chunked bodies and a kept connection work through the
     real server.
     """
@@ -185,7 +185,7 @@ def test_on_the_wire(node: Node) -> None:
     assert answers.endswith(b"abcd")
 
 
-def test_headers_change_nothing(node: Node) -> None:
+def test_headers_cannot_forge_the_path_or_address(node: Node) -> None:
     """A header can't change the path or the address of a request, nor pass for another one."""
     misleading = b"SCRIPT_NAME: /v1\r\nPATH_INFO: /x\r\nX_Consul_Namespace: n\r\n"
     answer = node.send(
@@ -198,7 +198,7 @@ def test_headers_change_nothing(node: Node) -> None:
     assert b"X-Request-Id: r\r\n" in answer
 
 
-def test_waits_and_wakes_over_tcp(node: Node) -> None:
+def test_write_wakes_a_blocking_query_over_tcp(node: Node) -> None:
     """A blocking query on one connection is woken by a write on another."""
     assert node.send(request("PUT", b"/v1/kv/a", b"1")).endswith(b"true")
     index = int(
@@ -211,7 +211,7 @@ def test_waits_and_wakes_over_tcp(node: Node) -> None:
         assert receive_all(waiting).endswith(b"\r\n\r\n2")
 
 
-def test_stopping_answers_those_who_wait(node: Node) -> None:
+def test_sigterm_answers_blocking_queries(node: Node) -> None:
     """SIGTERM ends the server, and a waiting blocking query gets its answer first."""
     assert node.send(request("PUT", b"/v1/kv/a", b"1")).endswith(b"true")
     with node.open() as waiting:
@@ -231,7 +231,7 @@ def test_a_client_that_goes_frees_its_blocking_query(node: Node) -> None:
     node.await_blocking_queries(0)
 
 
-def test_long_answers(node: Node) -> None:
+def test_long_response_reaches_a_slow_client_whole(node: Node) -> None:
     """A long answer arrives whole, also at a client that reads slowly."""
     for number in range(20):
         assert node.send(request("PUT", b"/v1/kv/long/%d" % number, b"x" * 400_000)).endswith(

@@ -19,7 +19,7 @@ def create(worker: Any, **fields: Any) -> str:
     return id_
 
 
-def test_locks(worker: Any) -> None:
+def test_acquire_and_release_answer_as_in_consul(worker: Any) -> None:
     """Acquire, contend, release: true and false as Consul says them, and the entry with its
     session.
     """
@@ -62,7 +62,7 @@ def waiting(worker: Any, uri: str) -> Any:
     return greenlet
 
 
-def test_waiting_for_sessions(worker: Any) -> None:
+def test_session_queries_wake_when_sessions_change(worker: Any) -> None:
     """Lists wake when any session begins or ends, info when its own does; renewals and keys wake
     nobody.
     """
@@ -87,7 +87,7 @@ def test_waiting_for_sessions(worker: Any) -> None:
     assert queries[2].get(timeout=10).body == b"[]"
 
 
-def test_waiting_for_a_lock(worker: Any) -> None:
+def test_key_query_wakes_when_its_lock_changes(worker: Any) -> None:
     """A key wakes its watchers when it is locked, and when it is lost with its session; a refused
     attempt wakes nobody.
     """

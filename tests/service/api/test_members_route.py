@@ -34,7 +34,7 @@ def asked(worker: Any) -> membership.Operation:
         ("DELETE", "/11111111-2222", None, membership.Remove("11111111-2222")),
     ],
 )
-def test_requests(
+def test_each_route_forwards_its_operation_to_the_agent(
     worker: Any,
     method: str,
     path: str,
@@ -64,7 +64,7 @@ def test_requests(
         (b"x" * 20_000, "20000"),
     ],
 )
-def test_bad_bodies(worker: Any, body: bytes, text: str) -> None:
+def test_invalid_body_never_reaches_the_agent(worker: Any, body: bytes, text: str) -> None:
     """A body that can't be used is a problem that names what, and never reaches the agent."""
     reply = worker.call("POST", MEMBERS, body)
     assert (reply.status, reply.headers["Content-Type"], reply.headers["X-Kvorum-Outcome"]) == (
@@ -86,7 +86,7 @@ def test_bad_bodies(worker: Any, body: bytes, text: str) -> None:
     ("kind", "outcome"),
     [("member-alive", "rejected"), ("no-such-member", "rejected"), ("outcome-unknown", "unknown")],
 )
-def test_problems_of_the_agent(worker: Any, kind: str, outcome: str) -> None:
+def test_agent_errors_keep_their_status_and_detail(worker: Any, kind: str, outcome: str) -> None:
     """The agent's problems keep status, type and detail; the header says what became of the change,
     but not of a list.
     """
@@ -103,7 +103,7 @@ def test_problems_of_the_agent(worker: Any, kind: str, outcome: str) -> None:
     assert worker.call("DELETE", f"{MEMBERS}/n1?pretty").body.startswith(b"{\n    ")
 
 
-def test_an_agent_that_breaks(worker: Any) -> None:
+def test_change_has_an_unknown_outcome_if_the_agent_dies(worker: Any) -> None:
     """A change whose agent dies under it has an unknown outcome; without an agent it is
     rejected.
     """
@@ -125,7 +125,7 @@ def test_an_agent_that_breaks(worker: Any) -> None:
     assert worker.call("GET", MEMBERS).status == 503
 
 
-def test_other_methods(worker: Any) -> None:
+def test_other_methods_get_405(worker: Any) -> None:
     """Each path knows its methods."""
     assert worker.call("PUT", MEMBERS, b"").headers["Allow"] == "OPTIONS,GET,POST"
     assert worker.call("GET", f"{MEMBERS}/n1").headers["Allow"] == "OPTIONS,DELETE"

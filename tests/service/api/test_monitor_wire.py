@@ -36,7 +36,7 @@ def follow(worker: Any, uri: str = MONITOR) -> Any:
     return pieces
 
 
-def test_lines(worker: Any) -> None:
+def test_monitor_streams_log_lines_in_consuls_format(worker: Any) -> None:
     """Lines of the level and above come in Consul's form, from the moment on at which somebody
     follows.
     """
@@ -55,7 +55,7 @@ def test_lines(worker: Any) -> None:
     worker.until(lambda: worker.agent.received(protocol.Monitor)[-1].level == 0)
 
 
-def test_json_lines_and_levels(worker: Any) -> None:
+def test_each_monitor_gets_its_own_level_and_format(worker: Any) -> None:
     """The lowest level that anybody wants is asked of the agent; each gets what it wants."""
     errors, everything = (
         follow(worker, f"{MONITOR}?loglevel=err"),
@@ -76,7 +76,7 @@ def test_json_lines_and_levels(worker: Any) -> None:
     errors.close()
 
 
-def test_bad_level(worker: Any) -> None:
+def test_unknown_log_level_is_refused(worker: Any) -> None:
     """A level that there is not is refused with Consul's text."""
     assert worker.call("GET", f"{MONITOR}?loglevel=bogus")[::2] == (
         400,
@@ -85,7 +85,7 @@ def test_bad_level(worker: Any) -> None:
     assert worker.call("PUT", MONITOR, b"").headers["Allow"] == "OPTIONS,GET"
 
 
-def test_slow_reader(worker: Any) -> None:
+def test_slow_monitor_learns_how_many_lines_were_dropped(worker: Any) -> None:
     """Whoever reads too slowly gets the first lines and how many were left out; nothing grows
     without end.
     """
@@ -98,7 +98,7 @@ def test_slow_reader(worker: Any) -> None:
     pieces.close()
 
 
-def test_many_followers(worker: Any) -> None:
+def test_number_of_monitors_is_limited(worker: Any) -> None:
     """There is a limit, and those who go make room."""
     kept = [follow(worker)]
     monitoring = worker.app.extensions["kvorum"].monitoring
@@ -116,7 +116,7 @@ def test_many_followers(worker: Any) -> None:
         one.close()
 
 
-def test_ends_with_the_node(worker: Any) -> None:
+def test_monitor_stream_ends_when_the_node_stops(worker: Any) -> None:
     """A node that stops ends every stream; one whose agent comes back goes on."""
     pieces = follow(worker)
     worker.agent.drop()
@@ -127,7 +127,7 @@ def test_ends_with_the_node(worker: Any) -> None:
     assert list(pieces) == []
 
 
-def test_client_that_goes() -> None:
+def test_idle_monitor_notices_a_disconnect() -> None:
     """A connection that the client closed is noticed without a write."""
     ours, theirs = socket.socketpair()
     is_gone = log_routes._is_gone({"gunicorn.socket": ours})
@@ -139,7 +139,7 @@ def test_client_that_goes() -> None:
 
 
 @pytest.mark.parametrize("query", ["", "?format=bogus"])
-def test_metrics(worker: Any, query: str) -> None:
+def test_json_metrics_have_consuls_shape(worker: Any, query: str) -> None:
     """The JSON has Consul's shape; numbers are numbers."""
     reply = worker.call("GET", f"/v1/agent/metrics{query}")
     told = json.loads(reply.body)
@@ -155,7 +155,7 @@ def test_metrics(worker: Any, query: str) -> None:
     assert b".0," not in reply.body
 
 
-def test_metrics_for_prometheus(worker: Any) -> None:
+def test_metrics_are_available_in_prometheus_format(worker: Any) -> None:
     """The same numbers as text."""
     reply = worker.call("GET", "/v1/agent/metrics?format=prometheus")
     assert reply.headers["Content-Type"] == "text/plain; version=0.0.4; charset=utf-8"

@@ -77,7 +77,7 @@ def test_a_newer_archive_is_restored(acl: Keeper) -> None:
     assert json.loads(found.body)["ID"] == READ_ONLY.id
 
 
-def test_a_restored_policy_can_keep_its_slash(acl: Keeper) -> None:
+def test_restored_policy_may_keep_a_slash_in_its_name(acl: Keeper) -> None:
     """An operator can change its rules. A new name must follow the usual rules."""
     first = consul_acl_records.pack_token(management_token(READER, READER, "", keep=True), {}, {})
     policies = map(consul_acl_records.pack_policy, (management_policy(), READ_ONLY))

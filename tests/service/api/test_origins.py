@@ -28,7 +28,7 @@ MEMBERS = "/v1/cluster/members"
 @pytest.mark.parametrize(
     ("method", "uri"), [("PUT", "/v1/kv/a"), ("GET", "/v1/kv/a"), ("PUT", "/v1/session/create")]
 )
-def test_foreign_web_pages(
+def test_only_own_and_configured_origins_are_allowed(
     make_worker: Any, method: str, uri: str, origin: str, status: int
 ) -> None:
     """Pages of the node itself and of the sites in the setting may use it, and no others."""
@@ -41,7 +41,7 @@ def test_foreign_web_pages(
 
 
 @pytest.mark.parametrize("given", ["text/plain", "application/x-www-form-urlencoded", ""])
-def test_own_routes_need_json(worker: Any, given: str) -> None:
+def test_native_routes_require_a_json_content_type(worker: Any, given: str) -> None:
     """A browser can send any other type to a foreign site without asking first."""
     reply = worker.call("POST", MEMBERS, b"{}", Content_Type=given)
     assert reply.status == 415
@@ -66,7 +66,7 @@ BROWSER = {"User_Agent": "Mozilla/5.0"}
         *((host, 403) for host in ("evil.example", "localhost.evil.example", "1.2.3.4.evil", "[")),
     ],
 )
-def test_host_names(make_worker: Any, host: str, status: int) -> None:
+def test_browser_must_use_a_trusted_host_name(make_worker: Any, host: str, status: int) -> None:
     """A browser must use a name that an attacker can't point at the node."""
     worker = make_worker(
         api_advertise="api.example:8500",
@@ -89,7 +89,7 @@ def test_host_names(make_worker: Any, host: str, status: int) -> None:
         (["User-Agent: node", "Accept-Language: *", "Sec-Fetch-Mode: cors"], b"200"),
     ],
 )
-def test_an_unknown_name_on_every_path(
+def test_all_request_paths_refuse_a_browser_with_an_unknown_host(
     worker: Any, caplog: pytest.LogCaptureFixture, lines: list[str], status: bytes
 ) -> None:
     """The short path, the fast path and Flask refuse browsers, and serve other clients."""
@@ -104,7 +104,7 @@ def test_an_unknown_name_on_every_path(
     assert (worker.reader.get(b"a").row.value == b"v") == (status == b"403")
 
 
-def test_tokens_and_tls_allow_every_name(worker: Any, acl: Any) -> None:
+def test_any_host_name_is_allowed_with_tokens_or_tls(worker: Any, acl: Any) -> None:
     """With either protection, the name does not matter."""
 
     def with_tls(environ: dict[str, Any], start: Any) -> Any:
@@ -127,7 +127,9 @@ def test_tokens_and_tls_allow_every_name(worker: Any, acl: Any) -> None:
         ({}, 200),
     ],
 )
-def test_requests_without_an_origin(make_worker: Any, headers: dict[str, str], status: int) -> None:
+def test_other_sites_may_link_to_the_ui_but_not_load_the_api(
+    make_worker: Any, headers: dict[str, str], status: int
+) -> None:
     """Another site can't load the API as a script, but may link to the web UI."""
     worker = make_worker(api_origins="https://listed.example")
     worker.put("a")

@@ -21,7 +21,7 @@ SUBTREES = {b"/v1/kv/"}
         ("*", b"*", ""),
     ],
 )
-def test_targets(raw: str, path: bytes, query: str) -> None:
+def test_request_targets_are_decoded_as_in_go(raw: str, path: bytes, query: str) -> None:
     """Escapes, raw bytes, an absolute target and a '#' give the bytes that Go's URL.Path has."""
     assert paths.parse(raw)[:2] == (path, query)
 
@@ -42,7 +42,7 @@ def test_targets(raw: str, path: bytes, query: str) -> None:
         "%E3%80%80",
     ],
 )
-def test_unprintable(escape: str) -> None:
+def test_unprintable_characters_are_refused(escape: str) -> None:
     """Control characters and what else Go calls unprintable are refused without a word."""
     with pytest.raises(RequestRefused) as refused:
         paths.parse(f"/v1/kv/a{escape}b")
@@ -50,7 +50,7 @@ def test_unprintable(escape: str) -> None:
 
 
 @pytest.mark.parametrize("raw", ["/v1/kv/%zz", "/v1/kv/a%", "/v1/kv/%4"])
-def test_malformed(raw: str) -> None:
+def test_broken_escape_is_refused(raw: str) -> None:
     """A broken escape is refused with Go's text."""
     with pytest.raises(RequestRefused) as refused:
         paths.parse(raw)
@@ -73,7 +73,7 @@ def test_malformed(raw: str) -> None:
         (b"", b"/"),
     ],
 )
-def test_cleaning(unclean: bytes, clean: bytes) -> None:
+def test_unclean_path_is_cleaned_as_in_go(unclean: bytes, clean: bytes) -> None:
     """An unclean path is told from a clean one and made clean as Go's ServeMux does it."""
     assert not paths.is_clean(unclean, SUBTREES)
     assert paths.clean(unclean, SUBTREES) == clean
@@ -83,12 +83,12 @@ def test_cleaning(unclean: bytes, clean: bytes) -> None:
 @pytest.mark.parametrize(
     "path", [b"/", b"/v1/kv/", b"/v1/kv/a/", b"/v1/kv/.hidden", b"/v1/kv/a..b/...", b"/v1/kv/a."]
 )
-def test_clean_already(path: bytes) -> None:
+def test_clean_path_is_left_unchanged(path: bytes) -> None:
     """Dots inside of names and a slash at the end are nothing to clean."""
     assert paths.is_clean(path, SUBTREES)
 
 
-def test_redirection() -> None:
+def test_redirect_is_escaped_as_in_go() -> None:
     """Location and body are escaped as Go does it; the query is kept, an empty one too; only GET
     has a body.
     """

@@ -16,7 +16,7 @@ def promise(worker: Any, index: int, generation: int = 1) -> None:
 
 
 @pytest.mark.parametrize("uri", ["/v1/kv/a?raw", "/v1/kv/?keys"])
-def test_waits_for_the_promised_index(
+def test_read_waits_until_the_barrier_index_is_applied(
     worker: Any, uri: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A read whose state is older than the barrier waits for it."""
@@ -31,7 +31,9 @@ def test_waits_for_the_promised_index(
     assert job.value.status == 200
 
 
-def test_gives_up(worker: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_read_fails_if_the_barrier_index_is_not_applied_in_time(
+    worker: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A promise that is not kept in time is an error that names the index, never an old answer."""
     monkeypatch.setattr(module, "CATCH_UP_SECONDS", 0.02)
     worker.put("a", b"1")
@@ -44,7 +46,7 @@ def test_gives_up(worker: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     assert worker.call("GET", "/v1/kv/a?stale").status == 200
 
 
-def test_another_generation_is_opened(worker: Any) -> None:
+def test_read_opens_the_state_file_that_the_barrier_names(worker: Any) -> None:
     """A barrier that names another state file has it opened before the read."""
     worker.put("a", b"1")
     opened: list[int] = []
@@ -68,7 +70,9 @@ def test_only_a_consistent_read_insists_on_a_quorum(worker: Any, uri: str) -> No
         assert barrier.lease is lease
 
 
-def test_listings_leave_the_hub_free(worker: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_listing_does_not_block_the_event_loop(
+    worker: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A listing runs in a thread: meanwhile the hub goes on."""
     worker.put("a", b"1")
     entered, leave = threading.Event(), threading.Event()
@@ -89,7 +93,7 @@ def test_listings_leave_the_hub_free(worker: Any, monkeypatch: pytest.MonkeyPatc
     assert job.value.status == 200
 
 
-def test_a_listing_that_takes_too_long(worker: Any) -> None:
+def test_listing_over_its_time_limit_fails_with_a_message(worker: Any) -> None:
     """A listing that was given up is an error with a text."""
 
     def give_up(_: bytes, **_options: Any) -> Any:
@@ -100,7 +104,7 @@ def test_a_listing_that_takes_too_long(worker: Any) -> None:
     assert (reply.status, reply.body) == (500, b"the listing was stopped, because it took too long")
 
 
-def test_no_state_yet(make_worker: Any) -> None:
+def test_read_fails_until_the_state_file_exists(make_worker: Any) -> None:
     """A worker that starts before the agent has made its files says so, and serves as soon as they
     are there.
     """
@@ -116,7 +120,7 @@ def test_no_state_yet(make_worker: Any) -> None:
 
 
 @pytest.mark.parametrize("uri", ["/v1/kv/a", "/v1/kv/a?recurse", "/v1/scan?prefix=a"])
-def test_a_permission_that_is_removed_during_a_read(acl: Any, uri: str) -> None:
+def test_read_shows_nothing_written_after_its_permission_ended(acl: Any, uri: str) -> None:
     """The client does not see a value that was written after the removal."""
     token = acl.token('key_prefix "a" { policy = "read" }')
     resolver = acl.worker.app.extensions["kvorum"].access.resolver

@@ -90,7 +90,9 @@ def slowly(worker: Any, meanwhile: Callable[[], None]) -> Callable[..., Any]:
         ("PUT", "/v1/acl/token", b"{}"),
     ],
 )
-def test_a_slow_body(acl: Keeper, doomed: Doomed, method: str, uri: str, body: bytes) -> None:
+def test_token_deleted_during_an_upload_stops_the_request(
+    acl: Keeper, doomed: Doomed, method: str, uri: str, body: bytes
+) -> None:
     """After the deletion of the token, the request sends nothing to the agent."""
     body = body or acl.call("GET", SNAPSHOT).body
     worker = acl.worker
@@ -107,7 +109,7 @@ def test_a_slow_body(acl: Keeper, doomed: Doomed, method: str, uri: str, body: b
     assert kinds <= {commands.RestoreAbandon}
 
 
-def test_access_control_begins_during_an_upload(worker: Any) -> None:
+def test_acl_enabled_during_an_upload_requires_a_token(worker: Any) -> None:
     """A request that needed no token when it began needs one when it takes effect."""
     archive = worker.call("GET", SNAPSHOT).body
     worker.put("a")
@@ -125,7 +127,7 @@ def test_access_control_begins_during_an_upload(worker: Any) -> None:
         (commands.RestoreCommit, "response", 200),
     ],
 )
-def test_a_restore_in_progress(
+def test_token_deleted_during_a_restore_stops_it(
     acl: Keeper, doomed: Doomed, kind: type, lose: str, status: int
 ) -> None:
     """The restore takes effect only if it did so before the deletion, and reports the truth."""
@@ -136,13 +138,15 @@ def test_a_restore_in_progress(
     assert acl.get("/v1/kv/later")[0] == (404 if status == 200 else 200)
 
 
-def test_a_change_of_the_acl_is_not_repeated(acl: Keeper, doomed: Doomed) -> None:
+def test_deleted_token_cannot_create_another_in_a_race(acl: Keeper, doomed: Doomed) -> None:
     """A token can't create a successor by racing with its own deletion."""
     doomed.delete_at(commands.AclChange)
     assert acl.worker.call("PUT", "/v1/acl/token", b"{}", **doomed.header).status == 403
 
 
-def test_a_backup_at_a_node_that_lags(acl: Keeper, doomed: Doomed) -> None:
+def test_lagging_node_checks_the_backup_token_after_the_barrier(
+    acl: Keeper, doomed: Doomed
+) -> None:
     """The token is checked against the state after the barrier."""
     client = acl.worker.client
     barrier = client.barrier
@@ -156,7 +160,7 @@ def test_a_backup_at_a_node_that_lags(acl: Keeper, doomed: Doomed) -> None:
     assert acl.worker.call("GET", SNAPSHOT, **doomed.header).status == 403
 
 
-def test_a_download_breaks_off(acl: Keeper, doomed: Doomed) -> None:
+def test_download_is_aborted_when_its_token_is_deleted(acl: Keeper, doomed: Doomed) -> None:
     """The client can't mistake the part that it has received for a complete backup."""
     with closing(acl.worker.open("GET", SNAPSHOT, **doomed.header)) as pieces:
         next(pieces)
@@ -166,7 +170,7 @@ def test_a_download_breaks_off(acl: Keeper, doomed: Doomed) -> None:
 
 
 @pytest.mark.parametrize("lines", [0, 1])
-def test_the_log_ends(acl: Keeper, doomed: Doomed, lines: int) -> None:
+def test_log_stream_ends_when_its_token_is_deleted(acl: Keeper, doomed: Doomed, lines: int) -> None:
     """The stream sends no further line, and also ends while it is idle."""
     with closing(acl.worker.open("GET", "/v1/agent/monitor", **doomed.header)) as pieces:
         next(pieces)
@@ -177,7 +181,7 @@ def test_the_log_ends(acl: Keeper, doomed: Doomed, lines: int) -> None:
             assert next(pieces, None) is None
 
 
-def test_a_waiting_query_shows_no_secret(acl: Keeper) -> None:
+def test_secret_permission_is_checked_after_the_wait(acl: Keeper) -> None:
     """The permission to see secrets is read after the wait."""
     token = acl.token('acl = "write"')
     uri = f"/v1/acl/token/{acl.first['AccessorID']}?{FUTURE}"
@@ -188,7 +192,9 @@ def test_a_waiting_query_shows_no_secret(acl: Keeper) -> None:
     assert json.loads(job.get(timeout=30).body)["SecretID"] == "<hidden>"
 
 
-def test_a_token_expires_during_a_wait(acl: Keeper, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_query_is_refused_if_its_token_expires_while_waiting(
+    acl: Keeper, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The listing is refused, although the state has not changed."""
     wanted = {"Policies": acl.first["Policies"], "ExpirationTTL": "1h"}
     secret = json.loads(acl.put("/v1/acl/token", wanted)[1])["SecretID"]

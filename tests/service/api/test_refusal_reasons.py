@@ -52,7 +52,7 @@ def test_the_missing_permission_is_named(
     assert f"(the token needs the permission {permission})" in str(refused.value)
 
 
-def test_a_policy_names_the_allowed_levels(
+def test_invalid_policy_error_names_the_allowed_levels(
     acl: Any, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The body has Consul's Go structure, and the client shows the header instead."""

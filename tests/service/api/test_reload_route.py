@@ -20,14 +20,14 @@ def in_force(worker: Any) -> dict[str, Any]:
     return told
 
 
-def test_the_agent_is_asked(worker: Any) -> None:
+def test_put_asks_the_agent_to_reload(worker: Any) -> None:
     """200 with an empty body and no type, whatever the query and the body, as Consul answers."""
     reply = worker.call("PUT", PATH + "?dc=nope&x=1", b"ignored")
     assert (reply.status, reply.headers, reply.body) == (200, {"Content-Length": "0"}, b"")
     assert len(worker.agent.received(protocol.AskReload)) == 1
 
 
-def test_other_methods(worker: Any) -> None:
+def test_other_methods_reload_nothing(worker: Any) -> None:
     """PUT only, by Consul's rules; nothing is reloaded by the others."""
     assert worker.call("OPTIONS", PATH).headers["Allow"] == "OPTIONS,PUT"
     for method in ("GET", "POST", "DELETE", "HEAD"):
@@ -36,7 +36,7 @@ def test_other_methods(worker: Any) -> None:
     assert worker.agent.received(protocol.AskReload) == []
 
 
-def test_problems(worker: Any) -> None:
+def test_failed_reload_lists_every_problem(worker: Any) -> None:
     """500 with every problem on a line of its own, and that it was rejected."""
     worker.agent.problems = ["log_level: 'loud'", "workers: 'é'"]
     reply = worker.call("PUT", PATH, b"")
@@ -48,7 +48,7 @@ def test_problems(worker: Any) -> None:
     assert reply.body.decode().splitlines()[1:] == worker.agent.problems
 
 
-def test_an_agent_that_breaks(worker: Any) -> None:
+def test_reload_has_an_unknown_outcome_if_the_agent_dies(worker: Any) -> None:
     """One that dies under it leaves it unknown; without one it is rejected, by its own name."""
     worker.agent.drop_on_propose = True
     reply = worker.call("PUT", PATH, b"")
@@ -112,7 +112,7 @@ def test_a_request_keeps_the_settings_it_began_with(worker: Any) -> None:
     assert (live.now.kv_value_bytes_max, live.now.blocking_queries_max) == (4, 7)
 
 
-def test_a_worker_learns_what_is_in_force_before_it_serves(
+def test_worker_gets_the_current_settings_before_it_serves(
     make_worker: Callable[..., Any], make_agent: Callable[..., Any]
 ) -> None:
     """One that connects late (it was replaced, or its socket broke) is told first of all;
@@ -133,7 +133,7 @@ def test_a_worker_learns_what_is_in_force_before_it_serves(
     late.close()
 
 
-def test_no_secret_is_told(make_worker: Callable[..., Any]) -> None:
+def test_reported_settings_mask_secrets(make_worker: Callable[..., Any]) -> None:
     """The settings that a worker tells are masked where they are secret."""
     worker = make_worker(redis_url="redis://:hunter2@127.0.0.1:1/0")
     assert in_force(worker)["redis_url"] == "********"

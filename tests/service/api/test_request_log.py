@@ -22,7 +22,7 @@ def lines(worker: Any) -> list[str]:
     return [re.sub(r" from .*: status (\d+) in [\d.]+ ms", r" \1", one.message) for one in found]
 
 
-def test_requests_are_reported_only_while_followed(worker: Any) -> None:
+def test_requests_are_reported_only_while_a_monitor_listens(worker: Any) -> None:
     """The fast path, the cache and Flask each report a request once."""
     head, variables = b"GET /v1/kv/a HTTP/1.1", {"HTTP_HOST": "x"}
     worker.put("a")
@@ -53,7 +53,7 @@ def test_requests_are_reported_only_while_followed(worker: Any) -> None:
         "http://user:secret@host/v1/kv/a",
     ],
 )
-def test_no_secrets(worker: Any, target: str) -> None:
+def test_log_line_has_no_token_or_session_id(worker: Any, target: str) -> None:
     """A line contains no token and no session id, even if the request is malformed."""
     switch(worker, on=True)
     worker.call("PUT", target, b"secret", X_Consul_Token="secret")
@@ -61,7 +61,7 @@ def test_no_secrets(worker: Any, target: str) -> None:
     assert "secret" not in line
 
 
-def test_a_flood_is_counted(worker: Any) -> None:
+def test_requests_above_the_rate_limit_are_only_counted(worker: Any) -> None:
     """Above the limit, the agent gets only the number of requests."""
     for _ in range(LINES_A_SECOND_MAX + 7):
         worker.app.extensions["kvorum"].request_log.note("GET", "/", 200, 0.0)

@@ -90,13 +90,13 @@ def test_metrics_count_hits_keys_and_sessions(worker: Any, reads: list[bytes]) -
 
 @pytest.mark.parametrize("uri", ["/v1/kv/a?raw", "/v1/kv/a?raw&consistent"])
 @pytest.mark.usefixtures("page")
-def test_the_state_is_read_once(worker: Any, reads: list[bytes], uri: str) -> None:
+def test_repeated_get_is_served_from_the_cache(worker: Any, reads: list[bytes], uri: str) -> None:
     """From the third time on: the first shows a client's header lines, the second is kept."""
     assert [get(worker, uri) for _ in range(5)] == [b"v"] * 5
     assert reads == [b"a"] * 2
 
 
-def test_nothing_is_given_again_that_may_be_outdated(
+def test_outdated_response_is_never_served(
     worker: Any, page: LeasePage, reads: list[bytes]
 ) -> None:
     """Once anything newer has to be seen, the state is read again, and that is kept."""
@@ -117,7 +117,7 @@ def acknowledged(worker: Any, page: LeasePage, key: str, value: bytes) -> None:
     page.publish(FAR, index)
 
 
-def test_an_answer_stands_while_other_keys_are_written(
+def test_cached_response_survives_writes_of_other_keys(
     worker: Any, page: LeasePage, reads: list[bytes]
 ) -> None:
     """What is kept of a key is given again until that key is written; then the new value is
@@ -134,7 +134,7 @@ def test_an_answer_stands_while_other_keys_are_written(
             assert reads == []
 
 
-def test_the_absence_of_a_key_is_kept_until_any_is_written(
+def test_cached_404_is_dropped_by_any_write(
     worker: Any, page: LeasePage, reads: list[bytes]
 ) -> None:
     """The index of a missing key changes with every other; also when the answer takes the place of
@@ -159,7 +159,7 @@ def test_the_absence_of_a_key_is_kept_until_any_is_written(
         page.note(index, b"b")
 
 
-def test_every_read_has_its_barrier(worker: Any) -> None:
+def test_cache_hit_without_a_lease_needs_a_barrier(worker: Any) -> None:
     """Without a lease the agent is asked each time, once, before an answer is given again; also
     after a change.
     """
@@ -173,7 +173,7 @@ def test_every_read_has_its_barrier(worker: Any) -> None:
     assert len(worker.agent.received(protocol.Barrier)) - before == 2
 
 
-def test_no_answer_without_a_barrier(worker: Any) -> None:
+def test_cached_response_is_not_served_if_the_barrier_fails(worker: Any) -> None:
     """What is kept is of no use to somebody who can't learn what it must hold."""
     worker.put("a", b"v")
     for _ in range(3):
@@ -183,7 +183,7 @@ def test_no_answer_without_a_barrier(worker: Any) -> None:
     assert get(worker) == b"No cluster leader"
 
 
-def test_a_failure_names_its_request(worker: Any) -> None:
+def test_error_of_a_cached_read_has_its_request_id(worker: Any) -> None:
     """Also where the answer would have been one that is kept."""
     worker.put("a", b"v")
     client = MappingProxyType({"HTTP_HOST": "x", "HTTP_X_REQUEST_ID": "r-1"})
@@ -197,7 +197,7 @@ def test_a_failure_names_its_request(worker: Any) -> None:
 
 
 @pytest.mark.usefixtures("page")
-def test_what_is_more_than_a_head_is_not_kept(worker: Any, reads: list[bytes]) -> None:
+def test_writes_and_requests_with_a_body_are_not_cached(worker: Any, reads: list[bytes]) -> None:
     """The web server says so by saying nothing; methods that change something are not even looked
     for.
     """
@@ -208,7 +208,7 @@ def test_what_is_more_than_a_head_is_not_kept(worker: Any, reads: list[bytes]) -
 
 
 @pytest.mark.usefixtures("page")
-def test_clients_with_other_header_lines_have_their_own(worker: Any, reads: list[bytes]) -> None:
+def test_different_headers_get_separate_entries(worker: Any, reads: list[bytes]) -> None:
     """Two that ask the same in turn don't drive out each other's answers."""
     clients = [CLIENT, MappingProxyType({"HTTP_HOST": "x", "HTTP_USER_AGENT": "curl"})]
     for _ in range(4):
@@ -216,7 +216,7 @@ def test_clients_with_other_header_lines_have_their_own(worker: Any, reads: list
     assert len(reads) == 4
 
 
-def test_another_agent_may_have_another_state(worker: Any, reads: list[bytes]) -> None:
+def test_cache_is_dropped_when_the_agent_reconnects(worker: Any, reads: list[bytes]) -> None:
     """An agent that finds its state damaged sets it aside, and is another one then: nothing of what
     was read before it is given again.
     """
@@ -232,7 +232,7 @@ def test_another_agent_may_have_another_state(worker: Any, reads: list[bytes]) -
     assert cached(worker, "/v1/kv/a", CLIENT) is None
 
 
-def test_an_answer_that_took_longer_than_the_connection() -> None:
+def test_response_read_across_a_reconnect_is_not_cached() -> None:
     """It comes from the files of the agent before, which may have set them aside."""
     cache, made = make_cache(), EncodedResponse("200 OK", [], b"")
     for connection in (1, 1, 2):
@@ -243,7 +243,7 @@ def test_an_answer_that_took_longer_than_the_connection() -> None:
     assert cache.find(b"GET /v1/kv/a", 2) is made
 
 
-def test_absence_and_listings_are_kept_too(
+def test_missing_keys_and_listings_are_cached(
     worker: Any, page: LeasePage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A key that is not there, names and entries: all of them until something is written."""
@@ -263,7 +263,9 @@ def test_absence_and_listings_are_kept_too(
     ["/v1/kv/a?consistency=available", "/v1/kv/a?consistency=stale&max_stale=1h"],
 )
 @pytest.mark.usefixtures("page")
-def test_what_may_be_old_is_read(worker: Any, reads: list[bytes], uri: str) -> None:
+def test_response_that_depends_on_leader_contact_is_not_cached(
+    worker: Any, reads: list[bytes], uri: str
+) -> None:
     """The response depends on the time since the last contact, so it is not cached."""
     for _ in range(4):
         get(worker, uri)
@@ -271,7 +273,7 @@ def test_what_may_be_old_is_read(worker: Any, reads: list[bytes], uri: str) -> N
 
 
 @pytest.mark.usefixtures("page")
-def test_a_client_with_new_header_lines_each_time(worker: Any, reads: list[bytes]) -> None:
+def test_requests_with_unique_headers_are_not_cached(worker: Any, reads: list[bytes]) -> None:
     """An identifier of each request, say: its answers would never be asked for again, so they take
     no room.
     """
@@ -281,7 +283,7 @@ def test_a_client_with_new_header_lines_each_time(worker: Any, reads: list[bytes
     assert cached(worker, "/v1/kv/a", CLIENT) is None
 
 
-def test_somebody_else_asks_the_same(acl: Keeper) -> None:
+def test_cached_response_is_not_served_to_another_token(acl: Keeper) -> None:
     """Other header lines are another request: a token opens nothing to whoever comes behind it."""
     acl.put("/v1/kv/a", b"v")
     keeper, nobody = MappingProxyType({"HTTP_X_CONSUL_TOKEN": acl.secret}), MappingProxyType({})
@@ -290,7 +292,7 @@ def test_somebody_else_asks_the_same(acl: Keeper) -> None:
         assert get(acl.worker, "/v1/kv/a?raw", nobody) == b"Permission denied"
 
 
-def test_a_permission_that_is_gone(acl: Keeper) -> None:
+def test_revoked_permission_applies_to_cached_responses(acl: Keeper) -> None:
     """It is gone for what is kept as well, at once."""
     rules = 'key "a" { policy = "read" }'
     token = acl.token(rules)
@@ -307,7 +309,7 @@ def test_a_permission_that_is_gone(acl: Keeper) -> None:
     assert get(acl.worker, "/v1/kv/a?raw", client) == b"ACL not found"
 
 
-def test_a_decision_that_is_older_than_the_value(acl: Keeper) -> None:
+def test_permission_revoked_during_a_read_is_not_cached(acl: Keeper) -> None:
     """An answer is as new as the oldest thing it comes from: a permission that was looked up before
     the value was read.
     """
@@ -333,7 +335,7 @@ def test_a_decision_that_is_older_than_the_value(acl: Keeper) -> None:
     assert entry.as_of == acl.worker.agent.machine.applied_index - 1
 
 
-def test_a_token_that_expires(acl: Keeper) -> None:
+def test_response_for_an_expiring_token_is_not_cached(acl: Keeper) -> None:
     """What depends on the time is not kept."""
     policy = acl.token('key "a" { policy = "read" }')["Policies"]
     token = json.loads(acl.put("/v1/acl/token", {"Policies": policy, "ExpirationTTL": "1h"})[1])
@@ -363,7 +365,7 @@ def test_memory_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     assert cache._bytes == taken <= 10_000
 
 
-def test_the_limit_covers_all_that_an_entry_keeps(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_memory_limit_counts_request_headers_too(monkeypatch: pytest.MonkeyPatch) -> None:
     """Short responses to requests with many headers need about as much memory as is counted."""
     monkeypatch.setattr(response_cache, "CLIENTS_MAX", 1)
     cache = make_cache()

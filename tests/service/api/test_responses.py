@@ -25,14 +25,14 @@ from service.domain.entries import Row
         ("\ufffd".encode(), '"\ufffd"'.encode()),
     ],
 )
-def test_strings(data: bytes, expected: bytes) -> None:
+def test_strings_are_escaped_as_in_go(data: bytes, expected: bytes) -> None:
     """HTML's characters, controls and separators are escaped; each invalid byte becomes one escaped
     U+FFFD.
     """
     assert text(data) == expected
 
 
-def test_entry() -> None:
+def test_entry_has_consuls_fields_in_order() -> None:
     """Fields have Consul's order; an empty value is null; Session is there only while the key is
     locked; flags have 64 bits.
     """
@@ -48,7 +48,7 @@ def test_entry() -> None:
     )
 
 
-def test_entries_are_those_of_each_key() -> None:
+def test_listing_encodes_entries_like_single_reads() -> None:
     """Whether one of the keys needs an escape or none does."""
     plain = [Row(b"a", b"v", 1, 2, "s", 3, 4), Row(b"b/c", b"", 0, 0, None, 5, 6)]
     for rows in (
@@ -68,7 +68,7 @@ def test_keys_of_entries_have_the_escapes_of_go(exact: bool) -> None:
         assert b'"Key":%b,"Flags":0,"Value":"+/8=",' % text(key, exact=exact) in found
 
 
-def test_pretty() -> None:
+def test_pretty_output_is_indented_by_four_spaces() -> None:
     """Four spaces, a newline at the end, and escapes as they were."""
     assert pretty(texts([b"<"])) == b'[\n    "\\u003c"\n]\n'
     assert pretty(texts([])) == b"[]\n"
@@ -76,7 +76,7 @@ def test_pretty() -> None:
 
 
 @pytest.mark.parametrize("value", [{"a": "<&>\u2028\u2029"}, ["é"], "", None, True])
-def test_any_value(value: Any) -> None:
+def test_any_value_survives_encoding(value: Any) -> None:
     """Any value survives, and no character that Go escapes is left."""
     data = go_json(value)
     assert json.loads(data) == value

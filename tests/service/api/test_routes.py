@@ -13,7 +13,7 @@ TEXT = "text/plain; charset=utf-8"
 LEADER = "127.0.0.1:8300"
 
 
-def test_status(worker: Any) -> None:
+def test_status_routes_return_leader_and_peer_addresses(worker: Any) -> None:
     """Leader and peers are addresses in JSON, without index headers."""
     reply = worker.call("GET", "/v1/status/leader")
     assert reply.body == b'"127.0.0.1:8300"'
@@ -28,7 +28,7 @@ def test_status(worker: Any) -> None:
 @pytest.mark.parametrize(
     "path", ["/v1/status/leader", "/v1/status/peers", "/v1/operator/raft/configuration"]
 )
-def test_refusals(worker: Any, path: str) -> None:
+def test_status_routes_refuse_bad_parameters_and_methods(worker: Any, path: str) -> None:
     """These know the common parameters and two methods."""
     assert worker.call("GET", f"{path}?dc=nope")[::2] == (500, b"No path to datacenter")
     assert worker.call("GET", f"{path}?wait=x")[::2] == (400, b"Invalid wait time")
@@ -42,7 +42,7 @@ def test_refusals(worker: Any, path: str) -> None:
     assert worker.call("HEAD", path)[::2] == (405, b"")
 
 
-def test_raft_configuration(worker: Any) -> None:
+def test_raft_configuration_lists_the_members(worker: Any) -> None:
     """The members, with an index of 0, as clients expect it."""
     server = {
         "ID": "11111111-2222-3333-4444-555555555555",
@@ -57,7 +57,7 @@ def test_raft_configuration(worker: Any) -> None:
     assert list(json.loads(reply.body)["Servers"][0]) == list(server)
 
 
-def test_agent_self(worker: Any) -> None:
+def test_agent_self_has_the_fields_that_clients_read(worker: Any) -> None:
     """What clients read of it is there, all statistics are texts; it also answers while the agent
     is away.
     """
@@ -82,7 +82,7 @@ def test_agent_self(worker: Any) -> None:
     assert worker.call("GET", "/v1/status/leader")[::2] == (500, b"No cluster leader")
 
 
-def test_unknown_paths(worker: Any) -> None:
+def test_unknown_path_is_an_empty_404(worker: Any) -> None:
     """An unknown path is an empty 404 without headers."""
     for path in (
         "/foo",
@@ -98,7 +98,7 @@ def test_unknown_paths(worker: Any) -> None:
     assert worker.call("GET", "/foo", X_Request_Id="r").headers["X-Request-Id"] == "r"
 
 
-def test_paths_are_guarded(worker: Any) -> None:
+def test_unclean_paths_redirect_and_unprintable_ones_fail(worker: Any) -> None:
     """Unclean paths are redirected and unprintable ones refused before the method is looked at."""
     assert worker.call("PATCH", "/v1/kv//a").headers["Location"] == "/v1/kv/a"
     assert worker.call("GET", "/v1/kv?raw").headers["Location"] == "/v1/kv/?raw"
@@ -126,13 +126,15 @@ def test_paths_are_guarded(worker: Any) -> None:
         "/v1/status/leader",
     ],
 )
-def test_escapes_of_the_query_come_first(worker: Any, method: str, path: str) -> None:
+def test_malformed_query_is_refused_before_method_and_body(
+    worker: Any, method: str, path: str
+) -> None:
     """A query that can't be read is refused before method and body are looked at."""
     reply = worker.call(method, f"{path}?a=%zz", b"[{")
     assert (reply.status, reply.body) == (500, b"")
 
 
-def test_flask_test_client(worker: Any) -> None:
+def test_app_works_with_flasks_test_client(worker: Any) -> None:
     """The application also runs where the server does not tell the raw target."""
     client = worker.app.test_client()
     assert client.put("/v1/kv/a%20b", data=b"v").data == b"true"
@@ -140,7 +142,7 @@ def test_flask_test_client(worker: Any) -> None:
     assert worker.reader.get(b"a b").row.value == b"v"
 
 
-def test_liveness_and_readiness(worker: Any) -> None:
+def test_livez_answers_and_readyz_names_what_is_missing(worker: Any) -> None:
     """Live means that the worker answers; ready names what is missing: the agent, a leader, the
     node's own reason, or that it stops.
     """
@@ -187,7 +189,7 @@ def test_a_node_that_can_not_read_is_not_ready(
     assert b"can't reach the leader" in reply.body
 
 
-def test_metrics(worker: Any) -> None:
+def test_metrics_include_worker_and_node_numbers(worker: Any) -> None:
     """The text holds the worker's counts and the node's numbers, and is complete without
     the agent.
     """

@@ -33,7 +33,7 @@ def scan(worker: Any, query: str = "") -> tuple[list[dict[str, Any]], str | None
 
 @pytest.mark.parametrize("limit", [1, 2, 3, len(KEYS), 1000])
 @pytest.mark.parametrize("prefix", [b"", b"a", b"a/", b"\xff", b"none"])
-def test_pages_are_the_whole(worker: Any, prefix: bytes, limit: int) -> None:
+def test_pages_list_each_key_once_in_order(worker: Any, prefix: bytes, limit: int) -> None:
     """Following ``next`` shows each key once, in byte order, whatever bytes it is of, and ends."""
     fill(worker)
     expected = [key for key in sorted(KEYS) if key.startswith(prefix)]
@@ -49,7 +49,7 @@ def test_pages_are_the_whole(worker: Any, prefix: bytes, limit: int) -> None:
     assert pages == max(1, -(-len(expected) // limit))
 
 
-def test_an_entry_is_that_of_the_kv_route(worker: Any) -> None:
+def test_entries_match_those_of_the_kv_route(worker: Any) -> None:
     """Same fields, same text; the index is that of all keys."""
     index = worker.put("a", b"v")
     reply = worker.call("GET", "/v1/scan")
@@ -61,7 +61,7 @@ def test_an_entry_is_that_of_the_kv_route(worker: Any) -> None:
     assert json.loads(worker.call("GET", "/v1/scan?pretty").body) == json.loads(reply.body)
 
 
-def test_where_it_begins(worker: Any) -> None:
+def test_scan_begins_at_the_start_key_within_the_prefix(worker: Any) -> None:
     """At the start or behind it, never before the prefix; past its end there is nothing."""
     fill(worker)
     assert [entry["Key"] for entry in scan(worker, "start=a/11&limit=2")[0]] == ["a/2", "a0"]
@@ -69,13 +69,13 @@ def test_where_it_begins(worker: Any) -> None:
     assert scan(worker, "prefix=a/&start=b") == ([], None)
 
 
-def test_nothing_asked_nothing_given(worker: Any) -> None:
+def test_limit_zero_gives_an_empty_last_page(worker: Any) -> None:
     """A limit of 0 is an empty page after which nothing follows: whoever loops over pages ends."""
     fill(worker)
     assert scan(worker, "limit=0") == ([], None)
 
 
-def test_a_page_ends_by_its_bytes(worker: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_page_size_is_limited_in_bytes(worker: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """A page of long values is shorter than asked for, but never empty; nothing is left out between
     it and the next.
     """
@@ -92,7 +92,9 @@ def test_a_page_ends_by_its_bytes(worker: Any, monkeypatch: pytest.MonkeyPatch) 
     assert seen == keys
 
 
-def test_a_page_is_of_one_moment(worker: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_page_is_consistent_despite_concurrent_writes(
+    worker: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A key that changes between the moment of a page and the reading of its row is in it as it
     was.
     """
@@ -123,7 +125,7 @@ def test_a_page_is_of_one_moment(worker: Any, monkeypatch: pytest.MonkeyPatch) -
 @pytest.mark.parametrize(
     "query", ["", "stale", "consistent", "consistency=stale", "consistency=available"]
 )
-def test_modes(worker: Any, query: str) -> None:
+def test_scan_supports_every_consistency_mode(worker: Any, query: str) -> None:
     """It takes every mode of a read, and tells which kind of answer it gave."""
     fill(worker)
     reply = worker.call("GET", f"/v1/scan?{query}")
@@ -155,7 +157,7 @@ def test_modes(worker: Any, query: str) -> None:
         ),
     ],
 )
-def test_nonsense(worker: Any, query: str, text: str) -> None:
+def test_invalid_parameters_are_refused(worker: Any, query: str, text: str) -> None:
     """What can't be meant is a problem that names the value and what is allowed."""
     reply = worker.call("GET", f"/v1/scan?{query}")
     assert (reply.status, reply.headers["Content-Type"]) == (400, "application/problem+json")
@@ -173,7 +175,7 @@ HIDDEN = [b"a/", b"a/1", b"a/20", b"a/seen", b"a/z", b"b"]
 
 
 @pytest.mark.parametrize("limit", [1, 2, 3, 6, 7, 100])
-def test_only_what_may_be_read(acl: Keeper, limit: int) -> None:
+def test_pages_contain_only_readable_keys(acl: Keeper, limit: int) -> None:
     """Pages have the readable keys and nothing else, each page but the last as many as it was asked
     for; no cursor names a key that is hidden.
     """
@@ -192,7 +194,7 @@ def test_only_what_may_be_read(acl: Keeper, limit: int) -> None:
     assert values == [b"v" + key for key in SEEN]
 
 
-def test_from_within_what_is_hidden(acl: Keeper) -> None:
+def test_hidden_start_key_continues_at_the_next_readable_one(acl: Keeper) -> None:
     """A prefix or a start that is hidden is no error: what follows is what may be read."""
     fill(acl.worker, SEEN + HIDDEN)
     token = acl.token(RULES)["SecretID"]
@@ -225,7 +227,7 @@ def test_hidden_keys_are_not_looked_at(acl: Keeper, monkeypatch: pytest.MonkeyPa
     assert ([entry["Key"] for entry in found["entries"]], found["next"]) == (["x", "y"], None)
 
 
-def test_who_may_not(acl: Keeper) -> None:
+def test_anonymous_sees_nothing_and_unknown_token_is_refused(acl: Keeper) -> None:
     """Nobody's token sees nothing where all is denied; an unknown one is refused, and one that was
     deleted from then on.
     """

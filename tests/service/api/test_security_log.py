@@ -21,7 +21,7 @@ UNKNOWN = "00000000-0000-4000-8000-000000000001"
         ("POST", "/v1/cluster/members", b"{}"),
     ],
 )
-def test_why_a_request_was_refused(
+def test_log_gives_the_reason_of_a_refusal(
     acl: Keeper, caplog: pytest.LogCaptureFixture, method: str, uri: str, body: bytes | None
 ) -> None:
     """Consul gives the same response to a client without a token and to one with a weak token."""

@@ -43,7 +43,7 @@ def about(worker: Any, id_: str) -> Any:
     return found[0]
 
 
-def test_the_fields_in_order(worker: Any) -> None:
+def test_new_session_has_consuls_fields_and_defaults(worker: Any) -> None:
     """A session with Consul's defaults, field by field."""
     id_ = create(worker)
     reply = worker.call("GET", f"/v1/session/info/{id_}")
@@ -79,7 +79,7 @@ def test_the_fields_in_order(worker: Any) -> None:
         '{"Bogus":1,"ID":"x","LockDelay":null,"Name":null,"TTL":null,"Namespace":5}',
     ],
 )
-def test_bodies_that_say_nothing(worker: Any, body: str | None) -> None:
+def test_empty_body_creates_a_default_session(worker: Any, body: str | None) -> None:
     """No body, null, unknown names and nulls mean the defaults; an id that is given is ignored."""
     assert put(worker, "create", body).status == 200
 
@@ -130,7 +130,7 @@ TAKEN: list[tuple[str, dict[str, Any]]] = [
 
 
 @pytest.mark.parametrize(("body", "fields"), TAKEN)
-def test_fields_that_are_taken(worker: Any, body: str, fields: dict[str, Any]) -> None:
+def test_given_session_fields_are_stored(worker: Any, body: str, fields: dict[str, Any]) -> None:
     """What a body says comes back as Consul understands it."""
     id_ = json.loads(put(worker, "create", body).body)["ID"]
     found = about(worker, id_)
@@ -244,7 +244,7 @@ REFUSED = [
 
 
 @pytest.mark.parametrize(("body", "status", "text"), REFUSED)
-def test_sessions_that_are_refused(worker: Any, body: str, status: int, text: str) -> None:
+def test_invalid_session_gets_consuls_error(worker: Any, body: str, status: int, text: str) -> None:
     """What can't be meant so has Consul's status and text, in the order in which Consul looks;
     nothing reaches the log.
     """
@@ -298,7 +298,9 @@ WRITES = [
 
 
 @pytest.mark.parametrize(("uri", "body", "status", "text"), WRITES)
-def test_writes(worker: Any, uri: str, body: str | None, status: int, text: str) -> None:
+def test_invalid_session_writes_answer_as_in_consul(
+    worker: Any, uri: str, body: str | None, status: int, text: str
+) -> None:
     """Every refusal, and the answers to ids that are of no session. None carries index headers."""
     reply = put(worker, uri, body)
     assert (reply.status, reply.body.decode()) == (status, text)
@@ -338,7 +340,9 @@ READS = [
 
 
 @pytest.mark.parametrize(("uri", "status", "text", "index"), READS)
-def test_reads(worker: Any, uri: str, status: int, text: str, index: str | None) -> None:
+def test_empty_and_invalid_reads_answer_as_in_consul(
+    worker: Any, uri: str, status: int, text: str, index: str | None
+) -> None:
     """Reads of nothing, and refusals; some of these carry index headers that know no leader, as
     Consul's do.
     """
@@ -352,7 +356,7 @@ def test_reads(worker: Any, uri: str, status: int, text: str, index: str | None)
         assert reply.headers["X-Consul-Knownleader"] == ("false" if status == 500 else "true")
 
 
-def test_lists(worker: Any) -> None:
+def test_sessions_are_listed_for_all_nodes_or_one(worker: Any) -> None:
     """All sessions, or those of a node whatever its case, in the order of their ids, with the index
     of the table.
     """
@@ -368,7 +372,7 @@ def test_lists(worker: Any) -> None:
     assert (json.loads(reply.body)[0]["ID"], reply.headers["X-Consul-Index"]) == (ids[0], "8")
 
 
-def test_redirections(worker: Any) -> None:
+def test_path_without_its_slash_is_redirected(worker: Any) -> None:
     """Paths that need something behind them are redirected to their slash."""
     for name in ("info", "node", "renew", "destroy"):
         method = "PUT" if name in {"renew", "destroy"} else "GET"
@@ -376,7 +380,7 @@ def test_redirections(worker: Any) -> None:
         assert (reply.status, reply.headers["Location"]) == (301, f"/v1/session/{name}/")
 
 
-def test_methods(worker: Any) -> None:
+def test_other_methods_get_405(worker: Any) -> None:
     """The method is looked at before anything else."""
     for name, allowed in (
         ("create", "PUT"),
@@ -398,7 +402,7 @@ def test_methods(worker: Any) -> None:
         )
 
 
-def test_renewals(worker: Any) -> None:
+def test_renewal_returns_the_session_and_keeps_the_index(worker: Any) -> None:
     """A renewal gives the session and moves no index; it goes through the log, also for a session
     without a TTL.
     """
@@ -411,7 +415,7 @@ def test_renewals(worker: Any) -> None:
         assert len(worker.agent.received(protocol.Propose)) == sent + 1
 
 
-def test_writes_that_fail(worker: Any) -> None:
+def test_failed_write_reports_its_outcome(worker: Any) -> None:
     """What nobody knows the outcome of says so."""
     for failing, outcome in (("unknown", "unknown"), ("no-leader", "rejected")):
         worker.agent.failing = failing

@@ -183,7 +183,7 @@ def test_both_paths_agree_on_damaged_writes(acl: Keeper, seed: int) -> None:
         "Cache-Control: max-age=x",
     ],
 )
-def test_a_header_keeps_its_meaning(worker: Any, line: str) -> None:
+def test_special_headers_take_the_normal_path(worker: Any, line: str) -> None:
     """The short path declines such a request."""
     short, normal = both_paths(worker, put("a", b"v", line))
     assert short == normal
@@ -245,7 +245,9 @@ def test_the_outcome_is_unknown_if_the_agent_disconnects(worker: Any, client: Cl
     assert b"Outcome: unknown" in client.ask(put(), short=True)
 
 
-def test_limits_apply(worker: Any, client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_short_path_obeys_the_write_limits(
+    worker: Any, client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A finished write no longer counts as in progress."""
     monkeypatch.setattr(waiting, "IN_FLIGHT_BYTES_MAX", 1000)
     assert client.warm(put("a", b"v" * 900)).endswith(b"true")
@@ -255,7 +257,7 @@ def test_limits_apply(worker: Any, client: Client, monkeypatch: pytest.MonkeyPat
     assert b" 413 " in client.ask(put("a", b"v" * 2001))
 
 
-def test_permissions_apply(acl: Keeper, connect: Any) -> None:
+def test_short_path_checks_permissions(acl: Keeper, connect: Any) -> None:
     """A token writes only its own keys, and only until it is deleted."""
     client, token = connect(acl.worker), acl.token('key "a" { policy = "write" }')
     line = f"Authorization: Bearer {token['SecretID']}"
@@ -365,7 +367,7 @@ def test_only_default_reads_use_the_lease(worker: Any, page: LeasePage, client: 
 
 
 @pytest.mark.usefixtures("page")
-def test_a_cached_read_ends_with_the_access_control_switch(worker: Any, client: Client) -> None:
+def test_enabling_the_acl_invalidates_a_cached_read(worker: Any, client: Client) -> None:
     """The cached response was made without a check of permissions."""
     client.warm(get())
     worker.agent.configure(acl_enabled=True, acl_default_policy="deny")

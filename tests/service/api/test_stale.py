@@ -14,7 +14,7 @@ def alone(worker: Any) -> None:
     worker.until(lambda: not worker.client.node_state.leader_known)
 
 
-def test_rd_09_stale_mode_is_honest(worker: Any) -> None:
+def test_stale_read_without_a_leader_reports_its_staleness(worker: Any) -> None:
     """A node without a leader answers what it has, says that it knows no leader and how old it may
     be, and its index never goes back.
     """
@@ -35,7 +35,7 @@ def test_rd_09_stale_mode_is_honest(worker: Any) -> None:
         seen = index
 
 
-def test_rd_09_a_client_that_has_seen_more_waits(worker: Any) -> None:
+def test_query_with_a_newer_index_waits_for_the_node_to_catch_up(worker: Any) -> None:
     """A client that passes an index from another node gets nothing older than that: it waits until
     this node has caught up and has news.
     """

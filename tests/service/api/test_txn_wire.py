@@ -79,7 +79,7 @@ UNREADABLE = [
 
 
 @pytest.mark.parametrize(("body", "reason"), UNREADABLE)
-def test_bodies_that_cannot_be_read(worker: Any, body: str, reason: str) -> None:
+def test_malformed_body_gets_gos_error_text(worker: Any, body: str, reason: str) -> None:
     """A body that Go's decoder refuses is refused with its text, as the first thing that is looked
     at; nothing reaches the agent.
     """
@@ -93,7 +93,7 @@ def test_bodies_that_cannot_be_read(worker: Any, body: str, reason: str) -> None
     assert not worker.agent.received(protocol.Propose)
 
 
-def test_the_catalog_is_not_here(worker: Any) -> None:
+def test_catalog_operations_are_refused(worker: Any) -> None:
     """Operations on nodes, services and checks are refused by name, not carried out by half; beside
     one on a key Consul ignores them, too.
     """
@@ -157,7 +157,9 @@ FAILING = [
 
 
 @pytest.mark.parametrize(("body", "read_only", "reason"), FAILING)
-def test_operations_that_fail(worker: Any, body: str, read_only: bool, reason: str | None) -> None:
+def test_failed_operation_gets_consuls_error_text(
+    worker: Any, body: str, read_only: bool, reason: str | None
+) -> None:
     """A failed operation is named with Consul's text; a transaction that only reads says more about
     itself, and is no entry of the log.
     """
@@ -194,7 +196,7 @@ def test_all_failures_are_listed(worker: Any) -> None:
     assert worker.reader.get(b"a").row is None
 
 
-def test_results(worker: Any) -> None:
+def test_results_have_consuls_fields(worker: Any) -> None:
     """Entries in Consul's fields: a value only for what was read, null for none, keys verbatim and
     escaped.
     """
@@ -235,7 +237,7 @@ ODD_BUT_FINE = [
 
 
 @pytest.mark.parametrize("body", ODD_BUT_FINE)
-def test_what_go_takes(worker: Any, body: str) -> None:
+def test_body_is_parsed_as_leniently_as_in_go(worker: Any, body: str) -> None:
     """Names in any case, the last of several, line ends in base64, a list of bytes, nulls, no
     operation, and more behind the value.
     """
@@ -248,7 +250,7 @@ def test_what_go_takes(worker: Any, body: str) -> None:
 
 
 @pytest.mark.parametrize("body", ["[]", "null", "[{}]", '[{"KV":null}]', "[] x", "[null]"])
-def test_nothing_to_do(worker: Any, body: str) -> None:
+def test_empty_transaction_counts_as_a_read(worker: Any, body: str) -> None:
     """No operation at all is a transaction that only reads."""
     reply = put(worker, body)
     assert (reply.status, reply.body.decode()) == (
@@ -261,7 +263,7 @@ def test_nothing_to_do(worker: Any, body: str) -> None:
     )
 
 
-def test_stray_bytes_in_keys(worker: Any) -> None:
+def test_invalid_utf8_in_keys_is_replaced(worker: Any) -> None:
     """What is no Unicode becomes U+FFFD, byte by byte, as in Go's JSON."""
     put(
         worker,
@@ -273,7 +275,7 @@ def test_stray_bytes_in_keys(worker: Any) -> None:
     ]
 
 
-def test_limits(make_worker: Callable[..., Any]) -> None:
+def test_oversized_transaction_gets_413(make_worker: Callable[..., Any]) -> None:
     """Too many operations, a body or a value that is too long: 413 with Consul's texts; each limit
     is a setting.
     """
@@ -313,13 +315,15 @@ REFUSED_BY_QUERY = [
 
 
 @pytest.mark.parametrize(("query", "body", "status", "text"), REFUSED_BY_QUERY)
-def test_refused_by_the_query(worker: Any, query: str, body: str, status: int, text: bytes) -> None:
+def test_invalid_query_options_are_refused(
+    worker: Any, query: str, body: str, status: int, text: bytes
+) -> None:
     """Options of reads are checked where something is only read; a datacenter always."""
     assert put(worker, body, "/v1/txn" + query)[::2] == (status, text)
     assert worker.reader.get(b"a").row is None
 
 
-def test_options_that_do_not_matter(worker: Any) -> None:
+def test_irrelevant_query_options_are_ignored(worker: Any) -> None:
     """A transaction that writes does not look at the options of reads, and none looks at
     namespaces, index and wait.
     """
@@ -333,7 +337,7 @@ def test_options_that_do_not_matter(worker: Any) -> None:
     )
 
 
-def test_pretty(worker: Any) -> None:
+def test_pretty_indents_results_and_errors(worker: Any) -> None:
     """Both forms are indented on demand."""
     assert (
         put(worker, kv(Verb="cas", Key="a", Index=9), "/v1/txn?pretty")
@@ -367,7 +371,7 @@ def test_reads_are_fresh_unless_told_otherwise(worker: Any) -> None:
     assert b'"LastContact":9223372036854000000,"KnownLeader":false,' in reply.body
 
 
-def test_failures_of_the_agent(worker: Any) -> None:
+def test_agent_failure_reports_the_outcome(worker: Any) -> None:
     """A transaction whose outcome nobody knows says so; one that was refused says that."""
     for failing, outcome in (
         ("unknown", "unknown"),
@@ -379,7 +383,7 @@ def test_failures_of_the_agent(worker: Any) -> None:
         assert (reply.status, reply.headers["X-Kvorum-Outcome"]) == (500, outcome)
 
 
-def test_methods(worker: Any) -> None:
+def test_only_put_is_allowed(worker: Any) -> None:
     """Only PUT; the method is looked at first."""
     assert worker.call("POST", "/v1/txn", b"[]")[::2] == (405, b"method POST not allowed")
     assert worker.call("OPTIONS", "/v1/txn").headers["Allow"] == "OPTIONS,PUT"

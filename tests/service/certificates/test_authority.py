@@ -71,7 +71,7 @@ def test_a_client_can_not_use_its_certificate_as_a_node(
     assert shake_hands(node, client) == ()
 
 
-def test_the_authority_is_kept(authority: Authority, tmp_path: Path) -> None:
+def test_authority_is_stored_with_a_private_key_file(authority: Authority, tmp_path: Path) -> None:
     """Another process signs with the same key. Only the owner can read the key."""
     assert Authority.load(tmp_path).trusted == authority.trusted
     assert (tmp_path / KEY).stat().st_mode & 0o777 == 0o600

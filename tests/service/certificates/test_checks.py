@@ -125,7 +125,9 @@ def test_an_intermediate_authority_works(place: Path) -> None:
 
 
 @pytest.mark.parametrize(("spoil", "reason"), WRONG_TIME)
-def test_a_node_waits_for_a_renewal(place: Path, spoil: Spoil, reason: str) -> None:
+def test_node_with_an_expired_certificate_starts_and_waits(
+    place: Path, spoil: Spoil, reason: str
+) -> None:
     """A correct clock or a renewal solves the problem, so the node starts and warns."""
     spoil(place)
     found = Certificates(settings(place))
@@ -159,7 +161,7 @@ def test_a_bad_file_never_replaces_a_good_one(place: Path, spoil: Spoil, reason:
 
 @pytest.mark.parametrize("days", [13, 15])
 @pytest.mark.parametrize("file", ["n1/node.pem", "n1/authority.pem", "web/node.pem", "users.pem"])
-def test_a_node_warns_two_weeks_ahead(tmp_path: Path, file: str, days: int) -> None:
+def test_node_warns_two_weeks_before_expiry(tmp_path: Path, file: str, days: int) -> None:
     """The warning names the file, and the metric shows the earliest expiry."""
 
     def lifetime(name: str) -> timedelta:

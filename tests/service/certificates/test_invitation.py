@@ -34,13 +34,15 @@ def test_an_invitation_contains_all_settings(authority: Authority, tmp_path: Pat
 
 
 @pytest.mark.parametrize("text", ["", "x", "!!", "eJw", "a" * 5000])
-def test_a_damaged_invitation(text: str) -> None:
+def test_damaged_invitation_error_says_what_to_do(text: str) -> None:
     """The error tells what to do."""
     with pytest.raises(InvitationInvalid, match="copy the whole command"):
         read(text)
 
 
-def test_tickets(authority: Authority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_ticket_is_valid_for_one_name_cluster_and_hour(
+    authority: Authority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A ticket is for one name, one cluster and one hour."""
     ticket = read(invite(authority, "n4", tmp_path / "n4", "h")).ticket
     other = tmp_path / "other"
@@ -61,7 +63,7 @@ def test_tickets(authority: Authority, tmp_path: Path, monkeypatch: pytest.Monke
         verify(ticket, "n4", authority.trusted)
 
 
-def test_a_directory_that_can_not_be_written(authority: Authority, tmp_path: Path) -> None:
+def test_unwritable_directory_is_named_in_the_error(authority: Authority, tmp_path: Path) -> None:
     """The error names the directory."""
     (tmp_path / "file").write_text("")
     with pytest.raises((InvitationInvalid, AuthorityUnusable), match="file"):

@@ -94,7 +94,7 @@ def test_a_certificate_for_several_nodes_counts_for_none(tmp_path: Path) -> None
         (["localhost", "10.0.0.1"], True, "a DNS name that only this cluster uses"),
     ],
 )
-def test_a_node_refuses_to_start(
+def test_node_refuses_to_start_with_unsuitable_certificate_names(
     tmp_path: Path, names: list[str], shared: bool, reason: str
 ) -> None:
     """The message names the way out."""

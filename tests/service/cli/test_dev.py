@@ -28,7 +28,7 @@ def test_dev_refuses_numbers_out_of_range(
     assert not (tmp_path / "cluster").exists()
 
 
-def test_it_ignores_variables_for_another_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_dev_ignores_variables_for_another_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
     """The command asks its own nodes whether they are ready: what the environment says about
     another cluster does not count.
     """

@@ -110,7 +110,7 @@ def test_only_an_old_certificate_is_renewed(
         ("secrets/token", 403, "with status 403"),
     ],
 )
-def test_nothing_is_overwritten(
+def test_unusable_secret_is_not_overwritten(
     kvorum: Callable[..., Any], objects: Objects, key: str, replacement: object, message: str
 ) -> None:
     """A Secret that can't be read or used does not count as missing."""
@@ -122,7 +122,9 @@ def test_nothing_is_overwritten(
     assert message in ran.err
 
 
-def test_outside_of_a_pod(kvorum: Callable[..., Any], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_command_fails_outside_of_a_pod(
+    kvorum: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The command never looks for other credentials."""
     monkeypatch.delenv("KUBERNETES_SERVICE_HOST", raising=False)
     assert "only in a pod" in kvorum(*SECRETS).err
@@ -148,7 +150,7 @@ def test_outside_of_a_pod(kvorum: Callable[..., Any], monkeypatch: pytest.Monkey
         ("+++-+", 3, "shrunk"),
     ],
 )
-def test_prepare(  # noqa: PLR0917  # parameters and fixtures
+def test_prepare_checks_the_pods_before_a_change(  # noqa: PLR0917  # parameters and fixtures
     kvorum: Callable[..., Any],
     objects: Objects,
     monkeypatch: pytest.MonkeyPatch,

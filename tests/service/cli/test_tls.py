@@ -14,7 +14,7 @@ from service.certificates.authority import Authority, AuthorityUnusable, now
 Kvorum = Callable[..., Any]
 
 
-def test_an_authority_and_its_certificates(kvorum: Kvorum, tmp_path: Path) -> None:
+def test_commands_print_usable_certificate_settings(kvorum: Kvorum, tmp_path: Path) -> None:
     """The output of each command can be used as the environment of a node or a client."""
     place = ("--dir", str(tmp_path))
     assert kvorum("tls", "init", *place).code == 0
@@ -39,7 +39,7 @@ def test_an_expired_certificate_is_shown(kvorum: Kvorum, tmp_path: Path) -> None
     assert "EXPIRED" in kvorum("tls", "show", "--dir", str(tmp_path)).out
 
 
-def test_a_replacement_cuts_no_node_off(
+def test_replacing_the_authority_names_who_still_needs_the_old(
     kvorum: Kvorum, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The last step names the nodes and clients that still depend on the old authority."""
@@ -64,7 +64,7 @@ def test_a_replacement_cuts_no_node_off(
         (("keep", "n1"), 2, "'n1' is not valid; expected NAME=DIR"),
     ],
 )
-def test_refusals(
+def test_invalid_commands_change_nothing(
     kvorum: Kvorum, tmp_path: Path, arguments: tuple[str, ...], code: int, reason: str
 ) -> None:
     """Each names the problem and changes nothing."""
@@ -74,7 +74,7 @@ def test_refusals(
     assert list(tmp_path.iterdir()) == []
 
 
-def test_keep_creates_and_renews(
+def test_keep_command_creates_and_renews_certificates(
     kvorum: Kvorum, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It creates the authority, too. Each pass renews the certificates that need it."""

@@ -35,7 +35,7 @@ def test_ranges_are_the_readable_keys(rules: list[Rule], default: bool, prefix: 
 
 
 @pytest.mark.parametrize("prefix", [b"", b"a", b"a/", b"\xff"])
-def test_whoever_may_read_everything(prefix: bytes) -> None:
+def test_full_read_access_gives_a_single_range(prefix: bytes) -> None:
     """There is one range, that of the prefix."""
     assert EVERYTHING.ranges(prefix) == [
         Range(prefix, {b"": None, b"a": b"b", b"a/": b"a0", b"\xff": None}[prefix])

@@ -298,7 +298,7 @@ def problem(text: str) -> str:
 
 
 @pytest.mark.parametrize(("text", "answer"), RECORDED)
-def test_as_recorded(text: str, answer: str) -> None:
+def test_rules_are_accepted_or_refused_as_by_consul(text: str, answer: str) -> None:
     """What Consul takes is taken, and what it refuses is refused with its words."""
     assert problem(text) == answer
 
@@ -379,7 +379,9 @@ def test_the_strictest_of_several_rules_wins() -> None:
         (b"q", False, False),
     ],
 )
-def test_a_whole_prefix(prefix: bytes, denied: bool, allowed: bool) -> None:
+def test_prefix_write_is_denied_by_any_stricter_rule_below_it(
+    prefix: bytes, denied: bool, allowed: bool
+) -> None:
     """All keys of a prefix may be written only if no rule below it says otherwise."""
     rules = read(NESTED)
     assert Authorizer(rules, default_allows=False).may_on_all("write", prefix) is allowed
@@ -400,7 +402,7 @@ class _Counted(str):
     rfind = index = rindex = count
 
 
-def test_places_of_words() -> None:
+def test_tokens_have_their_line_and_column() -> None:
     """Line and column of every word are known without searching the text again."""
     text = _Counted('key "a" {\n  policy = "read"\n}\n' * 3 + "\n  x")
     with pytest.raises(HclRefused, match=r"At 11:5: key 'x' expected start of object"):

@@ -32,7 +32,9 @@ def test_an_entry_of_a_later_level_names_what_it_needs() -> None:
             decode(stamp(data, 1))
 
 
-def test_a_command_needs_the_level_of_what_it_holds(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_command_level_includes_its_fields_and_inner_command(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """A command that a later one wraps, and a later field, raise the level of the entry; a later
     field at its default does not, because older nodes do then what newer ones do.
     """

@@ -71,7 +71,7 @@ def test_the_features_are_found() -> None:
 @pytest.mark.processes
 @pytest.mark.slow
 @pytest.mark.parametrize("feature", FEATURES)
-def test_the_core_works_without(cluster: Cluster) -> None:
+def test_core_works_with_any_feature_deleted(cluster: Cluster) -> None:
     """Keys, sessions, locks, transactions, blocking queries, repeated writes, the comparison of
     states and a change of the leader work, and no task fails.
     """
@@ -82,11 +82,11 @@ def test_the_core_works_without(cluster: Cluster) -> None:
         for node in (cluster.leader(), *cluster.followers()):
             clients.append(consul.Consul("127.0.0.1", int(node.url.rpartition(":")[2])))
             stack.callback(clients[-1].http.close)
-        test_python_clients.test_keys_by_py_consul(clients)
-        test_python_clients.test_sessions_and_locks_by_py_consul(clients)
-        test_python_clients.test_transactions_by_py_consul(clients)
-        test_python_clients.test_waiting_by_py_consul(clients)
-    test_idempotency.test_cl_02_two_at_once_take_effect_once(cluster)
+        test_python_clients.test_py_consul_reads_and_writes_keys(clients)
+        test_python_clients.test_py_consul_uses_sessions_and_locks(clients)
+        test_python_clients.test_py_consul_runs_atomic_transactions(clients)
+        test_python_clients.test_py_consul_blocking_query_wakes_on_a_write(clients)
+    test_idempotency.test_concurrent_duplicates_apply_once(cluster)
     test_cluster.test_stop_answers_waiting_queries_and_hands_over(cluster)
     for node in cluster.nodes:
         assert "Traceback" not in node.log()

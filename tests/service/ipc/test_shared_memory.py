@@ -33,7 +33,7 @@ def commit(page: LeasePage, *notes: tuple[int, bytes | None]) -> None:
     page.publish(FAR, notes[-1][0])
 
 
-def test_a_worker_sees_what_the_agent_tells(page: LeasePage) -> None:
+def test_worker_reads_the_commit_index_that_the_agent_publishes(page: LeasePage) -> None:
     """Nothing before the first lease, then always the last commit index that was told, also in
     another process; nothing once it ends.
     """
@@ -55,7 +55,7 @@ def test_a_worker_sees_what_the_agent_tells(page: LeasePage) -> None:
     view.close()
 
 
-def test_a_lease_ends_by_the_clock(page: LeasePage) -> None:
+def test_lease_expires_without_the_agent(page: LeasePage) -> None:
     """The agent need not be there any more to end it."""
     view = LeaseView(page.path)
     page.publish(time.clock_gettime_ns(time.CLOCK_BOOTTIME) - 1, 7)
@@ -65,7 +65,7 @@ def test_a_lease_ends_by_the_clock(page: LeasePage) -> None:
 
 
 @pytest.mark.parametrize("words", [1, 2, 3])
-def test_a_reader_in_the_middle_of_a_change_sees_nothing(page: LeasePage, words: int) -> None:
+def test_reader_gets_no_lease_during_an_update(page: LeasePage, words: int) -> None:
     """Whatever part of a change is there, it is not taken for the whole."""
     view = LeaseView(page.path)
     page.publish(FAR, 7)
@@ -128,7 +128,7 @@ def test_a_fence_on_arm_releases_and_then_acquires(monkeypatch: pytest.MonkeyPat
     assert [name for name, *_ in libc.mock_calls] == ["sem_post", "sem_trywait"]
 
 
-def test_a_reader_of_one_key_need_not_see_the_others(page: LeasePage) -> None:
+def test_read_needs_only_the_last_entry_of_its_key(page: LeasePage) -> None:
     """Of each key the last entry about it is required, of all together the commit index; of one
     that nobody wrote nothing.
     """
@@ -142,7 +142,7 @@ def test_a_reader_of_one_key_need_not_see_the_others(page: LeasePage) -> None:
     assert view.index(A) is None
 
 
-def test_what_may_be_about_any_key_is_a_floor(page: LeasePage) -> None:
+def test_entry_without_a_key_is_required_for_all_reads(page: LeasePage) -> None:
     """An entry without a key is required of every reader, and stays so; what was written to a key
     after it counts for that one alone.
     """
@@ -156,7 +156,9 @@ def test_what_may_be_about_any_key_is_a_floor(page: LeasePage) -> None:
 
 
 @pytest.mark.parametrize("key", [b"a", None], ids=["a key", "any"])
-def test_what_was_left_out_is_about_every_key(page: LeasePage, key: bytes | None) -> None:
+def test_entries_of_another_leader_are_required_for_all_reads(
+    page: LeasePage, key: bytes | None
+) -> None:
     """Entries that were committed while another led were never noted: the last of them is required
     of every reader.
     """
@@ -167,7 +169,7 @@ def test_what_was_left_out_is_about_every_key(page: LeasePage, key: bytes | None
     assert (view.index(A), view.index(B), view.index(C)) == (13, *[11 if key else 12] * 2)
 
 
-def test_what_is_committed_and_not_noted_yet_is_about_every_key(page: LeasePage) -> None:
+def test_unrecorded_committed_entry_is_required_for_all_reads(page: LeasePage) -> None:
     """A commit index beyond the last noted entry is required of every reader, until it is known
     what those entries are about.
     """
@@ -179,7 +181,7 @@ def test_what_is_committed_and_not_noted_yet_is_about_every_key(page: LeasePage)
     assert (view.index(), view.index(A), view.index(B), view.index(C)) == (4, 3, 2, 4)
 
 
-def test_a_note_is_never_seen_too_late(page: LeasePage) -> None:
+def test_required_index_is_never_too_low_during_an_update(page: LeasePage) -> None:
     """Between a note and what is told next a reader may be asked for more than it needs, and never
     for less than was told before.
     """
@@ -191,7 +193,7 @@ def test_a_note_is_never_seen_too_late(page: LeasePage) -> None:
     assert (view.index(), view.index(A), view.index(B)) == (2, 3, 2)
 
 
-def test_keys_that_share_a_place(page: LeasePage) -> None:
+def test_keys_in_one_slot_need_the_newest_entry_of_any(page: LeasePage) -> None:
     """They are asked for the newest entry about any of them; every key has a place, and none is
     that of something else.
     """
@@ -205,7 +207,7 @@ def test_keys_that_share_a_place(page: LeasePage) -> None:
 
 
 @pytest.mark.parametrize("place", [None, A], ids=["all", "one key"])
-def test_a_change_under_way_hides_the_places_too(page: LeasePage, place: int | None) -> None:
+def test_key_slots_are_unreadable_during_an_update(page: LeasePage, place: int | None) -> None:
     """While the number is odd nothing is told, of one key either."""
     view = LeaseView(page.path)
     commit(page, (1, b"a"))

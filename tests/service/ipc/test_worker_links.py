@@ -94,7 +94,7 @@ async def until(condition: Callable[[], Any]) -> None:
         await asyncio.sleep(0.001)
 
 
-def test_handshake_and_answers(tmp_path: Path) -> None:
+def test_frames_are_exchanged_after_the_handshake(tmp_path: Path) -> None:
     """After both have said hello frames reach the handler, answers come back, and the handler hears
     of the end.
     """
@@ -117,7 +117,7 @@ def test_handshake_and_answers(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_split_frames(tmp_path: Path) -> None:
+def test_split_and_joined_frames_are_decoded(tmp_path: Path) -> None:
     """Frames may arrive byte by byte, and many in one piece."""
 
     async def scenario(handler: Handler, connect: Any) -> None:
@@ -134,7 +134,9 @@ def test_split_frames(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_answers_gather(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_responses_of_one_loop_turn_share_one_write(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Answers of one turn of the loop leave in one write, in order."""
 
     async def scenario(handler: Handler, connect: Any) -> None:
@@ -206,7 +208,7 @@ def test_bad_frames_end_the_connection(
     assert text in caplog.text
 
 
-def test_nothing_after_a_bad_frame(tmp_path: Path) -> None:
+def test_frames_after_a_bad_frame_are_ignored(tmp_path: Path) -> None:
     """What follows a frame that can't be read, in the same piece, is not carried out."""
 
     async def scenario(handler: Handler, connect: Any) -> None:
@@ -243,7 +245,7 @@ def test_a_worker_that_does_not_read_is_cut_off(
     assert "it does not read its responses" in caplog.text
 
 
-def test_the_socket_file(tmp_path: Path) -> None:
+def test_stale_socket_file_is_replaced_by_a_private_one(tmp_path: Path) -> None:
     """A socket file that a dead agent left is replaced, and belongs to its owner alone; a path that
     can't be bound is an error.
     """

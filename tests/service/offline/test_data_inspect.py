@@ -31,7 +31,9 @@ def _sql(path: Path, statement: str) -> None:
     connection.close()
 
 
-def test_whole_directory(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_inspect_reports_identity_log_members_and_state(
+    directory: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     """Identity, hard state, log, members and state are told as they are, with exit code 0; no byte
     changes.
     """
@@ -60,7 +62,9 @@ def test_whole_directory(directory: Path, capsys: pytest.CaptureFixture[str]) ->
     assert contents(directory) == before
 
 
-def test_text_for_people(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_default_output_is_text_with_a_verdict(
+    directory: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     """Without -o the same is told in lines that end with the verdict."""
     assert run(["data", "inspect", str(directory)]) == 0
     lines = capsys.readouterr().out.splitlines()
@@ -68,7 +72,9 @@ def test_text_for_people(directory: Path, capsys: pytest.CaptureFixture[str]) ->
     assert any("voters n1=127.0.0.1:9, n2=127.0.0.1:9, n3=127.0.0.1:9" in line for line in lines)
 
 
-def test_entries(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_entries_are_listed_without_their_values(
+    directory: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     """Entries are listed with what they would do; a value is told by its length alone."""
     _, found = inspect(capsys, directory, "--entries", "4:")
     assert [
@@ -82,7 +88,9 @@ def test_entries(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
 
 
 @pytest.mark.parametrize("text", ["5", "5:4", "a:b", "-1:2", "1:2:3", ":"])
-def test_bad_ranges(directory: Path, capsys: pytest.CaptureFixture[str], text: str) -> None:
+def test_invalid_range_exits_with_2(
+    directory: Path, capsys: pytest.CaptureFixture[str], text: str
+) -> None:
     """A range that is none is refused with exit code 2, naming it."""
     assert run(["data", "inspect", str(directory), f"--entries={text}"]) == 2
     assert repr(text) in capsys.readouterr().err
@@ -103,7 +111,7 @@ def test_bad_ranges(directory: Path, capsys: pytest.CaptureFixture[str], text: s
         ("state-1.db", "DELETE FROM meta", ("state-1.db", 0)),
     ],
 )
-def test_damage(
+def test_damage_is_named_and_exits_with_1(
     directory: Path,
     capsys: pytest.CaptureFixture[str],
     file: str,
@@ -121,7 +129,9 @@ def test_damage(
     assert "DAMAGED" in capsys.readouterr().out
 
 
-def test_state_that_is_missing(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_missing_state_file_is_reported(
+    directory: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     """A state file that CURRENT names but is not there, a CURRENT that is none, and a missing
     CURRENT are damage.
     """
@@ -133,7 +143,7 @@ def test_state_that_is_missing(directory: Path, capsys: pytest.CaptureFixture[st
     assert "CURRENT is missing" in inspect(capsys, directory)[1]["damages"][0]["problem"]
 
 
-def test_damaged_snapshot(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_damaged_snapshot_is_reported(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """A snapshot is told with its boundary; one whose bytes have changed is damage."""
     sink = FileSnapshots(directory / "snapshots").create(Boundary(2, 1, Configuration()))
     sink.write(b"state")
@@ -159,14 +169,18 @@ def test_interrupted_installation_is_no_damage(
     )
 
 
-def test_running_node(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_directory_of_a_running_node_is_refused(
+    directory: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     """A directory in use is refused with exit code 3, naming the process."""
     with DirectoryLock(directory):
         assert run(["data", "inspect", str(directory)]) == 3
     assert "in use by process" in capsys.readouterr().err
 
 
-def test_no_data_directory(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_path_without_node_data_is_refused(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     """A path that is none, or without a log, is refused with exit code 3, naming it."""
     for path in (tmp_path / "absent", tmp_path):
         assert run(["data", "inspect", str(path)]) == 3

@@ -62,7 +62,7 @@ def unchanged(before: dict[str, str], directory: Path) -> bool:
     return {**contents(directory), "LOCK": ""} == {**before, "LOCK": ""}
 
 
-def test_recovered_directory(directory: Path) -> None:
+def test_recovery_keeps_all_entries_and_leaves_one_voter(directory: Path) -> None:
     """All entries stay. A configuration with this node as the only voter follows them in a new
     term, in which each other node can take its place again. Cluster id and mark are new, and a copy
     of all files as they were stays.
@@ -103,7 +103,7 @@ def test_recovered_directory(directory: Path) -> None:
     assert copy == {name: content for name, content in before.items() if name != "LOCK"}
 
 
-def test_put_back(directory: Path) -> None:
+def test_restoring_the_saved_copy_undoes_a_recovery(directory: Path) -> None:
     """The copy, put back into the place of what was recovered, undoes the recovery."""
     before = inspect(directory)
     assert recover(directory, "--yes") == 0
@@ -114,7 +114,9 @@ def test_put_back(directory: Path) -> None:
     assert inspect(directory) == before
 
 
-def test_shown_first(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_dry_run_shows_what_may_be_lost(
+    directory: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     """A dry run tells what stays, is uncertain and may be lost, and what to do with the others;
     nothing changes. Without --yes and without a terminal the command tells the same and fails.
     """
@@ -137,7 +139,7 @@ def test_shown_first(directory: Path, capsys: pytest.CaptureFixture[str]) -> Non
         assert unchanged(before, directory)
 
 
-def test_new_address(directory: Path) -> None:
+def test_recovery_can_record_a_new_address(directory: Path) -> None:
     """A node that moves is written down at its new address; one that can't be used is refused with
     exit code 2.
     """
@@ -146,7 +148,7 @@ def test_new_address(directory: Path) -> None:
     assert inspect(directory).log.configuration.voters[0].address == "node1.example:8301"
 
 
-def test_twice(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_second_recovery_is_refused(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """What was recovered is a quorum by itself: a second time is refused."""
     assert recover(directory, "--yes") == 0
     before = contents(directory)
@@ -155,7 +157,9 @@ def test_twice(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert unchanged(before, directory)
 
 
-def test_quorum_that_answers(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_recovery_is_refused_while_a_quorum_answers(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     """One answering member of three is a quorum together with this node: refused, saying who
     answered.
     """
@@ -174,7 +178,9 @@ def test_quorum_that_answers(tmp_path: Path, capsys: pytest.CaptureFixture[str])
 @pytest.mark.parametrize(
     "cluster", [None, cluster_of(cluster_id="c2")], ids=["empty", "another cluster"]
 )
-def test_answers_that_do_not_count(tmp_path: Path, cluster: Cluster | None) -> None:
+def test_empty_or_foreign_nodes_do_not_count_as_a_quorum(
+    tmp_path: Path, cluster: Cluster | None
+) -> None:
     """Who answers at a member's address, but is empty or of another cluster, is no part of a
     quorum.
     """
@@ -185,7 +191,9 @@ def test_answers_that_do_not_count(tmp_path: Path, cluster: Cluster | None) -> N
         assert recover(path, "--yes") == 0
 
 
-def test_two_of_five(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_two_of_five_nodes_are_no_quorum(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     """Of five, one that answers and this one are no quorum; of a joint change both halves count."""
     names = ("n1", "n2", "n3", "n4", "n5")
     with peer("n2", cluster_of(names)) as address:
@@ -209,7 +217,9 @@ def test_two_of_five(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None
         assert "the quorum is not lost" in capsys.readouterr().err
 
 
-def test_membership_that_moved_on(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_unknown_member_reveals_an_outdated_log(
+    directory: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     """A node of this cluster that the log does not know proves that the log is out of date:
     refused, naming it.
     """
@@ -223,7 +233,9 @@ def test_membership_that_moved_on(directory: Path, capsys: pytest.CaptureFixture
     assert "already running with another copy" in capsys.readouterr().err
 
 
-def test_refused_directories(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_running_damaged_or_foreign_directory_is_refused(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     """Running, damaged, never formed, foreign and absent: each is refused by name and left as it
     is.
     """
@@ -250,7 +262,9 @@ def test_refused_directories(tmp_path: Path, capsys: pytest.CaptureFixture[str])
         assert unchanged(before, path)
 
 
-def test_node_that_was_added_or_removed(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_recovery_handles_added_and_removed_nodes(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     """A node that was added later forgets where the others were; one that the cluster has removed
     is no survivor.
     """
@@ -272,7 +286,9 @@ def test_node_that_was_added_or_removed(tmp_path: Path, capsys: pytest.CaptureFi
     assert unchanged(before, removed)
 
 
-def test_compared_directories(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_comparison_picks_the_directory_that_loses_less(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     """The directory that loses less is named and the other refused; of two clusters or twice one
     node nothing is compared.
     """
@@ -290,7 +306,7 @@ def test_compared_directories(tmp_path: Path, capsys: pytest.CaptureFixture[str]
     assert "No acknowledged write: a quorum" in capsys.readouterr().err
 
 
-def test_a_later_term_is_not_enough(tmp_path: Path) -> None:
+def test_comparison_does_not_rely_on_the_last_term_alone(tmp_path: Path) -> None:
     """Figure 8 of the paper: the log with the later last term lacks an entry that the other one
     knows to be committed, so the other one is best.
     """
@@ -305,14 +321,16 @@ def test_a_later_term_is_not_enough(tmp_path: Path) -> None:
     assert best([later, unknowing]) is later
 
 
-def test_equal_directories(tmp_path: Path) -> None:
+def test_first_of_equal_directories_is_accepted(tmp_path: Path) -> None:
     """Among equals the one that was named first is as good as any."""
     first, second = (inspect(data_directory(tmp_path / name, name)) for name in ("n1", "n2"))
     assert best([first, second]) is first
     assert best([second, first]) is second
 
 
-def test_mark_is_told(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_inspect_shows_an_earlier_recovery(
+    directory: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     """An inspection tells later that and from what the node was recovered."""
     assert recover(directory, "--yes") == 0
     capsys.readouterr()

@@ -13,7 +13,9 @@ from service.agent.integrity.quarantine import Kind, set_aside
 from tests.support.data_directories import contents, data_directory
 
 
-def test_files_move(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_all_node_files_move_to_a_new_directory(
+    directory: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     """All files of the node move into a new directory each time; a repair by the node leaves them
     alone.
     """
@@ -35,7 +37,9 @@ def test_files_move(directory: Path, capsys: pytest.CaptureFixture[str]) -> None
     assert (first / "log.db").exists()
 
 
-def test_interrupted(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_next_start_finishes_an_interrupted_move(
+    directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The next start moves what a crash has left behind, before it opens anything."""
     with monkeypatch.context() as changed:
         changed.setattr(quarantine, "finish", lambda _: None)
@@ -47,7 +51,9 @@ def test_interrupted(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     assert quarantine.files_of(directory) == []
 
 
-def test_nothing_to_do(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_empty_missing_or_busy_directory_is_left_alone(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     """An empty directory needs nothing; a path that is none, and a node that runs, are refused by
     name.
     """

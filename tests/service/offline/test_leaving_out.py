@@ -73,7 +73,9 @@ def keys_after_start(directory: Path) -> dict[str, int]:
         connection.close()
 
 
-def test_entries_that_stop_every_node(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_recovery_can_skip_entries_that_cannot_be_applied(
+    directory: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     """The command names all entries that this version can't apply. It goes on when they are left
     out, and tells their kind and length only.
     """
@@ -108,7 +110,7 @@ def test_entries_that_stop_every_node(directory: Path, capsys: pytest.CaptureFix
         (-1, 2, "-1 is not in the range"),
     ],
 )
-def test_entries_that_can_not_be_left_out(
+def test_missing_or_applied_entry_cannot_be_skipped(
     directory: Path, capsys: pytest.CaptureFixture[str], index: int, code: int, due: str
 ) -> None:
     """An index that is not in the log, or applied already, is refused by its number, and nothing
@@ -120,7 +122,7 @@ def test_entries_that_can_not_be_left_out(
     assert contents(directory) == before if code == 2 else unchanged(before, directory)
 
 
-def test_a_stuck_cluster_of_one(tmp_path: Path) -> None:
+def test_stuck_single_node_can_be_recovered(tmp_path: Path) -> None:
     """A single node is a quorum by itself; it is recovered all the same when an entry stops it."""
     path = data_directory(tmp_path / "n1", cluster=cluster_of(("n1",)))
     append(path, POISON)
@@ -128,7 +130,9 @@ def test_a_stuck_cluster_of_one(tmp_path: Path) -> None:
     assert len(keys_after_start(path)) == 5
 
 
-def test_stuck_nodes_that_run(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_skipping_entries_requires_stopping_the_other_nodes(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     """While other nodes run their logs can't be compared: the command asks to stop them first."""
     with peer("n2", cluster_of()) as address:
         path = data_directory(
@@ -142,7 +146,7 @@ def test_stuck_nodes_that_run(tmp_path: Path, capsys: pytest.CaptureFixture[str]
 
 
 @pytest.mark.parametrize("term", [2**62, 2**63 - 1])
-def test_a_term_out_of_range(
+def test_recovery_resets_a_huge_current_term(
     directory: Path, capsys: pytest.CaptureFixture[str], term: int
 ) -> None:
     """A node that heard of a huge term goes on in the term after its last entry, and loses
@@ -162,7 +166,9 @@ def test_a_term_out_of_range(
 
 @pytest.mark.parametrize("applied", [0, 3, 7])
 @pytest.mark.parametrize("term", [2**62, 2**63 - 1])
-def test_entries_in_a_term_out_of_range(tmp_path: Path, term: int, applied: int) -> None:
+def test_recovery_drops_log_entries_with_a_huge_term(
+    tmp_path: Path, term: int, applied: int
+) -> None:
     """Where the log itself is in a huge term, the node goes on from its state, with all entries
     applied, in a term that leaves room for others.
     """
@@ -179,7 +185,7 @@ def test_entries_in_a_term_out_of_range(tmp_path: Path, term: int, applied: int)
     assert keys_after_start(path) == {**{f"k{index}": index for index in range(1, 9)}, "last": 10}
 
 
-def test_a_snapshot_that_was_not_installed(tmp_path: Path) -> None:
+def test_recovery_handles_a_received_but_uninstalled_snapshot(tmp_path: Path) -> None:
     """A leader had sent a later state, and a crash came before it was installed: it counts as the
     end of the log, and nothing of it is lost.
     """
@@ -287,7 +293,7 @@ REPAIRED = {"commit", "mark"}
 
 
 @pytest.mark.parametrize("name", NUMBERS)
-def test_huge_numbers_in_every_file(
+def test_huge_number_in_any_file_is_repaired_or_refused(
     directory: Path, capsys: pytest.CaptureFixture[str], name: str
 ) -> None:
     """A number near 2^63 or 2^64 that a file holds is repaired, or refused with a text that says

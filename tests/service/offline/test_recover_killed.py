@@ -63,7 +63,7 @@ def plan(directory: Path, cluster_id: str) -> recovery.Plan:
 
 
 @pytest.mark.processes
-def test_killed_at_every_step(tmp_path: Path) -> None:
+def test_recovery_is_atomic_if_killed_at_any_step(tmp_path: Path) -> None:
     """Whatever the step: the log, the hard state and the records are all the old ones or all the
     new ones, a copy under its name is whole, and a second attempt succeeds.
     """

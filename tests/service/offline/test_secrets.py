@@ -103,7 +103,7 @@ def failure(attempt: Callable[[], object]) -> str:
 
 
 @pytest.mark.parametrize("sample", marked(*KINDS, *(kind for kinds in OTHERS for kind in kinds)))
-def test_the_text_of_an_object_tells_lengths(sample: Any) -> None:
+def test_repr_shows_lengths_instead_of_secrets(sample: Any) -> None:
     """Commands, results, and messages between workers and agent: alone, and inside of others."""
     for whole in (sample, [sample], (sample,), {1: sample}):
         assert not gives_away(repr(whole))
@@ -124,7 +124,7 @@ def test_an_error_quotes_no_command(command: Any) -> None:
     assert not any(map(gives_away, refusals))
 
 
-def test_applying_gives_nothing_away(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_applying_commands_logs_no_secret(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     """Every kind of command is applied to a real state, and nothing logged or raised quotes it."""
     caplog.set_level(logging.DEBUG)
     with closing(KvMachine(tmp_path, REGISTRY)) as machine:
@@ -135,7 +135,9 @@ def test_applying_gives_nothing_away(tmp_path: Path, caplog: pytest.LogCaptureFi
     assert not gives_away(caplog.text)
 
 
-def test_inspection(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_inspect_shows_values_only_on_request_and_no_secrets(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     """`data inspect` shows the values of keys with --values alone, and secrets never."""
     commands = marked(*KINDS)
     log = SqliteLog(tmp_path)

@@ -16,7 +16,9 @@ BASE = {"name": "n1", "peer_tls": "off", "discover": "nodes"}
         ({"peer_bind": "0.0.0.0:9300", "peer_advertise": "[10.0.0.8]:9300"}, "10.0.0.8:9300"),
     ],
 )
-def test_addresses(flags: dict[str, str], advertised: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_addresses_are_derived_from_the_discover_setting(
+    flags: dict[str, str], advertised: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A wildcard stands for the host's IP address, and the name gets the node's own port."""
     monkeypatch.setattr(rules, "host_address", lambda is_ipv6: "fd00::7" if is_ipv6 else "10.0.0.7")
     settings = load({}, flags=BASE | flags)
@@ -33,7 +35,7 @@ def test_addresses(flags: dict[str, str], advertised: str, monkeypatch: pytest.M
         ({"peer_tls": "required"}, "needs a certificate"),
     ],
 )
-def test_invalid_settings(flags: dict[str, str], problem: str) -> None:
+def test_invalid_discover_settings_are_refused(flags: dict[str, str], problem: str) -> None:
     """The error names the problem."""
     with pytest.raises(SettingsInvalid, match=problem):
         load({}, flags=BASE | flags)

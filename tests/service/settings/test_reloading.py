@@ -17,7 +17,9 @@ from service.settings.reloadable import ReloadableSettings, Sources, changes, re
 ENVIRON = {"KVORUM_NAME": "n1", "KVORUM_DATA_DIR": "/nowhere"}
 
 
-def test_sources_reach_another_process(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_child_process_finds_the_same_setting_sources(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Flags, variables and file are found again, from whatever directory; variables of clients and
     of others are not among them.
     """
@@ -51,7 +53,7 @@ def test_without_a_supervisor_the_variables_are_the_source() -> None:
     )
 
 
-def test_changes_are_told_in_words() -> None:
+def test_changes_are_described_with_old_and_new_values() -> None:
     """Each with its old and its new value; nothing for what is as it was."""
     old = load(ENVIRON)
     assert changes(old, load(ENVIRON)) == ()
@@ -79,7 +81,7 @@ def test_what_needs_a_restart_is_named() -> None:
 
 
 @pytest.mark.parametrize("row", SETTINGS, ids=lambda row: row.name)
-def test_each_setting_is_reloadable_or_named(row: Setting) -> None:
+def test_each_setting_is_reloadable_or_needs_a_restart(row: Setting) -> None:
     """The column decides, for every row; what other processes are told is exactly what may
     change.
     """
@@ -103,7 +105,7 @@ def test_each_setting_is_reloadable_or_named(row: Setting) -> None:
             changes(old, new)
 
 
-def test_the_object_in_force_is_swapped_as_a_whole() -> None:
+def test_reload_swaps_the_settings_object_atomically() -> None:
     """Whoever holds the old one keeps it; the level of the log follows."""
     live = ReloadableSettings(load(ENVIRON))
     held = live.now

@@ -48,7 +48,7 @@ def test_flags_win_over_environment_over_file_over_default(tmp_path: Path) -> No
     )
 
 
-def test_whom_to_join() -> None:
+def test_join_addresses_are_parsed_and_validated() -> None:
     """Peers and URLs each get their port; a scheme that is none, a port that is none, and forming a
     cluster at the same time are refused.
     """
@@ -177,7 +177,7 @@ def test_a_bad_settings_file_is_an_error(tmp_path: Path, content: str, expected:
     assert "kvorum.toml" in problem
 
 
-def test_files_that_are_none_are_refused(tmp_path: Path) -> None:
+def test_settings_path_that_is_no_regular_text_file_is_refused(tmp_path: Path) -> None:
     """A pipe (which would hold a reload up for ever), a directory, and what is too long or too deep
     for a settings file.
     """
@@ -198,7 +198,7 @@ def test_files_that_are_none_are_refused(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("number", ["9" * 5_000, "0x" + "f" * 5_000, '"' + "x" * 5_000 + '"'])
-def test_huge_values_are_told_by_their_beginning(tmp_path: Path, number: str) -> None:
+def test_error_quotes_only_the_start_of_a_huge_value(tmp_path: Path, number: str) -> None:
     """A number that Python does not even write down is a problem like any other, and no message has
     a length of thousands.
     """
@@ -209,7 +209,7 @@ def test_huge_values_are_told_by_their_beginning(tmp_path: Path, number: str) ->
     assert len(problem) < 600
 
 
-def test_a_rule_between_values_names_those_of_the_file(tmp_path: Path) -> None:
+def test_conflict_between_settings_names_the_file(tmp_path: Path) -> None:
     """Two values that don't go together: which of them stands in the file is told."""
     file = tmp_path / "kvorum.toml"
     file.write_text("raft_heartbeat_ms = 200\nworkers = 2\n")
@@ -350,7 +350,7 @@ def test_the_table_lists_every_field() -> None:
     assert all(row.help and row.scope in {"cluster", "node"} for row in SETTINGS)
 
 
-def test_trade_offs_are_of_settings() -> None:
+def test_documented_trade_offs_refer_to_existing_settings() -> None:
     """The page explains settings that exist, and every time of Raft's."""
     names = {row.name for row in SETTINGS}
     assert names >= TRADE_OFFS.keys()
@@ -359,7 +359,7 @@ def test_trade_offs_are_of_settings() -> None:
     } <= TRADE_OFFS.keys()
 
 
-def test_what_is_reloadable_agrees_with_the_library() -> None:
+def test_reloadable_raft_settings_match_the_library() -> None:
     """A setting of the library may change while the node runs exactly when the library allows it;
     no secret may.
     """
@@ -446,7 +446,7 @@ def test_scaled_times_are_a_valid_configuration(scale: str) -> None:
 @pytest.mark.parametrize(
     ("text", "value"), [("true", True), ("false", False), ("1", True), ("0", False)]
 )
-def test_switches(text: str, value: bool) -> None:
+def test_boolean_settings_accept_the_same_spellings(text: str, value: bool) -> None:
     """Every switch takes the same spellings, in the environment and in a file."""
     switches = [row for row in SETTINGS if row.kind is bool]
     https = {  # without it, clients need HTTP

@@ -306,7 +306,9 @@ def check(directory: Path, model: Model) -> None:
 
 @settings(max_examples=30, deadline=None, derandomize=True, print_blob=True)
 @given(log=logs, cuts=st.sets(st.integers(1, 30)), half=st.integers(0, 30))
-def test_equals_the_model(log: list[Any], cuts: set[int], half: int) -> None:
+def test_acl_tables_equal_the_model_in_any_batching(
+    log: list[Any], cuts: set[int], half: int
+) -> None:
     """Results, records and indexes are the model's. A log in one batch, cut anyhow, one by one with
     a restart, or continued from a snapshot gives the same digest.
     """

@@ -43,7 +43,7 @@ def acl(data_dir: Path) -> acl_rows.Everything:
     return found
 
 
-def test_change_is_applied_once(tmp_path: Path) -> None:
+def test_change_based_on_an_outdated_acl_has_no_effect(tmp_path: Path) -> None:
     """A change that was judged by an older ACL does nothing; one judged by the present ACL is
     whole, with the leader's time and the entry's index.
     """
@@ -74,7 +74,7 @@ def test_change_is_applied_once(tmp_path: Path) -> None:
     machine.close()
 
 
-def test_ids_of_different_kinds_do_not_meet(tmp_path: Path) -> None:
+def test_token_and_policy_may_share_an_id(tmp_path: Path) -> None:
     """A client may choose a token's accessor: that of a policy's id does not touch the policy."""
     machine = KvMachine(tmp_path, REGISTRY)
     policy = Policy(TOKEN.accessor, "p", "", "")

@@ -35,7 +35,7 @@ def test_checkpoint_moves_everything_into_the_file(node: Node, tmp_path: Path) -
     alone.close()
 
 
-def test_checkpoint_proves_nothing_under_a_pinned_reader(node: Node) -> None:
+def test_checkpoint_blocked_by_a_reader_reports_no_progress(node: Node) -> None:
     """While somebody reads an old moment the index of the last full run is returned, however often
     it is tried; then it moves on.
     """
@@ -50,7 +50,7 @@ def test_checkpoint_proves_nothing_under_a_pinned_reader(node: Node) -> None:
     assert node.machine.checkpoint() == 3
 
 
-def test_checkpoint_beside_writes(node: Node) -> None:
+def test_concurrent_checkpoint_reports_only_applied_entries(node: Node) -> None:
     """Checkpoints in another thread never claim what is not applied, and never go back."""
     claims: list[tuple[int, int]] = []
     done = threading.Event()
@@ -70,7 +70,7 @@ def test_checkpoint_beside_writes(node: Node) -> None:
     assert node.machine.checkpoint() == 600
 
 
-def test_a_long_log_starts_anew_under_load(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_long_wal_is_reset_under_load(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     """However fast entries follow each other: the last step of a checkpoint holds them back, and
     the next entry is written to the log's beginning.
     """

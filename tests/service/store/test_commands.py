@@ -21,7 +21,7 @@ def test_put_creates_and_overwrites(node: Node) -> None:
     assert node.reader.get(b"k")[:3] == (Row(b"k", b"two", 0, 0, None, 1, 2), 2, 2)
 
 
-def test_put_of_the_same_moves_nothing(node: Node) -> None:
+def test_identical_put_changes_no_index(node: Node) -> None:
     """A write of the same value and flags is ok and moves no index, neither the key's nor the
     table's.
     """
@@ -33,14 +33,14 @@ def test_put_of_the_same_moves_nothing(node: Node) -> None:
     assert node.machine.take_changes() == Changes(2, [], [], everything=False)
 
 
-def test_put_with_other_flags_moves(node: Node) -> None:
+def test_put_with_other_flags_is_a_change(node: Node) -> None:
     """The same value with other flags is a change."""
     node.apply(KvPut(b"k", b"v", 7))
     node.apply(KvPut(b"k", b"v", 8))
     assert node.reader.get(b"k").index == 2
 
 
-def test_same_values_inside_one_batch(node: Node) -> None:
+def test_put_is_compared_with_the_previous_one_in_its_batch(node: Node) -> None:
     """Within a batch each write is compared with the one before it, not with the state before the
     batch.
     """
@@ -71,7 +71,9 @@ def test_put_keeps_session_and_resets_lock_index(node: Node) -> None:
     ("exists", "cas", "ok"),
     [(False, 0, True), (True, 0, False), (True, 1, True), (True, 9, False), (False, 1, False)],
 )
-def test_put_with_condition(node: Node, exists: bool, cas: int, ok: bool) -> None:
+def test_cas_put_needs_the_matching_modify_index(
+    node: Node, exists: bool, cas: int, ok: bool
+) -> None:
     """0 wants the key absent, another number wants that ModifyIndex; a failed condition changes
     nothing.
     """
@@ -83,7 +85,7 @@ def test_put_with_condition(node: Node, exists: bool, cas: int, ok: bool) -> Non
     assert node.machine.take_changes().keys == ([b"k"] if ok else [])
 
 
-def test_conditional_put_of_the_same_moves_nothing(node: Node) -> None:
+def test_identical_cas_put_changes_no_index(node: Node) -> None:
     """A condition that holds with a value that is there already is ok and moves no index."""
     node.apply(KvPut(b"k", b"v"))
     assert node.apply(KvPut(b"k", b"v", cas=1)) == [True]
@@ -108,7 +110,7 @@ def test_conditions_see_earlier_entries_of_the_batch(node: Node) -> None:
     assert node.reader.get(b"k")[:3] == (None, 9, 9)
 
 
-def test_delete(node: Node) -> None:
+def test_delete_moves_the_index_only_if_the_key_existed(node: Node) -> None:
     """A delete moves the table's index; deleting what is missing is ok and moves nothing; delete
     and create give a new CreateIndex.
     """
@@ -133,7 +135,9 @@ def test_delete(node: Node) -> None:
         (False, 5, True, True),
     ],
 )
-def test_delete_with_condition(node: Node, exists: bool, cas: int, ok: bool, gone: bool) -> None:
+def test_cas_delete_needs_the_matching_modify_index(
+    node: Node, exists: bool, cas: int, ok: bool, gone: bool
+) -> None:
     """An existing key goes only with its ModifyIndex, never with 0; a missing key counts as
     deleted.
     """
@@ -142,7 +146,7 @@ def test_delete_with_condition(node: Node, exists: bool, cas: int, ok: bool, gon
     assert (node.reader.get(b"k").row is None) is gone
 
 
-def test_delete_tree(node: Node) -> None:
+def test_delete_tree_removes_all_keys_with_the_prefix(node: Node) -> None:
     """Every key with the bytes of the prefix goes, children of a similar name too; others stay; an
     unmatched prefix moves nothing.
     """
@@ -155,13 +159,13 @@ def test_delete_tree(node: Node) -> None:
     assert node.reader.get(b"a").index == 6
 
 
-def test_delete_tree_of_everything(node: Node) -> None:
+def test_delete_tree_with_an_empty_prefix_removes_all_keys(node: Node) -> None:
     """The empty prefix stands for all keys, even those of nothing but 0xff."""
     node.apply(KvPut(b"\xff\xff", b"v"), KvPut(b"", b"v"), KvDeleteTree(b""))
     assert node.reader.list(b"") == ([], 3, 3)
 
 
-def test_delete_tree_between_puts_of_one_batch(node: Node) -> None:
+def test_delete_tree_removes_only_earlier_puts_of_its_batch(node: Node) -> None:
     """Order inside a batch holds: puts before a tree delete go, puts after it stay, with a new
     CreateIndex.
     """
@@ -170,7 +174,7 @@ def test_delete_tree_between_puts_of_one_batch(node: Node) -> None:
     assert node.reader.list(b"a/").rows == [Row(b"a/1", b"new", 0, 0, None, 4, 4)]
 
 
-def test_conditions_behind_a_tree_delete(node: Node) -> None:
+def test_cas_after_a_tree_delete_finds_the_key_absent(node: Node) -> None:
     """A condition behind a tree delete of the same batch finds the key absent."""
     node.apply(KvPut(b"a/1", b"old"))
     assert node.apply(
@@ -179,7 +183,7 @@ def test_conditions_behind_a_tree_delete(node: Node) -> None:
     assert node.reader.get(b"a/1").row == Row(b"a/1", b"new", 0, 0, None, 4, 4)
 
 
-def test_reaping_forgets_deletions(node: Node) -> None:
+def test_reaping_removes_old_tombstones(node: Node) -> None:
     """Up to the index named tombstones go, and an emptied prefix then answers with the table's
     index.
     """
@@ -225,7 +229,7 @@ def test_any_bytes_are_a_key_and_a_value(node: Node) -> None:
         assert node.reader.get(key).row.value == key[::-1]
 
 
-def test_large_values(node: Node) -> None:
+def test_large_values_are_stored_whole(node: Node) -> None:
     """Values of 512 KiB are kept whole, several in one batch, and compared whole."""
     size = 512 * 1024
     node.apply(*(KvPut(b"%d" % number, bytes([number]) * size) for number in range(8)))
@@ -244,7 +248,7 @@ def test_entries_of_raft_itself_move_the_applied_index_only(node: Node) -> None:
     assert node.reader.get(b"none")[:3] == (None, 1, 4)
 
 
-def test_entries_must_follow_each_other(node: Node, entry_of: EntryOf) -> None:
+def test_gap_or_repetition_in_indexes_is_refused(node: Node, entry_of: EntryOf) -> None:
     """A gap or a repetition in the indexes is refused and changes nothing."""
     with pytest.raises(ValueError, match="entry 2 does not follow entry 0"):
         node.machine.apply([(2, 1, entry_of(KvPut(b"k", b"v")))])
@@ -253,7 +257,7 @@ def test_entries_must_follow_each_other(node: Node, entry_of: EntryOf) -> None:
     assert node.machine.applied() == (0, 0)
 
 
-def test_puts_are_one_statement(node: Node) -> None:
+def test_batch_of_puts_needs_one_sql_write(node: Node) -> None:
     """A batch of puts, conditional ones too, costs one lookup at most and one write, between the
     statements of the transaction: few hand-overs of the interpreter lock.
 
@@ -270,12 +274,12 @@ def test_puts_are_one_statement(node: Node) -> None:
     node.machine._connection.set_trace_callback(None)
 
 
-def test_nothing_to_apply(node: Node) -> None:
+def test_empty_batch_does_nothing(node: Node) -> None:
     """An empty batch is allowed and does nothing."""
     assert node.machine.apply([]) == []
 
 
-def test_many_changes_are_not_named(node: Node) -> None:
+def test_huge_batch_reports_that_everything_may_have_changed(node: Node) -> None:
     """Up to 8,192 keys are named; with one more everything may have changed."""
     node.apply(*(KvPut(b"%d" % number, b"v") for number in range(8_192)))
     changes = node.machine.take_changes()
@@ -286,7 +290,7 @@ def test_many_changes_are_not_named(node: Node) -> None:
     assert node.machine.take_changes() == Changes(16_386, [b"k"], [], everything=False)
 
 
-def test_only_effective_changes_of_a_mixed_batch(node: Node) -> None:
+def test_batch_reports_only_keys_that_really_changed(node: Node) -> None:
     """Of a batch of changes and repetitions the changes alone are named."""
     node.apply(KvPut(b"same", b"v"), KvPut(b"other", b"v"))
     node.machine.take_changes()

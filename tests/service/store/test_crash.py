@@ -72,7 +72,7 @@ def apply_for_ever(directory: Path) -> None:
 
 
 @pytest.mark.processes
-def test_kill_amid_applying(tmp_path: Path) -> None:
+def test_state_reopens_consistently_after_a_kill_while_applying(tmp_path: Path) -> None:
     """After each kill the machine opens by itself at or behind the last index that was reported,
     and its digest is that of a machine never killed.
     """

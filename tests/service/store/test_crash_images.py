@@ -52,21 +52,21 @@ def around(library: Path, role: str, kind: type[Operation], mutant: str = "") ->
     return summary.failures
 
 
-def test_st_09_data_and_applied_index_move_together(library: Path) -> None:
+def test_data_match_the_applied_index_after_a_crash(library: Path) -> None:
     """Crashed around applying, the state is exactly what the entries up to its applied index make
     of it, and the log can bring it up.
     """
     assert around(library, FOLLOWER, Apply) == []
 
 
-def test_st_12_crashed_in_checkpoint_and_compaction(library: Path) -> None:
+def test_crash_in_checkpoint_or_compaction_loses_nothing(library: Path) -> None:
     """With readers that hold checkpoints up: indexes never go back, nothing compacted returns,
     nothing kept vanishes.
     """
     assert around(library, LEADER, Compact) == []
 
 
-def test_sn_06_crashed_at_every_step_of_an_installation(library: Path) -> None:
+def test_crash_during_snapshot_install_leaves_a_whole_state(library: Path) -> None:
     """The old generation with the old log or the new one with the new, in full, however far the
     files had come.
     """

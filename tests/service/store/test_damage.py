@@ -50,7 +50,7 @@ def looked_at(directory: Path, other: Path) -> None:
         receiver.close()
 
 
-def test_st_07_a_damaged_page_is_named_and_does_not_spread(tmp_path: Path) -> None:
+def test_damaged_page_is_reported_and_does_not_spread(tmp_path: Path) -> None:
     """Whichever page of the tree is overwritten, the state is refused when it is opened or read, or
     its picture where it arrives.
     """

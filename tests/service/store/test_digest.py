@@ -49,7 +49,7 @@ def test_same_commands_same_digest(make_node: Callable[[str], Any]) -> None:
         "INSERT INTO tombstones VALUES (?, 1, 1)",
     ],
 )
-def test_every_column_counts(
+def test_digest_covers_every_column(
     make_node: Callable[[str], object], statement: str, number: int
 ) -> None:
     """A state that differs in one column of one row, first or last of a step, has another
@@ -66,7 +66,7 @@ def test_every_column_counts(
     assert after.sha256 != before.sha256
 
 
-def test_empty_key_and_tombstones(make_node: Callable[[str], Any]) -> None:
+def test_digest_covers_the_empty_key_and_tombstones(make_node: Callable[[str], Any]) -> None:
     """The empty key is counted like any other, and so are deletions and their being forgotten."""
     node = make_node("node")
     node.apply(KvPut(b"", b"1"), KvPut(b"a", b"1"))
@@ -79,7 +79,7 @@ def test_empty_key_and_tombstones(make_node: Callable[[str], Any]) -> None:
     assert len(seen) == 2
 
 
-def test_held_state_stands_still(make_node: Callable[[str], Any]) -> None:
+def test_digest_of_a_held_state_ignores_later_writes(make_node: Callable[[str], Any]) -> None:
     """What was held has the digest of its own moment, however much was written since; a digest can
     be broken off.
     """
@@ -94,7 +94,9 @@ def test_held_state_stands_still(make_node: Callable[[str], Any]) -> None:
     assert node.machine.digest() != expected
 
 
-def test_inspection(make_node: Callable[[str], object], tmp_path: Path) -> None:
+def test_inspecting_a_file_gives_its_digest_or_its_damage(
+    make_node: Callable[[str], object], tmp_path: Path
+) -> None:
     """A still file tells its digest and what it holds; a damaged, foreign or missing one says what
     is wrong.
     """

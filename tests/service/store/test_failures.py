@@ -96,7 +96,9 @@ def failed(answers: Sequence[bytes]) -> list[int]:
         "no text",
     ],
 )
-def test_the_others_of_its_batch_take_effect(make_node: MakeNode, poison: bytes | Command) -> None:
+def test_failed_command_does_not_affect_the_rest_of_its_batch(
+    make_node: MakeNode, poison: bytes | Command
+) -> None:
     """The third of ten fails, and its answer names its index. The state is as if it were
     not there.
     """
@@ -121,7 +123,7 @@ def test_the_others_of_its_batch_take_effect(make_node: MakeNode, poison: bytes 
     assert one.timers() == []
 
 
-def test_nothing_is_told_of_what_was_undone(node: Node) -> None:
+def test_rolled_back_command_reports_no_changes(node: Node) -> None:
     """A transaction whose last operation breaks a rule of the table leaves no key and no change."""
     node.machine._connection.execute(REFUSE_B)
     node.apply(KvPut(b"a", b"0"))
@@ -139,7 +141,7 @@ def test_nothing_is_told_of_what_was_undone(node: Node) -> None:
     assert [row.value for row in node.reader.list(b"").rows] == [b"0"]
 
 
-def test_a_part_of_an_archive_that_fails_may_come_again(node: Node) -> None:
+def test_failed_restore_part_can_be_sent_again(node: Node) -> None:
     """The restore is where it was before, and takes the same part without the fault."""
     good, bad = Row(b"k", b"v", 0, 0, None, 1, 1), Row(b"l", b"v", 0, TOO_MUCH, None, 1, 1)
     parts = [RestorePart(RESTORE, 0, [good, bad]), RestorePart(RESTORE, 0, [good])]
@@ -152,7 +154,9 @@ def test_a_part_of_an_archive_that_fails_may_come_again(node: Node) -> None:
 @pytest.mark.parametrize(
     "record", [("nothing", b"\xc0"), ("session", b"\xc0"), ("acl-indexes", b"\x81\xa1\xff\x01")]
 )
-def test_an_archive_with_a_record_that_is_none(node: Node, record: tuple[str, bytes]) -> None:
+def test_restore_with_an_invalid_record_keeps_the_state(
+    node: Node, record: tuple[str, bytes]
+) -> None:
     """Its last command fails, the state stays what it was, and the node's file is not damaged."""
     node.apply(KvPut(b"a", b"1"))
     part = RestorePart(RESTORE, 0, [Row(b"k", b"v", 0, 0, None, 1, 1)], [record])
@@ -190,7 +194,7 @@ def test_a_command_of_a_later_version_is_never_passed_over(node: Node) -> None:
     ],
     ids=lambda error: type(error).__name__,
 )
-def test_a_failure_of_this_node_is_not_the_commands(
+def test_node_local_error_is_raised_and_can_be_retried(
     node: Node, monkeypatch: pytest.MonkeyPatch, error: Exception
 ) -> None:
     """An error that another node may not have is raised, and the batch can be applied later."""
@@ -207,7 +211,7 @@ def test_a_failure_of_this_node_is_not_the_commands(
     assert failed(apply(node.machine, log)) == []
 
 
-def test_a_full_or_locked_or_interrupted_database_is_not_the_commands_failure(node: Node) -> None:
+def test_database_errors_are_not_blamed_on_the_command(node: Node) -> None:
     """SQLite's own reasons are raised as well: the same command succeeds once they are gone."""
     connection = node.machine._connection
     pages = connection.execute("PRAGMA page_count").fetchone()[0]
@@ -302,7 +306,7 @@ COMMAND, PART = inspect.type_info(Command), inspect.type_info(RestorePart)
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
-def test_whatever_comes_every_node_does_the_same(make_node: MakeNode, seed: int) -> None:
+def test_arbitrary_entries_give_the_same_state_on_all_nodes(make_node: MakeNode, seed: int) -> None:
     """Nothing raises. Neither the cuts of the log nor who waits for results change the state."""
     dice = Random(seed)
     one, other = make_node("one").machine, make_node("other").machine

@@ -32,7 +32,7 @@ def opened_by_both(directory: Path, match: str) -> None:
         Reader(directory).get(b"k")
 
 
-def test_a_state_is_found_again(node: Node) -> None:
+def test_state_survives_reopening(node: Node) -> None:
     """A machine that is opened again holds what was applied, and goes on behind it."""
     node.apply(KvPut(b"k", b"v"))
     digest = node.machine.digest()
@@ -78,7 +78,7 @@ def test_an_unfinished_file_is_refused(node: Node) -> None:
     opened_by_both(node.directory, "is incomplete: its format version is 0")
 
 
-def test_what_is_no_database_is_refused(node: Node) -> None:
+def test_file_that_is_no_database_is_refused(node: Node) -> None:
     """A file of other bytes is named."""
     node.close()
     (node.directory / "state-1.db").write_bytes(b"hello" * 1000)
@@ -113,7 +113,7 @@ def test_a_missing_file_is_refused(node: Node) -> None:
         b"x" * 10_000,
     ],
 )
-def test_a_damaged_current_is_refused(node: Node, text: bytes) -> None:
+def test_damaged_current_file_is_refused(node: Node, text: bytes) -> None:
     """CURRENT must hold the name of one state file and nothing else."""
     node.close()
     (node.directory / "CURRENT").write_bytes(text)
@@ -123,7 +123,7 @@ def test_a_damaged_current_is_refused(node: Node, text: bytes) -> None:
     opened_by_both(node.directory, "CURRENT contains .*, not a name such as state-1.db")
 
 
-def test_a_lost_current_is_not_a_fresh_start(node: Node) -> None:
+def test_state_without_its_current_file_is_refused(node: Node) -> None:
     """State with entries but without CURRENT is refused with the way out, and the way out works."""
     node.apply(KvPut(b"k", b"v"))
     node.close()
@@ -172,7 +172,7 @@ def test_leftovers_are_removed_by_the_writer_alone(node: Node) -> None:
     machine.close()
 
 
-def test_settings_hold_on_every_connection(node: Node) -> None:
+def test_pragmas_are_set_on_every_connection(node: Node) -> None:
     """Each connection reports the journal, sync, checkpoint and access settings that were meant for
     it.
     """
@@ -200,7 +200,7 @@ def test_settings_hold_on_every_connection(node: Node) -> None:
     capture.close()
 
 
-def test_a_setting_that_does_not_hold_is_refused(
+def test_pragma_without_effect_fails_the_opening(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A pragma that reads back as something else stops the opening and is named."""
@@ -220,7 +220,7 @@ def test_an_old_sqlite_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_directory_that_can_not_be_written(tmp_path: Path) -> None:
+def test_unusable_directory_is_named_in_the_error(tmp_path: Path) -> None:
     """A data directory that is not there is named."""
     with pytest.raises(
         StateUnreadable, match=r"the state in .*nowhere can't be prepared: No such file"
@@ -228,7 +228,7 @@ def test_a_directory_that_can_not_be_written(tmp_path: Path) -> None:
         KvMachine(tmp_path / "nowhere", REGISTRY)
 
 
-def test_paths_with_odd_characters(tmp_path: Path) -> None:
+def test_paths_may_contain_uri_characters(tmp_path: Path) -> None:
     """Blanks, question marks, percent signs and hashes in the path are only a path."""
     directory = tmp_path / "a b?mode=memory#%41"
     directory.mkdir()

@@ -162,7 +162,9 @@ def strike(directory: Path, name: str, count: int, workplace: Path) -> Counter[s
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["state-1.db", "state-1.db-sums"])
-def test_flips_in_a_stopped_state(stopped: Path, tmp_path: Path, name: str) -> None:
+def test_any_bit_flip_in_a_closed_state_is_detected(
+    stopped: Path, tmp_path: Path, name: str
+) -> None:
     """Wherever a bit of the file or of its sums is flipped, also where nothing is in use: the start
     is refused by name.
     """
@@ -171,7 +173,9 @@ def test_flips_in_a_stopped_state(stopped: Path, tmp_path: Path, name: str) -> N
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["state-1.db", "state-1.db-wal", "state-1.db-sums"])
-def test_flips_with_a_live_log(killed: Path, tmp_path: Path, name: str) -> None:
+def test_bit_flip_with_a_wal_never_yields_a_wrong_state(
+    killed: Path, tmp_path: Path, name: str
+) -> None:
     """With a write-ahead log beside it too: refused, or the state of an earlier moment, which the
     log makes whole.
     """

@@ -71,7 +71,7 @@ def ask(machine: KvMachine, *batch: Once) -> list[OnceResult]:
     return [results.decode_once(answer) for answer in apply(machine, *batch)]
 
 
-def test_a_second_attempt_gets_the_first_one_s_answer(node: Node) -> None:
+def test_retry_gets_the_result_of_the_first_attempt(node: Node) -> None:
     """Whatever became of the first: the second changes nothing and gets the same result, with the
     first one's index and memo.
     """
@@ -99,7 +99,7 @@ def test_another_request_under_the_key_is_refused(node: Node) -> None:
     assert node.reader.get(b"k").row.value == b"v"
 
 
-def test_cl_03_forgetting_by_the_log(node: Node) -> None:
+def test_keys_are_forgotten_after_enough_log_entries(node: Node) -> None:
     """A key is forgotten by how far its entry lies back. Who says since when it asks gets an error
     then, not a second execution.
     """
@@ -114,7 +114,7 @@ def test_cl_03_forgetting_by_the_log(node: Node) -> None:
     assert ask(node.machine, once("a", KvDelete(b"none"), entries=3))[0].verdict is Verdict.FIRST
 
 
-def test_forgetting_by_bytes(node: Node) -> None:
+def test_oldest_keys_are_forgotten_at_the_byte_limit(node: Node) -> None:
     """The oldest go when all together are too long; the newest stays however long it is."""
     size = 3 * (idempotency.ROW_BYTES + 40)
     ask(
@@ -137,7 +137,7 @@ def test_forgetting_by_bytes(node: Node) -> None:
 
 
 @pytest.mark.parametrize("how", ["restart", "snapshot"])
-def test_cl_01_remembered_over_a_restart_and_a_snapshot(
+def test_keys_survive_a_restart_and_a_snapshot(
     node: Node, make_node: Callable[[str], Node], how: str
 ) -> None:
     """A node that was restarted, and one that was given a snapshot, give the first attempt's
@@ -165,7 +165,7 @@ def test_cl_01_remembered_over_a_restart_and_a_snapshot(
     assert (again.verdict, again.result) == (Verdict.AGAIN, first.result)
 
 
-def test_a_version_is_told_exactly(node: Node) -> None:
+def test_stored_result_has_the_exact_key_version(node: Node) -> None:
     """What is remembered of a put is the key's true version, also when the put changed nothing or a
     later one of the batch hides it.
     """
@@ -240,9 +240,7 @@ logs = st.lists(st.one_of(onces, onces, onces, onces, simple, st.none()), min_si
 @pytest.mark.slow
 @settings(max_examples=40, deadline=None, derandomize=True, print_blob=True)
 @given(log=logs, cuts=st.sets(st.integers(1, 29)))
-def test_cl_03_replicas_agree_however_the_log_is_cut(
-    log: list[Command | None], cuts: set[int]
-) -> None:
+def test_replicas_agree_in_any_batching(log: list[Command | None], cuts: set[int]) -> None:
     """Nodes that apply the same log in other batches remember, forget and answer the same, as a
     list of what is remembered says.
     """

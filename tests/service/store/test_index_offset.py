@@ -32,7 +32,7 @@ def restore(name: str, last_index: int, *records: tuple[str, bytes]) -> list[Any
 
 
 @pytest.mark.parametrize("step", [1, 2, 3, 5])
-def test_batches_do_not_matter(make_node: Callable[[str], Any], step: int) -> None:
+def test_offset_is_the_same_in_any_batching(make_node: Callable[[str], Any], step: int) -> None:
     """All nodes reach the same state, and readers see the log index as the applied index. A second
     restore of a lower archive does not lower the indexes.
     """

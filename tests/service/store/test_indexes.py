@@ -41,7 +41,9 @@ def restored(machine: KvMachine, other: KvMachine) -> KvMachine:
     return other
 
 
-def test_cl_07_what_an_index_means(node: Node, make_node: Callable[[str], Node]) -> None:
+def test_modify_index_is_the_index_of_the_log_entry(
+    node: Node, make_node: Callable[[str], Node]
+) -> None:
     """The ModifyIndex of each write is its entry's, so it grows over keys, a restart and a
     snapshot; CreateIndex stays; one of 50 creators wins.
     """
@@ -73,7 +75,9 @@ def test_cl_07_what_an_index_means(node: Node, make_node: Callable[[str], Node])
     assert {answer.modify_index for answer in answers} == {answers[0].index}
 
 
-def test_cl_08_a_transaction_of_many_keys(node: Node, make_node: Callable[[str], Node]) -> None:
+def test_all_keys_of_a_transaction_share_its_index(
+    node: Node, make_node: Callable[[str], Node]
+) -> None:
     """All keys have the transaction's index, or none was touched; a listing sees all or none; a
     replica that applies it has the same.
     """

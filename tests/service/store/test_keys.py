@@ -21,13 +21,13 @@ from service.domain.keys import Prefixes, after_folded, fold, upper_bound
         (b"\xfe\xff", b"\xff"),
     ],
 )
-def test_upper_bound(prefix: bytes, bound: bytes | None) -> None:
+def test_upper_bound_is_the_next_prefix_in_byte_order(prefix: bytes, bound: bytes | None) -> None:
     """The bound is the next prefix in byte order; there is none behind nothing but 0xff."""
     assert upper_bound(prefix) == bound
 
 
 @given(prefix=st.binary(max_size=3), key=st.binary(max_size=5))
-def test_upper_bound_parts_keys(prefix: bytes, key: bytes) -> None:
+def test_range_contains_exactly_the_keys_with_the_prefix(prefix: bytes, key: bytes) -> None:
     """A key lies in the range exactly when it begins with the prefix."""
     bound = upper_bound(prefix)
     assert (prefix <= key and (bound is None or key < bound)) == key.startswith(prefix)
@@ -48,14 +48,16 @@ def test_upper_bound_parts_keys(prefix: bytes, key: bytes) -> None:
         (b"ab", b"", b"/", b"ab"),
     ],
 )
-def test_fold(key: bytes, prefix: bytes, separator: bytes, folded: bytes) -> None:
+def test_fold_cuts_a_key_after_the_first_separator(
+    key: bytes, prefix: bytes, separator: bytes, folded: bytes
+) -> None:
     """A key is cut after the first separator that lies wholly behind the prefix; without one it
     stays.
     """
     assert fold(key, prefix, separator) == folded
 
 
-def test_where_a_listing_goes_on() -> None:
+def test_listing_resumes_after_a_whole_folder() -> None:
     """Behind a folder nothing of it is visited again; behind a plain key the very next one is."""
     assert after_folded(b"a/b/c", b"a/") == b"a0"
     assert after_folded(b"ab", b"ab") == b"ab\x00"
@@ -66,7 +68,7 @@ short = st.lists(st.sampled_from([b"a", b"b", b"\x00", b"\xff"]), max_size=4).ma
 
 
 @given(prefixes=st.lists(short, max_size=6), key=short)
-def test_prefixes(prefixes: list[bytes], key: bytes) -> None:
+def test_prefix_search_agrees_with_a_linear_scan(prefixes: list[bytes], key: bytes) -> None:
     """One search finds what a look at each prefix would find."""
     deleted = Prefixes(prefixes)
     assert deleted.cover(key) == any(key.startswith(prefix) for prefix in prefixes)

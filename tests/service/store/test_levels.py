@@ -42,7 +42,7 @@ def hand_over(source: Node, target: Node) -> None:
     target.machine.restore(*source.machine.applied(), picture_of(source))
 
 
-def test_a_state_rises_and_never_falls(make_node: Callable[[str], Node]) -> None:
+def test_feature_level_rises_and_never_falls(make_node: Callable[[str], Node]) -> None:
     """A new state is at the first level, whichever version makes it. Raising it is an entry like
     any other: it lasts, shows in the digest, and a lower or equal level changes nothing.
     """
@@ -61,7 +61,7 @@ def test_a_state_rises_and_never_falls(make_node: Callable[[str], Node]) -> None
     assert node.machine.digest().sha256 != before
 
 
-def test_a_later_table_comes_with_its_level(
+def test_table_exists_only_from_its_feature_level_on(
     make_node: Callable[[str], Node], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Before its level a table is in no file, no digest and no snapshot: there, nodes of versions

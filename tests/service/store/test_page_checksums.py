@@ -52,7 +52,7 @@ def image(directory: Path, target: Path) -> Path:
     return shutil.copytree(directory, target, ignore=shutil.ignore_patterns("*-shm"))
 
 
-def test_sums_follow_every_checkpoint(node: Node) -> None:
+def test_checksums_are_updated_at_every_checkpoint(node: Node) -> None:
     """After each checkpoint, and with entries behind it in the log, the kept sums are those of the
     file's pages.
     """
@@ -71,7 +71,7 @@ def test_sums_follow_every_checkpoint(node: Node) -> None:
         node.machine.check_all()
 
 
-def test_a_pinned_reader_at_the_close(node: Node) -> None:
+def test_close_keeps_the_wal_if_a_reader_blocks_the_checkpoint(node: Node) -> None:
     """What a reader kept from being moved stays in the log: SQLite does not move it, unsummed, as
     the last connection closes.
     """
@@ -90,7 +90,7 @@ def test_a_pinned_reader_at_the_close(node: Node) -> None:
     assert not (node.directory / "state-1.db-wal").exists()
 
 
-def test_a_disk_that_is_full_at_the_close(node: Node) -> None:
+def test_close_keeps_the_wal_if_the_disk_is_full(node: Node) -> None:
     """Moved, but the sums could not be written: the log stays although nobody else has the state
     open, and tells the next start what was moved.
     """
@@ -106,7 +106,7 @@ def test_a_disk_that_is_full_at_the_close(node: Node) -> None:
         assert again.digest() == digest
 
 
-def test_writes_before_the_sums_are_kept(node: Node) -> None:
+def test_wal_is_not_reset_before_checksums_are_saved(node: Node) -> None:
     """Entries that are applied between the move and the new sums do not start the log anew: the
     sums are of what was moved.
     """
@@ -128,7 +128,7 @@ def test_writes_before_the_sums_are_kept(node: Node) -> None:
     )
 
 
-def test_killed_before_the_sums_are_kept(node: Node, tmp_path: Path) -> None:
+def test_kill_before_checksums_are_saved_is_recovered(node: Node, tmp_path: Path) -> None:
     """Pages that were moved, their sums not yet written: the write-ahead log holds them, so the
     state is sound, and its sums are mended.
     """
@@ -155,7 +155,7 @@ def test_killed_before_the_sums_are_kept(node: Node, tmp_path: Path) -> None:
     again.close()
 
 
-def test_sums_are_mended_from_the_log(node: Node) -> None:
+def test_checksums_are_repaired_from_the_wal(node: Node) -> None:
     """A page that is neither what its sum says nor what the log holds gets the log's sum: a living
     reader may keep it from being moved again.
     """
@@ -179,7 +179,7 @@ def test_sums_are_mended_from_the_log(node: Node) -> None:
     turn(node.directory / "state-1.db", page)
 
 
-def test_a_page_outside_of_the_log_is_not_excused(node: Node, tmp_path: Path) -> None:
+def test_damage_outside_the_wal_is_found_after_a_crash(node: Node, tmp_path: Path) -> None:
     """After such a crash, a damaged page that the log does not hold is still damage, and one of a
     torn transaction is, too.
     """
@@ -208,7 +208,7 @@ def test_a_page_outside_of_the_log_is_not_excused(node: Node, tmp_path: Path) ->
 
 
 @pytest.mark.parametrize("lost", ["log", "half of the log"])
-def test_a_log_that_lost_what_was_moved(node: Node, tmp_path: Path, lost: str) -> None:
+def test_wal_older_than_the_file_is_refused(node: Node, tmp_path: Path, lost: str) -> None:
     """Older pages of the log before newer ones of the file would be a state that never was. Without
     any of it the file alone is one that was.
     """
@@ -238,7 +238,7 @@ def test_a_log_that_lost_what_was_moved(node: Node, tmp_path: Path, lost: str) -
         KvMachine(killed, REGISTRY)
 
 
-def test_damage_while_the_node_runs(node: Node) -> None:
+def test_damage_is_found_while_the_node_runs(node: Node) -> None:
     """A page that changes under a running node is found within a round, and from then on every step
     says so.
     """
@@ -256,7 +256,7 @@ def test_damage_while_the_node_runs(node: Node) -> None:
         node.machine.check_some()
 
 
-def test_pages_that_wait_in_the_log_are_not_suspected(node: Node) -> None:
+def test_half_checkpointed_pages_do_not_count_as_damage(node: Node) -> None:
     """A reader holds a checkpoint up half-way: what was moved but not summed is in the log, and no
     damage.
     """
@@ -288,7 +288,7 @@ def test_a_damaged_state_is_not_sent(node: Node) -> None:
     turn(node.directory / "state-1.db", 5)
 
 
-def test_a_restored_state_has_sums(node: Node, make_node: Callable[[str], Node]) -> None:
+def test_restored_state_has_checksums(node: Node, make_node: Callable[[str], Node]) -> None:
     """The file of a snapshot is summed before CURRENT names it, and the old generation's sums go
     with it.
     """
@@ -310,7 +310,7 @@ def test_a_restored_state_has_sums(node: Node, make_node: Callable[[str], Node])
         KvMachine(other.directory, REGISTRY)
 
 
-def test_lost_sums(node: Node) -> None:
+def test_missing_or_foreign_checksums_are_refused(node: Node) -> None:
     """Without sums, or with those of another file, nobody can tell whether the state is sound."""
     node.close()
     kept = node.directory / "state-1.db-sums"
@@ -326,7 +326,7 @@ def test_lost_sums(node: Node) -> None:
         KvMachine(node.directory, REGISTRY)
 
 
-def test_what_sqlite_can_not_decode_is_named(node: Node) -> None:
+def test_damaged_schema_text_raises_a_store_error(node: Node) -> None:
     """A damaged text of the schema fails as an error of ours, in the writer and in the reader."""
     node.close()
     path = node.directory / "state-1.db"

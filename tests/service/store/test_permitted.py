@@ -71,7 +71,7 @@ def row(machine: KvMachine, key: bytes) -> Any:
     ).fetchone()
 
 
-def test_counts_while_the_acl_is_the_same(machine: KvMachine) -> None:
+def test_permission_is_valid_until_the_acl_changes(machine: KvMachine) -> None:
     """Without any change of the ACL its index is 0; each change makes void what was permitted
     before, and nothing else does.
     """
@@ -92,7 +92,7 @@ def test_counts_while_the_acl_is_the_same(machine: KvMachine) -> None:
     assert row(machine, b"a") == (b"1", 1)
 
 
-def test_conditions_are_judged_as_without(machine: KvMachine) -> None:
+def test_cas_works_inside_a_permitted_command(machine: KvMachine) -> None:
     """A condition on a key is looked up for the whole batch, inside what was permitted, too."""
     apply(machine, KvPut(b"a", b"1"))
     failed, done = apply(
@@ -102,7 +102,7 @@ def test_conditions_are_judged_as_without(machine: KvMachine) -> None:
     assert results.decode(done) == WriteResult(ok=True, index=3, modify_index=3)
 
 
-def test_what_comes_too_late_is_not_remembered(machine: KvMachine) -> None:
+def test_outdated_permission_does_not_use_the_idempotency_key(machine: KvMachine) -> None:
     """A client's key stands for nothing before its command was carried out."""
     once = Once("key", b"digest", KvPut(b"a", b"1"), b"", None, MANY, MANY)
     late, first, second = apply(machine, Permitted(9, once), Permitted(0, once), once)
@@ -123,7 +123,7 @@ def test_what_comes_too_late_is_not_remembered(machine: KvMachine) -> None:
         results.AclResult(ok=False, index=0, stamp_ms=0),
     ],
 )
-def test_no_other_result_looks_like_it(result: results.Result) -> None:
+def test_outdated_permission_result_is_unambiguous(result: results.Result) -> None:
     """The worker tells it from the bytes alone, whatever was asked."""
     assert results.acl_moved(results.encode(results.AclMoved()))
     assert not results.acl_moved(results.encode(result))
@@ -152,9 +152,7 @@ steps = st.lists(
 @pytest.mark.slow
 @settings(max_examples=60, deadline=None, derandomize=True, print_blob=True)
 @given(steps=steps, cuts=st.sets(st.integers(1, 29)))
-def test_replicas_agree_however_the_log_is_cut(
-    steps: list[tuple[str, bool, Any]], cuts: set[int]
-) -> None:
+def test_replicas_agree_in_any_batching(steps: list[tuple[str, bool, Any]], cuts: set[int]) -> None:
     """What comes too late is as if it had not been there, in whichever batches the log is
     applied.
     """

@@ -27,7 +27,7 @@ def test_index_is_never_zero(node: Node) -> None:
     assert node.reader.get(b"k")[:3] == (None, 1, 1)
 
 
-def test_indexes(node: Node) -> None:
+def test_read_indexes_follow_consuls_rules(node: Node) -> None:
     """Consul's table: a key has its own index, a missing one the table's, a prefix the highest
     below it, an emptied one its last deletion's.
     """
@@ -73,7 +73,7 @@ def test_indexes(node: Node) -> None:
         (b"never", b"/", []),
     ],
 )
-def test_folding_in_listings(
+def test_separator_groups_keys_into_folders(
     node: Node, prefix: bytes, separator: bytes, expected: list[bytes]
 ) -> None:
     """Names are cut after the first separator behind the prefix and neighbours that are alike are
@@ -88,7 +88,7 @@ def test_folding_in_listings(
     assert node.reader.keys(prefix, separator).keys == expected
 
 
-def test_folding_over_many_pages(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_folders_are_listed_once_across_pages(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     """A listing read in pages, with folders smaller and larger than a page, equals the plain rule;
     deep folders are stepped over.
     """
@@ -112,7 +112,7 @@ def test_folding_over_many_pages(node: Node, monkeypatch: pytest.MonkeyPatch) ->
             )
 
 
-def test_a_point_read_pins_nothing(node: Node) -> None:
+def test_point_read_leaves_no_transaction_open(node: Node) -> None:
     """After a point read the hot connection holds no moment: the next read sees the next write, and
     the log can start anew.
     """
@@ -124,7 +124,7 @@ def test_a_point_read_pins_nothing(node: Node) -> None:
     assert busy == 0
 
 
-def test_a_listing_is_one_moment_and_disturbs_no_point_read(node: Node) -> None:
+def test_listing_is_consistent_and_does_not_affect_point_reads(node: Node) -> None:
     """Writes during a listing don't show in it, nor does the half-read listing make point reads
     old.
     """
@@ -139,7 +139,7 @@ def test_a_listing_is_one_moment_and_disturbs_no_point_read(node: Node) -> None:
     assert {row.value for row in node.reader.list(b"").rows} == {b"2"}
 
 
-def test_listings_from_many_threads(node: Node) -> None:
+def test_concurrent_listings_are_each_consistent(node: Node) -> None:
     """Listings may run in threads of their own beside writes; each is one moment: all rows of one
     batch or none.
     """
@@ -176,7 +176,7 @@ def test_listings_have_a_time_limit(node: Node) -> None:
     assert len(node.reader.list(b"").rows) == 1
 
 
-def test_totals(node: Node) -> None:
+def test_totals_count_keys_and_file_bytes(node: Node) -> None:
     """Metrics count keys and bytes of the file and of its log."""
     node.apply(KvPut(b"k", b"v"), KvPut(b"l", bytes(100_000)))
     totals = node.reader.totals()
@@ -187,13 +187,13 @@ def test_totals(node: Node) -> None:
     assert isinstance(totals, Totals)
 
 
-def test_applied(node: Node) -> None:
+def test_reader_returns_the_applied_index(node: Node) -> None:
     """The applied index can be asked for by itself."""
     node.apply(None, None)
     assert node.reader.applied() == 2
 
 
-def test_a_reader_may_be_there_first(tmp_path: Path, make_node: object) -> None:
+def test_reader_works_once_the_state_file_appears(tmp_path: Path, make_node: object) -> None:
     """Before the agent has made its files a read says so, and works once they are there."""
     directory = tmp_path / "late"
     directory.mkdir()

@@ -71,7 +71,7 @@ def machine(tmp_path: Path) -> Iterator[KvMachine]:
         yield made
 
 
-def test_the_order_of_the_digest() -> None:
+def test_digest_keeps_the_table_order_of_version_1() -> None:
     """Nodes of version 1.0.0 read these tables in this order."""
     assert " ".join(table.name for table in REGISTRY.tables if table.level <= 2) == (
         "kv tombstones events servers autopilot table_indexes sessions lock_delays restoring"
@@ -126,7 +126,7 @@ def test_a_snapshot_has_the_table_of_a_feature(machine: KvMachine, tmp_path: Pat
         assert other.digest() != machine.digest()
 
 
-def test_an_archive_without_the_catalog(machine: KvMachine, tmp_path: Path) -> None:
+def test_restore_skips_records_of_a_missing_feature(machine: KvMachine, tmp_path: Path) -> None:
     """A restore empties the table of a feature, and skips the records of a missing feature."""
     records = [(record_kinds.AUTOPILOT, record_kinds.encode((DEFAULT, 1, 1)))]
     done = apply(

@@ -111,14 +111,14 @@ def test_a_session_begins_and_ends(node: Node, apply: Applying) -> None:
     assert node.reader.sessions() == Sessions([kept], 4, 5)
 
 
-def test_an_id_is_taken_once(node: Node, apply: Applying) -> None:
+def test_duplicate_session_id_is_refused(node: Node, apply: Applying) -> None:
     """A second session under the same id is refused and changes nothing."""
     apply(SessionCreate(session()))
     assert not apply(SessionCreate(session(name="other"))).ok
     assert node.reader.sessions().sessions == [session(create_index=1, modify_index=1)]
 
 
-def test_locks(node: Node, apply: Applying) -> None:
+def test_lock_has_one_holder_until_it_is_released(node: Node, apply: Applying) -> None:
     """Taken, taken again, refused to others, let go with a value, and taken by another: LockIndex
     counts the times.
     """
@@ -139,7 +139,7 @@ def test_locks(node: Node, apply: Applying) -> None:
     assert node.reader.get(b"k").row == Row(b"k", b"v", 0, 2, TWO, 3, 10)
 
 
-def test_locks_that_can_not_be_meant_so(node: Node, apply: Applying) -> None:
+def test_lock_without_a_valid_session_is_refused(node: Node, apply: Applying) -> None:
     """No session, one that does not exist, or what can't be an id: Consul's texts, and nothing is
     stored.
     """
@@ -154,7 +154,7 @@ def test_locks_that_can_not_be_meant_so(node: Node, apply: Applying) -> None:
     assert node.reader.list(b"").rows == []
 
 
-def test_an_id_counts_whatever_its_case(node: Node, apply: Applying) -> None:
+def test_session_id_is_found_in_any_letter_case(node: Node, apply: Applying) -> None:
     """The holder is kept as it was written and compared so; the end of the session finds the key
     all the same.
     """
@@ -166,7 +166,7 @@ def test_an_id_counts_whatever_its_case(node: Node, apply: Applying) -> None:
     assert node.reader.get(b"k").row == Row(b"k", b"v", 0, 1, None, 2, 4)
 
 
-def test_puts_leave_the_holder(node: Node, apply: Applying) -> None:
+def test_puts_keep_the_lock_holder(node: Node, apply: Applying) -> None:
     """A plain put, a cas and a set of a transaction keep the session and set LockIndex to
     0, once.
     """
@@ -189,7 +189,7 @@ def test_puts_leave_the_holder(node: Node, apply: Applying) -> None:
 
 
 @pytest.mark.parametrize("ending", [SessionDestroy(ONE), SessionExpire(ONE, 1)])
-def test_keys_go_with_their_session(node: Node, apply: Applying, ending: Command) -> None:
+def test_ending_a_session_releases_its_keys(node: Node, apply: Applying, ending: Command) -> None:
     """All keys of a session are released at one index, those of others and those let go before
     stay; everyone who watches is told.
     """
@@ -227,7 +227,9 @@ def test_keys_may_be_deleted_with_their_session(node: Node, apply: Applying) -> 
 
 
 @pytest.mark.parametrize("behavior", ["release", "delete"])
-def test_lock_delays(node: Node, apply: Applying, behavior: str) -> None:
+def test_lost_lock_cannot_be_taken_during_its_delay(
+    node: Node, apply: Applying, behavior: str
+) -> None:
     """A key that was lost with its session can't be locked until the delay is ended, by whatever
     way; plain puts and deletions go on.
     """
@@ -256,7 +258,7 @@ def test_lock_delays(node: Node, apply: Applying, behavior: str) -> None:
     assert node.machine.take_changes().timers[-1] == Timer(TimerKind.LOCK_DELAY, b"k", 14, 0)
 
 
-def test_no_delay_without_a_loss(apply: Applying) -> None:
+def test_released_or_deleted_key_has_no_lock_delay(apply: Applying) -> None:
     """A key that was let go, or deleted, before its session ended can be locked at once; so can one
     of a session without a delay.
     """
@@ -273,7 +275,7 @@ def test_no_delay_without_a_loss(apply: Applying) -> None:
     assert [apply(lock(key)).ok for key in (b"released", b"deleted", b"without")] == [True] * 3
 
 
-def test_renewals(node: Node, apply: Applying) -> None:
+def test_renewal_keeps_the_index_and_voids_a_pending_expiry(node: Node, apply: Applying) -> None:
     """A renewal gives the session as it is and moves no index; an expiry that was overtaken by it
     does nothing.
     """
@@ -300,7 +302,7 @@ def test_renewals(node: Node, apply: Applying) -> None:
     assert node.reader.sessions().index == 4
 
 
-def test_a_session_without_a_time_never_ends(node: Node, apply: Applying) -> None:
+def test_session_without_a_ttl_never_expires(node: Node, apply: Applying) -> None:
     """It may be renewed, and is not timed."""
     apply(SessionCreate(session()))
     assert results.decode_session(apply.raw(SessionRenew(ONE))).session is not None
@@ -308,7 +310,7 @@ def test_a_session_without_a_time_never_ends(node: Node, apply: Applying) -> Non
     assert node.machine.take_changes().timers == ()
 
 
-def test_locks_inside_of_transactions(node: Node, apply: Applying) -> None:
+def test_transaction_can_lock_write_and_unlock(node: Node, apply: Applying) -> None:
     """A transaction locks, writes and lets go at one index; its conditions are about the holder
     that it made itself.
     """
@@ -343,7 +345,9 @@ def test_locks_inside_of_transactions(node: Node, apply: Applying) -> None:
     assert node.reader.get(b"m").row is None
 
 
-def test_one_batch_is_like_many(make_node: Callable[[str], Node], entry_of: EntryOf) -> None:
+def test_sessions_give_the_same_state_in_any_batching(
+    make_node: Callable[[str], Node], entry_of: EntryOf
+) -> None:
     """Sessions, locks, puts and deletions give the same state and the same answers, however the log
     is cut.
     """
@@ -382,7 +386,7 @@ def test_one_batch_is_like_many(make_node: Callable[[str], Node], entry_of: Entr
     assert digests[0] == digests[1] == digests[2]
 
 
-def test_digests_know_sessions_and_delays(make_node: Callable[[str], Node]) -> None:
+def test_digest_covers_sessions_and_lock_delays(make_node: Callable[[str], Node]) -> None:
     """States that differ in a session, in its renewal or in a delay have other digests."""
     logs: list[list[Command | None]] = [
         [SessionCreate(session(ttl_ns=TTL_NS, lock_delay_ns=1)), None, None],

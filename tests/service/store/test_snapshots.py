@@ -45,7 +45,7 @@ def names_in(directory: Path) -> set[str]:
     return {path.name for path in directory.iterdir() if not path.name.endswith(("-wal", "-shm"))}
 
 
-def test_a_capture_is_of_its_moment(node: Node, make_node: MakeNode) -> None:
+def test_snapshot_excludes_later_writes(node: Node, make_node: MakeNode) -> None:
     """What is applied after the capture is not in it, though it is written later; index and term
     are those of the picture.
     """
@@ -63,7 +63,7 @@ def test_a_capture_is_of_its_moment(node: Node, make_node: MakeNode) -> None:
     assert other.machine.take_changes() == Changes(56, [], [], everything=True)
 
 
-def test_a_capture_written_beside_writes(node: Node, make_node: MakeNode) -> None:
+def test_snapshot_is_consistent_despite_concurrent_writes(node: Node, make_node: MakeNode) -> None:
     """Written in a thread while entries are applied and checkpoints run, a capture still is one
     moment, whole.
     """
@@ -83,7 +83,7 @@ def test_a_capture_written_beside_writes(node: Node, make_node: MakeNode) -> Non
     assert other.machine.digest() == expected
 
 
-def test_a_closed_capture_leaves_nothing(node: Node) -> None:
+def test_closed_snapshot_leaves_no_files(node: Node) -> None:
     """Writing twice gives the same bytes; closing removes the copy and lets go of the moment;
     closing again is harmless.
     """
@@ -125,7 +125,7 @@ def test_restore_replaces_everything(node: Node, make_node: MakeNode) -> None:
     again.close()
 
 
-def test_restore_refuses_what_is_wrong(node: Node, make_node: MakeNode) -> None:
+def test_restore_refuses_a_damaged_or_foreign_snapshot(node: Node, make_node: MakeNode) -> None:
     """A picture that is cut, damaged, empty, foreign, or of another index or term is refused by
     name; state and files stay as they were.
     """
@@ -173,7 +173,7 @@ def test_restore_survives_a_source_that_breaks_off(make_node: MakeNode) -> None:
     assert (other.machine.digest(), names_in(other.directory)) == before
 
 
-def test_restore_on_a_disk_that_refuses(
+def test_restore_changes_nothing_if_the_disk_write_fails(
     node: Node, make_node: MakeNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """When the picture can't be written the error names the file, and nothing has changed."""
@@ -210,7 +210,7 @@ def test_a_reader_follows_a_restore(node: Node, make_node: MakeNode) -> None:
     second.close()
 
 
-def test_a_file_that_vanishes_while_it_is_opened(
+def test_reader_retries_if_a_restore_replaces_its_file(
     node: Node, make_node: MakeNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A restore between CURRENT, the opening of the file and the first read never shows the old
@@ -250,7 +250,7 @@ def test_a_file_that_vanishes_while_it_is_opened(
         assert not (other.directory / "state-1.db-shm").exists()
 
 
-def test_a_reader_that_many_restores_overtake(
+def test_reader_copes_with_many_restores_in_a_row(
     node: Node, make_node: MakeNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A slow reader whose every new file is replaced again before it reads goes on until one holds
@@ -293,7 +293,7 @@ def test_a_listing_outlives_a_restore(node: Node, make_node: MakeNode) -> None:
 
 
 @pytest.mark.slow
-def test_reads_during_restores(node: Node, make_node: MakeNode) -> None:
+def test_reads_during_restores_see_only_whole_states(node: Node, make_node: MakeNode) -> None:
     """Readers in threads, through many restores and writes, see only whole states, and the applied
     index of no thread goes back.
     """
@@ -369,7 +369,7 @@ def test_a_crash_at_any_step_leaves_one_whole_state(
     assert {outcomes[0], outcomes[-1]} == {old, new}
 
 
-def test_a_crash_at_any_step_of_the_first_start(
+def test_crash_during_the_first_start_leaves_a_fresh_state(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An image taken at any step of making the state opens as a fresh state."""
@@ -390,7 +390,7 @@ def test_a_crash_at_any_step_of_the_first_start(
     assert len(images) >= 10
 
 
-def test_a_disk_that_refuses_to_move_current_stops_the_machine(
+def test_failed_switch_of_the_current_file_stops_the_machine(
     node: Node, make_node: MakeNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """When CURRENT may name either generation the machine takes no more entries; opened anew it is

@@ -48,7 +48,7 @@ def test_digest_covers_every_table(make_node: Callable[[str], Node]) -> None:
     assert len(seen) == len(batches)
 
 
-def test_file_of_an_earlier_version(make_node: Callable[[str], Node]) -> None:
+def test_older_file_gets_missing_tables_when_opened(make_node: Callable[[str], Node]) -> None:
     """A file that lacks these tables gets them when it is opened, exactly as a new file has
     them.
     """

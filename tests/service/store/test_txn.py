@@ -41,7 +41,7 @@ def write(
     return TxnOperation(verb, key, value, flags, index)
 
 
-def test_one_index_for_everything(node: Node) -> None:
+def test_all_keys_get_the_index_of_the_transaction(node: Node) -> None:
     """All keys get the index of the entry, results come in the order of the operations and without
     values.
     """
@@ -98,7 +98,7 @@ def test_operations_see_those_before_them(node: Node) -> None:
     assert [(row.key, row.value) for row in node.reader.list(b"").rows] == [(b"t/b", b"3")]
 
 
-def test_a_deleted_key_is_gone_for_what_follows(node: Node) -> None:
+def test_later_operations_do_not_see_a_deleted_key(node: Node) -> None:
     """A key of the state that was deleted is not listed any more."""
     node.apply(KvPut(b"a", b"1"), KvPut(b"b", b"2"))
     assert [
@@ -109,7 +109,7 @@ def test_a_deleted_key_is_gone_for_what_follows(node: Node) -> None:
     ] == [b"b"]
 
 
-def test_a_failure_takes_everything_back(node: Node) -> None:
+def test_failed_operation_rolls_the_transaction_back(node: Node) -> None:
     """Every operation that fails is named, in order; nothing has changed, no index moved, nobody is
     told.
     """
@@ -134,7 +134,7 @@ def test_a_failure_takes_everything_back(node: Node) -> None:
     assert node.machine.take_changes() == Changes(2, [], [], everything=False)
 
 
-def test_missing_keys_are_named_alone(node: Node) -> None:
+def test_operation_without_a_key_fails_before_any_runs(node: Node) -> None:
     """An operation without a key is objected to before any is tried, so other failures are not
     named; only delete-tree may go without.
     """
@@ -145,7 +145,7 @@ def test_missing_keys_are_named_alone(node: Node) -> None:
     assert node.reader.list(b"").rows == []
 
 
-def test_the_same_again_moves_nothing(node: Node) -> None:
+def test_setting_the_same_value_changes_no_index(node: Node) -> None:
     """Setting a key to what it is gives back its old index and wakes nobody; two operations that
     end where they began are a change.
     """
@@ -172,7 +172,7 @@ def test_flags_are_unsigned(node: Node) -> None:
     assert found.rows[0].value == b"v"
 
 
-def test_conditions_inside_one_batch(node: Node) -> None:
+def test_cas_sees_an_earlier_transaction_of_its_batch(node: Node) -> None:
     """A condition of a later entry of the batch knows what a transaction did, and the other way
     round.
     """
@@ -200,7 +200,7 @@ def test_conditions_inside_one_batch(node: Node) -> None:
     assert node.reader.list(b"").rows == [Row(b"k", b"4", 0, 0, None, 6, 6)]
 
 
-def test_more_than_one_statement_holds(node: Node) -> None:
+def test_thousand_operations_are_applied_together(node: Node) -> None:
     """A thousand operations, more than one statement's worth, become visible together."""
     operations = [write("set", b"%04d" % number, b"v") for number in range(1000)]
     assert len(execute(node, *operations).rows) == 1000
@@ -236,7 +236,7 @@ _COMMANDS = st.one_of(_PUTS, _LOADS, st.builds(KvDelete, _KEYS), _ONCES)
 )
 @given(st.lists(st.lists(_COMMANDS, min_size=1, max_size=4), min_size=1, max_size=6), st.booleans())
 @example([[KvPut(b"a", b""), KvPut(b"a", b""), Txn([write("set", b"a", b"", 7)])]], False)
-def test_loading_keys_is_no_special_case(
+def test_bulk_set_gives_the_same_result_as_the_general_path(
     make_node: Callable[[str], Node], batches: list[list[commands.Command]], new_term: bool
 ) -> None:
     """Transactions that only set keys are carried out by fewer statements. The results, the changes
@@ -294,7 +294,7 @@ def test_loading_keys_is_no_special_case(
 
 
 @pytest.mark.parametrize("term", [1, 2])
-def test_a_batch_that_breaks_off_leaves_nothing(
+def test_aborted_batch_leaves_no_keys(
     node: Node, monkeypatch: pytest.MonkeyPatch, term: int
 ) -> None:
     """Keys that were loaded by an entry in its midst are not in the state either, nor are those of
@@ -313,7 +313,7 @@ def test_a_batch_that_breaks_off_leaves_nothing(
     assert (node.reader.list(b"").rows, node.reader.applied()) == ([], 0)
 
 
-def test_answers_are_bounded(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_result_size_is_limited(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     """What a transaction gives back travels in one piece, so it may not be longer than allowed;
     nothing is changed then.
     """

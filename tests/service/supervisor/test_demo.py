@@ -38,7 +38,7 @@ def is_free(port: int) -> bool:
         return probe.connect_ex(("127.0.0.1", port)) != 0
 
 
-def test_the_demo(port: int, tmp_path: Path) -> None:
+def test_demo_writes_the_good_change_and_stops_the_bad_one(port: int, tmp_path: Path) -> None:
     """Typos are refused, the good change is written, and the bad one stops at one instance."""
     with start(port, tmp_path) as demo:
         try:
@@ -68,7 +68,7 @@ def test_the_demo(port: int, tmp_path: Path) -> None:
     wait_until(lambda: is_free(shop), "the shops have ended")
 
 
-def test_a_taken_port(port: int, tmp_path: Path) -> None:
+def test_demo_explains_a_port_in_use(port: int, tmp_path: Path) -> None:
     """The demo names the port and the remedy, and runs no command against that port."""
     with socket.create_server(("127.0.0.1", port)), start(port, tmp_path) as demo:
         printed = demo.communicate()[0]

@@ -88,7 +88,7 @@ def start_cluster(tmp_path: Path, port: int) -> Iterator[Callable[..., Cluster]]
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGHUP])
-def test_a_cluster_is_described_and_stops_without_a_trace(
+def test_cluster_prints_its_nodes_and_cleans_up_at_the_stop(
     start_cluster: Callable[..., Cluster], alive: Alive, port: int, number: signal.Signals
 ) -> None:
     """Each line has exactly the documented fields with live processes; Ctrl-C, or the end of the
@@ -162,7 +162,7 @@ def test_the_printed_command_restarts_a_node(
     assert (cluster.finish()[0], alive(pid)) == (0, False)
 
 
-def test_a_dead_node_is_told_before_the_stop(
+def test_dead_node_is_reported_even_during_the_stop(
     start_cluster: Callable[..., Cluster], wait_for: Wait, alive: Alive
 ) -> None:
     """A node whose end the command has not noticed yet when it is told to stop is named all the
@@ -217,7 +217,7 @@ def test_the_nodes_know_the_command_that_restarts_them(tmp_path: Path, port: int
     assert settings.start_command.startswith(f"kill -USR1 {os.getpid()} ")
 
 
-def test_a_port_in_use_is_told_before_anything_is_made(tmp_path: Path, port: int) -> None:
+def test_port_in_use_fails_before_anything_is_created(tmp_path: Path, port: int) -> None:
     """The message names the address, and no directory appears."""
     with (
         socket.create_server(("127.0.0.1", port)),
@@ -239,7 +239,7 @@ def test_numbers_out_of_range_are_named(
         plan_cluster(nodes, tmp_path, port, {})
 
 
-def test_a_directory_of_another_shape_is_refused(tmp_path: Path, port: int) -> None:
+def test_directory_of_a_different_cluster_layout_is_refused(tmp_path: Path, port: int) -> None:
     """Data of a cluster of three are not started as a cluster of one, nor with a broken
     description.
     """

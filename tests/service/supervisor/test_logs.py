@@ -54,7 +54,7 @@ def test_json_lines_hold_the_documented_keys() -> None:
 
 
 @pytest.mark.parametrize(("form", "stream"), [("auto", Terminal()), ("text", io.StringIO())])
-def test_text_lines_are_for_people(form: str, stream: io.StringIO) -> None:
+def test_log_is_plain_text_on_a_terminal_or_on_request(form: str, stream: io.StringIO) -> None:
     """On a terminal, or when asked for, a line is text with its extra fields at the end."""
     logs.configure("debug", form, "n1", stream)
     logging.getLogger("a").debug("hello", extra={"fields": {"term": 3}})
@@ -64,7 +64,7 @@ def test_text_lines_are_for_people(form: str, stream: io.StringIO) -> None:
     assert lines[-1] == "ValueError: reason"
 
 
-def test_configuring_again_replaces_the_first() -> None:
+def test_configuring_twice_does_not_duplicate_lines() -> None:
     """No line is written twice."""
     first, second = io.StringIO(), io.StringIO()
     logs.configure("info", "json", "n1", first)
@@ -75,7 +75,7 @@ def test_configuring_again_replaces_the_first() -> None:
     assert len(second.getvalue().splitlines()) == 1
 
 
-def test_another_level_leaves_listeners_alone() -> None:
+def test_changing_the_level_does_not_affect_listeners() -> None:
     """What is written follows the new level; who listens hears what it heard, and the level stays
     when it has gone.
     """
@@ -98,7 +98,7 @@ def test_another_level_leaves_listeners_alone() -> None:
 @pytest.mark.timeout(60)
 @pytest.mark.parametrize("length", [100, 10_000])
 @pytest.mark.parametrize("kind", ["pipe", "pipe of another user", "socket", "terminal"])
-def test_a_reader_that_stops_reading(
+def test_blocked_output_drops_lines_and_reports_them(
     monkeypatch: pytest.MonkeyPatch, kind: str, length: int
 ) -> None:
     """Logging continues, no line is cut, and a later line reports the dropped ones."""
@@ -132,7 +132,7 @@ def refuse(*_: object) -> int:
     raise PermissionError
 
 
-def test_a_reader_that_has_ended(capsys: pytest.CaptureFixture[str]) -> None:
+def test_closed_output_causes_no_traceback(capsys: pytest.CaptureFixture[str]) -> None:
     """The lines are counted, without a traceback."""
     reading, writing = os.pipe()
     with os.fdopen(writing, "w") as stream:

@@ -36,7 +36,9 @@ LIMIT = "the cgroup's memory limit is 100 MiB; "
         ("nonsense", {}, ""),
     ],
 )
-def test_the_advice(tmp_path: Path, groups: str, files: dict[str, str], facts: str) -> None:
+def test_memory_advice_follows_the_cgroup_limit(
+    tmp_path: Path, groups: str, files: dict[str, str], facts: str
+) -> None:
     """Both versions of cgroups work, in a container and on a host."""
     for name, text in (files | {"../../../proc/self/cgroup": groups}).items():
         path = (tmp_path / "sys/fs/cgroup" / name).resolve()

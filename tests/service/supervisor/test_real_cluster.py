@@ -112,7 +112,7 @@ def healthy(
         yield running
 
 
-def test_what_was_written_survives_its_leader(
+def test_imported_keys_survive_the_death_of_the_leader(
     cluster: Cluster, tmp_path: Path, wait_for: Wait, alive: Alive
 ) -> None:
     """Import at one node, kill the leader, read everything at another, start the dead one by hand,

@@ -42,7 +42,9 @@ def test_a_hangup_is_passed_on_to_the_agent(start_node: Start, wait_for: Wait) -
     assert node.wait_code() == 0
 
 
-def test_a_hangup_before_the_agent_can_take_it_is_kept(start_node: Start, wait_for: Wait) -> None:
+def test_early_sighup_is_delivered_once_the_agent_is_ready(
+    start_node: Start, wait_for: Wait
+) -> None:
     """One that comes while the agent starts would kill it; it is sent once the agent's socket
     accepts, and the log says so.
     """
@@ -74,7 +76,7 @@ def test_a_hangup_while_the_node_stops_changes_nothing(start_node: Start, wait_f
     assert node.wait_code() == 1
 
 
-def test_settings_that_the_agent_tells_are_in_force_here_too(
+def test_supervisor_uses_the_settings_that_the_agent_reloaded(
     start_node: Start, wait_for: Wait
 ) -> None:
     """The time to stop is what the agent told last, and the level of the log: of the lines about
@@ -151,7 +153,7 @@ def test_a_killed_web_server_takes_the_node_down(
     wait_for(lambda: not alive(node.pid_of("web worker")), "the worker's end")
 
 
-def test_what_does_not_stop_is_killed_at_the_deadline(
+def test_process_ignoring_sigterm_is_killed_at_the_deadline(
     start_node: Start, wait_for: Wait, alive: Alive
 ) -> None:
     """A web server that ignores SIGTERM is killed at the deadline, and the exit code says that
@@ -209,7 +211,7 @@ def test_an_address_in_use_is_told_before_anything_starts(
     assert node.events == []
 
 
-def test_orphans_are_collected(start_node: Start, wait_for: Wait) -> None:
+def test_orphaned_processes_are_reaped(start_node: Start, wait_for: Wait) -> None:
     """A process whose parent has gone leaves no zombie under the supervisor."""
     node = start_node(STAND_IN_AGENT="orphan", STAND_IN_SUBREAPER="1")
     node.wait_started()

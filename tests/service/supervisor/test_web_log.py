@@ -14,7 +14,7 @@ from service.supervisor.gunicorn_main import PauseAwareArbiter
 from service.supervisor.node import WEB_ARGV
 
 
-def test_no_record_is_made_of_a_request(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_gunicorn_writes_no_access_log(monkeypatch: pytest.MonkeyPatch) -> None:
     """The stock logger takes a ``logconfig_dict`` for a wish to log requests; ours does not, under
     the same settings.
     """

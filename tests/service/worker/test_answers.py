@@ -36,7 +36,7 @@ def answer(application: Any, sent: bytes = GET) -> bytes:
 KEPT = b"HTTP/1.1 200 OK\r\nConnection: keep-alive\r\n"
 
 
-def test_one_answer_is_one_send(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_head_and_body_are_sent_in_one_call(monkeypatch: pytest.MonkeyPatch) -> None:
     """Head and body leave together, whether they come from the short cut, as a list, or in one
     piece with a length.
     """
@@ -57,7 +57,7 @@ def test_one_answer_is_one_send(monkeypatch: pytest.MonkeyPatch) -> None:
     assert len(sends) == 3
 
 
-def test_streams() -> None:
+def test_streamed_response_is_sent_in_chunks() -> None:
     """Pieces are sent as they come, in chunks; to HTTP/1.0 as they are, and then the connection
     ends. The first may be empty: it sends the head.
     """
@@ -81,7 +81,7 @@ def test_streams() -> None:
 
 
 @pytest.mark.parametrize("status", ["204 No Content", "304 Not Modified", "200 OK"])
-def test_answers_without_a_body(status: str) -> None:
+def test_head_204_and_304_responses_have_no_body(status: str) -> None:
     """204 and 304 have none, nor has the answer to HEAD, whatever the application gives; the length
     is told as the status allows.
     """
@@ -93,7 +93,7 @@ def test_answers_without_a_body(status: str) -> None:
     )
 
 
-def test_lengths_are_kept() -> None:
+def test_body_never_exceeds_its_content_length() -> None:
     """More than the length that was told is not sent; where less came the connection ends, or what
     follows would be read as the rest.
     """
@@ -105,7 +105,7 @@ def test_lengths_are_kept() -> None:
     )
 
 
-def test_headers_of_the_connection_are_the_servers() -> None:
+def test_application_cannot_set_connection_headers() -> None:
     """An application can't set them."""
     headers = [
         ("Connection", "x"),
@@ -130,7 +130,7 @@ def test_headers_of_the_connection_are_the_servers() -> None:
         ("Content-Length", "x"),
     ],
 )
-def test_headers_that_would_be_another_answer(header: Any) -> None:
+def test_line_break_in_a_header_is_refused(header: Any) -> None:
     """A line end in a header is the application's failure, not another header."""
     assert answer(wsgi("200 OK", [header], [b""])).startswith(
         b"HTTP/1.1 500 Internal Server Error\r\n"
@@ -141,12 +141,14 @@ def test_headers_that_would_be_another_answer(header: Any) -> None:
 
 
 @pytest.mark.parametrize("status", ["200\r\nX: y", "OK", "", None])
-def test_a_status_that_is_none(status: Any) -> None:
+def test_invalid_status_is_an_application_error(status: Any) -> None:
     """It is the application's failure."""
     assert answer(wsgi(status, [], [b""])).startswith(b"HTTP/1.1 500 ")
 
 
-def test_failures(caplog: pytest.LogCaptureFixture) -> None:
+def test_application_error_gives_500_or_closes_the_connection(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     """An application that raises is answered for, in plain text; behind half an answer the
     connection just ends. The log has the traceback.
     """
@@ -172,7 +174,7 @@ def test_failures(caplog: pytest.LogCaptureFixture) -> None:
     assert caplog.text.count("\nZeroDivisionError\n") == 3
 
 
-def test_start_response_again() -> None:
+def test_second_start_response_needs_an_error_and_nothing_sent() -> None:
     """Only with an error, and only before anything was sent; what was sent stays."""
 
     def application(_environ: Any, start_response: Any) -> list[bytes]:
@@ -194,7 +196,7 @@ def test_start_response_again() -> None:
     )
 
 
-def test_an_answer_is_closed() -> None:
+def test_response_iterable_is_always_closed() -> None:
     """What an application gives is closed, also when the client has gone in the middle of it."""
     closed = gevent.event.Event()
 
@@ -211,7 +213,7 @@ def test_an_answer_is_closed() -> None:
     assert closed.wait(PATIENCE_SECONDS)
 
 
-def test_the_date_is_made_once_a_second(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_date_header_is_computed_once_a_second(monkeypatch: pytest.MonkeyPatch) -> None:
     """It is the same text within a second, and another one in the next."""
     now = [1_000_000_000.9]
     monkeypatch.setattr("service.worker.response.time.time", lambda: now[0])

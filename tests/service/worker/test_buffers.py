@@ -129,7 +129,7 @@ def is_refusal(response: bytes) -> bool:
     return all(line in response for line in lines)
 
 
-def test_unfinished_bodies_wait_for_room(server: Server) -> None:
+def test_long_bodies_wait_for_buffer_space(server: Server) -> None:
     """Long bodies are read only while there is room. Another client does not wait, and the waiting
     bodies are served in turn.
     """
@@ -148,7 +148,9 @@ def test_unfinished_bodies_wait_for_room(server: Server) -> None:
     assert all(one.get().endswith(b"\r\n204800") for one in finishing)
 
 
-def test_a_slow_body_gives_way(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stalled_body_does_not_block_other_requests(
+    server: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Stalled bodies don't block a request from the same address, as behind a load balancer."""
     monkeypatch.setattr(buffers, "UPLOAD_SECONDS", 0.0)
     request = PUT % len(LONG) + LONG
@@ -158,7 +160,9 @@ def test_a_slow_body_gives_way(server: Server, monkeypatch: pytest.MonkeyPatch) 
     assert is_refusal(receive_all(hoarders[0]))
 
 
-def test_a_body_does_not_wait_without_end(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_body_that_gets_no_buffer_space_is_refused(
+    server: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A body that gets no room is refused."""
     monkeypatch.setattr(buffers, "WAIT_SECONDS_MAX", 0.0)
     clients = [server.send("a", PUT % len(LONG) + b"x") for _ in range(3)]
@@ -170,7 +174,7 @@ def test_a_body_does_not_wait_without_end(server: Server, monkeypatch: pytest.Mo
     [COOKIE, COOKIE + b"\r\n\r\n", PUT % (60 * KIB) + LONG[: 59 * KIB], GET % b"/stream"],
     ids=["heads", "waiting requests", "short bodies", "unread streams"],
 )
-def test_the_hoarding_client_pays(server: Server, data: bytes) -> None:
+def test_client_with_most_buffered_bytes_loses_connections(server: Server, data: bytes) -> None:
     """At the limit, only the client with the most bytes loses connections."""
     modest = server.send("b", COOKIE)
     for _ in range(60):
@@ -183,7 +187,7 @@ def test_the_hoarding_client_pays(server: Server, data: bytes) -> None:
     until(lambda: server.served[0] in server.application.waiting)
 
 
-def test_many_short_headers_count(server: Server) -> None:
+def test_parsed_headers_count_towards_the_memory_limit(server: Server) -> None:
     """Parsed headers need much more memory than their bytes."""
     server.send("a", (GET % b"/wait")[:-2] + b"".join(b"%d:\r\n" % n for n in range(90)) + b"\r\n")
     until(lambda: server.served[0] in server.application.waiting)

@@ -111,7 +111,7 @@ def test_a_client_that_does_not_read_is_cut_off() -> None:
         assert len(receive_all(client)) < 90_000_000
 
 
-def test_who_moves_is_not_cut_off(watched: Watched) -> None:
+def test_steady_upload_may_exceed_the_timeout(watched: Watched) -> None:
     """A body that comes fast enough may take longer than the limit."""
     size = 1_000_000
     with connected(watched.serve) as client:
@@ -129,7 +129,7 @@ def test_who_moves_is_not_cut_off(watched: Watched) -> None:
 
 
 @pytest.mark.parametrize("ends", ["closes", "says it is done"])
-def test_a_client_that_goes_while_it_waits(ends: str) -> None:
+def test_application_learns_of_a_disconnect_while_it_waits(ends: str) -> None:
     """The application hears of it, once and of the right greenlet; a request that takes no second
     is never watched.
     """
@@ -166,7 +166,7 @@ def test_a_client_that_goes_while_it_waits(ends: str) -> None:
     assert not watched.connections[0].watched
 
 
-def test_a_watched_connection_goes_on() -> None:
+def test_connection_is_reused_after_a_long_request() -> None:
     """After a long request, the next one is served. The connection stays registered, which saves a
     system call for each response.
     """
@@ -189,7 +189,7 @@ def test_a_watched_connection_goes_on() -> None:
     assert watched.told == []
 
 
-def test_what_comes_early_waits_in_the_kernel(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pipelined_request_is_not_read_before_its_turn(monkeypatch: pytest.MonkeyPatch) -> None:
     """A request that comes while the one before it is carried out wakes nobody: it is told of once,
     and read when its turn has come.
     """
@@ -216,7 +216,7 @@ def test_what_comes_early_waits_in_the_kernel(monkeypatch: pytest.MonkeyPatch) -
         assert receive_all(client).count(b"HTTP/1.1 200 OK") == 3
 
 
-def test_last_answers(watched: Watched) -> None:
+def test_stopping_worker_sends_connection_close(watched: Watched) -> None:
     """From when the worker stops each answer says that it is the last, also one whose request came
     before; what is pipelined behind is not begun.
     """
@@ -229,7 +229,7 @@ def test_last_answers(watched: Watched) -> None:
 
 
 @pytest.mark.parametrize("sent", [LAST, GET])
-def test_a_last_answer_is_not_reset(watched: Watched, sent: bytes) -> None:
+def test_unread_input_does_not_reset_the_last_response(watched: Watched, sent: bytes) -> None:
     """What a client has sent behind its last request is read and thrown away, or the system would
     answer it with a reset.
     """
@@ -263,7 +263,7 @@ def test_idle_connections_end(begun: bytes) -> None:
         assert receive_all(client).count(b"HTTP/1.1 200 OK") == 1
 
 
-def test_who_is_being_answered_is_not_idle() -> None:
+def test_active_request_is_not_closed_as_idle() -> None:
     """A request that is carried out, or whose body is on its way, is not cut short."""
     for sent in (b"PUT / HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\na", GET):
         own = Own(Application())

@@ -25,7 +25,7 @@ def listener() -> Iterator[Any]:
     made.close()
 
 
-def test_who_is_connected_when_the_listener_closes_is_served(listener: Any) -> None:
+def test_queued_connections_are_served_when_the_listener_closes(listener: Any) -> None:
     """Connections that wait in the kernel's queue when the server stops are accepted, and handled
     as far as the listener is needed.
     """
@@ -54,7 +54,7 @@ def test_who_is_connected_when_the_listener_closes_is_served(listener: Any) -> N
         client.close()
 
 
-def test_nobody_gets_in_while_the_listener_closes(listener: Any) -> None:
+def test_new_connections_are_refused_while_the_listener_closes(listener: Any) -> None:
     """Once newcomers are refused no connection is made, so none can be reset by the closing; who
     was there before is accepted and can talk.
     """
@@ -73,7 +73,7 @@ def test_nobody_gets_in_while_the_listener_closes(listener: Any) -> None:
             assert early.recv(3) == b"you"
 
 
-def test_a_listener_that_others_share_lets_newcomers_in_again(listener: Any) -> None:
+def test_shared_listener_accepts_again_after_one_worker_stops(listener: Any) -> None:
     """A worker that stops alone leaves the socket as it was: the other workers go on accepting."""
     address = listener.getsockname()
     with closing(gevent.socket.socket(fileno=listener.dup().detach())) as other:
@@ -87,7 +87,7 @@ def test_a_listener_that_others_share_lets_newcomers_in_again(listener: Any) -> 
             pass
 
 
-def test_two_workers_stop_at_the_same_time(listener: Any) -> None:
+def test_two_workers_can_close_a_shared_listener_at_once(listener: Any) -> None:
     """Both set the filter of their common socket, and the second one finds it already removed."""
     sockets = [listener, gevent.socket.socket(fileno=listener.dup().detach())]
     servers = [Listener(one, handle=print, spawn=gevent.pool.Pool(1)) for one in sockets]
@@ -98,7 +98,9 @@ def test_two_workers_stop_at_the_same_time(listener: Any) -> None:
     assert all(server.closed for server in servers)
 
 
-def test_a_system_without_filters(listener: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_listener_closes_without_socket_filter_support(
+    listener: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Where the kernel takes no filter, the listener closes all the same."""
     monkeypatch.setattr("service.worker.drain._SO_ATTACH_FILTER", 9999)
     assert not refuse_newcomers(listener)

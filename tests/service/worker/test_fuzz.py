@@ -24,7 +24,7 @@ NOTICED_WITHIN = 20_000
 """Requests; each of the faults below is noticed long before."""
 
 
-def test_random_requests() -> None:
+def test_random_requests_never_break_the_server() -> None:
     """Whatever a client sends and however it is cut: nothing fails, nothing is hidden, what is
     well-formed is answered as by gunicorn.
     """
@@ -35,7 +35,7 @@ def test_random_requests() -> None:
     assert len(done.looks) == 10
 
 
-def test_cases_are_made_again() -> None:
+def test_same_seed_gives_the_same_case() -> None:
     """A case depends on its seed alone, so one line replays it."""
     assert make_case(SEED) == make_case(SEED)
     assert make_case(SEED) != make_case(SEED + 1)
@@ -95,7 +95,7 @@ def crash(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize(
     "fault", [bare_ends, both_lengths, miscounted_chunks, forgotten_rest, lost_bytes, crash]
 )
-def test_faults_are_noticed(fault: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_fuzzer_finds_planted_server_bugs(fault: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """A server that is wrong in one place is told from one that is right."""
     fault(monkeypatch)
     done = fuzz.run(SEED, 1, NOTICED_WITHIN, speaks=False)
@@ -133,7 +133,7 @@ def test_a_connection_left_open_is_noticed(monkeypatch: pytest.MonkeyPatch) -> N
         exchange_at_once(Own(Application()), Wire([b"GET / HTTP/1.0\r\n\r\n"]))
 
 
-def test_what_counts_as_hidden() -> None:
+def test_fuzzer_detects_smuggled_requests() -> None:
     """The comparison notices a request that only one of two servers sees, and one with another
     body; fewer are no harm.
     """

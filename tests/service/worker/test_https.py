@@ -52,7 +52,9 @@ def secured(server: Any, certificate: Certificate, context: ssl.SSLContext) -> I
         yield client
 
 
-def test_requests_over_tls(server: Any, files: Files, tmp_path: Path) -> None:
+def test_long_requests_and_responses_work_over_tls(
+    server: Any, files: Files, tmp_path: Path
+) -> None:
     """Long bodies and responses arrive whole, and the client is told that there is no more."""
     certificate = Certificate(files, gevent.ssl.SSLContext)
     body = bytes(range(256)) * 4000
@@ -67,7 +69,7 @@ def test_requests_over_tls(server: Any, files: Files, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("size", [4, 100_000])
-def test_the_short_path_over_tls(
+def test_short_path_works_over_tls(
     files: Files, tmp_path: Path, size: int, caplog: pytest.LogCaptureFixture
 ) -> None:
     """A response can be longer than one record of TLS."""
@@ -100,7 +102,7 @@ def test_a_request_without_tls_gets_a_response(files: Files, take: Any) -> None:
 
 
 @pytest.mark.parametrize(("is_local", "status"), [(True, b"200"), (False, b"403")])
-def test_a_node_is_a_client_only_on_its_own_machine(
+def test_node_certificate_works_as_a_client_only_locally(
     server: Any, files: Files, monkeypatch: pytest.MonkeyPatch, is_local: bool, status: bytes
 ) -> None:
     """Otherwise a removed node, or the holder of an invitation, could use the whole API."""
@@ -163,7 +165,7 @@ def test_a_new_certificate_is_used_without_a_restart(
     assert shown() != first
 
 
-def test_a_peek_leaves_the_data(files: Files, tmp_path: Path) -> None:
+def test_peeking_does_not_consume_tls_data(files: Files, tmp_path: Path) -> None:
     """The monitor looks in this way whether its client is still there."""
     certificate = Certificate(files, gevent.ssl.SSLContext)
     seen: list[bytes] = []
@@ -214,7 +216,7 @@ def test_a_slow_client_makes_progress(files: Files, tmp_path: Path) -> None:
     assert max(sent) <= 16 * 1024
 
 
-def test_an_early_response_arrives(files: Files, tmp_path: Path) -> None:
+def test_response_arrives_while_the_client_still_uploads(files: Files, tmp_path: Path) -> None:
     """Even while the client is still sending the body of its request."""
 
     def refuse(_environ: Any, start_response: Any) -> list[bytes]:

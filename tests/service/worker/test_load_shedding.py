@@ -48,7 +48,7 @@ TURNS = 40
         "many deletes",
     ],
 )
-def test_refused_requests(
+def test_client_is_refused_only_while_it_delays_others(
     monkeypatch: pytest.MonkeyPatch,
     requests: list[tuple[str, bytes, float]],
     expected: set[tuple[str, bytes]],

@@ -135,7 +135,7 @@ def statuses(answered: bytes) -> list[int]:
 
 
 @pytest.mark.parametrize("name", REFUSED)
-def test_what_two_servers_could_read_differently_is_refused(name: str) -> None:
+def test_ambiguous_requests_are_refused(name: str) -> None:
     """The application sees nothing of it nor of what comes behind it; the answer is plain and the
     last one.
     """
@@ -188,7 +188,7 @@ def test_a_refusal_reaches_a_client_that_goes_on_sending() -> None:
         assert client.recv(100).startswith(b"HTTP/1.1 400 Bad Request\r\n")
 
 
-def test_chunks_however_they_are_cut() -> None:
+def test_chunked_body_is_parsed_in_any_fragmentation() -> None:
     """A chunked body with extensions and trailers is the same in any pieces, and ends where it
     ends.
     """
@@ -227,7 +227,7 @@ def test_pipelined_requests_are_answered_in_order() -> None:
     )
 
 
-def test_a_head_that_is_known_is_not_read_again() -> None:
+def test_repeated_request_head_is_not_parsed_again() -> None:
     """The same request again, alone or behind others: the same answer, in its turn, on a connection
     that goes on.
     """
@@ -272,7 +272,7 @@ def test_a_head_that_is_known_is_not_read_again() -> None:
     ],
     ids=["a body", "chunks", "an expectation", "HTTP/1.0", "the last one"],
 )
-def test_a_head_that_does_not_stand_alone_is_not_known(data: bytes, bodies: list[bytes]) -> None:
+def test_only_a_head_that_arrives_alone_is_cached(data: bytes, bodies: list[bytes]) -> None:
     """What follows it would be taken for the next request, or the connection would go on where it
     must end.
     """
@@ -285,7 +285,7 @@ def test_a_head_that_does_not_stand_alone_is_not_known(data: bytes, bodies: list
     ]
 
 
-def test_the_last_answer_may_be_a_known_one() -> None:
+def test_cached_response_closes_the_connection_at_shutdown() -> None:
     """A worker that stops ends the connection behind it, and says so."""
     application = Remembering()
     server = Own(application)
@@ -297,7 +297,9 @@ def test_the_last_answer_may_be_a_known_one() -> None:
     assert application.recalled == 1
 
 
-def test_an_application_that_fails_to_recall(caplog: pytest.LogCaptureFixture) -> None:
+def test_failed_cache_lookup_is_answered_and_closes_the_connection(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     """It is answered for, and the connection ends."""
 
     class Broken(Application):
@@ -310,7 +312,7 @@ def test_an_application_that_fails_to_recall(caplog: pytest.LogCaptureFixture) -
 
 @pytest.mark.parametrize("body", [b"", b"v", b"v" * 600_000])
 @pytest.mark.parametrize("chunked", [False, True])
-def test_bodies(body: bytes, *, chunked: bool) -> None:
+def test_body_of_any_length_arrives_whole(body: bytes, *, chunked: bool) -> None:
     """A body of any length arrives whole, and the request behind it is found: also if the
     application has read none of it.
     """
@@ -335,7 +337,7 @@ def test_bodies(body: bytes, *, chunked: bool) -> None:
         assert len(statuses(answered)) == 2
 
 
-def test_a_body_that_ends_early() -> None:
+def test_truncated_body_reaches_the_application_as_short() -> None:
     """A length that is not reached is seen by the application, as a short body; the connection
     ends.
     """
@@ -344,7 +346,7 @@ def test_a_body_that_ends_early() -> None:
     assert application.seen == [Seen("PUT", "/a", b"ab")]
 
 
-def test_a_long_body_that_breaks() -> None:
+def test_broken_streamed_body_raises_in_the_application() -> None:
     """An application that reads a long body as it comes gets an error where that breaks; if it does
     not care, the answer is 400, and the last.
     """
@@ -366,7 +368,7 @@ def test_a_long_body_that_breaks() -> None:
 
 
 @pytest.mark.parametrize("target", [b"/lazy", b"/part"])
-def test_what_comes_behind_a_long_body_that_breaks(target: bytes) -> None:
+def test_nothing_is_parsed_after_a_broken_streamed_body(target: bytes) -> None:
     """If the application has not read that far it is answered, and nothing that follows is taken
     for a request.
     """
@@ -384,7 +386,7 @@ def test_what_comes_behind_a_long_body_that_breaks(target: bytes) -> None:
     assert len(application.seen) == 1
 
 
-def test_expectations() -> None:
+def test_expect_100_continue_is_answered_before_the_body() -> None:
     """``Expect: 100-continue`` is answered before the body comes; in HTTP/1.0 it means nothing."""
     with connected(Own(Application()).serve) as client:
         client.sendall(HEAD + b"Content-Length: 2\r\nExpect: 100-Continue\r\n\r\n")
@@ -409,7 +411,7 @@ def test_expectations() -> None:
     ],
 )
 @pytest.mark.parametrize("target", [b"/", b"/part"])
-def test_whether_a_connection_is_kept(
+def test_keep_alive_follows_version_and_connection_header(
     minor: int, header: bytes, target: bytes, *, kept: bool
 ) -> None:
     """By version and Connection header; the answer says it, in the request's version."""
@@ -428,14 +430,14 @@ def test_whether_a_connection_is_kept(
     ) == len(application.seen)
 
 
-def test_nothing_follows_connect() -> None:
+def test_bytes_after_a_connect_request_are_ignored() -> None:
     """Whatever comes behind a CONNECT is no request."""
     application = Application()
     exchange(Own(application), [b"CONNECT x:1 HTTP/1.1\r\nHost: x\r\n\r\n" + NEXT])
     assert [seen.method for seen in application.seen] == ["CONNECT"]
 
 
-def test_environment() -> None:
+def test_wsgi_environ_has_the_target_and_headers() -> None:
     """What WSGI is told: raw and decoded target, headers under their names, many as one, none with
     an underscore.
     """
@@ -471,7 +473,7 @@ def test_environment() -> None:
     assert "HTTP_SCRIPT_NAME" not in environ
 
 
-def test_what_is_remembered_of_headers_is_not_shared() -> None:
+def test_request_cannot_modify_cached_headers() -> None:
     """Nobody can change what the headers of a later request say."""
     head = parse(HEAD[:-2])
     assert parse(HEAD[:-2]).fields is head.fields

@@ -141,7 +141,7 @@ def test_a_new_client_takes_the_place_of_the_longest_idle_one(serving: Serving) 
     assert waiting.recv(9000).startswith(b"HTTP/1.1 200 OK\r\n")
 
 
-def test_clients_that_never_end_their_requests(serving: Serving) -> None:
+def test_unfinished_requests_are_evicted_at_the_limit(serving: Serving) -> None:
     """Half a head, half a body: without idle ones, those go that have kept the server waiting for
     longest, and are told why.
     """
@@ -153,7 +153,7 @@ def test_clients_that_never_end_their_requests(serving: Serving) -> None:
     assert body.recv(9000).startswith(b"HTTP/1.1 200 OK\r\n")
 
 
-def test_the_client_with_the_most_connections_gives_way(serving: Serving) -> None:
+def test_client_with_the_most_connections_is_evicted_first(serving: Serving) -> None:
     """Others keep their connections, even if they have been idle for longer."""
     quiet = serving.connect(host="127.0.0.2")
     assert answers(quiet)
@@ -168,7 +168,7 @@ def test_the_client_with_the_most_connections_gives_way(serving: Serving) -> Non
     ("line", "status"),
     [(b"GET /", 429), (b"GET /readyz", 200), (b"GET /metrics?a", 200), (b"DELETE /v1/kv/a", 200)],
 )
-def test_busy_connections_give_way(
+def test_busy_connections_can_be_evicted_at_the_limit(
     serving: Serving, monkeypatch: pytest.MonkeyPatch, line: bytes, status: int
 ) -> None:
     """The client with the most connections gives way even if it uses all of them. Its health
@@ -185,7 +185,7 @@ def test_busy_connections_give_way(
     assert b"\r\nConnection: close\r\n" in response
 
 
-def test_waiting_requests_give_way(serving: Serving) -> None:
+def test_oldest_blocking_query_is_ended_at_the_limit(serving: Serving) -> None:
     """If blocking queries hold the most connections, the oldest query gets its response early."""
     quiet = serving.connect(host="127.0.0.2")
     released: list[Any] = []
@@ -228,7 +228,9 @@ def test_without_a_free_place_new_clients_wait(
         client.close()
 
 
-def test_no_file_is_left(serving: Serving, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_accept_is_retried_if_file_descriptors_run_out(
+    serving: Serving, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A connection that can't be accepted for want of files is tried again after a pause, and idle
     ones end for it.
     """
@@ -247,7 +249,7 @@ def test_no_file_is_left(serving: Serving, monkeypatch: pytest.MonkeyPatch) -> N
     assert idle[0].recv(1) == b""
 
 
-def test_requests_that_come_together_leave_others_their_turn() -> None:
+def test_pipelined_requests_do_not_starve_other_clients() -> None:
     """Between two requests of one piece others are served."""
     application, seen = Application(), set()
 

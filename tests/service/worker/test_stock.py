@@ -6,7 +6,7 @@ from contextlib import closing
 from tests.support.worker.stock import write_error
 
 
-def test_what_cannot_be_read_is_refused_in_plain_text() -> None:
+def test_malformed_request_is_refused_in_plain_text() -> None:
     """A request that gunicorn can't even read gets Go's words, not a page of HTML that repeats it,
     and is the last of its connection.
     """

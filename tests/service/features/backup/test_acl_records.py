@@ -80,7 +80,7 @@ def policies(found: list[tuple[Record, bytes]]) -> dict[str, Policy]:
     }
 
 
-def test_what_it_holds(found: list[tuple[Record, bytes]]) -> None:
+def test_acl_records_of_a_consul_archive_are_decoded(found: list[tuple[Record, bytes]]) -> None:
     """Tokens, policies and roles mean what they did in that Consul; a token with rules of its own
     has no place.
     """
@@ -128,7 +128,7 @@ def test_what_it_holds(found: list[tuple[Record, bytes]]) -> None:
     assert roles["r"].service_identities == [ServiceIdentity("db", ["dc1"]), ServiceIdentity("web")]
 
 
-def test_written_by_us_they_are_the_same_bytes(found: list[tuple[Record, bytes]]) -> None:
+def test_acl_records_are_encoded_exactly_as_by_consul(found: list[tuple[Record, bytes]]) -> None:
     """Byte for byte what a Consul writes, the hash and the type of the bootstrap token too. Only
     the name of a policy that is gone is lost.
     """
@@ -154,7 +154,7 @@ def test_written_by_us_they_are_the_same_bytes(found: list[tuple[Record, bytes]]
     assert compared == 11
 
 
-def test_times() -> None:
+def test_timestamps_survive_encoding() -> None:
     """A time that is not there, also Go's, counts as none; any other comes back to the
     nanosecond.
     """
@@ -185,7 +185,7 @@ SECRET = (b"SecretID", msgpack.text(b"hidden-secret"))
         (b"AccessorID", msgpack.NIL),
     ],
 )
-def test_without_a_place(field: tuple[bytes, bytes]) -> None:
+def test_unsupported_tokens_are_skipped(field: tuple[bytes, bytes]) -> None:
     """Rules of its own, a login, no accessor: nothing here has such a token."""
     assert state_bin.has_no_place(record(ACL_TOKEN, (b"AccessorID", msgpack.text(b"a")), field))
     assert not state_bin.has_no_place(record(ACL_TOKEN, (b"AccessorID", msgpack.text(b"a"))))
@@ -213,14 +213,16 @@ def test_without_a_place(field: tuple[bytes, bytes]) -> None:
         ([SECRET, (b"Hash", msgpack.integer(1))], "Hash is 1, not text"),
     ],
 )
-def test_refused_tokens(fields: list[tuple[bytes, bytes]], text: str) -> None:
+def test_invalid_token_is_refused_without_its_secret(
+    fields: list[tuple[bytes, bytes]], text: str
+) -> None:
     """What is wrong is named, and never the secret."""
     with pytest.raises(ArchiveInvalid, match=text) as refused:
         acl_records.token_of(record(ACL_TOKEN, *fields))
     assert "hidden-secret" not in str(refused.value)
 
 
-def test_refused_policies() -> None:
+def test_invalid_or_legacy_policy_is_refused() -> None:
     """Rules of the language before Consul 1.4 would be read as others."""
     with pytest.raises(ArchiveInvalid, match=r"rule language of Consul versions before 1\.4"):
         acl_records.policy_of(record(ACL_POLICY, (b"Syntax", msgpack.integer(1))))

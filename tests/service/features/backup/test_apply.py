@@ -93,7 +93,7 @@ def texts(node: Node, *commands: Command) -> list[str]:
     return found
 
 
-def test_the_state_is_replaced_at_once(node: Node) -> None:
+def test_restore_replaces_the_state_atomically(node: Node) -> None:
     """Nothing shows before the last command; then keys, sessions, deletions, locks and the
     autopilot are those of the archive.
     """
@@ -128,7 +128,7 @@ def test_the_state_is_replaced_at_once(node: Node) -> None:
     assert node.machine.applied() == (index, 1)
 
 
-def test_who_waits_is_told(node: Node) -> None:
+def test_restore_notifies_blocking_queries_and_timers(node: Node) -> None:
     """Everything may have changed, indexes may have gone back, the timers of old sessions end and
     those of new ones begin anew.
     """
@@ -146,7 +146,7 @@ def test_who_waits_is_told(node: Node) -> None:
     assert not node.machine.take_changes().everything
 
 
-def test_the_next_writes_are_above(node: Node) -> None:
+def test_writes_after_a_restore_get_higher_indexes(node: Node) -> None:
     """In the same batch as well: a write after a restore has a higher index than anything in it."""
     fill(node)
     node.apply(
@@ -165,7 +165,7 @@ def test_the_next_writes_are_above(node: Node) -> None:
     assert node.machine.applied_index == 16
 
 
-def test_a_deletion_before_it_in_the_batch(node: Node) -> None:
+def test_deletion_before_a_restore_leaves_no_tombstone(node: Node) -> None:
     """What was deleted in the state that is gone has no say in the index of the new one."""
     fill(node)
     node.apply(RestoreBegin(ONE), *PARTS)
@@ -173,7 +173,7 @@ def test_a_deletion_before_it_in_the_batch(node: Node) -> None:
     assert node.reader.get(b"none").index == 5
 
 
-def test_delays_of_lost_locks_end(node: Node) -> None:
+def test_restore_clears_lock_delays(node: Node) -> None:
     """The delay of a lock that was lost in the old state holds up nobody in the new one."""
     node.apply(SessionCreate(session(OLD)._replace(lock_delay_ns=TTL_NS)))
     node.apply(
@@ -192,7 +192,7 @@ def test_delays_of_lost_locks_end(node: Node) -> None:
     )
 
 
-def test_asked_twice(node: Node) -> None:
+def test_repeated_restore_commands_apply_once(node: Node) -> None:
     """Whoever lost an answer may ask again: each command has its effect once, the last one also
     when the state has gone on since.
     """
@@ -217,7 +217,9 @@ def test_asked_twice(node: Node) -> None:
         (RestoreBegin(ONE), PARTS[0], RestoreBegin(TWO), PARTS[1], RestoreCommit(TWO, 1, 0, 0)),
     ],
 )
-def test_what_does_not_belong_together(node: Node, commands: tuple[Command, ...]) -> None:
+def test_incomplete_or_mixed_up_restore_is_refused(
+    node: Node, commands: tuple[Command, ...]
+) -> None:
     """A part that is missing, another restore in between, one that was given up: the last command
     is refused and changes nothing.
     """
@@ -228,7 +230,7 @@ def test_what_does_not_belong_together(node: Node, commands: tuple[Command, ...]
     assert (after[0].rows, after[0].index, after[1]) == (before[0].rows, before[0].index, before[1])
 
 
-def test_an_overtaken_one_leaves_nothing(node: Node) -> None:
+def test_superseded_restore_leaves_no_data(node: Node) -> None:
     """The parts of a restore that another one overtook are not in the state that it makes."""
     assert (
         texts(
@@ -245,14 +247,14 @@ def test_an_overtaken_one_leaves_nothing(node: Node) -> None:
     assert node.reader.sessions().sessions == []
 
 
-def test_an_empty_archive(node: Node) -> None:
+def test_empty_archive_empties_the_state(node: Node) -> None:
     """It empties the state; indexes are at least 1."""
     fill(node)
     assert texts(node, RestoreBegin(ONE), RestoreCommit(ONE, 0, 0, 0)) == ["", ""]
     assert (node.reader.list(b"").rows, node.reader.list(b"").index) == ([], 1)
 
 
-def test_forgotten_after_an_hour(node: Node) -> None:
+def test_abandoned_restore_is_dropped_after_an_hour(node: Node) -> None:
     """Parts that nobody goes on with are forgotten by a reaping an hour later, by the leader's
     clock, and not before.
     """
@@ -271,7 +273,7 @@ def test_forgotten_after_an_hour(node: Node) -> None:
     assert texts(node, COMMIT) == [OVERTAKEN]
 
 
-def test_nodes_agree_however_the_log_is_cut(make_node: Callable[[str], Node]) -> None:
+def test_restore_gives_the_same_state_in_any_batching(make_node: Callable[[str], Node]) -> None:
     """One batch, single entries, and a node that was closed in between hold the same, at every
     index.
     """
@@ -297,7 +299,7 @@ def test_nodes_agree_however_the_log_is_cut(make_node: Callable[[str], Node]) ->
     assert whole.machine.digest() == single.machine.digest()
 
 
-def test_a_snapshot_carries_what_is_laid_aside(make_node: Callable[[str], Node]) -> None:
+def test_snapshot_includes_an_unfinished_restore(make_node: Callable[[str], Node]) -> None:
     """A node that was brought up to date between the parts goes on with the next one."""
     one, two = make_node("one"), make_node("two")
     one.apply(RestoreBegin(ONE), PARTS[0])
@@ -331,7 +333,7 @@ def test_a_restore_needs_little_memory(node: Node) -> None:
     assert len(node.reader.keys(b"").keys) == 480
 
 
-def test_statements_keep_no_values(node: Node) -> None:
+def test_cached_sql_statements_do_not_retain_values(node: Node) -> None:
     """Each length of a batch has its own statement. Together they must not keep 82 MB."""
 
     def resident_kib() -> int:

@@ -50,7 +50,7 @@ def split(data: bytes) -> list[tuple[state_bin.Record, bytes]]:
     return [(record, data[record.position : end]) for record, end in zip(listed, ends, strict=True)]
 
 
-def test_what_it_holds() -> None:
+def test_records_of_a_consul_archive_are_decoded() -> None:
     """Every record is known, and keys, sessions and the rest mean what they did in that Consul."""
     found = [record for record, _ in split(state())]
     assert Counter(record.number for record in found) == {
@@ -105,7 +105,7 @@ def test_what_it_holds() -> None:
     )
 
 
-def test_written_by_us_they_are_the_same_bytes() -> None:
+def test_records_are_encoded_exactly_as_by_consul() -> None:
     """Byte for byte what a Consul writes; so a Consul reads ours as it reads its own."""
     data = state()
     assert data.startswith(consul_records.pack_header(25))
@@ -129,7 +129,7 @@ def test_written_by_us_they_are_the_same_bytes() -> None:
     assert compared == 21
 
 
-def test_checks_of_services() -> None:
+def test_service_checks_of_a_session_survive_encoding() -> None:
     """A session's checks of services come back."""
     session = Session(
         SESSION,
@@ -159,7 +159,7 @@ def test_checks_of_services() -> None:
         (consul_records.pack_header(1) + b"\x02\x01", "the record at byte 12"),
     ],
 )
-def test_refused(data: bytes, text: str) -> None:
+def test_invalid_state_stream_is_refused(data: bytes, text: str) -> None:
     """What is no state of a Consul is named."""
     with pytest.raises(ArchiveInvalid, match=text):
         split(data)
@@ -178,7 +178,7 @@ def test_refused(data: bytes, text: str) -> None:
         (b"Session", msgpack.text(b"\xff"), "Session is bytes, not UTF-8"),
     ],
 )
-def test_refused_fields(name: bytes, value: bytes, text: str) -> None:
+def test_field_of_the_wrong_type_is_refused(name: bytes, value: bytes, text: str) -> None:
     """A field of another type is named, with its value and where it stands."""
     ((record, _),) = split(
         consul_records.pack_header(1) + b"\x02" + msgpack.mapping([(name, value)])

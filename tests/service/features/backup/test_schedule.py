@@ -137,7 +137,7 @@ def test_failures_are_counted_and_retried_after_growing_pauses(leader: Leader) -
     assert leader.schedule.report() == {"backup": expected}
 
 
-def test_the_place_can_change_while_the_node_runs(leader: Leader) -> None:
+def test_backup_destination_can_change_at_runtime(leader: Leader) -> None:
     """A new place gets a backup at once. Without a place, there are no metrics."""
     assert leader.tries_after(0)
     leader.context.settings = replace(leader.settings, backup_to="/other")
@@ -146,7 +146,7 @@ def test_the_place_can_change_while_the_node_runs(leader: Leader) -> None:
     assert (leader.tries_after(DAY), leader.schedule.numbers()) == (False, {})
 
 
-def test_the_rule_keeps_the_last_ones_and_one_of_some_days_and_weeks() -> None:
+def test_retention_keeps_recent_daily_and_weekly_backups() -> None:
     """The hours count from a Monday; the new backup is on the Tuesday three weeks later."""
     made = [Backup(TAG, hour, MONDAY + hour * HOUR, 1) for hour in range(22 * 24 + 6)]
     removed = surplus([one.name for one in made], made[-1], Keep(last=2, daily=3, weekly=3))
@@ -154,7 +154,7 @@ def test_the_rule_keeps_the_last_ones_and_one_of_some_days_and_weeks() -> None:
     assert kept == [(13, 23), (20, 23), (21, 23), (22, 4), (22, 5)]
 
 
-def test_the_rule_removes_only_earlier_backups_of_the_same_cluster() -> None:
+def test_retention_removes_only_older_backups_of_this_cluster() -> None:
     """The index says what is earlier, not the clock."""
     new, future = Backup(TAG, 9, MONDAY, 0), Backup(TAG, 5, MONDAY + 999 * DAY, 7)
     others = [future._replace(cluster="0" * 12).name, new._replace(index=10).name, "notes.txt"]
@@ -224,7 +224,7 @@ def test_a_failed_backup_changes_nothing(
     assert failure in outcome.failure
 
 
-def test_a_backup_counts_if_only_the_removal_fails(
+def test_backup_succeeds_even_if_removing_old_ones_fails(
     wanted: Job, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The failure is reported, too."""
@@ -242,7 +242,7 @@ def test_a_backup_counts_if_only_the_removal_fails(
         ("raise KeyError", 200, "ended with code 1"),
     ],
 )
-def test_a_child_that_hangs_or_dies_is_a_failure(
+def test_backup_fails_if_its_process_hangs_or_dies(
     monkeypatch: pytest.MonkeyPatch, program: str, seconds: float, failure: str
 ) -> None:
     """The agent only learns what has happened."""
@@ -286,7 +286,7 @@ def test_invalid_settings_are_refused(name: str, value: str) -> None:
         load({f"KVORUM_BACKUP_{name.upper()}": value})
 
 
-def test_s3_needs_the_extra(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_s3_without_its_optional_package_fails_the_start(monkeypatch: pytest.MonkeyPatch) -> None:
     """A node without it does not start."""
     assert load({"KVORUM_BACKUP_TO": "s3://bucket/a/"}).backup_to
     monkeypatch.setattr(rules, "find_spec", lambda _name: None)

@@ -72,7 +72,7 @@ def stored(worker: Any) -> acl_rows.Everything:
     return found
 
 
-def test_saved_and_restored(acl: Keeper) -> None:
+def test_restore_brings_back_the_saved_tokens(acl: Keeper) -> None:
     """A token that was deleted works again, one that was made since does not, rules are those of
     the archive; nothing of a record is lost.
     """
@@ -101,7 +101,7 @@ def test_saved_and_restored(acl: Keeper) -> None:
     assert stored(acl.worker).last_index == acl.worker.agent.machine.applied_index - 1
 
 
-def test_of_a_consul(acl: Keeper) -> None:
+def test_tokens_from_a_consul_archive_work(acl: Keeper) -> None:
     """Its tokens do here what they did there, the first one manages, and those of this cluster are
     gone. What has no place is counted in a header.
     """
@@ -132,7 +132,7 @@ def test_of_a_consul(acl: Keeper) -> None:
     assert acl.put("/v1/acl/policy", {"Name": "new"})[0] == 200
 
 
-def test_without_an_acl_in_it(acl: Keeper) -> None:
+def test_archive_without_an_acl_keeps_the_current_acl(acl: Keeper) -> None:
     """The keys of a cluster without an ACL do not lock everybody out of this one."""
     token = acl.token(KEY_RULES)["SecretID"]
     before = everything(acl)
@@ -142,7 +142,7 @@ def test_without_an_acl_in_it(acl: Keeper) -> None:
     assert acl.put("/v1/kv/a/1", b"v", token) == (200, "true")
 
 
-def test_a_wait_ends_when_the_token_is_gone(acl: Keeper) -> None:
+def test_restore_ends_queries_of_tokens_that_it_removes(acl: Keeper) -> None:
     """Who waits with a token that the archive lacks is told, and not what becomes of the key."""
     saved = acl.call("GET", SNAPSHOT).body
     token = acl.token(KEY_RULES)["SecretID"]
@@ -170,7 +170,7 @@ def test_hashed_secrets_are_in_no_archive(make_worker: Callable[..., Any]) -> No
     assert acl.put("/v1/kv/a/1", b"v", token) == (200, "true")
 
 
-def test_hashed_secrets_of_an_archive(make_worker: Callable[..., Any]) -> None:
+def test_restored_secrets_are_hashed_if_configured(make_worker: Callable[..., Any]) -> None:
     """With ``acl_secrets=hashed`` the tokens of an archive work, and no command holds a secret of
     them.
     """
@@ -186,7 +186,7 @@ def test_hashed_secrets_of_an_archive(make_worker: Callable[..., Any]) -> None:
     assert {token.secret for token in stored(acl.worker).tokens.values()} == {"", ANONYMOUS_SECRET}
 
 
-def test_a_secret_that_was_not_kept(acl: Keeper) -> None:
+def test_one_hashed_secret_keeps_the_acl_out_of_the_archive(acl: Keeper) -> None:
     """A token of a time when secrets were not kept keeps the whole ACL out: an archive without it
     would be another ACL.
     """
@@ -201,7 +201,7 @@ def test_a_secret_that_was_not_kept(acl: Keeper) -> None:
     assert machine.applied_index > 0
 
 
-def test_secrets_that_are_known_and_not_to_be_told(make_worker: Callable[..., Any]) -> None:
+def test_hashed_mode_also_omits_older_plain_secrets(make_worker: Callable[..., Any]) -> None:
     """With ``acl_secrets=hashed`` no archive holds a secret, those of a time when they were kept
     neither.
     """
@@ -217,7 +217,7 @@ def test_secrets_that_are_known_and_not_to_be_told(make_worker: Callable[..., An
     assert numbers(saved.body).isdisjoint(state_bin.RESTORED_ACL)
 
 
-def test_only_for_management(acl: Keeper) -> None:
+def test_save_and_restore_need_a_management_token(acl: Keeper) -> None:
     """Whoever may not manage the ACL neither saves nor restores, whatever else is allowed."""
     most = "".join(
         f'{resource}_prefix "" {{ policy = "write" }}\n'
@@ -229,7 +229,7 @@ def test_only_for_management(acl: Keeper) -> None:
         assert acl.put(SNAPSHOT, saved, secret) == (403, "Permission denied")
 
 
-def test_the_archive_of_a_worker_without_an_acl(worker: Any) -> None:
+def test_archive_without_an_acl_reports_no_omission(worker: Any) -> None:
     """Where there never was an ACL there is nothing to leave out; a restored one lies there until
     the ACL is switched on.
     """
@@ -322,7 +322,9 @@ def role(id_: str = ID, name: str = "r", nodes: tuple[str, ...] = ()) -> bytes:
         ),
     ],
 )
-def test_refused(acl: Keeper, packed: list[bytes], text: str) -> None:
+def test_invalid_acl_record_refuses_the_restore(
+    acl: Keeper, packed: list[bytes], text: str
+) -> None:
     """The answer names the record and what is wrong with it; nothing was proposed, so nothing was
     changed.
     """
@@ -337,7 +339,7 @@ def test_refused(acl: Keeper, packed: list[bytes], text: str) -> None:
     assert (stored(acl.worker), acl.worker.agent.machine.applied_index) == (before, index)
 
 
-def test_ids_of_different_kinds_do_not_meet(acl: Keeper) -> None:
+def test_token_policy_and_role_may_share_an_id(acl: Keeper) -> None:
     """A token, a policy and a role with one id, and policies and roles with one name, are all
     there.
     """

@@ -38,7 +38,7 @@ def state(worker: Any) -> tuple[Any, Any]:
     return worker.reader.list(b"").rows, worker.reader.sessions().sessions
 
 
-def test_saved_and_restored(worker: Any) -> None:
+def test_restore_brings_back_the_saved_keys(worker: Any) -> None:
     """The answer's headers are Consul's; a restore brings back what was changed since, with every
     index, lock and flag.
     """
@@ -66,7 +66,7 @@ def test_saved_and_restored(worker: Any) -> None:
     assert worker.reader.list(b"gone").index == index
 
 
-def test_of_a_consul(worker: Any) -> None:
+def test_archive_of_a_real_consul_is_restored(worker: Any) -> None:
     """The archive of a real Consul: keys with flags, the lock with its session, a deletion; what
     has no place here is counted in a header.
     """
@@ -99,7 +99,7 @@ def test_of_a_consul(worker: Any) -> None:
 
 
 @pytest.mark.parametrize("uri", ["/v1/kv/a", "/v1/kv/none", "/v1/kv/?recurse", "/v1/session/list"])
-def test_who_waits_is_answered(worker: Any, uri: str) -> None:
+def test_restore_wakes_blocking_queries(worker: Any, uri: str) -> None:
     """Also when the index of the result goes back: a client that waits for a higher one would
     otherwise wait for ever.
     """
@@ -121,7 +121,7 @@ def test_who_waits_is_answered(worker: Any, uri: str) -> None:
     assert int(job.get(timeout=10).headers["X-Consul-Index"]) <= index
 
 
-def test_large(worker: Any) -> None:
+def test_large_archive_is_restored_in_parts(worker: Any) -> None:
     """More than one part: many keys, and values that fill a part each."""
     rows = [
         Row(b"k%05d" % number, b"v" * (number % 50), number, 0, None, 1, 2)
@@ -186,7 +186,7 @@ SESSION = Session(
         ),
     ],
 )
-def test_refused(worker: Any, body: bytes, text: str) -> None:
+def test_invalid_archive_changes_nothing(worker: Any, body: bytes, text: str) -> None:
     """The answer names what is wrong; nothing was proposed, so nothing was changed."""
     worker.put("mine")
     before, index = state(worker), worker.agent.machine.applied_index
@@ -200,7 +200,7 @@ def test_refused(worker: Any, body: bytes, text: str) -> None:
     assert (state(worker), worker.agent.machine.applied_index) == (before, index)
 
 
-def test_wrong_digest(worker: Any) -> None:
+def test_archive_with_a_wrong_digest_is_refused(worker: Any) -> None:
     """A state that is not the one that was saved is told by its digest."""
     files = {
         META: b'{"Version":1,"ID":"","Index":1,"Term":1}',
@@ -229,14 +229,16 @@ def test_wrong_digest(worker: Any) -> None:
 
 
 @pytest.mark.parametrize("method", ["GET", "PUT"])
-def test_another_datacenter(worker: Any, method: str) -> None:
+def test_another_datacenter_is_refused(worker: Any, method: str) -> None:
     """As everywhere."""
     reply = worker.call(method, SNAPSHOT + "?dc=nope", b"")
     assert (reply.status, reply.body) == (500, b"No path to datacenter")
 
 
 @pytest.mark.parametrize("kind", [RestorePart, RestoreCommit])
-def test_a_lost_answer_is_asked_for_again(worker: Any, kind: type[Command]) -> None:
+def test_restore_resends_a_command_whose_response_was_lost(
+    worker: Any, kind: type[Command]
+) -> None:
     """The connection to the agent breaks after a command was carried out: it is proposed again, and
     has its effect once.
     """
@@ -260,7 +262,7 @@ def test_a_lost_answer_is_asked_for_again(worker: Any, kind: type[Command]) -> N
 @pytest.mark.parametrize(
     ("kind", "outcome"), [(RestorePart, "rejected"), (RestoreCommit, "unknown")]
 )
-def test_no_answer_at_all(
+def test_unanswered_restore_is_unknown_only_at_its_last_command(
     worker: Any, monkeypatch: pytest.MonkeyPatch, kind: type[Command], outcome: str
 ) -> None:
     """Before the last command nothing can have happened; of the last one nobody knows, and that is
@@ -277,7 +279,7 @@ def test_no_answer_at_all(
     assert (reply.status, reply.headers["X-Kvorum-Outcome"]) == (500, outcome)
 
 
-def test_without_a_leader(worker: Any) -> None:
+def test_only_a_stale_save_works_without_a_leader(worker: Any) -> None:
     """A restore is refused, and so is a save that wants to be fresh; a stale one is sent."""
     saved = worker.call("GET", SNAPSHOT).body
     worker.agent.failing = "no-leader"
@@ -287,7 +289,7 @@ def test_without_a_leader(worker: Any) -> None:
     assert worker.call("GET", SNAPSHOT + "?stale").status == 200
 
 
-def test_others_have_their_turn(worker: Any) -> None:
+def test_large_restore_does_not_block_other_requests(worker: Any) -> None:
     """While a large archive is looked through, other requests of the worker are answered."""
     body = archive(
         *(
@@ -305,7 +307,7 @@ def test_others_have_their_turn(worker: Any) -> None:
     assert turns > 100
 
 
-def test_others_have_their_turn_while_zeros_are_unpacked(worker: Any) -> None:
+def test_unpacking_zeros_does_not_block_other_requests(worker: Any) -> None:
     """An archive of a few kilobytes that unpacks to many megabytes holds up nobody, whatever is
     wrong with it.
     """
@@ -321,7 +323,9 @@ def test_others_have_their_turn_while_zeros_are_unpacked(worker: Any) -> None:
     assert turns > 100
 
 
-def test_without_room_on_the_disk(worker: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_restore_is_refused_without_disk_space(
+    worker: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """An archive for which the disk has no room is refused before it is unpacked, and nothing is
     proposed.
     """
@@ -334,7 +338,7 @@ def test_without_room_on_the_disk(worker: Any, monkeypatch: pytest.MonkeyPatch) 
     assert commands == []
 
 
-def test_numbers_of_64_bits(worker: Any) -> None:
+def test_autopilot_numbers_of_64_bits_survive_a_restore(worker: Any) -> None:
     """The autopilot's numbers may be as large as in Go, and an archive with them can be
     restored.
     """
@@ -406,7 +410,7 @@ def test_sessions_of_other_nodes_end(worker: Any) -> None:
     assert {timer.name for timer in worker.agent.machine.timers()} == {b"1", b"2"}
 
 
-def test_idempotency_keys_survive_the_jump(worker: Any) -> None:
+def test_idempotency_keys_survive_an_index_jump(worker: Any) -> None:
     """Skipped indexes do not count towards the age of an idempotency key, or change responses."""
     worker.agent.tell(level=2)
     first = worker.call("PUT", "/v1/kv/a", b"1", Idempotency_Key="k")
@@ -418,7 +422,7 @@ def test_idempotency_keys_survive_the_jump(worker: Any) -> None:
     assert worker.call("PUT", "/v1/kv/a", b"2", Idempotency_Key="k").body == refused.body
 
 
-def test_the_highest_index(worker: Any) -> None:
+def test_archive_above_the_index_limit_is_refused(worker: Any) -> None:
     """An archive above the limit is refused, unless the cluster has reached its index."""
     worker.agent.tell(level=2)
     reply = worker.call("PUT", SNAPSHOT, archive(index=2**62 + 1))
@@ -430,7 +434,7 @@ def test_the_highest_index(worker: Any) -> None:
     assert worker.call("PUT", "/v1/kv/a", b"2", If_Match=f'"{index}"').body == b"true"
 
 
-def test_a_jump_needs_level_2(worker: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_index_jump_needs_feature_level_2(worker: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """While a member may not support the jump, the restore sends no command."""
     monkeypatch.setattr(restore, "LEVEL_SECONDS_MAX", 0)
     assert worker.call("PUT", SNAPSHOT, archive(index=280)).status == 501

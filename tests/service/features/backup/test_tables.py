@@ -149,7 +149,7 @@ def test_a_backup_with_values_above_the_present_limits_is_restored(worker: Any) 
     assert cluster.sql(query) == [(old, new)]
 
 
-def test_formats(worker: Any) -> None:
+def test_only_kvorums_format_includes_feature_tables(worker: Any) -> None:
     """Only a request for kvorum's format gets tables, and only when all nodes know them."""
 
     def saved(uri: str) -> tuple[int, bool]:
@@ -168,7 +168,7 @@ def test_formats(worker: Any) -> None:
         assert reply[::2] == (400, b"format is 'zip'; allowed: kvorum, consul")
 
 
-def test_the_history_is_replaced(cluster: Cluster) -> None:
+def test_restore_replaces_the_history(cluster: Cluster) -> None:
     """Purged values, rules and limits return. No index of the replaced history gets an answer."""
     first, second = cluster.put("a", "1"), cluster.put("a", "2")
     saved_at = cluster.apply(SetRetention(days=7, rules={b"secret/": False}))
@@ -203,7 +203,7 @@ def test_a_large_value_is_alone_in_its_command(cluster: Cluster) -> None:
     assert max(len(entry) for _, _, entry in cluster.log) < 501_000
 
 
-def test_times_between_saving_and_restoring(cluster: Cluster) -> None:
+def test_time_between_save_and_restore_does_not_read_the_archive(cluster: Cluster) -> None:
     """The keys at such a time were not those of the archive."""
     cluster.apply(commands.KvPut(b"a", b"1"), 1_000)
     cluster.restore(repacked(cluster.save(), lambda _: None, saved_ms=5_000))
@@ -211,7 +211,7 @@ def test_times_between_saving_and_restoring(cluster: Cluster) -> None:
     assert [cluster.at("a", f"{one:%FT%TZ}") for one in times] == [b"1", b"1", 410, b"1"]
 
 
-def test_into_a_fresh_cluster(cluster: Cluster, other: Cluster) -> None:
+def test_tables_are_restored_into_a_fresh_cluster(cluster: Cluster, other: Cluster) -> None:
     """The indexes jump, deadlines work, and keys that end with their sessions stay in the past."""
     indexes = [cluster.put("a", str(number)) for number in range(20)]
     for key, stamp_ms in ((b"due", 1_000), (b"later", 0), (b"lock", 0)):
@@ -231,7 +231,9 @@ def test_into_a_fresh_cluster(cluster: Cluster, other: Cluster) -> None:
 
 
 @pytest.mark.parametrize("ignored", [False, True])
-def test_without_history(cluster: Cluster, other: Cluster, ignored: bool) -> None:
+def test_archive_without_history_keeps_earlier_changes(
+    cluster: Cluster, other: Cluster, ignored: bool
+) -> None:
     """Earlier changes keep their values, because the restore is a revision of each changed key."""
     for key in ("same", "changed", "created", "secret/changed", "new"):
         other.put(key, "archived")
@@ -287,7 +289,7 @@ def _random_command(dice: Random, index: int) -> Any:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_random_histories(
+def test_any_random_history_can_be_restored(
     cluster: Cluster, make_node: Callable[[str], Any], monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
     """Each history that the cluster makes can be restored. A past read is right or refused, and a

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from tests.support.state_node import Node
 
 
-def test_servers(node: Node) -> None:
+def test_server_record_moves_only_the_indexes_that_changed(node: Node) -> None:
     """A record moves the indexes of what differs and of nothing else; the same record again changes
     nothing.
     """
@@ -47,7 +47,7 @@ def test_servers(node: Node) -> None:
     assert found == ([Server("i1", "n1", "b:1", False, True, 1, 5, 1)], 5, 5)
 
 
-def test_autopilot(node: Node) -> None:
+def test_autopilot_config_is_replaced_if_its_condition_holds(node: Node) -> None:
     """The record is replaced whole; a condition that does not hold changes nothing."""
     assert node.reader.tables(catalog_rows.read_autopilot)[0] is None
     new = AutopilotConfiguration(cleanup_dead_servers=True, max_trailing_logs=2**64 - 1)

@@ -129,7 +129,7 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
     made.machine.close()
 
 
-def test_records_what_changes(cluster: Cluster) -> None:
+def test_autopilot_records_members_only_when_they_change(cluster: Cluster) -> None:
     """The first pass records the members and the default configuration; the next ones write nothing
     until something is different.
     """
@@ -152,7 +152,7 @@ def test_records_what_changes(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("error", [NotLeader(), RuntimeError("nobody thought of this")])
-def test_a_pass_that_fails_is_not_the_last(
+def test_autopilot_continues_after_a_failed_pass(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, error: Exception
 ) -> None:
     """Whatever goes wrong, the next pass comes; a node that does not lead does nothing."""
@@ -180,7 +180,7 @@ def test_a_pass_that_fails_is_not_the_last(
     assert (cluster.alive(), passes) == ({"n1": True, "n2": True, "n3": True}, [])
 
 
-def test_new_leader_does_not_raise_the_dead(cluster: Cluster) -> None:
+def test_new_leader_keeps_a_failed_member_marked_as_failed(cluster: Cluster) -> None:
     """A follower that a new leader has not heard of yet stays what it was: its silence is counted
     from the election on.
     """
@@ -218,7 +218,7 @@ def test_dead_server_is_removed(cluster: Cluster) -> None:
     assert cluster.changes == [Remove("i3")]  # one of two is no minority
 
 
-def test_a_minimum_is_kept(cluster: Cluster) -> None:
+def test_cleanup_keeps_min_quorum_voters(cluster: Cluster) -> None:
     """No fewer voters than MinQuorum are left."""
     cluster.configure(cleanup_dead_servers=True, min_quorum=3)
     cluster.silent_ms["i3"] = DEAD_MS
@@ -226,7 +226,7 @@ def test_a_minimum_is_kept(cluster: Cluster) -> None:
     assert cluster.changes == []
 
 
-def test_removable_never_costs_the_quorum() -> None:
+def test_cleanup_never_removes_a_quorum() -> None:
     """Whatever the numbers: only a minority, so that those who live are a quorum before and
     after.
     """
@@ -247,7 +247,7 @@ def test_removable_never_costs_the_quorum() -> None:
     )
 
 
-def test_health(cluster: Cluster) -> None:
+def test_slow_or_lagging_server_is_unhealthy(cluster: Cluster) -> None:
     """A server that is slow or behind is not healthy; one that has failed has no last contact.
     Since when is kept until it changes.
     """

@@ -96,7 +96,7 @@ def record(worker: Any, *servers: ServerRecord) -> None:
         ("health/state/bogus", "[]"),
     ],
 )
-def test_documents(worker: Any, path: str, body: str) -> None:
+def test_catalog_responses_equal_consuls(worker: Any, path: str, body: str) -> None:
     """Each document is Consul's byte for byte, with the headers of a read."""
     record(worker, ONE)
     reply = worker.call("GET", f"/v1/{path}")
@@ -118,7 +118,7 @@ def test_documents(worker: Any, path: str, body: str) -> None:
     )
 
 
-def test_coordinates(worker: Any) -> None:
+def test_all_nodes_have_the_same_coordinates(worker: Any) -> None:
     """All nodes are at one place; a node that is not there is an empty 404."""
     record(worker, ONE)
     for path in ("nodes", "node/n1"):
@@ -148,7 +148,7 @@ def test_coordinates(worker: Any) -> None:
         ("health/state/", b"Missing check state"),
     ],
 )
-def test_missing_names(worker: Any, path: str, body: bytes) -> None:
+def test_path_without_a_name_is_refused(worker: Any, path: str, body: bytes) -> None:
     """A path without its name says which; without its slash it is redirected; writing is not
     allowed.
     """
@@ -163,7 +163,7 @@ def test_missing_names(worker: Any, path: str, body: bytes) -> None:
     )
 
 
-def test_refused_parameters(worker: Any) -> None:
+def test_unsupported_parameters_are_refused(worker: Any) -> None:
     """Another datacenter, and what would have to be left out of the answer by an expression, are
     refused with the headers of no index.
     """
@@ -181,7 +181,7 @@ def test_refused_parameters(worker: Any) -> None:
     ) == (500, True)
 
 
-def test_failed_server(worker: Any) -> None:
+def test_failed_server_stays_listed_as_critical(worker: Any) -> None:
     """A server that is not heard of is critical; it stays in the catalog and is left out of what
     passes.
     """
@@ -211,7 +211,7 @@ def test_failed_server(worker: Any) -> None:
     ) == ("db.example", "1", False)
 
 
-def test_blocking(worker: Any) -> None:
+def test_catalog_query_wakes_only_for_its_own_changes(worker: Any) -> None:
     """A watch of nodes or checks wakes when these change, and for nothing else."""
     record(worker, ONE)
     nodes = gevent.spawn(worker.call, "GET", "/v1/catalog/nodes?index=4&wait=30s")
@@ -227,7 +227,7 @@ def test_blocking(worker: Any) -> None:
     assert [one["Node"] for one in json.loads(nodes.get(timeout=10).body)] == ["n2"]
 
 
-def test_members(worker: Any) -> None:
+def test_members_are_listed_even_before_they_are_recorded(worker: Any) -> None:
     """Before anything was recorded the configuration tells who they are; they are told without a
     leader, too.
     """
@@ -255,7 +255,7 @@ def test_members(worker: Any) -> None:
     assert worker.call("GET", "/v1/agent/members?segment=x")[::2] == (500, text)
 
 
-def test_nothing_is_registered(worker: Any) -> None:
+def test_registering_services_or_checks_is_refused(worker: Any) -> None:
     """A node has no services and no checks of its own; registering any is refused and says so."""
     assert (
         worker.call("GET", "/v1/agent/services").body

@@ -23,7 +23,7 @@ def asked(worker: Any) -> membership.Operation:
 
 
 @pytest.mark.parametrize("query", [f"id={ID}", "address=127.0.0.1:8300"])
-def test_remove_peer(worker: Any, query: str) -> None:
+def test_peer_is_removed_by_id_or_address(worker: Any, query: str) -> None:
     """A member is named by its id or its address, and removed for good."""
     reply = worker.call("DELETE", f"{PEER}?{query}")
     assert reply == (200, {"Content-Length": "0"}, b"")
@@ -49,7 +49,7 @@ def test_remove_peer(worker: Any, query: str) -> None:
         ("?id=a&dc=nope", 500, "No path to datacenter"),
     ],
 )
-def test_remove_nobody(worker: Any, query: str, status: int, body: str) -> None:
+def test_unknown_peer_is_not_removed(worker: Any, query: str, status: int, body: str) -> None:
     """Whoever is not named exactly stays."""
     reply = worker.call("DELETE", PEER + query)
     assert (reply.status, reply.body.decode(), reply.headers["X-Kvorum-Outcome"]) == (
@@ -74,7 +74,9 @@ def test_remove_nobody(worker: Any, query: str, status: int, body: str) -> None:
         ),
     ],
 )
-def test_removal_that_fails(worker: Any, kind: str, outcome: str, text: str) -> None:
+def test_failed_removal_reports_reason_and_outcome(
+    worker: Any, kind: str, outcome: str, text: str
+) -> None:
     """What the leader says is passed on, with the outcome."""
     status, told = membership.problem(kind, "because", outcome)
     worker.agent.members = (status, msgspec.json.encode(told))
@@ -86,7 +88,7 @@ def test_removal_that_fails(worker: Any, kind: str, outcome: str, text: str) -> 
     )
 
 
-def test_configuration(worker: Any) -> None:
+def test_put_replaces_the_whole_autopilot_configuration(worker: Any) -> None:
     """The record is replaced whole: what is left out is zero. The condition is about its
     ModifyIndex.
     """
@@ -161,7 +163,9 @@ def test_configuration(worker: Any) -> None:
         ),
     ],
 )
-def test_bad_configurations(worker: Any, query: str, body: bytes, text: bytes) -> None:
+def test_invalid_configuration_changes_nothing(
+    worker: Any, query: str, body: bytes, text: bytes
+) -> None:
     """What can't be read is refused with Go's text and changes nothing."""
     before = worker.call("GET", CONFIGURATION).body
     assert worker.call("PUT", CONFIGURATION + query, body)[::2] == (400, text)
@@ -184,7 +188,7 @@ SERVER = {
 }
 
 
-def test_health(worker: Any) -> None:
+def test_health_is_429_if_a_server_is_unhealthy(worker: Any) -> None:
     """The leader's view in Consul's form; 429 when a server is not well."""
     worker.agent.members = (
         200,

@@ -7,7 +7,7 @@ from service.features.clients.model import Store
 from tests.support.reporting import Agents, run
 
 
-def test_a_silent_process_is_lost_for_an_hour(agents: Agents) -> None:
+def test_silent_process_is_listed_as_lost_for_an_hour(agents: Agents) -> None:
     """It keeps its last index. A process that has said goodbye is not listed."""
     index = agents.put("app/a")
     agents.report("crashed", node=1, Index=index)
@@ -36,7 +36,7 @@ def test_the_newest_report_wins(agents: Agents) -> None:
     assert (one["State"], one["Processes"]) == ("current", 1)
 
 
-def test_a_process_that_has_moved_leaves_nothing_behind(agents: Agents) -> None:
+def test_process_that_changes_nodes_leaves_no_old_report(agents: Agents) -> None:
     """The first node may have received the same report, whose response was lost."""
     agents.report("a", 1)
     for sequence in range(1, 6):
@@ -48,7 +48,7 @@ def test_a_process_that_has_moved_leaves_nothing_behind(agents: Agents) -> None:
 
 
 @pytest.mark.parametrize("condition", ["up", "paused", "cut off"])
-def test_a_goodbye_outlives_the_node_that_received_it(agents: Agents, condition: str) -> None:
+def test_sign_off_survives_the_node_that_received_it(agents: Agents, condition: str) -> None:
     """The node with the earlier reports may miss the goodbye, and may get a late report."""
     agents.report("a")
     agents.nodes[0].condition = condition
@@ -64,7 +64,7 @@ def test_a_goodbye_outlives_the_node_that_received_it(agents: Agents, condition:
 
 
 @pytest.mark.parametrize("condition", ["paused", "cut off"])
-def test_an_outage_is_not_the_silence_of_a_process(agents: Agents, condition: str) -> None:
+def test_cluster_outage_does_not_mark_processes_as_lost(agents: Agents, condition: str) -> None:
     """But a lost process stays lost, and one that has crashed in the meantime becomes lost."""
     agents.report("lost")
     agents.wait(30)

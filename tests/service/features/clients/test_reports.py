@@ -88,7 +88,9 @@ def test_a_process_is_compared_with_its_own_prefixes(agents: Agents) -> None:
         ("prefix=none", ""),
     ],
 )
-def test_a_list_has_the_processes_that_share_a_key(agents: Agents, query: str, names: str) -> None:
+def test_list_shows_processes_whose_prefixes_overlap(
+    agents: Agents, query: str, names: str
+) -> None:
     """The prefix of the request can be shorter or longer than that of the process."""
     for name, prefix in zip("abc", ("app/", "app/db/", "app0"), strict=True):
         agents.report(name, Prefixes=[prefix])
@@ -170,7 +172,9 @@ def flood(agents: Agents, accessor: str, address: str, count: int) -> int:
     return sum(run(agents.at.store(Store(list(entries)))))
 
 
-def test_a_greedy_client_leaves_room(agents: Agents, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_one_client_cannot_evict_the_reports_of_others(
+    agents: Agents, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """It pushes out no report, also not from many addresses, and its lost processes make room."""
     monkeypatch.setattr(table, "BYTES_MAX", 100_000)
     agents.at.restart()
@@ -188,7 +192,7 @@ def test_a_greedy_client_leaves_room(agents: Agents, monkeypatch: pytest.MonkeyP
     assert flood(agents, "greedy", "10.0.0.2", 500) > 60
 
 
-def test_small_steps_take_no_more_room(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_report_cannot_grow_once_its_quota_is_full(monkeypatch: pytest.MonkeyPatch) -> None:
     """In a full account, numbers may grow. A text may not, even if a number shrinks."""
     monkeypatch.setattr(table, "BYTES_MAX", 1_400)
     entries = table.Table(lambda: 0.0)

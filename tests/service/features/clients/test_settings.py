@@ -22,7 +22,7 @@ def read(agents: Agents, query: str) -> tuple[int, list[tuple[str, bytes]]]:
 
 
 @pytest.mark.parametrize("seed", [27])
-def test_every_moment_agrees_with_a_model(agents: Agents, seed: int) -> None:
+def test_reads_at_every_revision_agree_with_a_model(agents: Agents, seed: int) -> None:
     """Each moment has its keys once and sorted, and the last change of these keys as revision."""
     dice, query = random.Random(seed), "prefix=b/&prefix=a/&prefix=a/x"
     keys: dict[str, bytes] = {}

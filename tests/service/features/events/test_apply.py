@@ -21,7 +21,7 @@ def id_of(number: int) -> str:
     return f"00000000-0000-0000-0000-{number:012}"
 
 
-def test_events_share_a_batch_with_keys(node: Node) -> None:
+def test_event_in_a_batch_leaves_key_indexes_unchanged(node: Node) -> None:
     """An event inside a batch comes in its order, moves no index of the keys, and is told to those
     who wait.
     """

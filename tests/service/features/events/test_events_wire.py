@@ -34,7 +34,7 @@ def names(worker: Any, query: str = "") -> list[str]:
     return [event["Name"] for event in json.loads(worker.call("GET", LIST + query).body)]
 
 
-def test_fire(worker: Any) -> None:
+def test_firing_returns_the_event(worker: Any) -> None:
     """The answer is the event, its LTime not known yet, without headers of an index."""
     reply = worker.call("PUT", "/v1/event/fire/deploy", b"hello")
     told = json.loads(reply.body)
@@ -51,7 +51,7 @@ def test_fire(worker: Any) -> None:
     assert names(worker) == ["deploy", "a/b", "empty"]
 
 
-def test_list(worker: Any) -> None:
+def test_events_are_listed_in_firing_order(worker: Any) -> None:
     """Events stand in the order of their firing, LTimes grow from 2; the index is that of the
     newest shown, made of its id.
     """
@@ -73,7 +73,7 @@ def test_list(worker: Any) -> None:
     assert names(worker, "?stale&consistent&dc=nope&ns=x&node=other") == ["a", "b"]
 
 
-def test_index_of_an_event() -> None:
+def test_event_index_is_derived_from_its_id_as_in_consul() -> None:
     """The index is what Consul's clients compute from an id (the pairs were recorded from a real
     one).
     """
@@ -81,7 +81,7 @@ def test_index_of_an_event() -> None:
     assert index_of("eddb9862-86c0-1ff5-a93a-dac21e022f37") == 4963321521864061122
 
 
-def test_list_without_a_leader(worker: Any) -> None:
+def test_events_are_listed_without_a_leader(worker: Any) -> None:
     """The list is the node's own, so it needs nobody else."""
     fire(worker, "a")
     worker.agent.failing = "no-leader"
@@ -90,7 +90,7 @@ def test_list_without_a_leader(worker: Any) -> None:
     assert (reply.status, reply.body) == (500, b"No cluster leader")
 
 
-def test_filters(worker: Any) -> None:
+def test_event_for_other_nodes_is_accepted_but_not_listed(worker: Any) -> None:
     """An event for other nodes, or for the nodes of a service, is answered like any other and not
     listed here.
     """
@@ -163,14 +163,14 @@ def test_filters(worker: Any) -> None:
         ("n?dc=nope", 500, b"No path to datacenter"),
     ],
 )
-def test_refusals(worker: Any, uri: str, status: int, body: bytes) -> None:
+def test_invalid_event_gets_consuls_error(worker: Any, uri: str, status: int, body: bytes) -> None:
     """What can't be is refused with Consul's text, and nothing is fired."""
     reply = worker.call("PUT", f"/v1/event/fire/{uri}", b"x")
     assert (reply.status, reply.headers["Content-Type"], reply.body) == (status, TEXT, body)
     assert names(worker) == []
 
 
-def test_filters_are_those_of_re2(worker: Any) -> None:
+def test_filters_use_re2_syntax(worker: Any) -> None:
     """Whatever Consul takes is taken, whatever it would cost another engine."""
     for number, expression in enumerate(
         [r"^(n+)+1$", "[[:alpha:]]1", r"\pL", r"\Qn1\E", "(?i)^N1$", r"(?:.*)*\z"]
@@ -179,13 +179,13 @@ def test_filters_are_those_of_re2(worker: Any) -> None:
     assert names(worker) == [f"e{number}" for number in range(6)]
 
 
-def test_a_filter_that_only_older_versions_took(worker: Any) -> None:
+def test_event_with_a_legacy_filter_is_still_listed(worker: Any) -> None:
     """Such an event is listed still, by all nodes."""
     worker.agent.apply(_entry(FireEvent(str(uuid.uuid4()), b"old", b"", r"n7\Z")))
     assert names(worker) == ["old"]
 
 
-def test_too_long(worker: Any) -> None:
+def test_oversized_event_is_refused(worker: Any) -> None:
     """The name counts twice; what a Consul takes is taken (the longest payloads were found out with
     a real one).
     """
@@ -204,7 +204,7 @@ def test_a_long_filter_is_not_compiled(worker: Any, name: str) -> None:
     assert compile_filter.cache_info() == before
 
 
-def test_methods(worker: Any) -> None:
+def test_each_event_route_allows_one_method(worker: Any) -> None:
     """One method each; without its slash the path is redirected."""
     reply = worker.call("GET", "/v1/event/fire/n")
     assert (reply.status, reply.headers["Allow"], reply.body) == (
@@ -218,7 +218,7 @@ def test_methods(worker: Any) -> None:
     assert worker.call("GET", f"{LIST}?index=abc")[::2] == (400, b"Invalid index")
 
 
-def test_blocking(worker: Any) -> None:
+def test_query_waits_for_a_newer_event_of_its_name(worker: Any) -> None:
     """A list waits for another newest event of its name, whatever the numbers, and for nothing
     else.
     """
@@ -237,7 +237,7 @@ def test_blocking(worker: Any) -> None:
     worker.until(lambda: worker.blocking.waiting == 0)
 
 
-def test_waiting_for_the_first(worker: Any) -> None:
+def test_query_on_an_empty_list_waits_for_the_first_event(worker: Any) -> None:
     """A list that is empty has the index 1, and waits for the first event; it gives up in time."""
     assert worker.index(f"{LIST}?name=a&index=1&wait=10ms") == 1
     waiting = gevent.spawn(worker.call, "GET", f"{LIST}?name=a&index=1&wait=30s")
@@ -246,7 +246,7 @@ def test_waiting_for_the_first(worker: Any) -> None:
     assert json.loads(waiting.get(timeout=10).body)[0]["Name"] == "a"
 
 
-def test_bounded(worker: Any) -> None:
+def test_only_the_newest_256_events_are_kept(worker: Any) -> None:
     """The newest 256 are kept, on every node the same ones."""
     for number in range(KEPT + 2):
         worker.agent.apply(

@@ -6,7 +6,7 @@ from service.features.events.filters import FilterRefused, compile_filter
 
 
 @pytest.mark.timeout(20, func_only=True)
-def test_matching_does_not_go_back() -> None:
+def test_matching_does_not_backtrack() -> None:
     """An engine that tries one way after another has 4^45 ways here; this one reads the
     text once.
     """

@@ -63,7 +63,9 @@ def machine(directory: Path) -> Iterator[KvMachine]:
         yield made
 
 
-def test_a_rewrite_keeps_the_state_and_nothing_else(machine: KvMachine, directory: Path) -> None:
+def test_file_rewrite_keeps_the_state_and_drops_erased_data(
+    machine: KvMachine, directory: Path
+) -> None:
     """Writes during the rewrite are included, readers follow, and the checksums are valid."""
     assert traces(directory)
     with closing(Reader(directory)) as reader:
@@ -86,7 +88,9 @@ def test_a_rewrite_keeps_the_state_and_nothing_else(machine: KvMachine, director
 
 
 @pytest.mark.parametrize("steps", [1, 2, 3])
-def test_a_crash_during_a_rewrite(machine: KvMachine, directory: Path, steps: int) -> None:
+def test_node_starts_after_a_crash_at_any_rewrite_step(
+    machine: KvMachine, directory: Path, steps: int
+) -> None:
     """After each step, a node can start with the files, and removes the temporary ones."""
     digest, crashed = machine.digest(), directory.with_name("crashed")
     with closing(Rewrite(machine, directory)) as rewrite:
@@ -99,7 +103,7 @@ def test_a_crash_during_a_rewrite(machine: KvMachine, directory: Path, steps: in
         assert not files.rewrite_path(crashed).exists()
 
 
-def test_a_snapshot_ends_a_rewrite(machine: KvMachine, directory: Path) -> None:
+def test_installed_snapshot_cancels_a_file_rewrite(machine: KvMachine, directory: Path) -> None:
     """The copy of an earlier state never replaces an installed snapshot."""
     with closing(Rewrite(machine, directory)) as rewrite:
         rewrite.prepare()
@@ -112,7 +116,7 @@ def test_a_snapshot_ends_a_rewrite(machine: KvMachine, directory: Path) -> None:
     assert (machine.followed, files.generations(directory)) == (None, [2])
 
 
-def test_damage_gets_no_new_checksums(machine: KvMachine, directory: Path) -> None:
+def test_damaged_file_is_not_rewritten(machine: KvMachine, directory: Path) -> None:
     """A damaged file is not copied."""
     machine.checkpoint()
     path = files.state_path(directory, 1)
@@ -121,7 +125,7 @@ def test_damage_gets_no_new_checksums(machine: KvMachine, directory: Path) -> No
         rewrite.prepare()
 
 
-def test_what_makes_a_purge_unfinished(directory: Path) -> None:
+def test_erasing_restarts_after_a_new_purge_or_snapshot(directory: Path) -> None:
     """A node begins again after a later purge, and after any snapshot from another node."""
     store = SimpleNamespace(generation=2)
     state = {rows.read_last_purge: 0}
@@ -175,7 +179,7 @@ def test_a_purge_ends_an_unfinished_restore(machine: KvMachine, directory: Path)
         assert traces(files.rewrite_path(directory)) == []
 
 
-def test_idempotency_keys_stay_used(worker: Worker) -> None:
+def test_purge_does_not_free_idempotency_keys(worker: Worker) -> None:
     """Only a stored result with an old value of a purged key goes, and no replay is applied."""
     worker.raise_level()
 

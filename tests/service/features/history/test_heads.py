@@ -37,7 +37,7 @@ def test_pages_are_complete_and_filtered(acl: Any, monkeypatch: pytest.MonkeyPat
     assert len(pages(acl, "/v1/heads?q=nothing", None)) > len(KEYS) // 10
 
 
-def test_which_values_are_kept(acl: Any) -> None:
+def test_retention_rules_of_hidden_keys_are_not_revealed(acl: Any) -> None:
     """A rule for keys that the token may not read has no effect on the response."""
     acl.worker.raise_level()
     assert acl.put("/v1/retention", {"Values": [{"Prefix": "vault/", "Keep": False}]})[0] == 200

@@ -149,7 +149,9 @@ def cluster(tmp_path: Path, redis: RedisServer) -> Iterator[Cluster]:
         made.kill_all()
 
 
-def test_purged_values_are_nowhere(cluster: Cluster, redis: RedisServer) -> None:
+def test_purged_values_vanish_from_the_files_of_all_nodes(
+    cluster: Cluster, redis: RedisServer
+) -> None:
     """One node is down during the first purge, and gets a snapshot with the secrets of the second
     one. The history has never kept those. Another node is killed before it has finished.
     """

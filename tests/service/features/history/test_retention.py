@@ -73,7 +73,7 @@ def node(make_node: Callable[[str], Node]) -> Node:
 
 
 @pytest.mark.parametrize("size", [100, 500])
-def test_a_busy_key_costs_a_quiet_one_nothing(node: Node, size: int) -> None:
+def test_trimming_a_busy_key_spares_a_quiet_keys_history(node: Node, size: int) -> None:
     """Only as much is removed as necessary, and the busy key keeps its newest revisions."""
     apply(node, SetRetention(bytes_max=100_000), *(KvPut(b"quiet", b"%d" % n) for n in range(10)))
     for _ in range(5):
@@ -105,7 +105,9 @@ def test_a_wrong_clock_removes_nothing(node: Node) -> None:
     assert query(node, "SELECT old FROM revisions") == [(None,), (b"1",)]
 
 
-def test_one_entry_removes_a_bounded_part(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_each_trim_command_removes_a_bounded_amount(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Other writes get their turn between two steps."""
     monkeypatch.setattr(retention, "ROWS_MAX", 100)
     apply(node, *(KvPut(b"k", b"%d" % number) for number in range(500)), SetRetention(bytes_max=0))

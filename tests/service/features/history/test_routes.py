@@ -126,7 +126,7 @@ def test_a_time_stands_for_the_last_change_before_it(
         "/v1/diff?from=1&to=999",
     ],
 )
-def test_a_bad_question_is_a_problem(node: Worker, uri: str) -> None:
+def test_invalid_query_gets_400_with_a_reason(node: Worker, uri: str) -> None:
     """The status is 400, and the body says why."""
     reply = node.call("GET", uri)
     assert (reply.status, reply.headers["Content-Type"]) == (400, "application/problem+json")
@@ -278,7 +278,7 @@ def test_two_prefixes_are_compared_by_relative_keys(node: Worker) -> None:
     ]
 
 
-def test_a_cluster_with_keys_keeps_no_values_at_first(worker: Worker) -> None:
+def test_upgraded_cluster_keeps_no_old_values_at_first(worker: Worker) -> None:
     """Before the level has risen, the routes answer 501. Afterwards, who and when are recorded."""
     before = worker.put("k", b"0")
     for uri in ("/v1/changes", "/v1/history/k", "/v1/kv/k?at=1", "/v1/retention"):
@@ -343,7 +343,7 @@ def test_a_value_that_was_stable_for_months_can_be_put_back(node: Worker) -> Non
     assert node.call("GET", "/v1/kv/k?raw").body == b"good"
 
 
-def test_the_time_of_a_trimmed_change_reverts_no_other(node: Worker) -> None:
+def test_revert_by_the_time_of_a_trimmed_change_is_refused(node: Worker) -> None:
     """The last change before that time that is still kept is a different one."""
     apply_at(node, 1_000, KvPut(b"quiet", b""))
     for number in range(30):
@@ -378,7 +378,7 @@ def test_a_later_purge_does_not_hide_an_earlier_difference(node: Worker) -> None
     assert node.call("GET", f"/v1/diff?from={before}").status == 410
 
 
-def test_a_client_learns_what_it_may_not_see(guarded: Keeper) -> None:
+def test_comparison_says_that_keys_are_hidden(guarded: Keeper) -> None:
     """A hidden prefix must not look like an equal one."""
     token = guarded.token(APP)["SecretID"]
     reply = guarded.call("GET", "/v1/diff?prefix=app/a/&other=prod/", token=token)

@@ -141,7 +141,7 @@ def reads(monkeypatch: pytest.MonkeyPatch) -> list[events.Cursor]:
 
 
 @pytest.mark.parametrize("version", ["1.0", "1.1"])
-def test_an_event_is_the_change_of_the_list(server: Server, version: str) -> None:
+def test_event_equals_the_change_in_the_history_list(server: Server, version: str) -> None:
     """The stream starts now, shows only its prefix, and is neither compressed nor buffered."""
     before = server.put("app/a", b"old")
     watcher = server.watch("prefix=app/", version=version, Accept_Encoding="gzip")
@@ -158,7 +158,7 @@ def test_an_event_is_the_change_of_the_list(server: Server, version: str) -> Non
     assert protocol.Interest(b"app/", b"app0", on=True) in server.worker.agent.frames
 
 
-def test_where_a_stream_starts(server: Server) -> None:
+def test_stream_starts_at_since_or_the_last_event_id(server: Server) -> None:
     """``since`` is an index or a time, and the header overrides it."""
     first, second, third = (server.put(key) for key in "abc")
     assert server.watch(f"since={first}").next().id == second
@@ -187,7 +187,7 @@ def test_a_lagging_node_catches_up_first(server: Server, monkeypatch: pytest.Mon
 
 
 @pytest.mark.usefixtures("beating")
-def test_a_quiet_prefix_moves_on_without_reads(server: Server, reads: list[Any]) -> None:
+def test_heartbeat_advances_an_idle_stream_without_reads(server: Server, reads: list[Any]) -> None:
     """The heartbeat follows the changes of other keys, and nothing searches these changes."""
     watcher = server.watch("prefix=quiet/")
     assert watcher.event().name == "heartbeat"
@@ -217,7 +217,7 @@ def test_streams_share_one_read(guarded: Server, acl: Keeper, reads: list[Any]) 
 
 
 @pytest.mark.slow
-def test_a_break_in_a_large_deletion(server: Server) -> None:
+def test_resuming_within_a_large_change_repeats_it_whole(server: Server) -> None:
     """Only the last part has the id, so a client that resumes gets the whole change. One
     revert brings all keys back.
     """
@@ -243,7 +243,7 @@ def test_a_break_in_a_large_deletion(server: Server) -> None:
     )
 
 
-def test_slow_clients_cost_a_cursor(server: Server) -> None:
+def test_slow_clients_delay_nobody_and_miss_nothing(server: Server) -> None:
     """They delay no other client, share one file, and later get every change."""
     slow = [server.watch() for _ in range(20)]
     fast, indexes = server.watch(), [server.put("small")]
@@ -260,7 +260,7 @@ def test_slow_clients_cost_a_cursor(server: Server) -> None:
 
 @pytest.mark.usefixtures("beating")
 @pytest.mark.parametrize("seed", range(3))
-def test_no_gap_and_no_repetition(server: Server, seed: int) -> None:
+def test_reconnecting_clients_get_each_change_exactly_once(server: Server, seed: int) -> None:
     """Clients pause and reconnect at random while keys change, and the agent's socket breaks."""
     rng, written, start = random.Random(seed), list[int](), server.put("start")
 
@@ -294,7 +294,7 @@ def test_no_gap_and_no_repetition(server: Server, seed: int) -> None:
     assert [client.get(timeout=PATIENCE_SECONDS) for client in clients] == [written] * 5
 
 
-def test_behind_the_retention(server: Server) -> None:
+def test_stream_ends_if_its_next_changes_were_trimmed(server: Server) -> None:
     """A stream never skips trimmed changes. It ends, and can't be resumed."""
     slow, start = server.watch("prefix=busy"), server.put("quiet")
     first = server.put("busy", bytes(100 * KIB))
@@ -328,7 +328,7 @@ def test_hidden_keys_leave_no_trace(guarded: Server, acl: Keeper, reads: list[An
     assert watcher.event().keys == ["app/a"]
 
 
-def test_management_sees_other_kinds(guarded: Server, acl: Keeper) -> None:
+def test_management_token_also_sees_changes_without_keys(guarded: Server, acl: Keeper) -> None:
     """Changes that touch no key wake the stream too."""
     guarded.put("a")
     watcher = guarded.watch(X_Consul_Token=acl.secret)
@@ -341,7 +341,9 @@ def test_management_sees_other_kinds(guarded: Server, acl: Keeper) -> None:
 
 
 @pytest.mark.parametrize("rules", [None, "", 'key_prefix "" { policy = "read" }'])
-def test_other_rights_end_the_stream(guarded: Server, acl: Keeper, rules: str | None) -> None:
+def test_changed_permissions_end_the_stream(
+    guarded: Server, acl: Keeper, rules: str | None
+) -> None:
     """The token is deleted, loses keys or gains keys. Streams of the same feed go on."""
     token, other = acl.token(APP), acl.token(APP, "other")
     watcher = guarded.watch("prefix=app/", X_Consul_Token=token["SecretID"])
@@ -355,7 +357,7 @@ def test_other_rights_end_the_stream(guarded: Server, acl: Keeper, rules: str | 
     assert guarded.put("app/b") == staying.next().id
 
 
-def test_nothing_after_the_revocation(
+def test_stream_sends_nothing_after_its_token_is_revoked(
     guarded: Server, acl: Keeper, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The worker learns of the revocation only together with a later change."""
@@ -370,7 +372,9 @@ def test_nothing_after_the_revocation(
 
 
 @pytest.mark.usefixtures("beating")
-def test_an_expired_token(guarded: Server, acl: Keeper, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stream_ends_when_its_token_expires(
+    guarded: Server, acl: Keeper, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The stream ends although the state has not changed."""
     acl.token(APP)
     _, token = acl.put("/v1/acl/token", {"Policies": [{"Name": "p"}], "ExpirationTTL": "1h"})
@@ -381,7 +385,7 @@ def test_an_expired_token(guarded: Server, acl: Keeper, monkeypatch: pytest.Monk
     assert watcher.reason() == "permission"
 
 
-def test_access_control_is_turned_on(server: Server) -> None:
+def test_stream_ends_when_the_acl_is_turned_on(server: Server) -> None:
     """The stream's permission was never checked."""
     watcher = server.watch()
     assert server.put("a") == watcher.next().id
@@ -404,7 +408,9 @@ def test_a_restore_ends_the_stream(server: Server, query: str) -> None:
     assert server.put("app/c") == resumed.next().id
 
 
-def test_a_node_that_is_cut_off(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cut_off_node_ends_and_refuses_streams(
+    server: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Its streams end, and it refuses new ones."""
     monkeypatch.setattr(cut_off, "PAUSE_SECONDS", 0.01)
     watcher = server.watch()
@@ -414,14 +420,14 @@ def test_a_node_that_is_cut_off(server: Server, monkeypatch: pytest.MonkeyPatch)
     assert server.watch().problem()[0] >= 500
 
 
-def test_a_worker_that_stops(server: Server) -> None:
+def test_stopping_worker_ends_its_streams(server: Server) -> None:
     """Open streams end, and so do later ones."""
     watcher = server.watch()
     server.worker.fast.release()
     assert (watcher.reason(), server.watch().reason()) == ("stopping", "stopping")
 
 
-def test_streams_count_as_waiting(
+def test_streams_count_towards_the_blocking_query_limit(
     serve: Callable[[Worker], Server], make_worker: Callable[..., Worker]
 ) -> None:
     """At the limit, the client with the most streams gives way. A client that has gone leaves."""
@@ -435,7 +441,7 @@ def test_streams_count_as_waiting(
     assert protocol.Interest(b"0", b"1", on=False) in server.worker.agent.frames
 
 
-def test_through_wsgi_alone(server: Server) -> None:
+def test_stream_works_on_a_plain_wsgi_server(server: Server) -> None:
     """Another web server has no outlet. A HEAD request opens no stream."""
     assert server.worker.call("HEAD", "/v1/watch").body == b""
     pieces = server.worker.open("GET", "/v1/watch")

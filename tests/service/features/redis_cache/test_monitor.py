@@ -20,7 +20,9 @@ def check(monitor: Monitor) -> str:
     return monitor.report.state
 
 
-def test_each_new_cause_is_a_warning(redis_server: Any, caplog: pytest.LogCaptureFixture) -> None:
+def test_each_new_kind_of_redis_failure_logs_a_warning(
+    redis_server: Any, caplog: pytest.LogCaptureFixture
+) -> None:
     """This includes a Redis that responds, but is of no use."""
     monitor = Monitor(redis_server.url.replace("//", "//node:S3cret%2Fx@"), "c1", 0)
     for command, cause in (
@@ -40,7 +42,7 @@ def test_a_password_in_an_error_is_hidden() -> None:
     assert Entries("redis://:S3cret%2Fx@h", "c1").explain(error) == "unknown command AUTH ********"
 
 
-def test_an_unknown_name_is_a_fault_only_after_it_has_resolved(
+def test_dns_failure_counts_only_after_the_name_once_resolved(
     redis_server: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Compose sets a URL even if it starts no Redis."""
@@ -55,7 +57,7 @@ def test_an_unknown_name_is_a_fault_only_after_it_has_resolved(
         assert [check(monitor), check(monitor)] == ["failing"] * 2
 
 
-def test_a_purge_removes_the_own_entries_also_from_an_old_dump(redis_server: Any) -> None:
+def test_purge_also_removes_entries_restored_from_a_redis_dump(redis_server: Any) -> None:
     """The entries of other clusters stay."""
     monitor, client = Monitor(redis_server.url, "c1", 10_000), redis_server.client
     client.mset({"kvorum:c1:kv:a": 1, "kvorum:c1:0:kv:a": 1, "kvorum:c2:kv:a": 1})

@@ -160,7 +160,7 @@ def test_after_1000_failures_worker_and_agent_use_redis_again(
     assert caplog.text.count("the cache does not work") == 1
 
 
-def test_a_late_call_continues_alone_and_then_frees_the_cache() -> None:
+def test_slow_redis_call_finishes_in_the_background() -> None:
     """So a slow TLS handshake succeeds, and a paused Redis delays only one request."""
     limited, done = Calls(0.001), gevent.event.Event()
     begun, finished = mock.Mock(), gevent.event.Event()

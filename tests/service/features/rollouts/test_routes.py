@@ -52,7 +52,7 @@ def test_a_write_since_the_plan_refuses_the_change(fleet: Fleet) -> None:
     assert (kind(fleet.request(Seen=seen)), fleet.value()) == ((409, "changed-since"), b"20")
 
 
-def test_without_seen_a_concurrent_write_refuses_nothing(fleet: Fleet) -> None:
+def test_rollout_without_a_plan_index_ignores_concurrent_writes(fleet: Fleet) -> None:
     """The worker plans again, so the new key is pruned, too."""
     agent = fleet.worker.agent
 
@@ -112,7 +112,7 @@ def test_active_rollouts_do_not_overlap(fleet: Fleet) -> None:
     ]
 
 
-def test_steps_need_old_values(fleet: Fleet) -> None:
+def test_staged_rollout_requires_kept_old_values(fleet: Fleet) -> None:
     """The rule is checked again before the keys are written."""
     fleet.start("web-1")
     id_ = fleet.begin()
@@ -122,7 +122,7 @@ def test_steps_need_old_values(fleet: Fleet) -> None:
     assert fleet.request()[1]["State"] == "done"
 
 
-def test_withdrawing_by_hand(fleet: Fleet) -> None:
+def test_manual_withdrawal_reverts_written_keys(fleet: Fleet) -> None:
     """It reverts written keys, can be repeated, and comes too late for a finished rollout."""
     fleet.start("web-1")
     id_ = fleet.begin()
@@ -192,7 +192,9 @@ def test_what_a_rollout_has_tried_outlasts_other_rollouts_and_a_restore(
         ('key_prefix "app/db/" { policy = "write" }', False, False),
     ],
 )
-def test_permissions(guarded: Fleet, acl: Keeper, rules: str, reads: bool, writes: bool) -> None:
+def test_rollout_is_hidden_without_access_to_its_whole_prefix(
+    guarded: Fleet, acl: Keeper, rules: str, reads: bool, writes: bool
+) -> None:
     """A client that may not read the whole prefix learns nothing of its rollouts."""
     guarded.start("web-1")
     id_ = guarded.begin()
@@ -236,7 +238,7 @@ def test_an_alert_withdraws_the_other_rollouts_if_one_is_too_late(fleet: Fleet) 
     assert (status, rollout.get("ID"), fleet.shown(second)["State"]) == (200, second, "withdrawn")
 
 
-def test_a_longer_prefix_does_not_excuse_a_json_value(fleet: Fleet) -> None:
+def test_json_value_is_checked_despite_a_schema_below_its_key(fleet: Fleet) -> None:
     """The key ``app/db`` is not below ``app/db/``, so the schema of ``app/`` judges its fields."""
     schema = {"properties": {"db": {"type": "object", "properties": {"port": {"type": "integer"}}}}}
     assert fleet.call("PUT", "/v1/schema/app/", schema)[0] == 200

@@ -23,7 +23,7 @@ def chosen(world: World) -> Instance:
     return next(one for one in world.instances if one.id in world.cluster.chosen)
 
 
-def test_generated_fleets_keep_the_promises() -> None:
+def test_rollout_invariants_hold_for_random_fleets() -> None:
     """Only noise and the known limits cause exceptions."""
     broken = [(one, *rest) for one, is_kept, *rest in play(SMALL) if not is_kept]
     assert [one for one in broken if one[0].percent >= PASSES.percent] == []
@@ -57,7 +57,7 @@ def leaving_fails(self: Fleet, witness: Witness) -> None:
         ((Fleet, "_crash", lambda *_: None), STOPPED),
     ],
 )
-def test_a_removed_rule_is_noticed(
+def test_simulation_fails_if_a_safety_rule_is_removed(
     monkeypatch: pytest.MonkeyPatch, patch: Any, promise: Promise
 ) -> None:
     """The same fleets break a promise without any one of the four main rules."""
@@ -82,7 +82,7 @@ def test_unhealthy_instances_with_new_names_revert_the_change() -> None:
 
 
 @pytest.mark.parametrize("election", [0, 3, 10])
-def test_starved_neighbours_withdraw_before_the_write(election: int) -> None:
+def test_rollout_is_withdrawn_if_it_harms_other_instances(election: int) -> None:
     """They also count if their checks fail before the leader's first look."""
     world = World(Scenario())
     world.after(0.01, world.cluster.lose_leader, election)
@@ -155,7 +155,7 @@ def test_short_jobs_are_skipped_and_named() -> None:
 
 
 @pytest.mark.parametrize(("size", "most"), [(3, 1), (4, 1), (21, 5)])
-def test_a_quarter_restarts_together(size: int, most: int) -> None:
+def test_rollout_survives_a_quarter_of_the_fleet_restarting(size: int, most: int) -> None:
     """This also holds for a new leader that lacks some reports."""
     for seed in range(10):
         world = World(Scenario((size,), "1", bake=10, restart=25, events=FAULTS, seed=seed))

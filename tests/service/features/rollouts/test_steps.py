@@ -84,7 +84,7 @@ def test_health_from_before_the_end_of_the_bake_time_does_not_count(fleet: Fleet
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_silence_is_never_success(fleet: Fleet, restarts: bool) -> None:
+def test_silent_process_never_counts_as_healthy(fleet: Fleet, restarts: bool) -> None:
     """One of two processes crashes. Its successor gets the candidate, but makes up for nothing."""
     crashing = fleet.start("web-1", "web-1")
     id_ = fleet.begin()
@@ -107,7 +107,7 @@ def test_silence_is_never_success(fleet: Fleet, restarts: bool) -> None:
         ({"on_candidate": {"Check": {}}}, "web-1 to be healthy after the bake time"),
     ],
 )
-def test_a_step_without_evidence_is_withdrawn_when_overdue(
+def test_step_without_health_reports_is_withdrawn_when_overdue(
     fleet: Fleet, how: Any, lacking: str
 ) -> None:
     """Until then, the rollout says what it waits for."""
@@ -230,7 +230,7 @@ def test_the_bake_time_starts_again_after_a_return_to_the_stored_values(fleet: F
     assert fleet.until(id_, "confirming")["Seconds"] > BAKE_SECONDS
 
 
-def test_only_instances_that_would_prove_something_are_chosen(fleet: Fleet) -> None:
+def test_only_instances_that_can_test_the_change_are_chosen(fleet: Fleet) -> None:
     """Those with a health check come first."""
     fleet.put("own/size")
     fleet.start("a-overrides", prefixes=("app/", "own/"))
@@ -268,7 +268,7 @@ def test_a_new_leader_starts_the_timers_again(fleet: Fleet) -> None:
     assert (rollout["State"], rollout["Seconds"] > BAKE_SECONDS) == ("confirming", True)
 
 
-def test_the_node_of_a_chosen_instance_may_die(fleet: Fleet) -> None:
+def test_trial_survives_the_death_of_its_instances_node(fleet: Fleet) -> None:
     """The process has 30 s from then on to find another node."""
     process = fleet.start("web-1", node=1)
     id_ = fleet.begin()
@@ -324,7 +324,7 @@ def test_a_late_or_repeated_command_changes_nothing(fleet: Fleet, between: str) 
     assert (fleet.value() == b"2") == (between == "nothing")
 
 
-def test_the_schema_is_checked_again(fleet: Fleet) -> None:
+def test_schema_is_checked_again_before_the_final_write(fleet: Fleet) -> None:
     """It has changed during the trial."""
     fleet.start("web-1")
     id_ = fleet.begin()
@@ -411,7 +411,9 @@ def test_a_revert_that_is_impossible_is_not_called_withdrawn(fleet: Fleet) -> No
 
 
 @pytest.mark.parametrize("state", ["trying", "confirming"])
-def test_a_process_with_other_keys_has_no_say(guarded: Fleet, acl: Keeper, state: str) -> None:
+def test_process_of_another_prefix_cannot_affect_a_rollout(
+    guarded: Fleet, acl: Keeper, state: str
+) -> None:
     """It has the name of a chosen instance, but its token may not read the prefix."""
     guarded.start("web-1")
     guarded.until(id_ := guarded.begin(), state)

@@ -53,7 +53,7 @@ def states(fleet: Fleet) -> dict[str, str]:
 
 @pytest.mark.parametrize("take", [bind, roll, undo])
 @pytest.mark.parametrize("other", ["app", "all"])
-def test_a_token_leaves_a_part_of_each_limit(
+def test_one_token_cannot_use_up_a_rollout_limit(
     guarded: Fleet,
     tokens: Tokens,
     monkeypatch: pytest.MonkeyPatch,
@@ -98,7 +98,7 @@ def checked_requests(fleet: Fleet, folder: str, value: bytes) -> list[tuple[str,
     ]
 
 
-def test_costly_checks_leave_the_worker_and_block_no_other_token(
+def test_costly_checks_run_elsewhere_and_block_no_other_token(
     guarded: Fleet, tokens: Tokens, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """On each route, the other team is served while five checks hang."""
@@ -127,7 +127,7 @@ def test_costly_checks_leave_the_worker_and_block_no_other_token(
 
 
 @pytest.mark.parametrize(("changed", "passes"), [(b"blog/", True), (b"app/", False)])
-def test_only_its_own_schemas_outdate_a_check(
+def test_check_is_repeated_only_if_a_relevant_schema_changed(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch, changed: bytes, passes: bool
 ) -> None:
     """A schema changes just before each command: of a put, a rollout, and the leader's write."""

@@ -51,7 +51,9 @@ LOG: list[tuple[Command, bool]] = [
 
 @pytest.mark.parametrize("awaited", [True, False])
 @pytest.mark.parametrize("size", [1, 2, 5, len(LOG)])
-def test_the_gate(make_node: Callable[[str], Node], size: int, awaited: bool) -> None:
+def test_nodes_refuse_unchecked_writes_in_any_batching(
+    make_node: Callable[[str], Node], size: int, awaited: bool
+) -> None:
     """Neither the size of the batches nor a restart makes a difference."""
     entries = [(index, 1, entry(command)) for index, (command, _) in enumerate(LOG, 1)]
     node, results = make_node("node"), []

@@ -88,7 +88,9 @@ PATTERNS = {"patternProperties": {"^n": NUMBER, "^t": {"type": "string"}}}
         (CONDITIONAL, "kind", b"tcp", ""),
     ],
 )
-def test_single_values(schema: object, key: str, value: bytes, reason: str) -> None:
+def test_single_value_is_checked_against_its_schema(
+    schema: object, key: str, value: bytes, reason: str
+) -> None:
     """Rules across keys count only within the value."""
     assert judged(schema, key, value) == reason
 
@@ -127,7 +129,7 @@ def doubling(keyword: str, levels: int = 14) -> dict[str, Any]:
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_schemas_that_are_refused(
+def test_invalid_schema_is_refused_without_network_access(
     schema: object, mistake: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """None of them causes a connection."""
@@ -139,7 +141,9 @@ def test_schemas_that_are_refused(
 
 
 @pytest.mark.parametrize("draft", [{}, {"$schema": "http://json-schema.org/draft-07/schema#"}])
-def test_no_pattern_reaches_pythons_engine(draft: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_patterns_never_use_pythons_regex_engine(
+    draft: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """It would never finish with these texts."""
     evil, text = "^(a+)+$", "a" * 100 + "!"
     schemas = [
@@ -165,12 +169,14 @@ def test_no_pattern_reaches_pythons_engine(draft: Any, monkeypatch: pytest.Monke
     ],
     ids=["lists or maps", "deep", "long match", "many items"],
 )
-def test_costly_values(schema: object, key: str, value: bytes) -> None:
+def test_value_that_is_too_costly_to_check_is_refused(
+    schema: object, key: str, value: bytes
+) -> None:
     """The check ends, and refuses the value."""
     assert judged(schema, key, value, seconds=0.05).endswith(TOO_COSTLY)
 
 
-def test_huge_and_deep_values() -> None:
+def test_huge_or_deep_values_are_refused() -> None:
     """They are refused without an exception."""
     assert judged(field(NUMBER), "a", b"0x" + b"f" * 100_000)
     assert judged(field(NUMBER), "a", b"9" * 100_000)
@@ -207,7 +213,7 @@ def state(node: Node, tmp_path: Path) -> State:
     return State(node, tmp_path / "node")
 
 
-def test_the_whole_result(state: State) -> None:
+def test_check_combines_stored_keys_writes_and_deletions(state: State) -> None:
     """Stored keys, new keys and deletions count together."""
     state.apply(KvPut(b"app/kind", b"tcp"), KvPut(b"app/port", b"1"))
     state.bind(b"app/", CONDITIONAL)
@@ -231,7 +237,7 @@ def test_keys_outside_the_folder_do_not_count(state: State) -> None:
     ]
 
 
-def test_a_longer_prefix_wins(state: State, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_schema_of_a_longer_prefix_wins(state: State, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its keys count as present. A folder that is too large is not read to its end."""
     state.apply(KvPut(b"app/db/a", b"50"), KvPut(b"app/b", b"1"))
     state.bind(b"app/", {"properties": {"db": field(NUMBER)}, "required": ["db"]})

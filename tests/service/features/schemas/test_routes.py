@@ -50,7 +50,7 @@ def node(worker: Any) -> Any:
 
 
 @pytest.mark.parametrize("case", CASES, ids=str)
-def test_live_settings_agree(case: Case) -> None:
+def test_live_settings_accept_the_same_values_as_schemas(case: Case) -> None:
     """They get no key that only stands for a folder."""
     try:
         Model(case.model).parse({} if case.key.endswith("/") else {case.key: case.value})
@@ -61,7 +61,7 @@ def test_live_settings_agree(case: Case) -> None:
     assert reason == case.reason
 
 
-def test_every_way_of_writing_agrees(node: Any) -> None:
+def test_all_write_routes_enforce_the_schema_alike(node: Any) -> None:
     """A refused write changes nothing, and has the same reason everywhere."""
     for prefix, schema in SCHEMAS.items():
         bind(node, prefix, schema)
@@ -87,7 +87,7 @@ def test_every_way_of_writing_agrees(node: Any) -> None:
         assert node.call("DELETE", f"/v1/kv/{key}").status == 200
 
 
-def test_apply_agrees(node: Any) -> None:
+def test_plan_and_apply_give_the_same_schema_error(node: Any) -> None:
     """The plan and the write give the same reason."""
     for prefix, schema in SCHEMAS.items():
         bind(node, prefix, schema)
@@ -101,7 +101,7 @@ def test_apply_agrees(node: Any) -> None:
         node.call("DELETE", f"/v1/kv/{case.prefix}?recurse")
 
 
-def test_bind_show_and_remove(node: Any) -> None:
+def test_schema_can_be_bound_shown_and_removed(node: Any) -> None:
     """The longest prefix counts, existing values are listed, and the changes are recorded."""
     for key in ("app/a", "app/inner/a", "app-dev/a"):
         node.put(key, b"50")
@@ -132,7 +132,7 @@ def test_bind_show_and_remove(node: Any) -> None:
     }
 
 
-def test_bad_requests(worker: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_invalid_request_binds_no_schema(worker: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """Each gets a problem, and binds nothing."""
     worker.raise_level(3)
     assert worker.call("GET", "/v1/schemas").status == 501
@@ -152,7 +152,7 @@ def test_bad_requests(worker: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     bind(worker, "a", at_most(1))
 
 
-def test_the_editor_gets_the_rule(node: Any) -> None:
+def test_keys_rule_is_described_in_one_sentence(node: Any) -> None:
     """The rule is one sentence for all limits of the key."""
     bind(node, "shop/prod/", SCHEMAS["shop/prod/"])
 
@@ -170,7 +170,7 @@ def test_the_editor_gets_the_rule(node: Any) -> None:
     assert told("unknown") == ("", "")
 
 
-def test_permissions(acl: Keeper) -> None:
+def test_schema_of_unreadable_keys_is_hidden(acl: Keeper) -> None:
     """A token learns nothing about the schema of keys that it may not read."""
     acl.worker.raise_level()
     assert acl.put("/v1/schema/app/", at_most(9))[0] == 200
@@ -201,7 +201,7 @@ def test_permissions(acl: Keeper) -> None:
     }
 
 
-def test_a_worker_that_does_not_know_the_schema(node: Any) -> None:
+def test_nodes_enforce_a_schema_that_the_worker_has_not_seen(node: Any) -> None:
     """The nodes stop its write on both paths. After a removal, its writes are plain again."""
     elsewhere(node, b"app/", at_most(9))
     for response, _commands in both_paths(node, put("app/a", b"10")):
@@ -216,7 +216,7 @@ def test_a_worker_that_does_not_know_the_schema(node: Any) -> None:
     assert not node.app.extensions["kvorum"].access.writes.checks.prefixes
 
 
-def test_the_schema_changes_between_check_and_write(node: Any) -> None:
+def test_write_is_rechecked_if_the_schema_changes_meanwhile(node: Any) -> None:
     """The write is checked again."""
     bind(node, "app/", at_most(99))
     writes = node.app.extensions["kvorum"].access.writes
@@ -241,7 +241,7 @@ def test_a_repeated_write_gets_its_first_result(node: Any) -> None:
     assert node.call("PUT", "/v1/kv/app/a", b"50", Idempotency_Key="l").status == 422
 
 
-def test_undoing_is_never_refused(node: Any) -> None:
+def test_schema_never_blocks_an_undo(node: Any) -> None:
     """The dry run names the value."""
     old, new = node.put("app/a", b"50"), node.put("app/a", b"5")
     bind(node, "app/", at_most(9))
@@ -253,7 +253,7 @@ def test_undoing_is_never_refused(node: Any) -> None:
         node.put("app/a", b"5")
 
 
-def test_archives(node: Any) -> None:
+def test_only_archives_with_tables_replace_the_schemas(node: Any) -> None:
     """An archive with tables replaces the schemas, and one in Consul's format keeps them."""
     node.put("app/a", b"50")
     bind(node, "app/", at_most(9))
@@ -282,7 +282,9 @@ def test_archives(node: Any) -> None:
         ({"schema": b'{"type": "word"}'}, True),
     ],
 )
-def test_crafted_archives(node: Any, row: dict[str, Any], is_restored: bool) -> None:
+def test_broken_restored_schema_refuses_values_and_is_removable(
+    node: Any, row: dict[str, Any], is_restored: bool
+) -> None:
     """A schema that can't be used refuses values, and can be shown and removed."""
     bind(node, "app/", at_most(9))
     archive = repacked(node.call("GET", KVORUM).body, lambda found: found["schemas"][0].update(row))

@@ -68,7 +68,7 @@ def test_a_key_is_deleted_at_its_deadline(node: Node) -> None:
     assert node.reader.list(b"k").index == node.machine.applied_index
 
 
-def test_a_renewal_overtakes_a_deletion(node: Node) -> None:
+def test_renewal_wins_over_a_pending_expiry(node: Node) -> None:
     """The key keeps its ModifyIndex, and survives a deletion that was proposed before."""
     start(node)
     first = results.decode(at(node, 0, EXPIRING)[0])
@@ -107,7 +107,7 @@ def test_a_renewal_overtakes_a_deletion(node: Node) -> None:
         ([commands.Permitted(99, PUT)], True),
     ],
 )
-def test_every_successful_write_ends_a_deadline(
+def test_write_without_a_ttl_clears_the_deadline(
     node: Node, batch: list[Command], stays: bool, awaited: bool
 ) -> None:
     """This also holds for the same value, and caches learn of it. A failed write keeps it."""
@@ -121,7 +121,7 @@ def test_every_successful_write_ends_a_deadline(
 
 
 @pytest.mark.parametrize("behavior", ["delete", "release"])
-def test_the_end_of_a_session(node: Node, behavior: str) -> None:
+def test_session_end_keeps_deadlines_only_of_released_keys(node: Node, behavior: str) -> None:
     """A deleted key takes its deadline along. A released key keeps it."""
     start(node, behavior)
     at(node, 0, KvLock(LOCK), EXPIRING, commands.SessionDestroy(SESSION))
@@ -137,7 +137,7 @@ def test_a_locked_key_expires(node: Node) -> None:
     assert node.reader.sessions(SESSION).sessions
 
 
-def test_an_entry_deletes_only_the_earliest_keys(node: Node) -> None:
+def test_expiry_deletes_the_earliest_keys_in_batches(node: Node) -> None:
     """The next entry continues."""
     start(node)
     puts = [KvExpiring(KvPut(b"%d" % at, b""), 9_000 - at) for at in range(apply.KEYS_MAX + 1)]

@@ -47,7 +47,7 @@ def test_a_write_and_its_reads_name_the_deadline(worker: Any) -> None:
     assert json.loads(worker.call("GET", "/v1/kv/k").body)[0]["Flags"] == 7
 
 
-def test_formats() -> None:
+def test_ttl_formats_are_parsed_and_rounded_up() -> None:
     """A TTL is rounded up to milliseconds. HTTP caches must not keep a deadline."""
     texts = ["1s", "1.0001s", "1h30m", "365d"]
     assert [parse_ttl(text) for text in texts] == [1_000, 1_001, 5_400_000, 31_536_000_000]
@@ -66,7 +66,7 @@ def test_invalid_requests_change_nothing(worker: Any) -> None:
     assert worker.call("GET", "/v1/kv/k").status == 404
 
 
-def test_conditions_and_repeated_writes(worker: Any) -> None:
+def test_failed_or_repeated_write_sets_no_new_deadline(worker: Any) -> None:
     """A failed write names no deadline. A repeated write names the first one, and renews none."""
     raise_level(worker)
     once = {"Idempotency_Key": "1", "If_None_Match": "*"}
@@ -84,7 +84,7 @@ def test_conditions_and_repeated_writes(worker: Any) -> None:
     assert worker.call("GET", "/v1/kv/k").headers[EXPIRES] == renewed.headers[EXPIRES]
 
 
-def test_permissions(acl: Keeper) -> None:
+def test_ttl_needs_write_access_and_deadline_needs_read_access(acl: Keeper) -> None:
     """A TTL needs the right to write the key. Its deadline needs the right to read it."""
     raise_level(acl.worker)
     token = acl.token('key "a" { policy = "write" } key "b" { policy = "read" }')["SecretID"]

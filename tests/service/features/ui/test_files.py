@@ -50,7 +50,7 @@ def test_files_are_compressed_and_cached(worker: Any) -> None:
     assert worker.call("PUT", path, b"x").status == 405
 
 
-def test_no_other_file_is_served(worker: Any, folder: Path) -> None:
+def test_files_outside_the_ui_folder_are_not_served(worker: Any, folder: Path) -> None:
     """No name leads out of the folder, or to an internal error."""
     outside = str(folder.parent / "outside.js")
     for name in ("../outside.js", "%2e%2e/outside.js", outside, "", "pages", "x" * 999 + ".js"):

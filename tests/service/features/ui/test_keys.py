@@ -69,7 +69,7 @@ def test_the_search_is_bounded_and_complete(acl: Any, monkeypatch: pytest.Monkey
             assert {unquote_to_bytes(page["next"]) for page in found[:-1]} <= set(visible)
 
 
-def test_a_large_folder_costs_no_more(worker: Any) -> None:
+def test_page_cost_does_not_grow_with_the_folder(worker: Any) -> None:
     """SQLite executes the same number of steps for a page after a folder has grown."""
 
     def steps(connection: Any) -> int:
@@ -88,7 +88,7 @@ def test_a_large_folder_costs_no_more(worker: Any) -> None:
     assert (entry["count"], entry["more"]) == (1_000, True)
 
 
-def test_previews_without_a_leader(worker: Any) -> None:
+def test_value_previews_work_without_a_leader(worker: Any) -> None:
     """A preview is text or null. Without a leader, the page says that it may be outdated."""
     for number, value in enumerate((b"", b"\0", b"\xc3", ("x" + "é" * 99).encode())):
         worker.call("PUT", f"/v1/kv/{number}?flags={2**64 - 1}", value)
@@ -99,7 +99,7 @@ def test_previews_without_a_leader(worker: Any) -> None:
     assert page["entries"][0]["flags"] == str(2**64 - 1)
 
 
-def test_locks(acl: Any) -> None:
+def test_only_readable_locked_keys_are_listed(acl: Any) -> None:
     """Only locked keys that the token may read are listed."""
     session = json.loads(acl.put("/v1/session/create", {"Checks": []})[1])["ID"]
     acl.put("/v1/kv/a/free")
@@ -110,7 +110,7 @@ def test_locks(acl: Any) -> None:
     assert found[0]["entries"][0]["session"] == session
 
 
-def test_invalid_parameters(worker: Any) -> None:
+def test_invalid_parameters_are_refused(worker: Any) -> None:
     """The error names the value and the limit."""
     for uri, detail in (
         ("ui/tree?limit=0", "limit is '0'; expected a number from 1 to 500"),

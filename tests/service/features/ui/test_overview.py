@@ -63,7 +63,9 @@ def seen_by_b(silent: str = "", **changes: dict[str, Any]) -> Overview:
         ("", {"c": {"version": "2.0"}}, "The nodes run different versions.", "versions"),
     ],
 )
-def test_situations(silent: str, changes: dict[str, Any], summary: str, kinds: str) -> None:
+def test_each_cluster_state_has_its_summary_and_problems(
+    silent: str, changes: dict[str, Any], summary: str, kinds: str
+) -> None:
     """Each situation has its sentence and its problems, worst first."""
     document = seen_by_b(silent, **changes).document()
     titles = [f"{problem.title}." for problem in document["problems"]]
@@ -72,23 +74,23 @@ def test_situations(silent: str, changes: dict[str, Any], summary: str, kinds: s
     assert [node["name"] for node in document["nodes"]] == ["a", "b", "c"]
 
 
-def test_the_effect_of_another_failure() -> None:
+def test_overview_says_what_another_failure_would_cause() -> None:
     """While a node is down, the overview says what the next failure would cause."""
     detail = seen_by_b("c").document()["detail"]
     assert detail == "a leads. If one more node fails, the cluster can't save changes."
 
 
-def test_the_way_back_to_a_majority() -> None:
+def test_overview_says_which_nodes_would_restore_a_majority() -> None:
     """If one more node is enough, the overview offers the choice."""
     assert seen_by_b("ac").document()["detail"] == "Start or reconnect a or c."
 
 
-def test_a_term_from_before_the_election() -> None:
+def test_follower_is_shown_in_the_term_of_its_leader() -> None:
     """A follower that has answered the leader is in the leader's term, whatever it said earlier."""
     assert [node["term"] for node in seen_by_b(c={"term": 6}).document()["nodes"]] == [7, 7, 7]
 
 
-def test_a_wrong_clock() -> None:
+def test_clock_warning_is_listed_as_a_problem() -> None:
     """A warning about a clock is a problem of the cluster."""
     survey = Survey(FOLLOWER, seen_by_b().members, clock_warnings=["the clock of C is ahead"])
     document = Overview(survey, load({})).document()
@@ -113,7 +115,9 @@ def test_a_wrong_clock() -> None:
         ("", "remove z", None, "No member has"),
     ],
 )
-def test_previews(silent: str, change: str, spare: int | None, words: str) -> None:
+def test_member_change_preview_shows_the_fault_tolerance(
+    silent: str, change: str, spare: int | None, words: str
+) -> None:
     """A preview says how many voters may fail afterwards, or why the change is not possible."""
     told = preview(seen_by_b(silent), *change.split(" "), voter=True)
     assert (told["after"].spare_voters if told["possible"] else None) == spare

@@ -56,7 +56,7 @@ def test_streams_are_limited(worker: Any) -> None:
         ]
 
 
-def test_the_explanation_agrees_with_the_store(acl: Any) -> None:
+def test_permission_explanation_names_the_deciding_rule(acl: Any) -> None:
     """The named rule is the one that decides real requests, also if it comes from a role."""
     acl.token('key_prefix "a" { policy = "write" } key_prefix "ab" { policy = "read" }', "one")
     rules = 'key "abc" { policy = "write" } key_prefix "ab" { policy = "deny" }'

@@ -26,7 +26,9 @@ def server() -> MagicMock:
     return made
 
 
-def test_only_routine_is_sampled(server: MagicMock, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_all_votes_but_only_some_heartbeats_are_recorded(
+    server: MagicMock, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Every vote is recorded, but only some heartbeats, and never a command."""
     now, events = [1.0], []
     monkeypatch.setattr(raft_events, "time", SimpleNamespace(monotonic=lambda: now[0]))
@@ -52,7 +54,7 @@ def test_the_log_accepts_any_cursor() -> None:
     assert log.after(0) == log.after(log.cursor) == log.after(2**80) == []
 
 
-def test_a_peer_gets_what_it_does_not_see_itself(
+def test_survey_merges_messages_and_traffic_without_duplicates(
     server: MagicMock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each message reaches a stream once. The traffic of all workers is added up, and limited."""
@@ -124,7 +126,7 @@ def test_a_journal_is_bounded() -> None:
     assert [event.term for event in kept.events(journal.KEPT_MS + 999)] == [1_000]
 
 
-def test_the_address_for_browsers() -> None:
+def test_configured_browser_address_wins_over_the_api_address() -> None:
     """The setting wins over the address for clients, which a browser may not reach."""
     given = {"KVORUM_API_ADVERTISE": "node1:8500"}
     assert survey.browser_url(load(given)) == "http://node1:8500"

@@ -34,7 +34,7 @@ CASES = (
 )
 
 
-def test_verdicts(worker: Any) -> None:
+def test_syntax_errors_have_a_message_and_a_position(worker: Any) -> None:
     """Each text gets a verdict, and an error has a message and, if possible, a line."""
     for language, text, valid, line in CASES:
         body = json.dumps({"format": language, "text": text}).encode()
@@ -45,7 +45,9 @@ def test_verdicts(worker: Any) -> None:
         assert worker.call("POST", "/v1/ui/validate", body).status == 400
 
 
-def test_yaml_runs_no_code_and_ends(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_yaml_check_runs_no_code_and_has_a_time_limit(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Tags have no effect, and the check gives up at its time limit."""
     assert syntax.check(f"!!python/object/apply:os.mkdir ['{tmp_path}/made']", "yaml").valid
     assert not (tmp_path / "made").exists()
@@ -53,7 +55,9 @@ def test_yaml_runs_no_code_and_ends(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     assert syntax.check("a: 1", "yaml").valid is None
 
 
-def test_a_long_text_leaves_the_worker(worker: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_long_text_is_checked_in_another_process(
+    worker: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Another process checks a long text. If this process hangs or fails, there is no verdict."""
     body = json.dumps({"format": "yaml", "text": "- é\n" * 600 + "a: b"}).encode()
     monkeypatch.delattr(syntax, "check")
