@@ -171,7 +171,7 @@ def calls(name: str) -> list[tuple[int, str]]:
     return found
 
 
-def test_the_tree_is_there() -> None:
+def test_the_checks_find_the_files_of_the_repository() -> None:
     """The rules below are held against something."""
     assert len(python("raft/core/")) > 10
     assert len(python("service/")) > 30
@@ -196,7 +196,7 @@ def imported(name: str, modules: set[str]) -> set[str]:
     return found
 
 
-def test_no_module_needs_itself() -> None:
+def test_there_are_no_import_cycles() -> None:
     """There are no import cycles."""
     files = {module(name): name for name in python(*SHIPPED, "tests/support/", "tests/tools/")}
     waiting = {key: imported(name, set(files)) for key, name in files.items()}
@@ -217,7 +217,7 @@ def test_functions_are_short() -> None:
     assert long == []
 
 
-def test_folders_are_short() -> None:
+def test_folders_have_few_entries() -> None:
     """A folder of the library or the service can be read at a glance."""
     entries = {path for name in tracked() for path in (Path(name), *Path(name).parents)}
     sizes = Counter(
@@ -233,12 +233,12 @@ def test_files_are_short() -> None:
     assert {name: count for name, count in lines.items() if count > FILE_LINES_MAX} == {}
 
 
-def test_modules_say_what_they_are_for() -> None:
+def test_every_module_has_a_docstring() -> None:
     """Every module begins with a docstring; a package's empty file may be silent."""
     assert [name for name in python() if text(name).strip() and not outline(name).docstring] == []
 
 
-def test_banned_calls() -> None:
+def test_the_product_calls_no_banned_function() -> None:
     """What the distributions call has no better replacement."""
     found = []
     for name in python(*SHIPPED):
@@ -250,7 +250,7 @@ def test_banned_calls() -> None:
     assert found == []
 
 
-def test_printing() -> None:
+def test_only_command_line_programs_print() -> None:
     """Only programs for people print; everything else logs."""
     found = [
         f"{name}:{line} print; use logging"
@@ -262,7 +262,7 @@ def test_printing() -> None:
     assert found == []
 
 
-def test_safety_does_not_rest_on_assertions() -> None:
+def test_the_product_has_no_assert_statements() -> None:
     """The distributions raise errors: ``python -O`` would remove assertions."""
     found = [
         f"{name}:{line} assert; raise an error with a text"
@@ -295,7 +295,7 @@ def test_the_core_is_deterministic() -> None:
     assert found == []
 
 
-def test_nothing_is_left_over() -> None:
+def test_no_file_has_an_unfinished_marker_or_a_local_path() -> None:
     """No marker of unfinished work, and no path of somebody's machine."""
     found = []
     for name in tracked():
@@ -309,7 +309,7 @@ def test_nothing_is_left_over() -> None:
     assert found == []
 
 
-def test_exceptions_from_the_rules_say_why() -> None:
+def test_every_linter_suppression_has_a_reason() -> None:
     """Whatever silences a linter or the type checker carries its reason on the same line."""
     found = [
         f"{name}:{number}"
@@ -341,7 +341,7 @@ def test_package_lists_are_complete(project: str, folder: str) -> None:
     ] == []
 
 
-def test_distributions_go_together() -> None:
+def test_all_distributions_agree_on_version_and_supported_pythons() -> None:
     """The server depends on the client and the library of its own version. All three support the
     same Pythons.
     """
@@ -355,7 +355,7 @@ def test_distributions_go_together() -> None:
     assert f"ARG VERSION={server['version']}\n" in text("docker/Dockerfile")
 
 
-def test_links_lead_somewhere() -> None:
+def test_relative_links_in_documents_point_to_existing_files() -> None:
     """Every relative link of a page names a file that is there."""
     found = []
     for page in pages():
@@ -371,7 +371,7 @@ def test_links_lead_somewhere() -> None:
     assert found == []
 
 
-def test_told_paths_exist() -> None:
+def test_paths_named_in_documents_exist() -> None:
     """Files and folders that a page names in backquotes are there."""
     found = [
         f"{page}: {path}"
@@ -382,7 +382,7 @@ def test_told_paths_exist() -> None:
     assert found == []
 
 
-def test_told_names_exist() -> None:
+def test_functions_and_classes_named_in_documents_exist() -> None:
     """Where a page names a function or class and its file, the file defines it."""
     found = []
     for page in pages():
@@ -395,7 +395,7 @@ def test_told_names_exist() -> None:
     assert found == []
 
 
-def test_told_commands_exist() -> None:
+def test_commands_shown_in_documents_exist() -> None:
     """`make` targets and commands of `kvorum` that a page shows exist."""
     targets = set(re.findall(r"^([a-z][a-z-]*):", text("Makefile"), re.MULTILINE))
     found = [
@@ -444,7 +444,7 @@ def test_make_lists_every_target() -> None:
     assert [name for name, rest in targets.items() if "## " not in rest] == []
 
 
-def test_make_works_in_any_checkout() -> None:
+def test_make_depends_on_neither_line_end_conversion_nor_execute_bits() -> None:
     """Git converts no line ends, and no script of `make` needs an execute bit."""
     assert "* text=auto eol=lf" in text(".gitattributes").splitlines()
     for name in ("Makefile", "docker/up.sh", "docker/base-image.sh"):
@@ -460,7 +460,7 @@ def test_decisions_are_numbered() -> None:
     assert [name for name in names if not text(name).startswith("# ")] == []
 
 
-def test_locks_name_no_index() -> None:
+def test_lock_files_name_no_package_index() -> None:
     """Lock files work with any package index: none is named in them."""
     locks = [name for name in tracked() if name.endswith(".lock")]
     assert locks
@@ -473,7 +473,7 @@ def test_locks_name_no_index() -> None:
     ] == []
 
 
-def test_supported_pythons() -> None:
+def test_the_package_supports_the_running_python_and_later_ones() -> None:
     """The tests run on a Python that the package supports, and no later version is refused."""
     wanted = tomllib.loads(text("service/pyproject.toml"))["project"]["requires-python"]
     assert re.fullmatch(r">=3\.\d+", wanted)

@@ -59,7 +59,7 @@ def test_each_test_belongs_to_one_stage() -> None:
     ("variable", "verdict", "status"), [("", "skipped", 0), ("true", "FAILED", 1)]
 )
 @pytest.mark.parametrize("first", ["platform", "no_such_module"])
-def test_a_failure_hides_no_later_stage(  # noqa: PLR0917  # parameters and fixtures
+def test_later_stages_still_run_after_a_failed_one(  # noqa: PLR0917  # parameters and fixtures
     first: str,
     variable: str,
     verdict: str,

@@ -8,7 +8,7 @@ from benchmarks.__main__ import COMMANDS, main
 
 
 @pytest.mark.parametrize("command", COMMANDS)
-def test_help(
+def test_every_benchmark_prints_its_help(
     command: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """The command is in the list, and prints its own options."""

@@ -32,7 +32,7 @@ def sample(figure: float) -> Sample:
 
 
 @pytest.mark.parametrize("name", ROWS)
-def test_requests_state_their_length(name: str) -> None:
+def test_generated_requests_have_the_right_content_length(name: str) -> None:
     """A wrong length would make a server wait, or read the next request as a body."""
     for request in islice(ROWS[name].requests(dialects.Kvorum(), NAMES), 20):
         length = int(headers_of(request).get("Content-Length", 0))
@@ -41,13 +41,13 @@ def test_requests_state_their_length(name: str) -> None:
 
 @pytest.mark.parametrize("dialect", [dialects.Kvorum(), dialects.Consul(), dialects.Etcd()])
 @pytest.mark.parametrize("name", ["put64", "real64", "txn64"])
-def test_every_write_is_new(dialect: dialects.Dialect, name: str) -> None:
+def test_every_generated_write_has_a_new_value(dialect: dialects.Dialect, name: str) -> None:
     """No two writes end with the same value, even in different runs."""
     runs = [islice(ROWS[name].requests(dialect, NAMES), 100) for _ in range(2)]
     assert len({request[-180:] for run in runs for request in run}) == 200
 
 
-def test_a_real_write_has_the_headers_of_our_client() -> None:
+def test_a_benchmark_write_has_the_same_headers_as_the_python_client() -> None:
     """It has the same headers in the same order, and a new UUID of version 7."""
     with Stub(
         lambda number: [ANSWER] if b"\r\n\r\nv" in b"".join(stub.requests[: number + 1]) else [b""]
@@ -69,7 +69,7 @@ def test_every_key_is_filled_and_scanned_once() -> None:
     assert sorted(filled) == sorted(scanned) == sorted(NAMES)
 
 
-def test_rounds_alternate_and_a_failure_voids_only_its_side() -> None:
+def test_systems_are_measured_in_turn_and_a_failure_spoils_only_one_result() -> None:
     """The first round only warms up. The ratio is that of each pair."""
     order: list[str] = []
 
@@ -103,7 +103,7 @@ def test_the_report_has_one_line_for_each_row(tmp_path: Path) -> None:
     assert json.loads((tmp_path / report.RAW).read_text())["samples"]["real64"]["etcd"] == "broken"
 
 
-def test_only_a_full_comparison_fills_the_tables(tmp_path: Path) -> None:
+def test_only_a_full_comparison_first_fills_history_and_idempotency_table(tmp_path: Path) -> None:
     """``--quick`` and a checkout start fast."""
     (tmp_path / ".venv/bin").mkdir(parents=True)
     (tmp_path / ".venv/bin/kvorum").touch()

@@ -16,7 +16,7 @@ def read_twice() -> Script:
         yield Consul().read(name), Consul().outcome
 
 
-def test_a_script_continues_when_its_response_is_whole() -> None:
+def test_a_simulated_client_continues_only_after_a_complete_response() -> None:
     """Each client joins the pieces of its own response."""
     with Stub(lambda _: [ANSWER[:-2], ANSWER[-2:]]) as stub, closing(Crowd(stub.address)) as crowd:
         for _ in range(5):
@@ -26,7 +26,7 @@ def test_a_script_continues_when_its_response_is_whole() -> None:
 
 
 @pytest.mark.parametrize("pieces", [[], [b"HTTP/1.1 429 No\r\nContent-Length: 0\r\n\r\n"]])
-def test_a_failure_voids_the_measurement(pieces: list[bytes]) -> None:
+def test_a_failed_request_invalidates_the_measurement(pieces: list[bytes]) -> None:
     """The server closes the connection, or refuses the request."""
     with Stub(lambda _: pieces) as stub, closing(Crowd(stub.address)) as crowd:
         crowd.add(read_twice())

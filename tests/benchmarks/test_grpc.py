@@ -23,7 +23,7 @@ def test_a_put_is_encoded_as_protobuf() -> None:
     assert request[start:end] == b"\0\0\0\0\x86" + b"\x0a\x01k" + b"\x12\x80\x01" + b"v" * 128
 
 
-def test_only_a_call_with_a_message_succeeds() -> None:
+def test_a_call_succeeds_only_if_its_response_contains_a_message() -> None:
     """The responses arrive byte by byte. A ping is acknowledged, and an open call ends as lost."""
     channel, outcomes = grpc.Channel(), list[bool | None]()
     sent: Any = Transport()
@@ -44,7 +44,7 @@ def test_only_a_call_with_a_message_succeeds() -> None:
     assert sent == frame(PING, ACK, 0, b"12345678")
 
 
-def test_a_message_counts_when_it_is_whole() -> None:
+def test_a_message_in_several_frames_counts_only_when_complete() -> None:
     """A message can span several frames. A call that ends without a message has failed."""
     first, second = frame(DATA, 0, 1, b"\0\0\0\0\x04ab"), frame(DATA, 0, 1, b"cd")
     received = [first, first + second[:-1], first + second, frame(HEADERS, END, 1)]

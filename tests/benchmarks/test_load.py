@@ -19,7 +19,7 @@ def requests(count: int | None = None) -> "itertools.repeat[bytes]":
     return itertools.repeat(REQUEST) if count is None else itertools.repeat(REQUEST, count)
 
 
-def test_a_pause_shows_in_the_open_loop() -> None:
+def test_a_server_pause_delays_many_requests_of_an_open_loop() -> None:
     """The server stands still for a third of the time: a fifth of all that arrive waits longer
     than a fifth of the pause, some for all of it.
     """
@@ -33,7 +33,7 @@ def test_a_pause_shows_in_the_open_loop() -> None:
     )
 
 
-def test_the_same_pause_hides_from_the_closed_loop() -> None:
+def test_a_server_pause_delays_one_request_per_connection_of_a_closed_loop() -> None:
     """The same pause is one slow answer a connection, because nobody else waits meanwhile."""
     with Stub(pause_at=100, pause_seconds=PAUSE_SECONDS) as stub:
         figures = load.run((stub.address,), requests(300), 4, 60)
@@ -42,7 +42,7 @@ def test_the_same_pause_hides_from_the_closed_loop() -> None:
     assert sum(figures.latencies) <= 4 * (figures.ended[-1] - figures.began)
 
 
-def test_arrivals_keep_their_rate() -> None:
+def test_an_open_loop_sends_at_the_requested_rate() -> None:
     """An open loop sends as many requests as arrive, and counts each from its moment of arrival."""
     with Stub() as stub:
         figures = load.run((stub.address,), requests(), 32, 0.125, rate=1000)
@@ -54,7 +54,7 @@ def test_arrivals_keep_their_rate() -> None:
     assert min(figures.lags) >= 0, "no request is sent before it arrives"
 
 
-def test_other_statuses_count_as_refused() -> None:
+def test_error_statuses_count_as_refused_requests() -> None:
     """An answer that is not 2xx has no latency, and is counted."""
     with Stub(
         lambda number: [
@@ -82,7 +82,7 @@ def test_broken_connections_count_as_unanswered(rate: float) -> None:
     assert figures.bad == figures.unanswered
 
 
-def test_a_load_ends_with_its_requests() -> None:
+def test_the_load_ends_when_all_requests_were_sent() -> None:
     """A finite number of requests is sent once, over all connections, and then it is over."""
     with Stub() as stub:
         figures = load.run((stub.address,), requests(1000), 16, 60)
@@ -97,7 +97,7 @@ def test_connections_go_to_the_addresses_in_turn() -> None:
         assert (len(one.requests), len(other.requests)) == (2, 2)
 
 
-def test_answers_in_pieces() -> None:
+def test_a_response_in_several_pieces_counts_once() -> None:
     """An answer that comes piece by piece, by length or in chunks, is one answer, complete with its
     last piece.
     """
@@ -124,12 +124,12 @@ def test_answers_in_pieces() -> None:
         (b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n10\r\n\r\n", 0),
     ],
 )
-def test_the_end_of_an_answer(data: bytes, status: int) -> None:
+def test_a_response_is_complete_only_with_its_last_byte(data: bytes, status: int) -> None:
     """The first digit of the status is known with the last byte, not before."""
     assert status_when_whole(data) == status
 
 
-def test_no_connection_is_an_error() -> None:
+def test_the_load_fails_if_it_cannot_connect() -> None:
     """A load that can't connect says so, and measures nothing."""
     with Stub() as stub:
         address = stub.address

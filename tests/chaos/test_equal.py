@@ -10,7 +10,9 @@ from tests.tools.chaos.workloads.equal import Equal
 
 
 @pytest.mark.parametrize(("digest", "violations"), [("a", 0), ("b", 1)])
-def test_only_computed_digests_are_compared(digest: str, violations: int) -> None:
+def test_a_node_without_a_digest_neither_causes_nor_hides_a_violation(
+    digest: str, violations: int
+) -> None:
     """A node that is cut off neither causes a violation nor hides one."""
     done = [{"name": "node", "stage": "done", "keys": 1, "sha256": one} for one in ("a", digest)]
     body = json.dumps({"index": 7, "nodes": [*done, {"stage": "unreachable", "sha256": ""}]})

@@ -14,7 +14,9 @@ LEASE = Lease("key", 3, 3.0, "noon", '"7"', Step("client", "PUT", 0, 0.1))
     ("second", "status", "expires", "violations"),
     [(2, 200, "noon", 0), (9, 200, "noon", 0), (3, 404, "", 0), (2, 404, "", 1), (2, 200, "", 1)],
 )
-def test_a_key_stays(second: float, status: int, expires: str, violations: int) -> None:
+def test_a_key_that_expires_early_is_a_violation(
+    second: float, status: int, expires: str, violations: int
+) -> None:
     """A key must keep its deadline, and must exist until then."""
     run = Run({}, 0)
     answer = Answer("client", "node", 1, second, Outcome.ANSWERED, status, {EXPIRES: expires})
@@ -33,7 +35,9 @@ def test_a_renewal_in_time_keeps_the_key(second: float, etag: str, violations: i
 
 
 @pytest.mark.parametrize(("fault", "violations"), [("kill", 1), ("clock", 0)])
-def test_only_a_wrong_clock_excuses_a_wrong_deadline(fault: str, violations: int) -> None:
+def test_a_wrong_deadline_is_a_violation_unless_a_clock_was_wrong(
+    fault: str, violations: int
+) -> None:
     """A wrong deadline is never relied on, and is a violation while the clocks are right."""
     run = Run({}, 0)
     run.record.faults.append(Fault(fault, "", "", [], 0, began=0))

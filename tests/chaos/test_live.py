@@ -23,7 +23,7 @@ REVERTED = DONE | {"State": "withdrawn"}
     ("number", "twin", "problem"),
     [(7, 7, ""), (7, 5, "half of a change"), (-7, -7, "invalid"), (4, 4, "not newer")],
 )
-def test_an_instance_shows_only_whole_valid_and_newer_settings(
+def test_partial_invalid_or_older_settings_are_violations(
     number: int, twin: int, problem: str
 ) -> None:
     """A callback is compared with the last one of the same instance."""
@@ -51,7 +51,7 @@ def test_an_instance_shows_only_whole_valid_and_newer_settings(
         (DONE, [(12, [2, 2])], [1, 1], "should have the value 2"),
     ],
 )
-def test_the_writes_must_match_the_rollouts(
+def test_writes_that_contradict_the_outcome_of_a_rollout_are_violations(
     rollout: Rollout, writes: list[Write], values: list[int], problem: str
 ) -> None:
     """The history and the keys show exactly what the rollouts say they wrote."""
@@ -70,7 +70,7 @@ def test_the_writes_must_match_the_rollouts(
         (TRIED, Kind.ABORTED, {"a", "b"}, "not chosen"),
     ],
 )
-def test_the_outcome_must_match_the_kind(
+def test_a_wrong_outcome_of_a_good_or_bad_rollout_is_a_violation(
     rollout: Rollout, kind: Kind, seen_by: set[str], problem: str
 ) -> None:
     """A bad change stops at the chosen instance, and a written one was tried."""

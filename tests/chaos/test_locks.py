@@ -34,7 +34,7 @@ def at(second: float) -> Step:
         ("destroyed", 5, 21, 1, ""),
     ],
 )
-def test_an_attempt_must_fit_the_holder_before_it(
+def test_an_acquisition_that_conflicts_with_the_previous_holder_is_a_violation(
     ending: str, second: float, index: int, lock_index: int | None, expected: str
 ) -> None:
     """Each rule finds its violation, and no other. An attempt without a LockIndex was refused."""
@@ -49,6 +49,8 @@ def test_an_attempt_must_fit_the_holder_before_it(
 @pytest.mark.parametrize(
     ("token", "second", "violations"), [(8, 2, 0), (8, 1, 1), (7, 2, 1), (6, 2, 1)]
 )
-def test_holders_follow_each_other(token: int, second: float, violations: int) -> None:
+def test_lock_holders_must_not_overlap_and_need_rising_tokens(
+    token: int, second: float, violations: int
+) -> None:
     """A holder needs a larger token than the one before it, and must not overlap it."""
     assert len(list(judge_beliefs([Belief(7, at(1)), Belief(token, at(second))]))) == violations

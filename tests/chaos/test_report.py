@@ -43,7 +43,9 @@ RECORD = Record(
         ({"checked": {"LOCKS": 1}}, "did not check for lost writes"),
     ],
 )
-def test_the_verdict(changes: dict[str, Any], words: str) -> None:
+def test_only_a_complete_run_without_violations_is_reported_as_passed(
+    changes: dict[str, Any], words: str
+) -> None:
     """Only a complete run without a violation says that nothing was lost."""
     record = replace(RECORD, **changes)
     sentence = verdict(record)
@@ -52,7 +54,7 @@ def test_the_verdict(changes: dict[str, Any], words: str) -> None:
     assert ("No acknowledged write was lost" in sentence) == (not changes)
 
 
-def test_a_violation_comes_first() -> None:
+def test_a_violation_is_shown_at_the_top_of_the_report() -> None:
     """The steps and the command stand before the promises, and no promise counts as kept."""
     before, _, after = render(replace(RECORD, violations=[LOST])).partition('id="promises"')
     for text in ("k is gone.", "PUT k = 7", "1:01.250", "no answer", "make chaos SEED=7"):
@@ -80,7 +82,7 @@ def test_the_page_needs_no_other_file() -> None:
     assert "--accent:" in page
 
 
-def test_pauses_by_kind() -> None:
+def test_the_longest_pause_is_reported_for_each_kind_of_fault() -> None:
     """A fault counts with its longest pause, and overlapping faults are counted apart."""
     assert kinds(RECORD) == [
         Kind("kill", "A node is killed", alone=[1.5, 0], together=[3]),
@@ -88,7 +90,7 @@ def test_pauses_by_kind() -> None:
     ]
 
 
-def test_a_minute_names_the_faults_that_still_last() -> None:
+def test_each_minute_of_the_report_lists_the_faults_still_active() -> None:
     """The reader of one minute needs no other minute."""
     assert [event.sentence for event in minutes(RECORD)[2].events] == [
         "Since 1:55: node2 is killed.",
@@ -103,7 +105,7 @@ def test_overlapping_faults_get_rows_of_their_own() -> None:
     assert first.y != second.y
 
 
-def test_an_empty_record() -> None:
+def test_a_run_without_requests_gets_a_report_that_claims_nothing() -> None:
     """A run that ended before its first request has a report, which claims nothing."""
     page = render(Record(1, []))
     assert page.count("not checked") == len(Promise)

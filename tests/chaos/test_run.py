@@ -17,7 +17,7 @@ class Idle:
         raise NothingChecked
 
 
-def test_a_workload_without_results_fails_only_a_run_without_violations() -> None:
+def test_a_workload_without_results_fails_the_run_but_hides_no_violation() -> None:
     """A violation can end a run at once, and its report must not be hidden by a traceback."""
     run = Run({}, seed=1)
     with pytest.raises(NothingChecked), run.working([Idle]):

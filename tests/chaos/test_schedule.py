@@ -26,7 +26,7 @@ def test_a_seed_repeats_its_schedule() -> None:
 
 
 @pytest.mark.parametrize("nodes", [3, 5])
-def test_all_kinds_occur_equally_often_and_hit_every_node(nodes: int) -> None:
+def test_all_kinds_of_faults_occur_equally_often_and_hit_every_node(nodes: int) -> None:
     """So a run of some length needs no luck to try each kind, alone and with others."""
     faults = [fault for episode in plan(1, nodes) for fault in episode]
     counts = Counter(fault.kind.name for fault in faults)
@@ -45,7 +45,7 @@ def test_only_faults_that_the_design_survives_are_combined() -> None:
 
 
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.name)
-def test_a_bug_can_be_planted(bug: Bug) -> None:
+def test_each_planted_bug_still_applies_to_the_source(bug: Bug) -> None:
     """Its place still exists, and the changed file is valid Python."""
     assert (TOP / bug.path).read_text().count(bug.before) == 1
     assert ast.parse(bug.source())

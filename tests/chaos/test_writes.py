@@ -51,7 +51,7 @@ def broken(run: Run) -> set[Promise]:
         (Outcome.UNKNOWN, 0, [BLUE._replace(keys=(("k", None, "blue"),))], {Promise.HISTORY}),
     ],
 )
-def test_the_history_must_fit_the_outcomes(
+def test_the_history_must_match_the_outcomes_that_writers_got(
     outcome: Outcome, at: int, later: list[Change], promises: set[Promise]
 ) -> None:
     """Only a write with an unknown outcome is free to appear or not, and none may appear twice."""
@@ -60,7 +60,7 @@ def test_the_history_must_fit_the_outcomes(
     assert broken(run) == promises
 
 
-def test_a_write_is_missing_only_from_a_later_read() -> None:
+def test_a_write_counts_as_lost_only_if_the_read_began_after_it() -> None:
     """A read that began before an acknowledgement need not show the write."""
     ledger, _ = ledger_with()
     assert ledger.take_history(0, 15, [RED], Step("auditor", "GET", 1.5, 3)) == []

@@ -26,7 +26,7 @@ def test_the_page_is_up_to_date() -> None:
     )
 
 
-def test_what_a_replay_prints_is_taken_over() -> None:
+def test_the_results_of_a_replay_are_counted_by_group() -> None:
     """Passed scenarios are counted by group, failed ones named."""
     assert compatibility.replayed(PRINTED) == {
         "consul": "1.8.7",
@@ -35,7 +35,7 @@ def test_what_a_replay_prints_is_taken_over() -> None:
     }
 
 
-def test_an_entry_without_its_reason_is_refused(
+def test_a_difference_from_consul_without_a_reason_is_refused(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """Whatever is not the same as in Consul says why."""
@@ -49,7 +49,7 @@ def test_an_entry_without_its_reason_is_refused(
             compatibility.endpoints()
 
 
-def test_every_scenario_that_ends_otherwise_has_its_reason() -> None:
+def test_every_scenario_that_differs_from_consul_has_a_documented_reason() -> None:
     """No recorded scenario fails that nobody decided about, and no reason is left over."""
     found = json.loads((compatibility.DOCS / "conformance.json").read_text(encoding="utf-8"))
     assert sorted(found["failed"]) == sorted(compatibility.deviations())

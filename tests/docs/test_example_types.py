@@ -18,7 +18,7 @@ flask_shop.settings.on_change(len)
 
 
 @pytest.mark.slow
-def test_mypy_knows_the_settings(tmp_path: Path) -> None:
+def test_mypy_finds_wrong_uses_of_live_settings(tmp_path: Path) -> None:
     """``current`` has the model's type, so mypy finds a misspelled field and a wrong callback."""
     (program := tmp_path / "program.py").write_text(PROGRAM)
     argv = [sys.executable, "-m", "mypy", str(program)]

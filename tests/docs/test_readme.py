@@ -40,7 +40,7 @@ def plain_environ() -> dict[str, str]:
     return {k: v for k, v in os.environ.items() if not k.startswith(("KVORUM_", "CONSUL_"))}
 
 
-def test_the_import(cluster: Cluster) -> None:
+def test_the_import_command_loads_the_example_configuration(cluster: Cluster) -> None:
     """The example is imported. ``tests/docker/test_compose.py`` runs the block with containers."""
     block = block_with("kv import", cluster)
     printed = subprocess.check_output(
@@ -52,7 +52,9 @@ def test_the_import(cluster: Cluster) -> None:
     assert printed.splitlines()[-1] == block.rpartition("  # ")[2].strip()
 
 
-def test_the_own_application(cluster: Cluster, tmp_path: Path) -> None:
+def test_the_example_application_tries_a_bad_value_and_reverts(
+    cluster: Cluster, tmp_path: Path
+) -> None:
     """The program tries the bad value, and returns to the stored one."""
     (tmp_path / "app.py").write_text(re.findall(r"```python\n(.*?)```", README, re.DOTALL)[0])
     (tmp_path / ".venv").symlink_to(sys.prefix)

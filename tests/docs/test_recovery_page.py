@@ -195,7 +195,9 @@ def check(cluster: Cluster, *more: str) -> None:
 
 @pytest.mark.processes
 @pytest.mark.slow
-def test_every_node_stops_at_the_same_entry(cluster: Cluster, page: Page) -> None:
+def test_the_guide_recovers_from_an_entry_that_no_node_can_apply(
+    cluster: Cluster, page: Page
+) -> None:
     """An entry that no node can apply stops them. The page brings the cluster back without this
     entry, and with all others.
     """
@@ -221,7 +223,7 @@ def test_every_node_stops_at_the_same_entry(cluster: Cluster, page: Page) -> Non
 
 @pytest.mark.processes
 @pytest.mark.slow
-def test_the_term_is_out_of_range(cluster: Cluster, page: Page) -> None:
+def test_the_guide_recovers_from_a_term_out_of_range(cluster: Cluster, page: Page) -> None:
     """In the highest term no leader can be elected. The page brings the cluster back with all its
     data, although the first node has only heard of the term, and lacks its entry.
     """
@@ -241,7 +243,7 @@ def test_the_term_is_out_of_range(cluster: Cluster, page: Page) -> None:
 
 @pytest.mark.processes
 @pytest.mark.slow
-def test_most_nodes_are_lost(cluster: Cluster, page: Page) -> None:
+def test_the_guide_recovers_from_the_loss_of_most_nodes(cluster: Cluster, page: Page) -> None:
     """Most disks are gone for good. The page makes a cluster of what the others hold."""
     append(cluster)
     cluster.nodes[2].wipe()
@@ -255,7 +257,7 @@ def test_most_nodes_are_lost(cluster: Cluster, page: Page) -> None:
 
 
 @pytest.mark.slow
-def test_going_back(tmp_path: Path, page: Page) -> None:
+def test_the_commands_of_the_guide_undo_a_recovery(tmp_path: Path, page: Page) -> None:
     """The commands for going back leave the node as it was before its recovery."""
     cluster = Cluster(tmp_path)
     data_directory(cluster.nodes[0].data_dir)

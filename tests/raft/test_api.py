@@ -18,7 +18,7 @@ PUBLIC = {
 }
 
 
-def test_exported_names() -> None:
+def test_the_package_exports_exactly_the_listed_names() -> None:
     """A name that comes or goes is seen here: the listed ones, and every error."""
     classes = {
         name
@@ -30,7 +30,7 @@ def test_exported_names() -> None:
     assert all(hasattr(raft, name) for name in raft.__all__)
 
 
-def test_nothing_else_is_needed() -> None:
+def test_the_library_imports_without_third_party_packages() -> None:
     """With every other package out of reach, ``import raft`` and the adapters in memory work."""
     program = """
 import sys
@@ -48,7 +48,7 @@ print(raft.RaftServer.__name__)
     assert (done.stdout, done.stderr) == ("RaftServer\n", "")
 
 
-def test_signatures_of_the_server() -> None:
+def test_the_public_server_methods_keep_their_signatures() -> None:
     """What applications call keeps its parameters."""
     found = {
         name: list(inspect.signature(value).parameters)[1:]
@@ -89,7 +89,7 @@ def test_signatures_of_the_server() -> None:
     ]
 
 
-def test_everything_that_an_application_calls_is_typed() -> None:
+def test_all_public_server_methods_have_type_annotations() -> None:
     """Each public method of the server says the types of its parameters and of its result; a batch
     gives the same type everywhere.
     """

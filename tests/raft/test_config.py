@@ -28,14 +28,14 @@ def problems(**values: object) -> tuple[str, ...]:
     return caught.value.problems
 
 
-def test_the_table_is_the_configuration() -> None:
+def test_the_settings_table_matches_the_config_class() -> None:
     """Names, order and defaults of the table are those of the class."""
     assert [(row.name, row.default) for row in SETTINGS] == [
         (field.name, field.default) for field in fields(RaftConfig)
     ]
 
 
-def test_the_rows_make_sense() -> None:
+def test_each_setting_has_a_unit_a_help_text_and_a_valid_default() -> None:
     """Each row has a unit, a help text and a default within its range; a rule where values depend
     on each other.
     """
@@ -53,7 +53,7 @@ def test_the_defaults_are_valid() -> None:
 
 
 @pytest.mark.parametrize("row", SETTINGS, ids=lambda row: row.name)
-def test_every_setting_is_checked(row: Setting) -> None:
+def test_a_value_out_of_range_is_refused_for_every_setting(row: Setting) -> None:
     """Values outside the range, and what is no whole number, are named with the limits."""
     for value in (row.minimum - 1, row.maximum + 1):
         expected = (
@@ -93,12 +93,14 @@ def test_every_setting_is_checked(row: Setting) -> None:
         ),
     ],
 )
-def test_rules_between_settings(values: dict[str, int], text: str) -> None:
+def test_conflicting_settings_are_both_named_in_the_error(
+    values: dict[str, int], text: str
+) -> None:
     """Values that do not go together are named, both of them."""
     assert problems(**values) == (text,)
 
 
-def test_every_problem_at_once() -> None:
+def test_one_error_lists_all_invalid_settings() -> None:
     """One error tells all that is wrong."""
     found = problems(tick_ms=30, heartbeat_ms=100, proposal_timeout_ms=5, snapshot_chunk_bytes=1)
     assert len(found) == 5
@@ -109,7 +111,7 @@ def test_every_problem_at_once() -> None:
     }
 
 
-def test_a_configuration_can_not_be_changed() -> None:
+def test_a_config_object_is_immutable() -> None:
     """Other values mean another object, checked as a whole again."""
     config = RaftConfig()
     with pytest.raises(AttributeError):

@@ -27,7 +27,7 @@ def drawn(text: str) -> list[tuple[int, str]]:
     return found
 
 
-def test_the_drawing_is_the_tree() -> None:
+def test_the_documented_error_tree_matches_the_classes() -> None:
     """Each class is drawn once, below its base class."""
     tree = drawn(errors.__doc__ or "")
     assert sorted(name for _, name in tree) == sorted(CLASSES)
@@ -38,7 +38,7 @@ def test_the_drawing_is_the_tree() -> None:
         assert CLASSES[name].__base__.__name__ == expected, name
 
 
-def test_every_error_says_something() -> None:
+def test_every_error_class_has_its_own_description() -> None:
     """Each class has a text of its own."""
     assert all(
         value.__doc__ and value.__doc__ != (value.__base__.__doc__ or "")
@@ -47,7 +47,7 @@ def test_every_error_says_something() -> None:
 
 
 @pytest.mark.parametrize("name", sorted(CLASSES))
-def test_the_outcome_is_known(name: str) -> None:
+def test_each_error_has_the_outcome_of_its_base_class(name: str) -> None:
     """What is below Rejected or MessageRefused had no effect; what is below OutcomeUnknown may have
     had one.
     """
@@ -84,6 +84,6 @@ def test_the_outcome_is_known(name: str) -> None:
         ),
     ],
 )
-def test_texts_name_values_and_limits(error: RaftError, text: str) -> None:
+def test_error_messages_name_values_and_limits(error: RaftError, text: str) -> None:
     """Whoever reads an error learns the value, the limit and the setting."""
     assert str(error) == text

@@ -138,7 +138,7 @@ async def leads(server: RaftServer) -> None:
     await server.barrier()
 
 
-def test_one_survivor_goes_on(new_disk: Callable[[], Disk]) -> None:
+def test_one_surviving_node_is_recovered_as_a_new_cluster(new_disk: Callable[[], Disk]) -> None:
     """A node without a quorum becomes a cluster of one with its whole log, uncommitted entries
     too. An empty node joins and holds the same.
     """
@@ -172,7 +172,7 @@ def test_one_survivor_goes_on(new_disk: Callable[[], Disk]) -> None:
 
 @pytest.mark.parametrize("keeps", [False, True], ids=["forgetful machine", "lasting machine"])
 @pytest.mark.parametrize("newest", [(9, 3), (3, 3)], ids=["beyond the log", "against the log"])
-def test_a_snapshot_that_was_not_installed(
+def test_recovery_keeps_a_received_snapshot_that_was_not_yet_installed(
     new_disk: Callable[[], Disk], newest: tuple[int, int], *, keeps: bool
 ) -> None:
     """A leader had sent a later state, and a crash came before it was installed: nothing of it is
@@ -189,7 +189,9 @@ def test_a_snapshot_that_was_not_installed(
 
 
 @pytest.mark.parametrize("last_term", [2, 2**63 - 1], ids=["a later term", "no later term"])
-def test_entries_that_are_left_out(new_disk: Callable[[], Disk], last_term: int) -> None:
+def test_recovery_leaves_out_only_the_named_entries(
+    new_disk: Callable[[], Disk], last_term: int
+) -> None:
     """An entry that no machine can apply is left out; all others stay, under their own indexes."""
 
     async def scenario() -> None:
@@ -209,7 +211,9 @@ def test_entries_that_are_left_out(new_disk: Callable[[], Disk], last_term: int)
 
 
 @pytest.mark.parametrize("last_term", [2, 2**63 - 1], ids=["a later term", "no later term"])
-def test_positions_are_forgotten(new_disk: Callable[[], Disk], last_term: int) -> None:
+def test_recovery_discards_the_acknowledged_positions_of_the_old_cluster(
+    new_disk: Callable[[], Disk], last_term: int
+) -> None:
     """Old positions are later than those of the new cluster: with them, its nodes would seem to
     have lost data.
     """
@@ -220,7 +224,7 @@ def test_positions_are_forgotten(new_disk: Callable[[], Disk], last_term: int) -
 
 
 @pytest.mark.parametrize("huge", HUGE)
-def test_a_term_out_of_range_is_forgotten(new_disk: Callable[[], Disk], huge: int) -> None:
+def test_recovery_discards_a_term_out_of_range(new_disk: Callable[[], Disk], huge: int) -> None:
     """A node that only heard of a huge term goes on in the term after its last entry."""
     disk = new_disk().fill(1, 7, state=HardState(huge, "b", 2**62))
     assert disk.recover() == Boundary(3, 8, ALONE)
@@ -229,7 +233,9 @@ def test_a_term_out_of_range_is_forgotten(new_disk: Callable[[], Disk], huge: in
 
 @pytest.mark.parametrize("keeps", [False, True], ids=["forgetful machine", "lasting machine"])
 @pytest.mark.parametrize("huge", HUGE)
-def test_a_log_in_a_huge_term(new_disk: Callable[[], Disk], huge: int, *, keeps: bool) -> None:
+def test_recovery_keeps_the_data_of_a_log_whose_term_is_out_of_range(
+    new_disk: Callable[[], Disk], huge: int, *, keeps: bool
+) -> None:
     """Where no later term is left, the state takes the place of the log: nothing is lost, and
     elections are possible again.
     """
@@ -257,7 +263,9 @@ def test_a_log_in_a_huge_term(new_disk: Callable[[], Disk], huge: int, *, keeps:
 
 
 @pytest.mark.parametrize("index", [0, 2, 6, 2**63, 2**64, -1])
-def test_what_can_not_be_left_out(new_disk: Callable[[], Disk], index: int) -> None:
+def test_recovery_refuses_to_leave_out_a_missing_or_applied_entry(
+    new_disk: Callable[[], Disk], index: int
+) -> None:
     """An entry that is not in the log, or whose effects the state or a snapshot holds, is refused
     by its number, and nothing changes.
     """
@@ -272,7 +280,7 @@ def test_what_can_not_be_left_out(new_disk: Callable[[], Disk], index: int) -> N
     assert disk.content() == before
 
 
-def test_members_that_can_not_begin(new_disk: Callable[[], Disk]) -> None:
+def test_recovery_refuses_an_unusable_configuration(new_disk: Callable[[], Disk]) -> None:
     """Nobody with a vote, or a joint change, is refused, and so is a log without an index left;
     nothing changes.
     """
@@ -304,7 +312,7 @@ def restore(disk: Disk, boundary: Boundary) -> None:
     )
 
 
-def test_a_cluster_begins_with_a_state(new_disk: Callable[[], Disk]) -> None:
+def test_a_restored_cluster_starts_with_the_given_state(new_disk: Callable[[], Disk]) -> None:
     """Three nodes that were given the same state elect a leader, hold that state, and go on behind
     its index.
     """
@@ -327,7 +335,9 @@ def test_a_cluster_begins_with_a_state(new_disk: Callable[[], Disk]) -> None:
     asyncio.run(scenario())
 
 
-def test_stores_that_can_not_take_a_state(new_disk: Callable[[], Disk]) -> None:
+def test_a_restore_refuses_used_stores_and_numbers_out_of_range(
+    new_disk: Callable[[], Disk],
+) -> None:
     """Stores that hold something, and numbers out of range, are refused; nothing changes."""
     used = new_disk().fill(1)
     before = used.content()
@@ -345,7 +355,7 @@ def test_stores_that_can_not_take_a_state(new_disk: Callable[[], Disk]) -> None:
         restore(disk, Boundary(70, 5, OLD))
 
 
-def test_next_term() -> None:
+def test_the_term_after_a_recovery_ignores_terms_out_of_range() -> None:
     """Only real terms count."""
     assert (next_term(3, 5), next_term(3, 2**63 - 1), next_term(2**63), next_term(0, 0)) == (
         6,

@@ -42,7 +42,7 @@ def configured(index: int, term: int, ids: str) -> Entry:
     return Entry(index, term, EntryKind.CONFIGURATION, encode_configuration(configuration(ids)))
 
 
-def test_ms_01_grow_and_shrink() -> None:
+def test_a_cluster_shrinks_to_one_voter_and_grows_again() -> None:
     """From five down to one and up to three again: removed servers get nothing new, one that is
     added again catches up.
     """
@@ -69,7 +69,7 @@ def test_ms_01_grow_and_shrink() -> None:
     assert b"alone" not in cluster.commands("e")
 
 
-def test_ms_02_one_change_at_a_time() -> None:
+def test_a_second_change_is_refused_until_the_first_is_committed() -> None:
     """A second change is refused until the first commits, and the refusal changes nothing."""
     cluster = led()
     for node in "bc":
@@ -86,7 +86,7 @@ def test_ms_02_one_change_at_a_time() -> None:
     assert [found.id for found in cluster["a"].status().configuration.learners] == ["d", "e"]
 
 
-def test_ms_02_right_after_an_election() -> None:
+def test_a_new_leader_refuses_changes_while_an_inherited_one_is_uncommitted() -> None:
     """A new leader with an uncommitted change in its log refuses another until that is
     committed.
     """
@@ -103,7 +103,7 @@ def test_ms_02_right_after_an_election() -> None:
     assert voters(cluster, "a") == "abc"
 
 
-def test_ms_03_2015_bug_one_add_one_remove() -> None:
+def test_competing_changes_of_two_leaders_never_create_two_majorities() -> None:
     """A leader must commit something of its own term before it changes the membership: so no two
     disjoint majorities can commit.
     """
@@ -129,7 +129,7 @@ def test_ms_03_2015_bug_one_add_one_remove() -> None:
     assert cluster.commands("a") == []
 
 
-def test_ms_03_no_change_before_a_commit_of_the_term() -> None:
+def test_a_leader_refuses_changes_before_its_first_commit() -> None:
     """The rule itself: without a commit of its term a leader refuses every change."""
     cluster = Cluster("abc")
     cluster.drop = lambda message: isinstance(message, AppendRequest)
@@ -139,7 +139,7 @@ def test_ms_03_no_change_before_a_commit_of_the_term() -> None:
             cluster.change("a", change)
 
 
-def test_ms_06_configuration_follows_truncation() -> None:
+def test_a_configuration_is_undone_when_its_entry_is_truncated() -> None:
     """A configuration is in force once appended, and undone everywhere when its entry is
     truncated.
     """
@@ -166,7 +166,7 @@ def test_ms_06_configuration_follows_truncation() -> None:
     assert voters(cluster, "a") == "abc"
 
 
-def test_ms_06_a_replaced_configuration_gives_way_to_the_one_that_replaces_it() -> None:
+def test_a_configuration_that_overwrites_another_takes_effect() -> None:
     """When a truncated configuration is replaced by another one in the same append, that one is in
     force.
     """
@@ -175,7 +175,7 @@ def test_ms_06_a_replaced_configuration_gives_way_to_the_one_that_replaces_it() 
     assert (voters(cluster, "b"), cluster["b"].status().configuration_index) == ("ab", 3)
 
 
-def test_ms_08_leader_removes_itself() -> None:
+def test_a_leader_that_removes_itself_steps_down_after_the_commit() -> None:
     """It does not count itself, leads until the change is committed, steps down then, and can't be
     elected afterwards.
     """
@@ -199,7 +199,7 @@ def test_ms_08_leader_removes_itself() -> None:
     assert voters(cluster, cluster.leaders[0]) == "bc"
 
 
-def test_ms_08_a_leader_that_demotes_itself_steps_down() -> None:
+def test_a_leader_that_demotes_itself_steps_down() -> None:
     """A leader that becomes a learner leads until that is committed, and follows then."""
     cluster = led()
     cluster.change("a", Demote("a"))
@@ -211,7 +211,7 @@ def test_ms_08_a_leader_that_demotes_itself_steps_down() -> None:
     assert cluster.commands("a") == [b"x"]
 
 
-def test_ms_10_disruptive_removed_server() -> None:
+def test_a_removed_server_cannot_depose_the_leader() -> None:
     """A removed server that never learned of it does not depose the leader over 100 election
     timeouts.
     """
@@ -223,7 +223,7 @@ def test_ms_10_disruptive_removed_server() -> None:
     assert (cluster.leaders, cluster["a"].term) == (["a"], 1)
 
 
-def test_ms_10_a_server_being_removed_with_a_full_log() -> None:
+def test_a_removed_server_with_a_complete_log_cannot_depose_the_leader() -> None:
     """One whose log is as good as anybody's, and that hears no heartbeats, can't depose the leader
     either.
     """
@@ -238,7 +238,7 @@ def test_ms_10_a_server_being_removed_with_a_full_log() -> None:
     assert (cluster.leaders, cluster["a"].term) == (["a"], 1)
 
 
-def test_ms_11_votes_ignore_the_voters_own_view() -> None:
+def test_a_server_votes_even_if_its_own_configuration_lacks_it() -> None:
     """A server that is not in its own configuration votes for, and takes entries from, candidates
     that it does not know.
     """
@@ -251,7 +251,7 @@ def test_ms_11_votes_ignore_the_voters_own_view() -> None:
     assert (cluster["d"].status().commit_index, cluster["d"].leader) == (1, "x")
 
 
-def test_ms_11_a_voter_that_lags_is_needed_and_votes() -> None:
+def test_a_new_voter_votes_before_it_has_learned_of_its_promotion() -> None:
     """A server that is a voter by a configuration which has not reached it yet gives the vote that
     decides.
     """
@@ -274,7 +274,7 @@ def test_ms_11_a_voter_that_lags_is_needed_and_votes() -> None:
     assert granted == {"c", "d"}
 
 
-def test_ms_12_a_learner_that_can_not_be_reached_stalls_nothing() -> None:
+def test_an_unreachable_learner_delays_no_commit() -> None:
     """A server that joins without a vote and can't be reached costs no commit, and is told the rest
     once it is there.
     """
@@ -288,7 +288,7 @@ def test_ms_12_a_learner_that_can_not_be_reached_stalls_nothing() -> None:
     assert cluster.commands("d") == [b"x"]
 
 
-def test_ms_14_quorum_shrinks_under_a_pending_entry() -> None:
+def test_a_pending_entry_commits_when_a_removal_shrinks_the_quorum() -> None:
     """An entry that lacks one answer commits when the removal that lowers the quorum does."""
     cluster = led("abcd")
     cluster.cut("d")
@@ -303,7 +303,7 @@ def test_ms_14_quorum_shrinks_under_a_pending_entry() -> None:
     assert cluster.commands("c") == [b"x"]
 
 
-def test_mj_06_learners_never_decide() -> None:
+def test_learners_never_decide() -> None:
     """A learner counts in no quorum, does not campaign even when told to, and gets what the others
     get.
     """
@@ -323,7 +323,7 @@ def test_mj_06_learners_never_decide() -> None:
     assert asked <= {"a", "b", "c"}
 
 
-def test_who_does_not_lead_changes_nothing() -> None:
+def test_a_follower_refuses_a_change_and_names_the_leader() -> None:
     """A follower refuses a change and names the leader."""
     with pytest.raises(NotLeader, match="the leader is a"):
         led().change("b", Remove("c"))
@@ -343,7 +343,7 @@ def test_a_malformed_configuration_is_refused_before_anything_changes() -> None:
     assert (cluster["b"].status(), state.election_elapsed, state.verified) == before
 
 
-def test_a_change_of_two_nodes_tracks_members() -> None:
+def test_the_leader_tracks_the_progress_of_current_members_only() -> None:
     """The leader keeps what it knows of the members that stay, and forgets who goes."""
     cluster = led("abcd")
     cluster.write("a", b"x")
@@ -366,7 +366,7 @@ def test_a_configuration_survives_restart_and_compaction() -> None:
     assert cluster["a"].status().configuration == configuration("ab", "z")
 
 
-def test_ms_08_a_leader_whose_removal_nobody_else_holds() -> None:
+def test_a_leader_is_reelected_to_finish_its_own_unreplicated_removal() -> None:
     """A leader that lost its place before anybody else held that change leads again and completes
     it: nobody else could be elected.
     """
@@ -384,7 +384,7 @@ def test_ms_08_a_leader_whose_removal_nobody_else_holds() -> None:
     assert (cluster.leaders, cluster["b"].term) == (["b"], term)
 
 
-def test_a_change_for_another_configuration_is_refused() -> None:
+def test_a_change_based_on_an_outdated_configuration_is_refused() -> None:
     """A caller may name the configuration that it has seen: when another is in force, nothing
     changes.
     """
@@ -417,7 +417,7 @@ def test_a_member_moves_to_another_address() -> None:
     assert found.voter_ids == ("a", "b", "c")
 
 
-def test_an_address_changes_by_itself_only() -> None:
+def test_an_address_change_is_refused_for_non_members_and_in_joint_changes() -> None:
     """Neither the address of a stranger nor one within a joint change can be set."""
     cluster = led()
     with pytest.raises(ChangeRefused, match="x is not a member"):

@@ -39,19 +39,21 @@ A, B, C = (list(member) for member in configuration("abc").voters)
         ({"voters": [A], "promotions": [[]]}, "the configuration can't be decoded"),
     ],
 )
-def test_a_configuration_that_can_not_be_is_refused(fields: dict[str, Any], text: str) -> None:
+def test_an_invalid_configuration_is_refused_with_its_reason(
+    fields: dict[str, Any], text: str
+) -> None:
     """Each refusal says what is wrong with it."""
     with pytest.raises(MalformedMessage, match=text):
         decode_configuration(json.dumps(fields).encode())
 
 
-def test_nesting_without_end_is_no_configuration() -> None:
+def test_deeply_nested_json_is_refused_as_malformed() -> None:
     """Bytes that would exhaust the decoder are malformed like any others."""
     with pytest.raises(MalformedMessage, match="the configuration can't be decoded"):
         decode_configuration(b'{"voters":' + b"[" * 100_000)
 
 
-def test_a_joint_configuration_survives_its_bytes() -> None:
+def test_a_joint_configuration_survives_encoding_and_decoding() -> None:
     """Both halves, learners to be, promotions and the way out come back as they were."""
     found = configuration("abc", "d")
     voters, outgoing = found.voters[:2], found.voters[1:]

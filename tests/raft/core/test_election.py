@@ -76,7 +76,7 @@ def knowledge(value: Any) -> Any:
     return tuple(value) if isinstance(value, list | deque) else value
 
 
-def test_el_01_first_election() -> None:
+def test_a_new_cluster_elects_a_leader_in_one_round_and_keeps_it() -> None:
     """The first to time out leads after one round of votes, everybody agrees, and the term stays
     for two election timeouts.
     """
@@ -91,7 +91,7 @@ def test_el_01_first_election() -> None:
 
 @pytest.mark.parametrize("role", list(Role))
 @pytest.mark.parametrize("message", STALE, ids=lambda message: type(message).__name__)
-def test_el_02_stale_term_traffic(role: Role, message: Message) -> None:
+def test_a_message_of_an_earlier_term_changes_nothing(role: Role, message: Message) -> None:
     """A message of an earlier term leaves all that a node knows as it is, its timers too; the
     answer, if any, carries the present term.
     """
@@ -115,7 +115,7 @@ def test_el_02_stale_term_traffic(role: Role, message: Message) -> None:
     assert len(answers) == expected.get(type(message).__name__, 0)
 
 
-def test_el_02_an_acknowledgement_of_an_earlier_leadership_does_not_count() -> None:
+def test_an_acknowledgement_of_an_earlier_leadership_does_not_count() -> None:
     """What a follower once held for this leader's former term says nothing about the entries of the
     present one.
     """
@@ -130,7 +130,7 @@ def test_el_02_an_acknowledgement_of_an_earlier_leadership_does_not_count() -> N
     assert cluster["a"].status().commit_index == status.last_index
 
 
-def test_el_02_stale_append_makes_an_old_leader_step_down() -> None:
+def test_stale_append_makes_an_old_leader_step_down() -> None:
     """A leader that is a term behind learns of the present one from the refusal of its append."""
     cluster = Cluster("abc")
     cluster.elect("a")
@@ -142,7 +142,7 @@ def test_el_02_stale_append_makes_an_old_leader_step_down() -> None:
     assert (cluster["a"].role, cluster["a"].term) == (Role.FOLLOWER, cluster["b"].term)
 
 
-def test_el_07_split_votes_do_not_livelock() -> None:
+def test_split_votes_do_not_livelock() -> None:
     """Five nodes with clocks in step elect a leader for each of 1,000 seeds, and each drawn timeout
     lies in [T, 2T).
     """
@@ -164,7 +164,7 @@ def test_el_07_split_votes_do_not_livelock() -> None:
     assert drawn == set(range(T, 2 * T))
 
 
-def test_el_07_timeouts_are_drawn_for_every_candidacy() -> None:
+def test_timeouts_are_drawn_for_every_candidacy() -> None:
     """Each new campaign waits a newly drawn time."""
     cluster = Cluster("ab")
     draws = iter([3, 7, 1])
@@ -177,7 +177,7 @@ def test_el_07_timeouts_are_drawn_for_every_candidacy() -> None:
     assert deadlines == [T + 3, T + 7, T + 1]
 
 
-def test_el_10_old_leader_returns() -> None:
+def test_a_returning_old_leader_does_not_replace_its_successor() -> None:
     """The new leader stays when the old one returns; with two of three down nobody leads; with a
     quorum somebody does again.
     """
@@ -200,7 +200,7 @@ def test_el_10_old_leader_returns() -> None:
 
 @pytest.mark.parametrize("role", [Role.PRE_CANDIDATE, Role.CANDIDATE])
 @pytest.mark.parametrize("kind", ["append", "heartbeat", "snapshot"])
-def test_el_11_candidate_gives_way(role: Role, kind: str) -> None:
+def test_a_candidate_follows_the_leader_of_its_own_term(role: Role, kind: str) -> None:
     """The leader of a candidate's own term makes it follow at once; it keeps the vote of
     that term.
     """
@@ -233,7 +233,9 @@ def test_el_11_candidate_gives_way(role: Role, kind: str) -> None:
     ],
     ids=lambda message: type(message).__name__,
 )
-def test_el_11_a_later_term_makes_everybody_follow(role: Role, answer: Message) -> None:
+def test_a_later_term_turns_candidates_and_leaders_into_followers(
+    role: Role, answer: Message
+) -> None:
     """An answer of a later term ends a candidacy or a leadership, with the vote of the new term
     unspent.
     """
@@ -244,7 +246,7 @@ def test_el_11_a_later_term_makes_everybody_follow(role: Role, answer: Message) 
 
 
 @pytest.mark.parametrize("role", [Role.PRE_CANDIDATE, Role.CANDIDATE])
-def test_el_12_refused_by_a_majority(role: Role) -> None:
+def test_a_candidate_refused_by_a_majority_becomes_a_follower_at_once(role: Role) -> None:
     """Two refusals of three make the candidate follow without waiting; grants that come late change
     nothing.
     """
@@ -266,7 +268,7 @@ def test_el_12_refused_by_a_majority(role: Role) -> None:
     [Configuration(), configuration("bc"), configuration("bc", "a")],
     ids=["no configuration", "removed", "learner"],
 )
-def test_el_13_nothing_to_campaign_with(membership: Configuration) -> None:
+def test_a_node_that_is_not_a_voter_never_campaigns(membership: Configuration) -> None:
     """Without a configuration, out of it, or as a learner a node waits for ever in its term, and
     says nothing.
     """
@@ -288,7 +290,7 @@ def test_a_lone_voter_elects_itself() -> None:
     assert (cluster.leaders, cluster.terms, cluster.sent) == (["a"], {1}, [])
 
 
-def test_a_leader_hears_itself_however_late_it_won() -> None:
+def test_a_leader_refuses_votes_even_after_a_slow_election() -> None:
     """A candidate that won only after T of waiting refuses votes and pre-votes as any leader does:
     nobody deposes it without need.
     """
@@ -313,7 +315,7 @@ def test_a_leader_hears_itself_however_late_it_won() -> None:
     ]
 
 
-def test_a_wrong_recipient_is_refused() -> None:
+def test_a_message_for_another_node_is_refused() -> None:
     """A message for another id, as for an earlier incarnation, is refused and changes nothing."""
     node: RaftNode = Cluster("abc")["a"]
     before = node.status()

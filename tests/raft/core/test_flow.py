@@ -32,7 +32,7 @@ def inflight(cluster: Cluster, peer: str) -> int:
     return next(status.inflight for status in cluster["a"].status().peers if status.peer == peer)
 
 
-def test_fc_01_window_full() -> None:
+def test_appends_pause_while_the_window_is_full() -> None:
     """Sending pauses at the limit, resumes on an answer, and recovers from lost appends with the
     next heartbeats.
     """
@@ -59,7 +59,7 @@ def test_fc_01_window_full() -> None:
     assert cluster["b"].status().last_index == 17
 
 
-def test_fc_01_the_window_is_bounded_by_bytes_too() -> None:
+def test_appends_pause_when_too_many_bytes_are_in_flight() -> None:
     """With room for many appends, but not for their bytes, sending pauses as well, and goes on with
     the answers.
     """
@@ -79,7 +79,7 @@ def test_fc_01_the_window_is_bounded_by_bytes_too() -> None:
     assert (cluster["b"].status().last_index, inflight(cluster, "b")) == (9, 0)
 
 
-def test_fc_02_one_gap_one_rewind() -> None:
+def test_a_lost_append_causes_only_one_retransmission() -> None:
     """Losing the first of the pipelined appends costs one rewind, and nothing is sent again more
     than once.
     """
@@ -115,7 +115,7 @@ def test_fc_02_one_gap_one_rewind() -> None:
     assert contacts[-2:] == [ProgressState.PROBE, ProgressState.REPLICATE]
 
 
-def test_fc_04_bounded_uncommitted_tail() -> None:
+def test_a_leader_refuses_proposals_over_the_limit_of_uncommitted_bytes() -> None:
     """A leader without a quorum refuses proposals over the limit; the counter is zero again after
     the commit, and for a new leader.
     """
@@ -144,7 +144,7 @@ def test_fc_04_bounded_uncommitted_tail() -> None:
     assert cluster["a"].status().uncommitted_bytes == 0
 
 
-def test_fc_04_the_tail_of_an_earlier_term_does_not_free_room() -> None:
+def test_committing_inherited_entries_does_not_lower_the_uncommitted_bytes() -> None:
     """When a new leader commits a tail that it never counted, its own uncommitted bytes stay
     counted.
     """
@@ -161,14 +161,14 @@ def test_fc_04_the_tail_of_an_earlier_term_does_not_free_room() -> None:
     assert cluster["a"].status().uncommitted_bytes == 30 + ENTRY_OVERHEAD_BYTES
 
 
-def test_fc_04_a_large_first_proposal_is_taken() -> None:
+def test_a_batch_over_the_limit_is_accepted_if_nothing_is_uncommitted() -> None:
     """With nothing uncommitted one batch over the limit is taken: it could never be otherwise."""
     cluster = led(config=replace(QUICK, uncommitted_bytes_max=100, proposal_bytes_max=100))
     cluster.write("a", b"x" * 80, b"y" * 80)
     assert len(cluster.commands("a")) == 2
 
 
-def test_fc_05_one_hung_peer() -> None:
+def test_a_hung_follower_does_not_slow_down_the_others() -> None:
     """A peer that takes everything and never answers costs the others nothing: the same messages at
     the same ticks, and reads as soon.
     """
@@ -192,7 +192,7 @@ def test_fc_05_one_hung_peer() -> None:
     assert histories[0] == histories[1]
 
 
-def test_fc_06_paged_apply_across_crashes() -> None:
+def test_a_crash_between_applied_batches_skips_and_repeats_no_entry() -> None:
     """A node that stops between pages and starts again applies every entry, none twice, none
     skipped.
     """

@@ -43,7 +43,7 @@ def wiped() -> Cluster:
     ],
     ids=lambda message: type(message).__name__,
 )
-def test_ms_13_messages_for_the_old_self_are_refused(
+def test_a_wiped_node_refuses_messages_for_its_former_id(
     message: AppendRequest | Heartbeat | VoteRequest,
 ) -> None:
     """What is meant for the server that had the disk is refused by name, and changes nothing."""
@@ -54,7 +54,7 @@ def test_ms_13_messages_for_the_old_self_are_refused(
     assert cluster["c2"].status() == before
 
 
-def test_ms_13_it_is_not_counted_for_what_it_once_had() -> None:
+def test_a_wiped_node_does_not_count_toward_the_quorum() -> None:
     """Neither its acknowledgement nor its contact stands for the server that it was: without ``b``
     nothing commits, and the leader steps down.
     """
@@ -74,7 +74,7 @@ def test_ms_13_it_is_not_counted_for_what_it_once_had() -> None:
     assert cluster["a"].role is not Role.LEADER
 
 
-def test_ms_13_it_elects_nobody_and_does_not_campaign() -> None:
+def test_a_wiped_node_neither_elects_a_leader_nor_campaigns() -> None:
     """Its votes and pre-votes do not count. Its empty log lists no voters, so it waits."""
     cluster = wiped()
     cluster.crash("a")
@@ -93,7 +93,7 @@ def test_ms_13_it_elects_nobody_and_does_not_campaign() -> None:
     assert (cluster["c2"].role, cluster["c2"].term) == (Role.FOLLOWER, 0)
 
 
-def test_ms_13_it_takes_the_place_of_its_old_self() -> None:
+def test_a_wiped_node_rejoins_and_replaces_its_former_id() -> None:
     """As a new member it catches up from nothing, then takes the vote of the server that it was,
     which leaves.
     """

@@ -24,7 +24,7 @@ def imported(file: Path) -> set[str]:
 
 
 @pytest.mark.parametrize("file", FILES, ids=lambda file: file.stem)
-def test_the_core_imports_the_allowed_only(file: Path) -> None:
+def test_the_core_imports_only_allowed_modules(file: Path) -> None:
     """No time, randomness, system, event loop, log or codec: standard modules from a short list,
     and the library's own values.
     """
@@ -32,14 +32,14 @@ def test_the_core_imports_the_allowed_only(file: Path) -> None:
     assert foreign == set()
 
 
-def test_quorum_imports_nothing_of_ours() -> None:
+def test_the_quorum_module_imports_only_the_standard_library() -> None:
     """The arithmetic stands alone."""
     (file,) = [file for file in FILES if file.stem == "quorum"]
     assert imported(file) <= ALLOWED
 
 
 @pytest.mark.parametrize("file", FILES, ids=lambda file: file.stem)
-def test_the_core_calls_no_builtin_that_reaches_out(file: Path) -> None:
+def test_the_core_calls_no_builtin_with_io_or_varying_results(file: Path) -> None:
     """No files, no printing, no evaluation, no hash whose value depends on the process."""
     names = {
         node.func.id

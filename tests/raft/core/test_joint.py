@@ -44,7 +44,7 @@ def joint(*steps: Step, leaves_by_itself: bool = False) -> JointChange:
 # Both majorities
 
 
-def test_mj_01_commits_elections_and_reads() -> None:
+def test_commits_elections_and_reads_need_both_majorities() -> None:
     """Inside a joint change neither half decides alone: not a commit, not a read, not an election,
     and contact with one half is not enough.
     """
@@ -74,7 +74,7 @@ def test_mj_01_commits_elections_and_reads() -> None:
     assert all(cluster.commands(node)[-1] == b"y" for node in "abcde")
 
 
-def test_mj_01_one_of_each_half_may_be_missing() -> None:
+def test_a_joint_change_tolerates_one_missing_old_and_one_missing_new_voter() -> None:
     """A majority of each half is enough."""
     cluster = led("abc", "de")
     cluster.change(
@@ -87,7 +87,7 @@ def test_mj_01_one_of_each_half_may_be_missing() -> None:
     assert cluster.commands("a") == cluster.commands("c") == cluster.commands("d") == [b"x"]
 
 
-def test_mj_01_it_is_not_left_before_both_halves_hold_it() -> None:
+def test_a_joint_change_lasts_until_both_majorities_have_stored_it() -> None:
     """A joint change that leaves by itself stays as long as one half has not committed it: the
     other could decide alone otherwise.
     """
@@ -114,7 +114,7 @@ def test_mj_01_it_is_not_left_before_both_halves_hold_it() -> None:
 # Entering and leaving
 
 
-def test_a_joint_change_leaves_by_itself() -> None:
+def test_a_joint_change_ends_automatically_once_committed() -> None:
     """Once it is committed the leader leaves it, without being asked; the new half decides alone
     then.
     """
@@ -138,7 +138,7 @@ def test_a_joint_change_leaves_by_itself() -> None:
     assert cluster.commands("d") == [b"x"]
 
 
-def test_a_new_leader_leaves_what_the_old_one_began() -> None:
+def test_a_new_leader_finishes_the_joint_change_of_its_predecessor() -> None:
     """A joint change that leaves by itself is left by whoever leads when it is committed."""
     cluster = led("abc", "d")
     cluster.hold_disk("b")
@@ -152,7 +152,7 @@ def test_a_new_leader_leaves_what_the_old_one_began() -> None:
     assert cluster.members("b") == cluster.members("d") == "abd///"
 
 
-def test_leaving_waits_for_a_transfer() -> None:
+def test_a_joint_change_does_not_end_during_a_leadership_transfer() -> None:
     """While leadership is handed over nothing is appended: the next leader leaves the joint
     change.
     """
@@ -169,7 +169,7 @@ def test_leaving_waits_for_a_transfer() -> None:
     assert cluster.members("b") == "abd///"
 
 
-def test_three_named_refusals() -> None:
+def test_a_change_at_the_wrong_stage_of_a_joint_change_is_refused() -> None:
     """A second change inside, a leave outside and a predecessor that is not applied are refused by
     name, and no entry is written.
     """
@@ -199,7 +199,7 @@ def test_three_named_refusals() -> None:
     assert cluster.members("a") == "abcd///"
 
 
-def test_nonsense_is_refused() -> None:
+def test_an_invalid_joint_change_is_refused() -> None:
     """A joint change without steps, without a voter left, or with a step that makes no sense
     changes nothing.
     """
@@ -224,7 +224,7 @@ def test_nonsense_is_refused() -> None:
     assert cluster["a"].status() == before
 
 
-def test_the_only_voter_is_replaced() -> None:
+def test_a_joint_change_can_replace_the_only_voter() -> None:
     """In one change a cluster of one moves to another server, in either order of the steps."""
     for steps in ((Remove("a"), AddVoter(member("d"))), (AddVoter(member("d")), Remove("a"))):
         cluster = led("a", "d")
@@ -236,7 +236,7 @@ def test_the_only_voter_is_replaced() -> None:
 # Restarts and snapshots
 
 
-def test_mj_03_joint_state_in_snapshots() -> None:
+def test_snapshots_and_restarts_preserve_a_joint_configuration() -> None:
     """A snapshot taken inside, a restart inside, and a server that gets the snapshot inside keep
     both halves and the learners to be.
     """
@@ -274,7 +274,7 @@ def test_an_uncommitted_configuration_enters_no_snapshot() -> None:
     assert cluster["a"].boundary_at(applied).configuration == configuration("abc", "d")
 
 
-def test_an_undone_joint_change_is_gone() -> None:
+def test_a_joint_change_is_undone_when_its_entry_is_truncated() -> None:
     """Both halves, and what was to follow, are undone with the entry."""
     cluster = led("abc", "d")
     cluster.cut("a")
@@ -289,7 +289,7 @@ def test_an_undone_joint_change_is_gone() -> None:
 # Who leads
 
 
-def test_mj_04_replace_the_leader_in_one_change() -> None:
+def test_a_joint_change_can_replace_the_leader() -> None:
     """The leader goes and another comes in one change; the new leader leaves the joint state; the
     old one can't campaign.
     """
@@ -310,7 +310,7 @@ def test_mj_04_replace_the_leader_in_one_change() -> None:
     assert (cluster.leaders, cluster["d"].term) == (["d"], term)
 
 
-def test_a_leader_that_is_replaced_steps_down_when_the_change_is_left() -> None:
+def test_a_replaced_leader_steps_down_when_the_joint_change_ends() -> None:
     """It leads through the joint state, as a voter of the old half, and steps down when the new
     half alone is committed.
     """
@@ -323,7 +323,7 @@ def test_a_leader_that_is_replaced_steps_down_when_the_change_is_left() -> None:
     assert cluster.members(cluster.leaders[0]) == "bcd///"
 
 
-def test_leadership_goes_to_no_outgoing_voter() -> None:
+def test_leadership_cannot_be_transferred_to_an_outgoing_voter() -> None:
     """A voter that is about to go is no target of a transfer."""
     cluster = led("abc", "d")
     cluster.change("a", joint(Remove("b"), AddVoter(member("d"))))
@@ -334,12 +334,12 @@ def test_leadership_goes_to_no_outgoing_voter() -> None:
 # Configurations in bytes and in logs
 
 
-def test_a_configuration_from_before_has_no_joint_fields() -> None:
+def test_a_simple_configuration_is_encoded_without_joint_fields() -> None:
     """The bytes of a configuration outside a joint change hold nothing of it."""
     assert encode_configuration(configuration("a")) == b'{"voters":[["a","name-a","a:1"]]}'
 
 
-def test_a_joint_boundary_starts_a_server() -> None:
+def test_a_server_starts_from_a_snapshot_taken_during_a_joint_change() -> None:
     """A log that begins inside a joint change has both halves in force from the first moment."""
     inside = Configuration(voters=(member("b"),), outgoing=(member("a"),))
     cluster = Cluster("")
@@ -355,7 +355,7 @@ def test_a_joint_boundary_starts_a_server() -> None:
     assert cluster["a"].role is Role.FOLLOWER
 
 
-def test_a_configuration_entry_of_a_joint_change_is_followed() -> None:
+def test_a_restarted_follower_uses_the_joint_configuration_in_its_log() -> None:
     """A follower that restarts with a joint configuration in its log uses both halves, committed or
     not.
     """

@@ -21,7 +21,7 @@ def led(ids: str = "abc", learners: str = "") -> Cluster:
     return cluster
 
 
-def test_mj_06_a_demoted_voter_waits() -> None:
+def test_a_demoted_voter_keeps_its_vote_until_the_joint_change_ends() -> None:
     """A demoted voter votes in the old half until the change is left, and is a learner only then:
     it counts in no quorum and never campaigns.
     """
@@ -40,7 +40,7 @@ def test_mj_06_a_demoted_voter_waits() -> None:
     assert cluster["a"].status().commit_index == commit
 
 
-def test_ms_12_no_vote_before_it_has_caught_up() -> None:
+def test_a_learner_is_not_promoted_before_it_has_caught_up() -> None:
     """A server gets a vote only as a learner that keeps up: not a stranger, not one that is
     unreachable, not one that stopped answering.
     """
@@ -68,7 +68,7 @@ def test_ms_12_no_vote_before_it_has_caught_up() -> None:
     assert cluster.members("a") == "abcd///"
 
 
-def test_ms_12_a_round_that_takes_too_long() -> None:
+def test_a_learner_that_lags_by_an_election_timeout_is_not_promoted() -> None:
     """A learner that always arrives, but an election timeout behind, is not let in while writes go
     on.
     """
@@ -88,7 +88,7 @@ def test_ms_12_a_round_that_takes_too_long() -> None:
     assert next(peer for peer in cluster["a"].status().peers if peer.peer == "d").caught_up
 
 
-def test_a_learner_promotes_itself() -> None:
+def test_a_learner_is_promoted_automatically_when_it_has_caught_up() -> None:
     """A learner that is to become a voter does so as soon as it has caught up, also under another
     leader than the one that added it.
     """
@@ -104,7 +104,7 @@ def test_a_learner_promotes_itself() -> None:
     assert cluster["b"].status().configuration.promotions == ()
 
 
-def test_a_learner_takes_a_place() -> None:
+def test_a_learner_replaces_a_member_in_one_change() -> None:
     """A learner that replaces a member does so in one change, whether that member is reachable or
     not; the old one counts until then.
     """
@@ -119,7 +119,7 @@ def test_a_learner_takes_a_place() -> None:
         assert cluster.members("a") == cluster.members("d") == "abd///"
 
 
-def test_promotions_follow_what_happens_to_their_members() -> None:
+def test_a_planned_promotion_is_updated_when_its_members_change() -> None:
     """Whoever is removed is not promoted; whose place is gone replaces nobody; a promotion by hand
     ends the other.
     """

@@ -59,7 +59,7 @@ def answers(cluster: Cluster, *requests: Message) -> list[bool]:
     [VoteRequest("a", "b", 1, 0, 0), PreVoteRequest("a", "b", 1, 0, 0)],
     ids=["vote", "pre-vote"],
 )
-def test_who_has_just_started_votes_for_nobody(request_: Message) -> None:
+def test_a_node_grants_no_vote_right_after_its_start(request_: Message) -> None:
     """For an election timeout after a start no vote is granted: an earlier life may have promised a
     leader silence.
     """
@@ -73,7 +73,7 @@ def test_who_has_just_started_votes_for_nobody(request_: Message) -> None:
     assert answers(cluster, request_) == [True]
 
 
-def test_who_has_just_started_campaigns_no_earlier() -> None:
+def test_a_node_does_not_campaign_right_after_its_start() -> None:
     """A vote for oneself is a vote too: the first campaign comes when the silence is over."""
     cluster = Cluster("a")
     cluster.silent_after_start = True
@@ -84,7 +84,7 @@ def test_who_has_just_started_campaigns_no_earlier() -> None:
     assert cluster["a"].role is not Role.FOLLOWER
 
 
-def test_a_transfer_breaks_the_silence() -> None:
+def test_the_target_of_a_transfer_gets_votes_despite_the_lease() -> None:
     """A candidate whom the leader called is voted for at once, by whoever heard that leader or has
     just started: the lease is given up.
     """
@@ -113,7 +113,9 @@ def test_a_transfer_breaks_the_silence() -> None:
     [ReadIndexRequest("c", "b", 4, 9), HeartbeatResponse("c", "b", 4, 0), None],
     ids=["a later term by a read", "a later term by a stray answer", "nothing else"],
 )
-def test_a_promise_outlives_the_term(heard: Message, news: Message | None) -> None:
+def test_a_voter_honours_the_lease_even_after_learning_a_later_term(
+    heard: Message, news: Message | None
+) -> None:
     """Whoever heard a leader votes for nobody for an election timeout, even after it has learned of
     a later term in which nobody leads yet.
     """
@@ -139,7 +141,7 @@ def test_a_promise_outlives_the_term(heard: Message, news: Message | None) -> No
     assert answers(cluster, *requests) == [True, True, True]
 
 
-def test_silence_does_not_take_a_vote_back() -> None:
+def test_a_restarted_voter_repeats_the_vote_that_it_has_already_granted() -> None:
     """A candidate that asks again for the vote it has got before gets the same answer, even from a
     voter that has just started.
     """
@@ -150,7 +152,7 @@ def test_silence_does_not_take_a_vote_back() -> None:
     assert answers(cluster, VoteRequest("a", "b", 1, 0, 0)) == [True]
 
 
-def test_a_leader_votes_for_nobody_it_has_not_called() -> None:
+def test_a_leader_votes_only_for_the_target_of_its_transfer() -> None:
     """A leader does not follow a candidate of a later term, however long ago it heard another
     leader.
     """
@@ -163,7 +165,7 @@ def test_a_leader_votes_for_nobody_it_has_not_called() -> None:
     assert cluster["a"].role is Role.LEADER
 
 
-def test_lost_time_is_like_a_start() -> None:
+def test_a_node_grants_no_vote_right_after_its_clock_has_jumped() -> None:
     """A node whose clock has jumped votes for nobody, itself included, for an election timeout from
     then on.
     """
@@ -181,7 +183,7 @@ def test_lost_time_is_like_a_start() -> None:
 # -- rounds --
 
 
-def test_a_round_that_a_quorum_answered_carries_a_lease() -> None:
+def test_heartbeats_that_a_quorum_answered_give_the_leader_a_lease() -> None:
     """The leader learns which of its rounds a quorum has answered; a follower has none."""
     cluster = led()
     before = cluster["a"].round_for_lease
@@ -194,7 +196,7 @@ def test_a_round_that_a_quorum_answered_carries_a_lease() -> None:
     assert (cluster["b"].round_for_lease, cluster["b"].round_begun) == (0, 0)
 
 
-def test_answers_that_were_overtaken_take_nothing_back() -> None:
+def test_a_late_heartbeat_response_does_not_shorten_the_lease() -> None:
     """An answer to an earlier round that comes late changes nothing."""
     cluster = led()
     confirmed = cluster["a"].round_for_lease
@@ -203,7 +205,7 @@ def test_answers_that_were_overtaken_take_nothing_back() -> None:
     assert cluster["a"].round_for_lease == confirmed
 
 
-def test_a_single_voter_confirms_its_own_rounds() -> None:
+def test_a_single_voter_has_a_lease_without_any_response() -> None:
     """A cluster of one needs nobody's answer."""
     cluster = led("a")
     assert cluster["a"].round_for_lease == cluster["a"].round_begun > 0
@@ -232,7 +234,7 @@ def test_no_lease_before_the_first_commit_of_the_term() -> None:
     assert cluster["a"].round_for_lease > 0
 
 
-def test_a_joint_configuration_needs_both_halves() -> None:
+def test_a_lease_in_a_joint_change_needs_both_majorities() -> None:
     """Inside a joint change a round counts when a majority of the old voters and one of the new
     have answered it.
     """
@@ -252,7 +254,7 @@ def test_a_joint_configuration_needs_both_halves() -> None:
     assert cluster["a"].round_for_lease == begun
 
 
-def test_a_leader_that_is_leaving_does_not_count_itself() -> None:
+def test_a_leader_that_removes_itself_does_not_count_toward_its_lease() -> None:
     """From the moment its own removal is in force a leader needs a quorum of the others; once that
     is committed it has no lease.
     """
@@ -271,7 +273,7 @@ def test_a_leader_that_is_leaving_does_not_count_itself() -> None:
     assert cluster["a"].round_for_lease == 0
 
 
-def test_a_member_that_was_removed_counts_no_more() -> None:
+def test_responses_of_non_voters_do_not_count_toward_the_lease() -> None:
     """The answers of a server that is not a voter any more, or not yet one, confirm nothing."""
     cluster = led("abcd", learners="e")
     cluster.change("a", Remove("d"))
@@ -286,7 +288,7 @@ def test_a_member_that_was_removed_counts_no_more() -> None:
     assert cluster["a"].round_for_lease == begun
 
 
-def test_a_called_successor_ends_the_lease_for_the_rest_of_the_term() -> None:
+def test_sending_timeout_now_ends_the_lease_for_the_rest_of_the_term() -> None:
     """There is no lease before the request to campaign leaves, nor after the transfer is given up:
     the request may still arrive.
     """
@@ -307,7 +309,7 @@ def test_a_called_successor_ends_the_lease_for_the_rest_of_the_term() -> None:
     assert cluster["a"].round_for_lease > 0
 
 
-def test_a_transfer_that_calls_nobody_keeps_the_lease() -> None:
+def test_a_transfer_keeps_the_lease_until_timeout_now_is_sent() -> None:
     """While the target catches up, and when it never does, nothing has left that could cost the
     leader its place.
     """
@@ -320,7 +322,7 @@ def test_a_transfer_that_calls_nobody_keeps_the_lease() -> None:
     assert cluster["a"].round_for_lease == cluster["a"].round_begun
 
 
-def test_who_steps_down_has_no_lease() -> None:
+def test_a_leader_that_steps_down_loses_its_lease() -> None:
     """A leader that learns of a later term, whoever tells it, is without a lease at once."""
     cluster = led()
     assert cluster["a"].round_for_lease > 0
@@ -342,7 +344,7 @@ def test_who_steps_down_has_no_lease() -> None:
         (10, 30, 10, 9_000_000),
     ],
 )
-def test_the_lease_is_shorter_than_the_silence(
+def test_the_lease_is_shorter_than_the_election_timeout(
     tick_ms: int, election_timeout_ms: int, drift_percent: int, lease_ns: int
 ) -> None:
     """The lease is the election timeout less two ticks, less the drift; a drift of 100 percent

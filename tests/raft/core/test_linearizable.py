@@ -32,7 +32,7 @@ def answers(cluster: Cluster, node: str) -> list[int]:
     return [index for _, index in sorted(cluster.servers[node].reads.items())]
 
 
-def test_rd_01_confirmed_read() -> None:
+def test_a_read_waits_for_the_next_round_of_heartbeats() -> None:
     """A read waits for a round that begins after it arrived; many reads share one round."""
     cluster = led()
     cluster.write("a", b"x")
@@ -46,7 +46,7 @@ def test_rd_01_confirmed_read() -> None:
     assert len(cluster.sent_since(mark, Heartbeat)) == 2
 
 
-def test_rd_01_an_earlier_round_confirms_nothing() -> None:
+def test_responses_to_earlier_heartbeats_confirm_no_read() -> None:
     """A read is served once a quorum has answered its own round; late answers to the round before
     do not count.
     """
@@ -65,7 +65,7 @@ def test_rd_01_an_earlier_round_confirms_nothing() -> None:
     assert served == [[]] * 5 + [[1]]
 
 
-def test_rd_01_a_lost_round_is_made_up_for_by_a_heartbeat() -> None:
+def test_the_next_heartbeat_confirms_a_read_after_lost_heartbeats() -> None:
     """When the round's messages are lost the next regular heartbeat confirms the read."""
     cluster = led()
     cluster.drop = lambda message: isinstance(message, Heartbeat)
@@ -77,7 +77,7 @@ def test_rd_01_a_lost_round_is_made_up_for_by_a_heartbeat() -> None:
     assert answers(cluster, "a") == [1]
 
 
-def test_rd_02_first_commit_of_the_term() -> None:
+def test_a_new_leader_serves_no_read_before_its_first_commit() -> None:
     """A fresh leader answers no read before an entry of its own term is committed, though it hears
     everybody.
     """
@@ -93,7 +93,7 @@ def test_rd_02_first_commit_of_the_term() -> None:
     assert answers(cluster, "a") == [3]
 
 
-def test_rd_03_partitioned_old_leader() -> None:
+def test_a_partitioned_old_leader_confirms_no_read() -> None:
     """A leader that is cut off never confirms a read after the other side committed something
     newer: it refuses it.
     """
@@ -109,7 +109,7 @@ def test_rd_03_partitioned_old_leader() -> None:
     assert cluster["a"].role is not Role.LEADER
 
 
-def test_rd_06_follower_read() -> None:
+def test_a_follower_gets_its_read_index_from_the_leader() -> None:
     """A follower asks the leader for the index; the index covers everything committed before."""
     cluster = led()
     cluster.write("a", b"x")
@@ -119,7 +119,7 @@ def test_rd_06_follower_read() -> None:
 
 
 @pytest.mark.parametrize("loss", ["later term", "another leader", "the leader goes"])
-def test_rd_06_a_change_of_leader_fails_fast(loss: str) -> None:
+def test_a_read_sent_to_a_former_leader_is_refused_at_once(loss: str) -> None:
     """A read that was sent to a leader which is one no longer is refused at once."""
     cluster = led()
     cluster.drop = lambda message: isinstance(message, ReadIndexRequest)
@@ -135,7 +135,7 @@ def test_rd_06_a_change_of_leader_fails_fast(loss: str) -> None:
     assert answers(cluster, "b") == [0]
 
 
-def test_rd_06_a_leader_that_steps_down_refuses_what_waits() -> None:
+def test_a_leader_that_steps_down_refuses_its_waiting_reads() -> None:
     """Reads of its own and of followers are refused when the leader loses its quorum."""
     cluster = led()
     cluster.drop = lambda message: message.to == "a"
@@ -147,7 +147,7 @@ def test_rd_06_a_leader_that_steps_down_refuses_what_waits() -> None:
     assert ReadIndexResponse("a", "b", 1, 77, 0) in cluster.sent
 
 
-def test_rd_06_who_does_not_lead_refuses() -> None:
+def test_a_follower_refuses_a_request_for_a_read_index() -> None:
     """A request for a read index that reaches a follower is refused; one of a later term makes it
     follow that term.
     """
@@ -175,7 +175,7 @@ def test_an_unasked_read_index_is_dropped() -> None:
     assert answers(cluster, "b") == []
 
 
-def test_rd_08_single_node_reads() -> None:
+def test_a_single_node_reads_its_own_writes_even_after_a_restart() -> None:
     """On a cluster of one a read after an acknowledged write sees it, also right after a
     restart.
     """

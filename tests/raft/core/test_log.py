@@ -67,13 +67,13 @@ def test_a_commit_index_beyond_the_log_is_trimmed() -> None:
         (1, "applied only index 1, but the log begins after 2"),
     ],
 )
-def test_a_state_outside_the_log_is_refused(found: int, text: str) -> None:
+def test_an_applied_index_outside_the_log_is_refused(found: int, text: str) -> None:
     """A machine ahead of the log, or behind its beginning, is named with both indexes."""
     with pytest.raises(InvariantViolation, match=text):
         RaftLog(Boundary(2, 1), entries(1, first=3), 3, found)
 
 
-def test_empty_entries_count_too() -> None:
+def test_empty_entries_count_toward_byte_limits() -> None:
     """No limit on bytes lets any number of entries without data through."""
     log = RaftLog(Boundary(), (), 0, 0)
     log.append(tuple(Entry(index, 1, EntryKind.COMMAND, b"") for index in range(1, 1_001)))
@@ -81,7 +81,7 @@ def test_empty_entries_count_too() -> None:
     assert log.bytes == 1_000 * ENTRY_OVERHEAD_BYTES
 
 
-def test_a_gap_is_refused() -> None:
+def test_entries_that_would_leave_a_gap_are_refused() -> None:
     """Entries that do not follow the last one are refused."""
     log = make(1)
     with pytest.raises(
@@ -113,7 +113,7 @@ def test_entries_are_paged_by_bytes() -> None:
         ((1,), (2, 3), 2, [1, 2, 3], 2),
     ],
 )
-def test_lr_03_truncation_starts_at_the_first_conflict(
+def test_truncation_starts_at_the_first_conflict(
     held: tuple[int, ...], terms: tuple[int, ...], first: int, after: list[int], added: int
 ) -> None:
     """An overlapping append removes from the first mismatch on and nothing before it; a repeated or
@@ -125,7 +125,7 @@ def test_lr_03_truncation_starts_at_the_first_conflict(
     assert log.bytes == weight_of(log.entries_from(1, INFINITY))
 
 
-def test_lr_03_a_conflict_at_or_below_commit_is_loud() -> None:
+def test_a_conflict_with_a_committed_entry_raises_an_error() -> None:
     """Entries that would replace a committed one raise, and the log is untouched."""
     log = make(1, 1, 1, commit=2)
     with pytest.raises(
@@ -137,7 +137,7 @@ def test_lr_03_a_conflict_at_or_below_commit_is_loud() -> None:
     assert terms_of(log) == [1, 1, 2]
 
 
-def test_entries_before_the_boundary_are_passed_over() -> None:
+def test_an_append_skips_entries_that_are_already_compacted() -> None:
     """An append that begins before the boundary adds only what lies after it."""
     log = make(2, boundary=Boundary(3, 2))
     assert [item.index for item in log.merge(entries(1, 2, 2, 2, first=2))] == [5]
@@ -148,12 +148,12 @@ def test_entries_before_the_boundary_are_passed_over() -> None:
     ("index", "term", "hint"),
     [(3, 2, (3, 2)), (9, 9, (5, 3)), (5, 1, (2, 1)), (5, 0, (0, 0)), (1, 1, (1, 1))],
 )
-def test_the_hint_skips_whole_terms(index: int, term: int, hint: tuple[int, int]) -> None:
+def test_the_conflict_hint_skips_whole_terms(index: int, term: int, hint: tuple[int, int]) -> None:
     """The hint is the last entry up to the index whose term is not later than the asked one."""
     assert make(1, 1, 2, 2, 3).conflict_hint(index, term) == hint
 
 
-def test_a_commit_never_moves_back() -> None:
+def test_the_commit_index_never_decreases() -> None:
     """Lower and equal indexes change nothing; one beyond the end is a bug."""
     log = make(1, 1, commit=1)
     assert (log.commit_to(1), log.commit_to(0), log.commit_to(2), log.commit) == (
@@ -181,7 +181,7 @@ def test_written_entries_become_durable_in_order() -> None:
     assert log.durable == 3
 
 
-def test_a_write_whose_entries_were_replaced_is_not_credited() -> None:
+def test_entries_replaced_during_a_write_do_not_count_as_durable() -> None:
     """When the tail of a write under way is replaced, its end makes durable only what was kept."""
     log = make()
     log.append(entries(1, 1, 1))
@@ -194,7 +194,7 @@ def test_a_write_whose_entries_were_replaced_is_not_credited() -> None:
     assert log.durable == 2
 
 
-def test_replacing_a_durable_tail_takes_its_durability() -> None:
+def test_entries_that_replace_durable_ones_must_be_written_again() -> None:
     """Durable entries that are replaced have to be written anew."""
     log = make(1, 1, 1)
     log.merge(entries(2, 2, first=2))
@@ -213,7 +213,7 @@ def test_only_durable_entries_are_applied() -> None:
     assert [item.index for item in log.take_committed(INFINITY)] == [2, 3]
 
 
-def test_fc_06_paged_apply() -> None:
+def test_committed_entries_are_handed_out_once_in_ordered_batches() -> None:
     """Committed entries come in pages, each once, in order."""
     log = make(1, 1, 1, 1, 1, commit=5)
     pages = []
@@ -251,14 +251,16 @@ def test_compaction_forgets_applied_entries_only() -> None:
 @pytest.mark.parametrize(
     ("count", "room", "begin"), [(2, 9, 4), (9, 9, 3), (0, 9, 6), (9, 2, 4), (9, 0, 6)]
 )
-def test_the_tail_that_stays_is_bounded(count: int, room: int, begin: int) -> None:
+def test_compaction_keeps_a_limited_number_of_trailing_entries(
+    count: int, room: int, begin: int
+) -> None:
     """The kept tail stays within its entries and its bytes, and never reaches behind the
     boundary.
     """
     assert make(1, 1, 1, boundary=Boundary(2, 1)).tail_begin(count, room * SIZE + 1) == begin
 
 
-def test_a_snapshot_replaces_everything() -> None:
+def test_a_snapshot_replaces_the_whole_log() -> None:
     """After a reset the log is empty at the boundary, and writes under way make nothing durable any
     more.
     """
@@ -284,7 +286,9 @@ def test_a_snapshot_replaces_everything() -> None:
     ("index", "term", "good"),
     [(3, 2, True), (4, 2, True), (2, 2, False), (9, 1, False), (1, 3, True), (0, 0, False)],
 )
-def test_el_06_up_to_date_comparison(index: int, term: int, good: bool) -> None:
+def test_logs_are_compared_by_last_term_and_then_by_length(
+    index: int, term: int, good: bool
+) -> None:
     """The later last term wins even when shorter; in the same term the longer log does; an equal
     one is good enough.
     """

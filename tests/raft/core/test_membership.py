@@ -31,7 +31,9 @@ ABC_D = configuration("abc", "d")
         (Remove("d"), "abc", ""),
     ],
 )
-def test_each_change_moves_one_server(change: Change, voters: str, learners: str) -> None:
+def test_each_change_affects_only_the_named_server(
+    change: Change, voters: str, learners: str
+) -> None:
     """Each kind of change moves exactly the named server and leaves the original as it was."""
     assert changed(ABC_D, change) == configuration(voters, learners)
     assert configuration("abc", "d") == ABC_D
@@ -48,20 +50,20 @@ def test_each_change_moves_one_server(change: Change, voters: str, learners: str
         (Remove("x"), "x is not a member"),
     ],
 )
-def test_a_change_without_sense_is_refused(change: Change, text: str) -> None:
+def test_an_invalid_change_is_refused_with_its_reason(change: Change, text: str) -> None:
     """Each refusal names the server and the reason."""
     with pytest.raises(ChangeRefused, match=text):
         changed(ABC_D, change)
 
 
 @pytest.mark.parametrize("change", [Remove("a"), Demote("a")])
-def test_the_last_voter_stays(change: Change) -> None:
+def test_the_last_voter_cannot_be_removed(change: Change) -> None:
     """A cluster can't lose its last voter."""
     with pytest.raises(ChangeRefused, match="a is the last voter"):
         changed(configuration("a", "b"), change)
 
 
-def test_a_configuration_survives_its_bytes() -> None:
+def test_a_configuration_survives_encoding_and_decoding() -> None:
     """Decoding gives back what was encoded, also in a joint state and without members."""
     joint = Configuration(ABC_D.voters, ABC_D.learners, configuration("ab").voters)
     for example in (ABC_D, joint, Configuration()):
@@ -81,13 +83,13 @@ def test_a_configuration_survives_its_bytes() -> None:
         b'{"voters":[[1,2,3]],"learners":[],"outgoing":[]}',
     ],
 )
-def test_other_bytes_are_no_configuration(data: bytes) -> None:
+def test_decoding_an_invalid_configuration_raises_malformed(data: bytes) -> None:
     """Whatever is no configuration is refused as malformed, not by an accident of decoding."""
     with pytest.raises(MalformedMessage, match=r"configuration|must be text"):
         decode_configuration(data)
 
 
-def test_members_are_counted_once() -> None:
+def test_a_voter_in_both_joint_halves_counts_as_one_member() -> None:
     """A voter of both halves is one member; who votes in the outgoing half only is a voter
     still.
     """
@@ -104,7 +106,7 @@ def configured(index: int, voters: str) -> Entry:
     return Entry(index, 1, EntryKind.CONFIGURATION, encode_configuration(configuration(voters)))
 
 
-def test_the_trail_follows_appends_and_truncation() -> None:
+def test_the_active_configuration_follows_appends_and_truncation() -> None:
     """The last configuration in the log is in force; removing its entry brings the one
     before back.
     """
@@ -122,7 +124,7 @@ def test_the_trail_follows_appends_and_truncation() -> None:
     assert (trail.current, trail.current_index) == (configuration("a"), 0)
 
 
-def test_the_trail_knows_every_index() -> None:
+def test_the_configuration_is_known_at_every_index_of_the_log() -> None:
     """The configuration in force at any index after the boundary can be told, also after a
     compaction.
     """

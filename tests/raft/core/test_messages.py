@@ -31,7 +31,7 @@ from raft.testing.scripts.cluster import entries
         lambda: InstallSnapshot("a", "b", 3, Boundary(4, 4)),
     ],
 )
-def test_a_message_without_sense_is_malformed(build: Callable[[], Message]) -> None:
+def test_a_message_with_invalid_fields_cannot_be_created(build: Callable[[], Message]) -> None:
     """No name, a negative number, a gap, or terms that go back or beyond the leader's: nothing of
     it can be built.
     """
@@ -39,7 +39,7 @@ def test_a_message_without_sense_is_malformed(build: Callable[[], Message]) -> N
         build()
 
 
-def test_every_message_is_in_the_union() -> None:
+def test_the_message_union_lists_every_message_class() -> None:
     """Each public class of the module that carries sender, recipient and term is one of the known
     messages.
     """

@@ -6,7 +6,7 @@ from raft.core.ready import Ready
 from raft.testing.scripts.cluster import QUICK, Cluster, entries
 
 
-def test_a_leader_shows_its_log_and_its_followers() -> None:
+def test_the_status_of_a_leader_shows_its_log_and_its_followers() -> None:
     """Indexes, terms, sizes and contacts follow from what was written and acknowledged."""
     cluster = Cluster("abc")
     cluster.elect("a")
@@ -25,7 +25,7 @@ def test_a_leader_shows_its_log_and_its_followers() -> None:
     assert (node.ticks_without_leader, node.campaigns_next) == (0, False)
 
 
-def test_a_follower_shows_how_long_it_has_waited() -> None:
+def test_the_status_of_a_follower_shows_its_election_timer() -> None:
     """The last tick before an election is known in advance."""
     cluster = Cluster("abc")
     cluster.elect("a")

@@ -43,28 +43,30 @@ def granted(cluster: Cluster, voter: str, request: VoteRequest) -> bool:
     return isinstance(answer, VoteResponse) and answer.granted
 
 
-def test_5_1_servers_start_as_followers() -> None:
-    """When servers start up they begin as followers."""
+def test_servers_start_as_followers() -> None:
+    """Section 5.1: When servers start up they begin as followers."""
     assert {Cluster("abc")[node].role for node in "abc"} == {Role.FOLLOWER}
 
 
-def test_5_1_a_follower_issues_no_requests() -> None:
-    """Followers are passive: without a timeout they say nothing."""
+def test_a_follower_issues_no_requests() -> None:
+    """Section 5.1: Followers are passive: without a timeout they say nothing."""
     cluster = Cluster("abc")
     cluster.run(T - 1)
     assert cluster.sent == []
 
 
-def test_5_1_a_smaller_term_is_updated() -> None:
-    """Whoever meets a larger term adopts it; a candidate or leader becomes a follower at once."""
+def test_a_server_adopts_a_larger_term_and_becomes_a_follower() -> None:
+    """Section 5.1: Whoever meets a larger term adopts it; a candidate or leader becomes a follower
+    at once.
+    """
     cluster = led()
     for node in "ab":
         cluster.hand_over(VoteResponse("c", node, 7, granted=False))
         assert (cluster[node].role, cluster[node].term) == (Role.FOLLOWER, 7)
 
 
-def test_5_1_a_stale_request_is_rejected() -> None:
-    """A request with a stale term is refused, with the present term."""
+def test_a_stale_request_is_rejected() -> None:
+    """Section 5.1: A request with a stale term is refused, with the present term."""
     cluster = led()
     cluster.hand_over(Heartbeat("a", "b", 4, 0, 0))
     mark = len(cluster.sent)
@@ -75,8 +77,8 @@ def test_5_1_a_stale_request_is_rejected() -> None:
     assert cluster["b"].status().last_index == 1
 
 
-def test_5_1_roles_change_as_in_figure_4() -> None:
-    """Only a candidate becomes leader, and a leader becomes nothing but a follower."""
+def test_roles_change_as_in_figure_4() -> None:
+    """Section 5.1: Only a candidate becomes leader, and a leader becomes nothing but a follower."""
     assert [role for role in Role if Role.LEADER in TRANSITIONS[role]] == [Role.CANDIDATE]
     assert TRANSITIONS[Role.LEADER] == {Role.FOLLOWER}
     state = Cluster("abc")["a"].state
@@ -87,8 +89,10 @@ def test_5_1_roles_change_as_in_figure_4() -> None:
         state.adopt_term(2)
 
 
-def test_5_2_heartbeats_keep_authority() -> None:
-    """A leader sends heartbeats to all followers while nothing else happens; nobody campaigns."""
+def test_heartbeats_prevent_elections() -> None:
+    """Section 5.2: A leader sends heartbeats to all followers while nothing else happens; nobody
+    campaigns.
+    """
     cluster = led()
     mark = len(cluster.sent)
     cluster.run(10 * T)
@@ -97,9 +101,9 @@ def test_5_2_heartbeats_keep_authority() -> None:
     assert cluster.sent_since(mark, PreVoteRequest, VoteRequest) == []
 
 
-def test_5_2_a_silent_leader_is_replaced() -> None:
-    """A follower that hears nothing for an election timeout begins an election: next term, a vote
-    for itself, requests to the others.
+def test_a_silent_leader_is_replaced() -> None:
+    """Section 5.2: A follower that hears nothing for an election timeout begins an election: next
+    term, a vote for itself, requests to the others.
     """
     cluster = led()
     cluster.crash("a")
@@ -116,8 +120,10 @@ def test_5_2_a_silent_leader_is_replaced() -> None:
 
 
 @pytest.mark.parametrize(("ids", "needed"), [("a", 0), ("abc", 1), ("abcd", 2), ("abcde", 2)])
-def test_5_2_a_majority_elects(ids: str, needed: int) -> None:
-    """A candidate wins with the votes of a majority, its own among them, and not with fewer."""
+def test_a_candidate_wins_only_with_a_majority(ids: str, needed: int) -> None:
+    """Section 5.2: A candidate wins with the votes of a majority, its own among them, and not with
+    fewer.
+    """
     cluster = Cluster(ids)
     cluster.drop = lambda message: isinstance(message, VoteRequest)
     cluster.run(T, "a")
@@ -127,8 +133,10 @@ def test_5_2_a_majority_elects(ids: str, needed: int) -> None:
     assert cluster["a"].role is Role.LEADER
 
 
-def test_5_2_first_come_first_served() -> None:
-    """A server votes for at most one candidate a term, the first; it says yes to that one again."""
+def test_a_server_votes_only_for_the_first_candidate_of_a_term() -> None:
+    """Section 5.2: A server votes for at most one candidate a term, the first; it says yes to that
+    one again.
+    """
     cluster = Cluster("abc")
     assert granted(cluster, "c", VoteRequest("a", "c", 1, 0, 0))
     assert not granted(cluster, "c", VoteRequest("b", "c", 1, 0, 0))
@@ -136,8 +144,10 @@ def test_5_2_first_come_first_served() -> None:
     assert granted(cluster, "c", VoteRequest("b", "c", 2, 0, 0))
 
 
-def test_5_2_a_leader_of_the_term_is_recognised() -> None:
-    """A candidate that hears of a leader with a term as large as its own recognises it."""
+def test_a_candidate_recognises_a_leader_of_its_term() -> None:
+    """Section 5.2: A candidate that hears of a leader with a term as large as its own recognises
+    it.
+    """
     cluster = Cluster("abc")
     cluster.drop = lambda message: isinstance(message, VoteRequest)
     cluster.run(T, "a")
@@ -145,8 +155,8 @@ def test_5_2_a_leader_of_the_term_is_recognised() -> None:
     assert (cluster["a"].role, cluster["a"].leader) == (Role.FOLLOWER, "b")
 
 
-def test_5_2_timeouts_are_random_from_an_interval() -> None:
-    """Timeouts are spread over [T, 2T), and each node draws its own."""
+def test_timeouts_are_random_from_an_interval() -> None:
+    """Section 5.2: Timeouts are spread over [T, 2T), and each node draws its own."""
     cluster = Cluster("a")
     state = cluster["a"].state
     state.draw = Random(1).randrange
@@ -157,8 +167,10 @@ def test_5_2_timeouts_are_random_from_an_interval() -> None:
     assert drawn == set(range(T, 2 * T))
 
 
-def test_5_3_a_command_becomes_an_entry_and_is_replicated() -> None:
-    """The leader appends a command with its term and sends it to the others in parallel."""
+def test_a_command_becomes_an_entry_and_is_replicated() -> None:
+    """Section 5.3: The leader appends a command with its term and sends it to the others in
+    parallel.
+    """
     cluster = led()
     mark = len(cluster.sent)
     cluster.propose("a", b"x")
@@ -171,9 +183,9 @@ def test_5_3_a_command_becomes_an_entry_and_is_replicated() -> None:
     } == {("b", (appended,)), ("c", (appended,))}
 
 
-def test_5_3_committed_on_a_majority() -> None:
-    """An entry is committed once its leader has it on a majority, and all before it; the followers
-    learn of it later.
+def test_an_entry_is_committed_when_a_majority_has_it() -> None:
+    """Section 5.3: An entry is committed once its leader has it on a majority, and all before it;
+    the followers learn of it later.
     """
     cluster = led("abcde")
     for node in "cde":
@@ -188,8 +200,8 @@ def test_5_3_committed_on_a_majority() -> None:
     assert cluster["b"].status().commit_index == 1
 
 
-def test_5_3_followers_apply_in_log_order() -> None:
-    """A follower applies committed entries in log order."""
+def test_followers_apply_in_log_order() -> None:
+    """Section 5.3: A follower applies committed entries in log order."""
     cluster = led()
     for number in range(10):
         cluster.write("a", b"%d" % number)
@@ -197,8 +209,8 @@ def test_5_3_followers_apply_in_log_order() -> None:
     assert [item.index for item in cluster.servers["b"].applied] == list(range(1, 12))
 
 
-def test_5_3_a_leader_tries_for_ever() -> None:
-    """A follower that lost messages, or runs slowly, gets every entry in the end."""
+def test_a_leader_retries_until_a_follower_has_every_entry() -> None:
+    """Section 5.3: A follower that lost messages, or runs slowly, gets every entry in the end."""
     cluster = led()
     random = Random(3)
     cluster.drop = lambda message: (
@@ -211,9 +223,9 @@ def test_5_3_a_leader_tries_for_ever() -> None:
     assert cluster.commands("c") == cluster.commands("a")
 
 
-def test_5_3_the_consistency_check() -> None:
-    """A follower refuses entries whose predecessor it does not hold in the same term, and takes
-    those whose it does.
+def test_a_follower_refuses_entries_whose_predecessor_does_not_match() -> None:
+    """Section 5.3: A follower refuses entries whose predecessor it does not hold in the same term,
+    and takes those whose it does.
     """
     cluster = Cluster("abc", logs={"b": (entries(1, 2), HardState(2))})
     for index, term, accepted in ((3, 2, False), (2, 1, False), (2, 2, True), (0, 0, True)):
@@ -232,9 +244,9 @@ def test_5_3_the_consistency_check() -> None:
         (1, 1, 1, 2, 2, 2, 3, 3, 3, 3, 3),
     ],
 )
-def test_5_3_conflicting_entries_are_overwritten(follower: tuple[int, ...]) -> None:
-    """The leader makes a follower's log like its own, whatever is missing or extra there (figure
-    7).
+def test_conflicting_entries_are_overwritten(follower: tuple[int, ...]) -> None:
+    """Section 5.3: The leader makes a follower's log like its own, whatever is missing or extra
+    there (figure 7).
     """
     leader = (1, 1, 1, 4, 4, 5, 5, 6, 6, 6)
     cluster = Cluster(
@@ -250,8 +262,8 @@ def test_5_3_conflicting_entries_are_overwritten(follower: tuple[int, ...]) -> N
     assert cluster.log_terms("b") == [*leader, cluster["a"].term]
 
 
-def test_5_3_a_leader_never_overwrites_its_own_log() -> None:
-    """Leader append-only: whatever it is told, a leader removes nothing."""
+def test_a_leader_never_overwrites_its_own_log() -> None:
+    """Section 5.3: Leader append-only: whatever it is told, a leader removes nothing."""
     cluster = led()
     cluster.write("a", b"x")
     before = cluster.log_terms("a")
@@ -265,9 +277,9 @@ def test_5_3_a_leader_never_overwrites_its_own_log() -> None:
     assert cluster.log_terms("a")[: len(before)] == before
 
 
-def test_5_4_1_the_voter_refuses_a_shorter_log() -> None:
-    """The election restriction: a candidate must hold all committed entries, so a majority refuses
-    one with a worse log.
+def test_the_voter_refuses_a_shorter_log() -> None:
+    """Section 5.4.1: The election restriction: a candidate must hold all committed entries, so a
+    majority refuses one with a worse log.
     """
     cluster = Cluster(
         "abc",
@@ -281,8 +293,8 @@ def test_5_4_1_the_voter_refuses_a_shorter_log() -> None:
         cluster.elect("a")
 
 
-def test_5_4_2_entries_of_earlier_terms_commit_indirectly() -> None:
-    """Counting replicas commits entries of the present term only (figure 8)."""
+def test_entries_of_earlier_terms_commit_indirectly() -> None:
+    """Section 5.4.2: Counting replicas commits entries of the present term only (figure 8)."""
     cluster = Cluster("abc", logs={"a": (entries(1, 2), HardState(2))})
     cluster.drop = lambda message: isinstance(message, AppendRequest)
     cluster.elect("a")
@@ -294,8 +306,8 @@ def test_5_4_2_entries_of_earlier_terms_commit_indirectly() -> None:
     assert cluster["a"].status().commit_index == 3
 
 
-def test_5_4_3_a_committed_entry_is_in_every_later_leader() -> None:
-    """Leader completeness, over a row of leaders."""
+def test_a_committed_entry_is_in_every_later_leader() -> None:
+    """Section 5.4.3: Leader completeness, over a row of leaders."""
     cluster = led()
     for leader in "bcab":
         cluster.write(cluster.leaders[0], b"from-%s" % leader.encode())
@@ -308,8 +320,8 @@ def test_5_4_3_a_committed_entry_is_in_every_later_leader() -> None:
         cluster.run(2 * H)
 
 
-def test_5_5_requests_are_idempotent() -> None:
-    """A request that arrives again after its answer was lost changes nothing."""
+def test_requests_are_idempotent() -> None:
+    """Section 5.5: A request that arrives again after its answer was lost changes nothing."""
     cluster = led()
     request = AppendRequest("a", "b", 1, 1, 1, (entry(2, 1),), 1)
     cluster.hand_over(request)
@@ -320,8 +332,10 @@ def test_5_5_requests_are_idempotent() -> None:
     assert cluster["b"].status() == before
 
 
-def test_5_6_safety_does_not_depend_on_time() -> None:
-    """With clocks that run at any speed nobody applies a different entry; only progress suffers."""
+def test_safety_does_not_depend_on_time() -> None:
+    """Section 5.6: With clocks that run at any speed nobody applies a different entry; only
+    progress suffers.
+    """
     cluster = Cluster("abc")
     random = Random(5)
     for number in range(300):
@@ -332,8 +346,8 @@ def test_5_6_safety_does_not_depend_on_time() -> None:
     assert len(cluster.commands("a")) > 0  # and the cluster compares every applied entry
 
 
-def test_6_a_configuration_is_used_at_once() -> None:
-    """A server uses the latest configuration in its log, committed or not."""
+def test_a_configuration_is_used_at_once() -> None:
+    """Section 6: A server uses the latest configuration in its log, committed or not."""
     cluster = Cluster("abc")
     from_leader = Entry(
         1, 1, EntryKind.CONFIGURATION, b'{"voters":[["x","x","x:1"]],"learners":[],"outgoing":[]}'
@@ -343,9 +357,9 @@ def test_6_a_configuration_is_used_at_once() -> None:
     assert cluster["b"].status().commit_index == 0
 
 
-def test_6_votes_are_refused_while_a_leader_lives() -> None:
-    """A server that hears of a leader within the minimum election timeout disregards requests for
-    votes and their terms.
+def test_votes_are_refused_while_a_leader_lives() -> None:
+    """Section 6: A server that hears of a leader within the minimum election timeout disregards
+    requests for votes and their terms.
     """
     cluster = led()
     mark = len(cluster.sent)
@@ -355,9 +369,9 @@ def test_6_votes_are_refused_while_a_leader_lives() -> None:
     assert cluster["b"].term == 1
 
 
-def test_7_a_snapshot_carries_index_term_and_configuration() -> None:
-    """What a leader sends to one that is far behind names the last index and term it stands for,
-    and the configuration.
+def test_a_snapshot_carries_index_term_and_configuration() -> None:
+    """Section 7: What a leader sends to one that is far behind names the last index and term it
+    stands for, and the configuration.
     """
     cluster = led()
     cluster.cut("c")
@@ -371,8 +385,8 @@ def test_7_a_snapshot_carries_index_term_and_configuration() -> None:
     assert sent.boundary == Boundary(5, 1, configuration("abc"))
 
 
-def test_8_clients_are_sent_to_the_leader() -> None:
-    """A server that does not lead names the leader, or passes the command on."""
+def test_clients_are_sent_to_the_leader() -> None:
+    """Section 8: A server that does not lead names the leader, or passes the command on."""
     cluster = led()
     cluster.write("b", b"x")
     assert cluster.commands("a") == [b"x"]
@@ -381,14 +395,14 @@ def test_8_clients_are_sent_to_the_leader() -> None:
     assert caught.value.leader == "a"
 
 
-def test_8_a_leader_commits_a_no_op_at_the_start_of_its_term() -> None:
-    """So it learns which entries are committed."""
+def test_a_leader_commits_a_no_op_at_the_start_of_its_term() -> None:
+    """Section 8: So it learns which entries are committed."""
     cluster = led()
     cluster.elect("b", frozen="a")
     assert cluster.servers["b"].applied[1:] == [Entry(2, 2, EntryKind.NOOP, b"")]
 
 
-def test_the_first_term_begins_with_the_configuration() -> None:
+def test_the_first_log_entry_is_the_configuration() -> None:
     """The log of a cluster begins with its first configuration, so that a server that is sent the
     log knows it at every index.
     """
@@ -402,8 +416,8 @@ def test_the_first_term_begins_with_the_configuration() -> None:
     assert cluster["d"].boundary_at(1).configuration == configuration("abc")
 
 
-def test_8_a_read_is_confirmed_by_a_majority() -> None:
-    """A leader exchanges heartbeats with a majority before it answers a read."""
+def test_a_read_is_confirmed_by_a_majority() -> None:
+    """Section 8: A leader exchanges heartbeats with a majority before it answers a read."""
     cluster = led()
     cluster.cut("a")
     context = cluster.read("a")

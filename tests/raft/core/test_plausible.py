@@ -41,7 +41,7 @@ def test_a_new_node_accepts_the_term_of_its_leader() -> None:
     assert cluster["d"].term == 3 * TERM_JUMP_MAX
 
 
-def test_a_snapshot_far_ahead_is_refused() -> None:
+def test_a_snapshot_with_an_implausibly_high_index_is_refused() -> None:
     """The log stays as it is."""
     node = led()["b"]
     boundary = Boundary(node.last_index + INDEX_JUMP_MAX + 1, 1, node.configuration)
@@ -50,7 +50,7 @@ def test_a_snapshot_far_ahead_is_refused() -> None:
     assert node.installing is None
 
 
-def test_an_index_that_no_log_can_hold() -> None:
+def test_a_message_with_an_impossibly_high_index_is_refused() -> None:
     """It is refused before a node sees the message."""
     with pytest.raises(MalformedMessage, match=f"follows entry {NUMBER_MAX}"):
         AppendRequest("a", "b", 1, NUMBER_MAX, 1, (), 0)

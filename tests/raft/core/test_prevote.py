@@ -21,7 +21,7 @@ def led(ids: str = "abc") -> Cluster:
     return cluster
 
 
-def test_pv_01_return_of_an_isolated_node() -> None:
+def test_a_returning_isolated_node_changes_neither_leader_nor_term() -> None:
     """After 100 election timeouts alone its term has not grown, and its return changes neither
     leader nor term.
     """
@@ -36,7 +36,7 @@ def test_pv_01_return_of_an_isolated_node() -> None:
     assert cluster["c"].leader == "a"
 
 
-def test_pv_02_pre_vote_leaves_no_trace() -> None:
+def test_a_pre_vote_writes_nothing_to_disk() -> None:
     """Neither asking nor answering writes anything."""
     cluster = Cluster("abc")
     cluster.drop = lambda message: isinstance(message, PreVoteResponse)
@@ -51,7 +51,7 @@ def test_pv_02_pre_vote_leaves_no_trace() -> None:
 
 
 @pytest.mark.parametrize("role", [Role.FOLLOWER, Role.PRE_CANDIDATE, Role.CANDIDATE, Role.LEADER])
-def test_pv_02_answering_changes_nothing_in_any_role(role: Role) -> None:
+def test_answering_a_pre_vote_changes_no_state_in_any_role(role: Role) -> None:
     """Whatever a node is, being asked for a pre-vote leaves its role, term, vote and timer as they
     were, whether it grants it or not.
     """
@@ -85,7 +85,7 @@ def test_pv_02_answering_changes_nothing_in_any_role(role: Role) -> None:
     assert granted == [False, role is not Role.LEADER, role is not Role.LEADER]
 
 
-def test_pv_02_late_pre_votes_are_no_votes() -> None:
+def test_late_pre_votes_do_not_count_as_votes() -> None:
     """Grants that arrive after the real election began, and pre-vote refusals of the old term, do
     not count.
     """
@@ -99,7 +99,7 @@ def test_pv_02_late_pre_votes_are_no_votes() -> None:
     assert (cluster["a"].role, cluster["a"].term) == (Role.CANDIDATE, 1)
 
 
-def test_pv_02_a_grant_for_another_term_is_dropped() -> None:
+def test_a_grant_for_another_term_is_dropped() -> None:
     """A pre-candidate counts grants for the next term only."""
     cluster = Cluster("abc")
     cluster.drop = lambda message: isinstance(message, PreVoteRequest)
@@ -110,7 +110,7 @@ def test_pv_02_a_grant_for_another_term_is_dropped() -> None:
     assert cluster["a"].role is Role.CANDIDATE
 
 
-def test_pv_03_voters_with_a_live_leader_refuse() -> None:
+def test_voters_refuse_candidates_while_they_hear_from_a_leader() -> None:
     """Who heard the leader lately refuses pre-votes, ignores votes and their terms, save those of a
     transfer.
     """
@@ -126,7 +126,7 @@ def test_pv_03_voters_with_a_live_leader_refuse() -> None:
     assert cluster.sent_since(mark, VoteResponse) == [VoteResponse("b", "c", 5, granted=True)]
 
 
-def test_pv_03_silence_ends_the_refusal() -> None:
+def test_voters_grant_pre_votes_after_a_timeout_without_a_leader() -> None:
     """After a base election timeout without the leader a voter grants again."""
     cluster = led()
     cluster.hand_over(Heartbeat("a", "b", 1, 0, 0))
@@ -143,7 +143,7 @@ def test_pv_03_silence_ends_the_refusal() -> None:
     ] == [False, True]
 
 
-def test_pv_04_leader_without_quorum_contact() -> None:
+def test_a_leader_steps_down_without_contact_to_a_quorum() -> None:
     """It steps down within an election timeout, says why, refuses reads, confirms no write, and
     knows no leader any more.
     """
@@ -163,7 +163,7 @@ def test_pv_04_leader_without_quorum_contact() -> None:
         cluster.propose("a", b"x")
 
 
-def test_pv_04_a_minority_away_is_no_reason() -> None:
+def test_a_leader_stays_when_only_a_minority_is_unreachable() -> None:
     """With a majority heard of, a leader leads on."""
     cluster = led("abcde")
     for node in "de":
@@ -172,7 +172,7 @@ def test_pv_04_a_minority_away_is_no_reason() -> None:
     assert cluster.leaders == ["a"]
 
 
-def test_pv_04_a_leader_that_is_heard_but_hears_nobody() -> None:
+def test_a_leader_that_can_send_but_not_receive_steps_down() -> None:
     """A leader whose heartbeats arrive and whose answers do not gives up, and somebody else leads:
     nobody waits for it for ever.
     """
@@ -183,7 +183,7 @@ def test_pv_04_a_leader_that_is_heard_but_hears_nobody() -> None:
     assert cluster.leaders in (["b"], ["c"])
 
 
-def test_a_follower_that_hears_nobody_disturbs_nobody() -> None:
+def test_a_follower_that_can_send_but_not_receive_causes_no_election() -> None:
     """A follower that is heard and hears nothing asks around for ever, and neither leader nor term
     change.
     """
@@ -195,7 +195,7 @@ def test_a_follower_that_hears_nobody_disturbs_nobody() -> None:
     assert (cluster.leaders, cluster.terms) == (["a"], {1})
 
 
-def test_pv_07_stuck_higher_term_candidate() -> None:
+def test_a_node_with_a_higher_term_can_rejoin_the_cluster() -> None:
     """A node whose term is ahead is taken in again: the cluster moves to its term, without the node
     having to win.
     """
@@ -212,7 +212,7 @@ def test_pv_07_stuck_higher_term_candidate() -> None:
     assert cluster.commands("c") == [b"x"]
 
 
-def test_pv_09_quorum_of_doubters() -> None:
+def test_a_majority_that_lost_contact_with_the_leader_elects_a_new_one() -> None:
     """When each of a majority lost the leader they elect a new one, although the old one still runs
     and reaches somebody.
     """
@@ -228,7 +228,7 @@ def test_pv_09_quorum_of_doubters() -> None:
     assert cluster.leaders == ["c"]
 
 
-def test_two_leaders_of_one_term_are_loud() -> None:
+def test_a_second_leader_in_the_same_term_raises_an_error() -> None:
     """A leader that hears of another in its own term stops: that can't be."""
     cluster = led()
     with pytest.raises(InvariantViolation, match="b and this node are both leaders in term 1"):

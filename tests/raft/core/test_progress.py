@@ -19,7 +19,7 @@ def replicating(match: int = 4) -> Progress:
     return progress
 
 
-def test_a_probe_is_one_append_at_a_time() -> None:
+def test_a_probed_follower_gets_one_append_at_a_time() -> None:
     """After one append a probed follower gets no other before an answer or a heartbeat interval."""
     progress = probing()
     assert progress.may_send(APPENDS, BYTES)
@@ -64,7 +64,7 @@ def test_an_acceptance_frees_the_window_up_to_its_index() -> None:
     assert (progress.match, progress.next, progress.inflight) == (9, 10, 0)
 
 
-def test_an_empty_append_takes_no_room() -> None:
+def test_an_empty_append_does_not_fill_the_window() -> None:
     """An append without entries moves neither the window nor the next index; it ends a nudge."""
     progress = replicating()
     progress.retry()
@@ -73,7 +73,7 @@ def test_an_empty_append_takes_no_room() -> None:
     assert (progress.next, progress.inflight, progress.nudge) == (5, 0, False)
 
 
-def test_a_refusal_sends_a_probe_back() -> None:
+def test_a_rejected_probe_lowers_the_next_index() -> None:
     """A refused probe goes back to where the logs may agree, and may be sent again."""
     progress = probing(match=1, next_index=9)
     progress.sent(9, 1)
@@ -81,14 +81,14 @@ def test_a_refusal_sends_a_probe_back() -> None:
     assert (progress.next, progress.probe_sent) == (4, False)
 
 
-def test_a_refusal_never_goes_below_the_match() -> None:
+def test_a_rejection_never_rewinds_below_the_match_index() -> None:
     """However far back a hint points, what is known to match stays known."""
     progress = probing(match=5, next_index=9)
     assert progress.refused(8, 0)
     assert progress.next == 6
 
 
-def test_lr_06_late_refusals() -> None:
+def test_outdated_rejections_are_ignored() -> None:
     """A refusal older than what is known changes nothing: while probing, while replicating, and
     with a snapshot under way.
     """
@@ -105,7 +105,7 @@ def test_lr_06_late_refusals() -> None:
     assert waiting.state is ProgressState.SNAPSHOT
 
 
-def test_fc_02_a_gap_costs_one_rewind() -> None:
+def test_a_lost_append_rewinds_the_next_index_only_once() -> None:
     """A refusal in the window rewinds to match + 1, once; the refusals of the later appends change
     nothing more.
     """
@@ -124,7 +124,7 @@ def test_fc_02_a_gap_costs_one_rewind() -> None:
     assert progress.probe_sent
 
 
-def test_a_snapshot_stops_appends() -> None:
+def test_no_appends_are_sent_during_a_snapshot_transfer() -> None:
     """Nothing is sent while a snapshot is on its way, not even after a heartbeat interval."""
     progress = probing()
     progress.become_snapshot()

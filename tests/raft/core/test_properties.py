@@ -120,7 +120,9 @@ def act(cluster: Cluster, node: RaftNode, action: tuple[str, Any]) -> None:
     suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large],
 )
 @given(leads=some.booleans(), actions=some.lists(ACTIONS, min_size=1, max_size=25))
-def test_whatever_raises_has_changed_nothing(leads: bool, actions: list[tuple[str, Any]]) -> None:
+def test_a_call_that_raises_leaves_the_node_unchanged(
+    leads: bool, actions: list[tuple[str, Any]]
+) -> None:
     """Any refusal of a message, a proposal, a read, a change or a transfer leaves the whole state
     equal; and nothing else is ever raised.
 
@@ -152,7 +154,7 @@ class _AnySnapshot(dict[tuple[int, int], list[Entry]]):
         return []
 
 
-def test_every_kind_of_message_is_tried() -> None:
+def test_the_generator_covers_every_kind_of_message() -> None:
     """The property above draws from all messages of the module."""
     assert {kind.__name__ for kind in Message.__args__} == {
         name

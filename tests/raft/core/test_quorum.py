@@ -55,7 +55,7 @@ def pairs_of_groups(ids: str) -> Iterator[tuple[tuple[str, ...], tuple[str, ...]
 
 
 @pytest.mark.parametrize("count", range(1, 8))
-def test_cs_07_quorum_arithmetic_commit(count: int) -> None:
+def test_the_commit_index_agrees_with_brute_force(count: int) -> None:
     """The commit index agrees with brute force for every vector of acknowledgements up to seven
     voters.
     """
@@ -70,7 +70,7 @@ def test_cs_07_quorum_arithmetic_commit(count: int) -> None:
 
 
 @pytest.mark.parametrize("count", range(1, 8))
-def test_cs_07_quorum_arithmetic_vote(count: int) -> None:
+def test_the_result_of_a_vote_agrees_with_brute_force(count: int) -> None:
     """The outcome of a vote agrees with brute force for every combination of granted, refused and
     missing answers.
     """
@@ -87,7 +87,7 @@ def test_cs_07_quorum_arithmetic_vote(count: int) -> None:
         )
 
 
-def test_cs_07_quorum_arithmetic_pairs() -> None:
+def test_every_pair_of_small_configurations_needs_both_majorities() -> None:
     """For every pair of configurations of up to four ids, overlapping or not, both halves must
     agree.
     """
@@ -118,7 +118,7 @@ def test_cs_07_quorum_arithmetic_pairs() -> None:
 
 
 @pytest.mark.parametrize("count", range(1, 8))
-def test_cs_07_quorum_arithmetic_splits(count: int) -> None:
+def test_every_split_of_seven_voters_needs_both_majorities(count: int) -> None:
     """For every way to split up to seven ids over two configurations a decision takes a majority of
     each; all pairs are such a split, renamed.
     """
@@ -164,7 +164,7 @@ def test_majorities_of_neighbouring_configurations_overlap() -> None:
         assert majority(count) == min(map(len, naive_majorities(before)))
 
 
-def test_an_empty_group_agrees_to_everything() -> None:
+def test_an_empty_set_of_voters_blocks_no_decision() -> None:
     """Nobody to ask commits at infinity and wins, so a configuration outside a joint change is no
     special case.
     """
@@ -173,13 +173,13 @@ def test_an_empty_group_agrees_to_everything() -> None:
     assert is_quorum("a", "", ["a"])
 
 
-def test_answers_of_strangers_do_not_count() -> None:
+def test_votes_of_non_members_do_not_count() -> None:
     """Votes of ids outside the group change nothing."""
     assert vote("abc", {"a": True, "x": True, "y": True}) is VoteResult.PENDING
     assert vote("abc", {"a": True, "x": False, "y": False}) is VoteResult.PENDING
 
 
-def test_mj_01_both_majorities() -> None:
+def test_joint_votes_commits_and_contact_need_both_majorities() -> None:
     """Votes, commits and contact need a majority of both halves: compared with the definition for
     all pairs of halves of up to five ids.
     """

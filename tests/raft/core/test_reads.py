@@ -3,7 +3,7 @@
 from raft.core.reads import PendingRead, ReadQueue
 
 
-def test_a_round_confirms_only_reads_that_had_arrived() -> None:
+def test_a_heartbeat_round_confirms_only_reads_that_arrived_before_it() -> None:
     """A read that comes after a round began waits for the next one."""
     queue = ReadQueue()
     first, second = PendingRead("a", 1), PendingRead("a", 2)
@@ -29,7 +29,7 @@ def test_reads_that_arrive_together_share_a_round() -> None:
     assert queue.confirm(1) == []
 
 
-def test_a_later_round_confirms_the_earlier_ones() -> None:
+def test_a_later_heartbeat_round_confirms_the_reads_of_a_lost_one() -> None:
     """A regular heartbeat after a lost round confirms the reads of the lost one."""
     queue = ReadQueue()
     queue.add(PendingRead("a", 1))
@@ -48,7 +48,7 @@ def test_reads_wait_while_the_commit_index_may_be_old() -> None:
     assert queue.wants_round
 
 
-def test_draining_gives_every_read_back_once() -> None:
+def test_draining_the_queue_returns_every_pending_read_once() -> None:
     """Waiting reads and those under way come back, and the queue is empty after it."""
     queue = ReadQueue()
     under_way, waiting = PendingRead("a", 1), PendingRead("b", 2)

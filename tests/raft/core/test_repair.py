@@ -33,7 +33,7 @@ FIGURE_7 = {
 
 
 @pytest.mark.parametrize("winner", ["l", "a", "c", "d"])
-def test_lr_01_figure_7(winner: str) -> None:
+def test_the_divergent_logs_of_figure_7_converge(winner: str) -> None:
     """The seven logs of the paper's figure converge to the log of whoever can be elected, and no
     committed entry is touched.
     """
@@ -49,7 +49,7 @@ def test_lr_01_figure_7(winner: str) -> None:
 
 
 @pytest.mark.parametrize("loser", ["b", "e", "f"])
-def test_lr_01_figure_7_who_can_not_win(loser: str) -> None:
+def test_a_server_that_lacks_committed_entries_cannot_be_elected(loser: str) -> None:
     """A server that lacks committed entries is refused by a majority."""
     logs = {"l": LEADER_7, **FIGURE_7}
     cluster = Cluster(
@@ -59,7 +59,7 @@ def test_lr_01_figure_7_who_can_not_win(loser: str) -> None:
         cluster.elect(loser)
 
 
-def test_lr_02_fast_backtracking() -> None:
+def test_a_divergent_log_is_repaired_with_one_round_trip_per_term() -> None:
     """Fifty diverging entries a side over five terms are healed in at most (terms + 2)
     round trips.
     """
@@ -81,7 +81,7 @@ def test_lr_02_fast_backtracking() -> None:
     assert cluster.log_terms("b") == cluster.log_terms("a")
 
 
-def test_lr_03_a_conflict_below_commit_stops_the_node() -> None:
+def test_a_conflict_below_commit_stops_the_node() -> None:
     """An append that would replace a committed entry raises loudly, and the log stays."""
     cluster = Cluster("abc", logs={"b": (entries(1, 1, 1), HardState(1, None, 2))})
     with pytest.raises(LogDiverged, match="entry 2 in term 1, but a has entry 2 in term 5"):
@@ -89,7 +89,7 @@ def test_lr_03_a_conflict_below_commit_stops_the_node() -> None:
     assert cluster.log_terms("b") == [1, 1, 1]
 
 
-def test_an_index_that_no_cluster_reaches_does_not_stop_the_node() -> None:
+def test_an_append_with_an_implausible_index_does_not_stop_the_node() -> None:
     """Its early term would otherwise contradict the committed entries."""
     cluster = Cluster("abc", logs={"b": (entries(1, 2), HardState(2, None, 2))})
     cluster.hand_over(AppendRequest("a", "b", 2, 2**50, 1, (), 0))
@@ -104,7 +104,7 @@ def probing_leader() -> Cluster:
     return cluster
 
 
-def test_lr_06_late_refusal() -> None:
+def test_an_outdated_rejection_does_not_rewind_replication() -> None:
     """A refusal of an append from before the logs were found to agree rewinds nothing."""
     cluster = probing_leader()
     cluster.drop = lambda _message: False
@@ -116,7 +116,7 @@ def test_lr_06_late_refusal() -> None:
     assert (peer.state, peer.match, peer.next) == (ProgressState.REPLICATE, 21, 22)
 
 
-def test_lr_06_heartbeats_do_not_reset_the_search() -> None:
+def test_heartbeats_do_not_restart_the_search_for_the_matching_index() -> None:
     """While a long search goes on, heartbeats pass and it continues from where it was."""
     cluster = probing_leader()
     peer = cluster["a"].state.progress["b"]
@@ -129,7 +129,7 @@ def test_lr_06_heartbeats_do_not_reset_the_search() -> None:
     assert (peer.state, peer.next) == (ProgressState.PROBE, 13)
 
 
-def test_lr_06_a_late_refusal_does_not_cancel_a_snapshot() -> None:
+def test_a_late_refusal_does_not_cancel_a_snapshot() -> None:
     """With a snapshot under way a refusal of an earlier append changes nothing."""
     cluster = probing_leader()
     cluster.write("a", b"x")
@@ -143,7 +143,7 @@ def test_lr_06_a_late_refusal_does_not_cancel_a_snapshot() -> None:
     assert (peer.state, peer.next, peer.match) == (ProgressState.SNAPSHOT, *before)
 
 
-def test_lr_07_rejoin_of_a_deposed_leader() -> None:
+def test_a_deposed_leader_loses_its_uncommitted_entries_on_return() -> None:
     """An isolated leader's uncommitted tail is replaced when it returns, and it never applied any
     of it.
     """
@@ -175,7 +175,7 @@ def behind_compaction() -> Cluster:
     return cluster
 
 
-def test_sn_01_catch_up_by_snapshot() -> None:
+def test_a_follower_behind_the_compacted_log_catches_up_by_snapshot() -> None:
     """A follower behind the compaction gets the state, keeps it across a restart, and goes on by
     appends.
     """
@@ -196,7 +196,7 @@ def test_sn_01_catch_up_by_snapshot() -> None:
     assert cluster.commands("c")[-1] == b"later"
 
 
-def test_sn_01_a_lost_snapshot_is_sent_again() -> None:
+def test_a_lost_snapshot_is_sent_again() -> None:
     """When the snapshot does not arrive the leader sends another, one heartbeat later, not
     at once.
     """
@@ -215,7 +215,7 @@ def test_sn_01_a_lost_snapshot_is_sent_again() -> None:
     assert cluster.commands("c") == cluster.commands("a")
 
 
-def test_no_snapshot_for_whom_nobody_hears() -> None:
+def test_an_unresponsive_follower_is_sent_no_snapshot() -> None:
     """A peer that was silent for an election timeout gets no snapshot; as soon as it is heard of
     again it gets one.
     """
@@ -234,7 +234,7 @@ def test_no_snapshot_for_whom_nobody_hears() -> None:
     assert cluster.commands("c") == cluster.commands("a")
 
 
-def test_sn_03_old_snapshot_ignored() -> None:
+def test_a_snapshot_at_or_below_the_commit_index_is_ignored() -> None:
     """A snapshot at or below the commit index changes nothing and is answered with the commit
     index.
     """
@@ -251,7 +251,7 @@ def test_sn_03_old_snapshot_ignored() -> None:
     assert cluster.sent_since(mark, AppendAccepted) == [AppendAccepted("b", "a", 1, 6)] * 2
 
 
-def test_sn_03_two_snapshots_in_quick_succession() -> None:
+def test_a_second_snapshot_is_answered_after_the_first_is_installed() -> None:
     """A second snapshot during the first's installation is answered once the first is in place, and
     the leader goes on from there.
     """
@@ -270,7 +270,7 @@ def test_sn_03_two_snapshots_in_quick_succession() -> None:
     assert cluster.commands("c") == cluster.commands("a")
 
 
-def test_nothing_is_answered_that_waits_behind_an_installation() -> None:
+def test_no_append_is_acknowledged_while_a_snapshot_is_installed() -> None:
     """An append that arrives while a snapshot is being installed is not acknowledged: it could not
     be durable.
     """
@@ -288,7 +288,7 @@ def test_nothing_is_answered_that_waits_behind_an_installation() -> None:
     assert cluster["c"].leader == "a"
 
 
-def test_sn_04_a_snapshot_that_matches_the_log_keeps_the_tail() -> None:
+def test_a_snapshot_that_matches_the_log_keeps_the_tail() -> None:
     """When the log already holds the snapshot's last entry, it only commits; what comes after
     stays.
     """
@@ -321,7 +321,7 @@ def test_a_snapshot_that_does_not_match_replaces_the_log(log: tuple[int, ...]) -
     assert status.configuration == configuration("abd")
 
 
-def test_sn_06_a_crash_before_the_install_keeps_the_old_state() -> None:
+def test_a_crash_before_the_install_keeps_the_old_state() -> None:
     """Until the step of the disk is done a restart finds the old log; after it the new one, in
     full.
     """
@@ -342,7 +342,7 @@ def test_sn_06_a_crash_before_the_install_keeps_the_old_state() -> None:
     )
 
 
-def test_sn_06_the_machine_is_late_with_its_reports() -> None:
+def test_earlier_entries_can_be_reported_as_applied_during_an_installation() -> None:
     """While a snapshot is being installed the machine may still report what it had been given
     before; the applied index is the old one until then.
     """
@@ -363,7 +363,7 @@ def test_sn_06_the_machine_is_late_with_its_reports() -> None:
     assert cluster.commands("c") == cluster.commands("a")
 
 
-def test_sn_06_a_label_names_the_configuration_at_its_index() -> None:
+def test_a_snapshot_contains_the_configuration_at_its_own_index() -> None:
     """A state is labelled with the membership that its entries brought, not with a later one that
     may yet be undone.
     """
@@ -380,7 +380,7 @@ def test_sn_06_a_label_names_the_configuration_at_its_index() -> None:
     assert cluster["a"].status().configuration == configuration("abc")
 
 
-def test_sn_07_install_while_writes_continue() -> None:
+def test_a_follower_catches_up_by_snapshot_while_writes_continue() -> None:
     """A follower that installs more slowly than the leader compacts catches up all the same, thanks
     to the entries that are kept.
     """
@@ -400,7 +400,7 @@ def test_sn_07_install_while_writes_continue() -> None:
 
 
 @pytest.mark.parametrize("answer_lost", [False, True])
-def test_sn_09_snapshot_at_the_leaders_last_index(answer_lost: bool) -> None:
+def test_replication_resumes_after_a_snapshot_without_new_writes(answer_lost: bool) -> None:
     """Without later writes the receiver leaves the snapshot state, also when the answer was
     lost.
     """
@@ -416,7 +416,7 @@ def test_sn_09_snapshot_at_the_leaders_last_index(answer_lost: bool) -> None:
     assert (peer.state, peer.match) == (ProgressState.REPLICATE, 22)
 
 
-def test_sn_09_an_older_snapshot_suffices() -> None:
+def test_no_second_snapshot_is_sent_if_the_log_continues_an_older_one() -> None:
     """A follower that reports an older index which the log continues is replicated to, without
     another snapshot.
     """
@@ -432,7 +432,7 @@ def test_sn_09_an_older_snapshot_suffices() -> None:
     assert (peer.state, peer.next) == (ProgressState.REPLICATE, 19)
 
 
-def test_sn_12_term_not_lowered_by_a_snapshot() -> None:
+def test_a_snapshot_never_lowers_the_term() -> None:
     """A snapshot that ends in an earlier term leaves term and vote alone."""
     cluster = Cluster("abc", logs={"b": ((), HardState(7, "c"))})
     cluster.snapshots[9, 3] = []
@@ -443,7 +443,7 @@ def test_sn_12_term_not_lowered_by_a_snapshot() -> None:
     assert (cluster["b"].term, cluster["b"].status().vote) == (7, "c")
 
 
-def test_a_boundary_is_named_for_applied_entries_only() -> None:
+def test_a_snapshot_boundary_exists_only_for_applied_entries() -> None:
     """A label can be had for what is applied and still in the log; anything else is a bug of the
     caller.
     """
@@ -454,7 +454,7 @@ def test_a_boundary_is_named_for_applied_entries_only() -> None:
             cluster["a"].boundary_at(index)
 
 
-def test_large_entries_travel_in_pieces() -> None:
+def test_appends_are_split_at_the_size_limit() -> None:
     """An append holds no more than its limit, and one entry always."""
     cluster = Cluster("abc", config=replace(QUICK, append_bytes_max=80))
     cluster.elect("a")

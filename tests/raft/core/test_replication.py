@@ -40,7 +40,7 @@ def commits(cluster: Cluster) -> dict[str, int]:
     }
 
 
-def test_re_01_basic_agreement() -> None:
+def test_all_nodes_apply_proposals_once_and_in_the_same_order() -> None:
     """Proposals get consecutive indices, commit in order and are applied once on every node, in the
     same order.
     """
@@ -55,7 +55,7 @@ def test_re_01_basic_agreement() -> None:
     assert [item.origin for item in placed[:3]] == ["a", "b", "c"]
 
 
-def test_re_02_a_commit_is_a_durable_majority() -> None:
+def test_an_entry_commits_only_when_a_majority_has_synced_it() -> None:
     """Entries that a follower has received but not synced do not count; with all power cut after
     the commit they are still there.
     """
@@ -79,7 +79,9 @@ def test_re_02_a_commit_is_a_durable_majority() -> None:
 
 
 @pytest.mark.parametrize("sent", [(), entries(1, first=2)], ids=["nothing", "what it holds"])
-def test_re_02_an_acknowledgement_covers_what_was_compared(sent: tuple[Entry, ...]) -> None:
+def test_a_follower_acknowledges_only_entries_that_the_append_has_verified(
+    sent: tuple[Entry, ...],
+) -> None:
     """A follower acknowledges the entries that a message has compared, not those behind them, which
     may conflict.
     """
@@ -90,7 +92,7 @@ def test_re_02_an_acknowledgement_covers_what_was_compared(sent: tuple[Entry, ..
     assert cluster.sent == [AppendAccepted("b", "a", 3, 1 + len(sent))]
 
 
-def test_re_02_the_leader_counts_itself_only_when_durable() -> None:
+def test_the_leader_counts_its_own_copy_only_after_the_sync() -> None:
     """With its own disk held a leader of three needs both followers."""
     cluster = led()
     cluster.hold_disk("a")
@@ -107,7 +109,7 @@ def test_re_02_the_leader_counts_itself_only_when_durable() -> None:
 
 
 @pytest.mark.parametrize(("ids", "away"), [("abc", "c"), ("abcde", "de")])
-def test_re_03_progress_without_a_minority(ids: str, away: str) -> None:
+def test_commits_continue_while_a_minority_is_cut_off(ids: str, away: str) -> None:
     """With a minority cut off the rest keeps committing; after healing all logs agree."""
     cluster = led(ids)
     for node in away:
@@ -125,7 +127,7 @@ def test_re_03_progress_without_a_minority(ids: str, away: str) -> None:
 @pytest.mark.parametrize(
     ("successor", "expected"), [("a", [b"x"]), ("c", [])], ids=["committed once", "gone"]
 )
-def test_re_04_no_quorum_no_success(successor: str, expected: list[bytes]) -> None:
+def test_nothing_commits_without_a_quorum(successor: str, expected: list[bytes]) -> None:
     """With three of five apart nothing commits; after healing the entry is committed once, or gone
     everywhere, as the next leader has it or not.
     """
@@ -146,7 +148,7 @@ def test_re_04_no_quorum_no_success(successor: str, expected: list[bytes]) -> No
     assert len({tuple(cluster.log_terms(node)) for node in "abcde"}) == 1
 
 
-def test_re_06_reordered_and_duplicated_appends() -> None:
+def test_reordered_and_duplicated_appends_build_the_same_log() -> None:
     """Every order of four appends and heartbeats under way, each twice, ends in the log of in-order
     delivery; neither log nor commit moves back.
     """
@@ -178,7 +180,7 @@ def test_re_06_reordered_and_duplicated_appends() -> None:
 
 
 @pytest.mark.parametrize("kind", ["heartbeat", "append"])
-def test_re_07_follower_commit_bound(kind: str) -> None:
+def test_a_follower_commits_only_entries_known_to_match_the_leader(kind: str) -> None:
     """A commit index beyond what the message itself verified moves commit only as far as the logs
     are known to agree.
     """
@@ -194,7 +196,7 @@ def test_re_07_follower_commit_bound(kind: str) -> None:
     assert cluster.log_terms("b") == [1, 5]
 
 
-def test_re_08_idle_cluster_learns_the_commit() -> None:
+def test_followers_learn_the_commit_index_without_new_writes() -> None:
     """Without new writes every follower has applied the leader's commit within two heartbeats."""
     cluster = led()
     cluster.write("a", b"x")
@@ -202,7 +204,7 @@ def test_re_08_idle_cluster_learns_the_commit() -> None:
     assert [cluster.commands(node) for node in "abc"] == [[b"x"]] * 3
 
 
-def test_re_10_message_economy() -> None:
+def test_writes_and_idle_time_cost_a_limited_number_of_messages() -> None:
     """Ten entries on three idle nodes cost at most 42 requests, a second of idleness at most 60,
     and nothing is sent to a follower twice.
     """
@@ -256,7 +258,7 @@ def _cut_short(cluster: Cluster, message: AppendRequest) -> bool:
     return True
 
 
-def test_cs_01_figure_8() -> None:
+def test_a_majority_alone_does_not_commit_an_entry_of_an_earlier_term() -> None:
     """An entry of an earlier term on a majority is not committed; when its leader crashes the rival
     may overwrite it.
     """
@@ -283,7 +285,7 @@ def test_cs_01_figure_8() -> None:
     assert all(b"2/2" not in cluster.commands(node) for node in "bcde")
 
 
-def test_cs_02_figure_8_the_other_ending() -> None:
+def test_an_entry_of_the_current_term_commits_all_earlier_entries() -> None:
     """When an entry of the present term reaches a majority everything before it commits at once,
     and the rival can't win any more.
     """
@@ -301,7 +303,7 @@ def test_cs_02_figure_8_the_other_ending() -> None:
     assert cluster.log_terms("e")[:2] == [1, 2]
 
 
-def test_cs_03_no_op_at_term_start() -> None:
+def test_a_new_leader_begins_its_term_with_a_no_op() -> None:
     """A new leader appends an entry of its term at once; entries of earlier terms commit with it,
     not before.
     """
@@ -322,7 +324,7 @@ def test_cs_03_no_op_at_term_start() -> None:
     ("ids", "up", "commits_then"),
     [("ab", "a", False), ("abcd", "ab", False), ("abcd", "abc", True)],
 )
-def test_half_is_no_majority(ids: str, up: str, commits_then: bool) -> None:
+def test_half_of_the_voters_cannot_commit(ids: str, up: str, commits_then: bool) -> None:
     """With an even number of voters a half commits nothing, one more does."""
     cluster = led(ids)
     for node in set(ids) - set(up):
@@ -331,7 +333,7 @@ def test_half_is_no_majority(ids: str, up: str, commits_then: bool) -> None:
     assert (cluster.commands("a") == [b"x"]) is commits_then
 
 
-def test_a_commit_survives_a_leader_that_forgets_it() -> None:
+def test_a_restarted_leader_recovers_its_commit_index() -> None:
     """A leader that restarts without its commit index finds it again, not lower, once an entry of
     its new term is committed.
     """
@@ -345,7 +347,7 @@ def test_a_commit_survives_a_leader_that_forgets_it() -> None:
     assert cluster.commands("a") == [b"0", b"1", b"2"]
 
 
-def test_a_follower_that_restarts_goes_on_from_its_disk() -> None:
+def test_a_restarted_follower_is_sent_only_the_entries_its_disk_lacks() -> None:
     """What a follower had written is not sent again; what it had only received is."""
     cluster = led()
     cluster.write("a", b"written")
@@ -373,7 +375,7 @@ def _deliver_late(cluster: Cluster, random: Random) -> None:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_cs_08_figure_8_randomised(seed: int) -> None:
+def test_nodes_apply_the_same_entries_under_random_leader_failures(seed: int) -> None:
     """Five nodes; leaders cut or crashed and brought back at random, messages late and out of
     order: nobody applies a different entry.
     """
@@ -429,14 +431,14 @@ def test_bad_proposals_change_nothing() -> None:
         Cluster("abc").propose("a", b"x")
 
 
-def test_an_empty_command_is_a_command() -> None:
+def test_an_empty_command_is_accepted() -> None:
     """An empty byte string is a legal proposal."""
     cluster = led()
     cluster.write("b", b"")
     assert cluster.commands("a") == [b""]
 
 
-def test_answers_that_fit_nothing_change_nothing() -> None:
+def test_responses_from_non_members_or_for_unknown_indexes_are_ignored() -> None:
     """Answers of strangers, and one about an index that the leader does not have, are
     passed over.
     """
@@ -453,7 +455,7 @@ def test_answers_that_fit_nothing_change_nothing() -> None:
     assert cluster["a"].status() == before
 
 
-def test_followers_pass_over_what_is_for_leaders() -> None:
+def test_a_follower_ignores_responses_meant_for_a_leader() -> None:
     """Answers that reach a node which does not lead any more are dropped."""
     cluster = led()
     before = cluster["b"].status()

@@ -42,7 +42,7 @@ def installing() -> Cluster:
     return cluster
 
 
-def test_the_leader_changes_during_an_installation() -> None:
+def test_a_change_of_leader_during_an_installation_needs_no_second_snapshot() -> None:
     """A follower that installs the old leader's state goes on with the new leader's entries; that
     one sends no second state.
     """
@@ -61,7 +61,7 @@ def test_the_leader_changes_during_an_installation() -> None:
     )
 
 
-def test_a_crash_of_the_leader_during_an_installation_and_its_return() -> None:
+def test_a_follower_catches_up_if_the_leader_restarts_during_a_snapshot() -> None:
     """With the sender back, and leading again, the follower ends up with its log, whatever became
     of the first state.
     """
@@ -74,7 +74,7 @@ def test_a_crash_of_the_leader_during_an_installation_and_its_return() -> None:
     assert cluster.commands("c") == cluster.commands("a") == cluster.commands("b")
 
 
-def test_every_node_compacts_for_itself() -> None:
+def test_a_former_follower_sends_its_own_snapshot_once_it_leads() -> None:
     """A follower that has cut its own log serves others by its own state once it leads."""
     cluster = led()
     cluster.cut("c")
@@ -92,7 +92,7 @@ def test_every_node_compacts_for_itself() -> None:
     assert cluster.commands("c") == cluster.commands("b")
 
 
-def test_a_learner_that_is_added_late_gets_the_state() -> None:
+def test_a_learner_added_after_a_compaction_gets_a_snapshot() -> None:
     """A server that joins a cluster whose log is cut begins with the state, and is a
     learner by it.
     """
@@ -109,7 +109,7 @@ def test_a_learner_that_is_added_late_gets_the_state() -> None:
     assert "d" in cluster["d"].status().configuration
 
 
-def test_an_answer_to_an_earlier_leadership_confirms_no_read() -> None:
+def test_a_heartbeat_response_of_an_earlier_term_confirms_no_read() -> None:
     """Rounds count from one in each term: an answer to round 50 of the first leadership says
     nothing about the second.
     """
@@ -129,7 +129,7 @@ def test_an_answer_to_an_earlier_leadership_confirms_no_read() -> None:
     assert read not in cluster.servers["a"].reads
 
 
-def test_an_answer_to_a_round_that_was_never_begun_confirms_no_later_one() -> None:
+def test_a_response_with_a_future_round_number_confirms_no_later_read() -> None:
     """A round number from the future counts as the last that was begun, not as one to come."""
     cluster = led()
     cluster.drop = lambda message: message.sender in {"b", "c"}
@@ -156,7 +156,7 @@ def test_a_forwarded_read_waits_for_the_first_commit_of_the_term() -> None:
     assert cluster.servers["b"].reads == {read: 1}
 
 
-def test_a_transfer_refuses_the_reads_that_wait() -> None:
+def test_a_leadership_transfer_refuses_the_waiting_reads() -> None:
     """Reads that the old leader could not confirm are refused when the new one takes over: nobody
     is left waiting.
     """
@@ -174,7 +174,7 @@ def test_a_transfer_refuses_the_reads_that_wait() -> None:
     ]
 
 
-def test_a_follower_that_reaches_everybody_but_the_leader() -> None:
+def test_a_follower_cut_off_only_from_the_leader_causes_no_election() -> None:
     """When one link is cut the leader stays, however often the follower beyond it asks around; it
     catches up when the link is back.
     """
@@ -192,7 +192,7 @@ def test_a_follower_that_reaches_everybody_but_the_leader() -> None:
 
 
 @pytest.mark.parametrize("bridge", ["a", "b"])
-def test_one_node_that_reaches_both_halves(bridge: str) -> None:
+def test_two_partitions_bridged_by_one_node_find_a_leader(bridge: str) -> None:
     """Five nodes of which only one reaches the two on either side find one leader that commits,
     whether or not that one led before.
     """
@@ -212,7 +212,7 @@ def test_one_node_that_reaches_both_halves(bridge: str) -> None:
 
 
 @pytest.mark.parametrize("order", ["abc", "cab", "bca"])
-def test_a_change_meets_a_crash_of_its_leader(order: str) -> None:
+def test_the_next_leader_decides_a_membership_change_after_a_crash(order: str) -> None:
     """When the leader dies with a change on its own disk only, the change is undone, or carried
     out: as the next leader holds it or not.
     """

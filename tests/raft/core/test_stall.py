@@ -47,7 +47,7 @@ def write_slowly(cluster: Cluster, ticks: int) -> None:
     cluster.run(1)
 
 
-def test_a_leader_whose_entries_are_lost_gives_way() -> None:
+def test_a_leader_whose_appends_are_all_lost_is_replaced() -> None:
     """Its heartbeats arrive, and it has the longest log. Still another node is elected."""
     cluster = led_by_a()
     cluster.drop = is_large
@@ -61,7 +61,7 @@ def test_a_leader_whose_entries_are_lost_gives_way() -> None:
     assert cluster.commands("a") == [b"later"]
 
 
-def test_a_node_that_gave_way_leads_again_if_no_other_can() -> None:
+def test_a_stalled_leader_is_reelected_if_no_other_node_can_lead() -> None:
     """It abstains only for a while."""
     cluster = led_by_a()
     cluster.drop = is_large
@@ -106,7 +106,7 @@ def test_a_long_queue_costs_no_leadership() -> None:
     assert (leaders(cluster), stalls(cluster)) == (["a"], [])
 
 
-def test_a_leader_stays_if_the_others_are_no_quorum() -> None:
+def test_a_stalled_leader_stays_if_the_others_cannot_form_a_quorum() -> None:
     """It reports the stall again and again, and keeps serving reads."""
     cluster = led_by_a()
     cluster.crash("c")
@@ -116,7 +116,7 @@ def test_a_leader_stays_if_the_others_are_no_quorum() -> None:
     assert (leaders(cluster), stalls(cluster)) == (["a"], ["quorum"] * 2)
 
 
-def test_a_needed_leader_names_its_own_disk() -> None:
+def test_a_leader_needed_for_the_quorum_reports_its_own_slow_disk() -> None:
     """No quorum stores the entries, but the cause is the leader's disk."""
     cluster = led_by_a()
     cluster.crash("c")

@@ -60,7 +60,7 @@ def put_back(cluster: Cluster, node: str, copy: MemoryLog) -> None:
     cluster.restart(node)
 
 
-def test_a_follower_with_an_older_copy_stops() -> None:
+def test_a_follower_restored_from_an_old_disk_copy_stops() -> None:
     """A follower whose disk lacks entries that it had acknowledged learns that from the leader, and
     stops.
     """
@@ -87,7 +87,7 @@ def test_a_follower_whose_disk_is_current_takes_part_again() -> None:
     assert cluster.commands("b")[-1] == b"later"
 
 
-def test_the_others_remember_after_a_change_of_leader() -> None:
+def test_an_old_disk_copy_is_detected_after_a_change_of_leader() -> None:
     """The leader that had counted the acknowledgement is down; the next one remembers it from the
     notices.
     """
@@ -103,7 +103,7 @@ def test_the_others_remember_after_a_change_of_leader() -> None:
         cluster.settle()
 
 
-def test_an_older_copy_of_the_leader_is_noticed() -> None:
+def test_an_old_disk_copy_of_the_leader_is_detected() -> None:
     """A leader's own disk counts toward the quorum, so the others remember its position, too."""
     cluster = with_entries(1)
     copy = copy_of(cluster, "a")
@@ -116,7 +116,7 @@ def test_an_older_copy_of_the_leader_is_noticed() -> None:
         cluster.settle()
 
 
-def test_a_forgotten_vote_is_noticed() -> None:
+def test_a_disk_that_lacks_a_granted_vote_is_detected() -> None:
     """A disk from before an election has forgotten its vote: the candidate that got it remembers
     the term.
     """
@@ -169,7 +169,7 @@ def test_a_starting_node_waits_two_timeouts_for_all_members() -> None:
 
 
 @pytest.mark.parametrize("ticks", [T, 2 * T])
-def test_the_answer_of_a_distant_member_stops_an_older_copy(ticks: int) -> None:
+def test_a_slow_response_still_stops_a_node_with_an_old_disk_copy(ticks: int) -> None:
     """The answer counts while the node waits, and also after the node has begun to take part."""
     cluster = restored_beside_a_lagging_node()
     cluster.run(ticks, "b", "c")
@@ -178,7 +178,7 @@ def test_the_answer_of_a_distant_member_stops_an_older_copy(ticks: int) -> None:
         cluster.run(T, "b")
 
 
-def test_a_late_answer_about_a_forgotten_term_stops_an_older_copy() -> None:
+def test_a_late_response_about_a_forgotten_term_stops_the_node() -> None:
     """The forgotten term can lie among the terms that the node has passed since its start, because
     starting nodes skip terms. The node has promised nothing in this term since its start.
     """
@@ -191,7 +191,7 @@ def test_a_late_answer_about_a_forgotten_term_stops_an_older_copy() -> None:
         cluster["b"].step(PositionResponse("a", "b", forgotten, start.context, forgotten, 5))
 
 
-def test_a_node_without_a_leader_asks_silent_members_often() -> None:
+def test_a_node_without_a_leader_repeats_its_position_requests_often() -> None:
     """An election can make a loss permanent at any moment, so the answer must not wait."""
     cluster = restored_beside_a_lagging_node()
     cluster.run(2 * T + 1, "b", "c")
@@ -200,7 +200,7 @@ def test_a_node_without_a_leader_asks_silent_members_often() -> None:
         cluster.run(HEARTBEAT, "b")
 
 
-def test_a_late_answer_about_the_time_since_the_start_is_no_loss() -> None:
+def test_entries_acknowledged_after_the_start_are_not_reported_as_lost() -> None:
     """A member that answers late may know of entries that the node has acknowledged since."""
     cluster = with_entries(1)
     cluster.cut("b", "c")
@@ -227,7 +227,7 @@ def test_a_starting_node_stores_no_later_term() -> None:
         cluster.settle()
 
 
-def test_terms_are_skipped_only_without_a_voter_and_a_leader() -> None:
+def test_a_starting_node_skips_terms_only_if_a_voter_and_a_leader_are_missing() -> None:
     """The silent voter may have seen the next term. A leader shows that the term is the newest."""
     assert with_a_leader_that_lacks_entries()["c"].term > 1 + SKIPPED_TERMS_MIN
     cluster = Cluster("abcde")
@@ -282,7 +282,7 @@ def test_a_running_node_notices_a_leader_that_lacks_committed_entries(message: M
         cluster["a"].step(message)
 
 
-def test_a_node_that_has_moved_on_reports_its_older_copy_once() -> None:
+def test_an_old_disk_copy_that_is_detected_too_late_is_reported_once() -> None:
     """The entries are lost by then, so a stop would only cost the quorum."""
     cluster = with_a_leader_that_lacks_entries()
     start = cluster["b"].state.startup
@@ -293,7 +293,7 @@ def test_a_node_that_has_moved_on_reports_its_older_copy_once() -> None:
     assert cluster.servers["b"].observations.count(OlderCopyNoticed("a", 2, 5)) == 1
 
 
-def test_any_majority_starts_by_itself() -> None:
+def test_a_majority_restarts_without_the_remaining_nodes() -> None:
     """When all nodes start at once and one is gone for good, the others confirm each other and
     elect a leader.
     """
@@ -307,7 +307,7 @@ def test_any_majority_starts_by_itself() -> None:
     assert cluster["a"].leader == "b"
 
 
-def test_a_node_that_does_not_know_its_position_promises_nothing() -> None:
+def test_a_node_neither_votes_nor_appends_until_its_position_is_confirmed() -> None:
     """Until it has an answer, a node neither votes nor campaigns, takes no entry, and answers no
     heartbeat.
     """
@@ -332,7 +332,7 @@ def test_a_node_that_does_not_know_its_position_promises_nothing() -> None:
     assert (node.role, node.installing) == (Role.FOLLOWER, None)
 
 
-def test_a_late_answer_to_an_earlier_start_does_not_count() -> None:
+def test_a_position_response_for_an_earlier_start_is_ignored() -> None:
     """An answer tells what was remembered when it was given: one to an earlier start may be too
     old.
     """
@@ -348,7 +348,7 @@ def test_a_late_answer_to_an_earlier_start_does_not_count() -> None:
     assert node.state.startup.answered == {"a"}
 
 
-def test_positions_of_an_earlier_term_say_nothing() -> None:
+def test_a_higher_index_in_an_earlier_term_is_not_taken_for_data_loss() -> None:
     """Entries may have been replaced since: a lower index in a later term is no loss."""
     cluster = with_entries(1)
     cluster.cut("b")
@@ -376,7 +376,7 @@ def test_a_node_with_an_old_configuration_asks_the_leader() -> None:
     assert not node.state.is_starting
 
 
-def test_the_answer_of_a_leader_that_had_fallen_silent_counts_later() -> None:
+def test_the_position_response_of_a_silent_leader_counts_when_it_returns() -> None:
     """An answer of the leader is enough only while it is known as the leader. One that comes during
     its silence ends the start when the leader speaks again.
     """
@@ -396,7 +396,7 @@ def test_the_answer_of_a_leader_that_had_fallen_silent_counts_later() -> None:
     assert not node.state.is_starting
 
 
-def test_positions_are_announced_when_they_change_and_once_a_timeout() -> None:
+def test_the_leader_announces_positions_on_change_and_periodically() -> None:
     """An idle leader repeats the positions once an election timeout, because a notice may
     be lost.
     """
@@ -407,7 +407,7 @@ def test_positions_are_announced_when_they_change_and_once_a_timeout() -> None:
     assert cluster["c"].state.positions.of("b") == Position("b", 1, 2)
 
 
-def test_positions_are_written_once_a_timeout_at_most() -> None:
+def test_positions_are_written_at_most_once_per_election_timeout() -> None:
     """A change is written within an election timeout, and nothing when nothing has changed."""
     cluster = with_entries(1)
     assert Position("b", 1, 2) in cluster.servers["c"].positions
@@ -416,7 +416,7 @@ def test_positions_are_written_once_a_timeout_at_most() -> None:
     assert cluster.servers["c"].positions == ()
 
 
-def test_only_members_are_remembered() -> None:
+def test_positions_of_non_members_are_not_stored() -> None:
     """What a leader tells of others than the members is not kept, so that the table stays as small
     as the cluster.
     """
@@ -425,14 +425,14 @@ def test_only_members_are_remembered() -> None:
     assert [position.node for position in cluster["b"].state.positions.all()] == ["a", "b", "c"]
 
 
-def test_a_request_tells_no_later_term() -> None:
+def test_a_position_request_with_a_later_term_does_not_depose_the_leader() -> None:
     """The term of a request does not unseat a leader: the node that asks takes no part yet."""
     cluster = with_entries(1)
     cluster["a"].step(PositionRequest("b", "a", 9, 1))
     assert cluster["a"].role is Role.LEADER
 
 
-def test_the_record_on_disk_is_read_back() -> None:
+def test_positions_survive_encoding_and_decoding() -> None:
     """Positions survive their way to the disk; bytes that are none are refused."""
     found = Positions((Position("b", 2, 7), Position("a", 1, 9)))
     assert decode_positions(encode_positions(found.all())) == (

@@ -20,7 +20,7 @@ def led(ids: str = "abc", learners: str = "") -> Cluster:
     return cluster
 
 
-def test_tr_01_transfer_to_a_current_follower() -> None:
+def test_an_up_to_date_target_becomes_leader_at_once() -> None:
     """The target leads without any time passing, no committed entry is lost, and the old leader
     follows.
     """
@@ -36,7 +36,7 @@ def test_tr_01_transfer_to_a_current_follower() -> None:
     assert [cluster.commands(node) for node in "abc"] == [[b"x", b"y"]] * 3
 
 
-def test_tr_02_slow_target() -> None:
+def test_a_lagging_target_is_brought_up_to_date_first() -> None:
     """The target is brought up to date first; proposals are refused meanwhile, those of followers
     as well.
     """
@@ -59,7 +59,7 @@ def test_tr_02_slow_target() -> None:
     assert cluster.commands("b") == [b"x"]
 
 
-def test_tr_02_timeout() -> None:
+def test_a_transfer_is_abandoned_after_an_election_timeout() -> None:
     """When the target does not finish within an election timeout the leader takes proposals
     again.
     """
@@ -75,7 +75,7 @@ def test_tr_02_timeout() -> None:
     assert cluster.commands("a") == [b"x", b"y"]
 
 
-def test_tr_02_a_lost_timeout_now() -> None:
+def test_the_leader_continues_if_its_timeout_now_is_lost() -> None:
     """When the request to campaign is lost, the leader leads on after an election timeout."""
     cluster = led()
     cluster.drop = lambda message: isinstance(message, TimeoutNow)
@@ -89,7 +89,7 @@ def test_tr_02_a_lost_timeout_now() -> None:
     ("target", "text"),
     [("a", "a is the leader already"), ("x", "x is not a voter"), ("d", "d is not a voter")],
 )
-def test_tr_03_bad_targets(target: str, text: str) -> None:
+def test_a_transfer_to_itself_a_learner_or_a_non_member_is_refused(target: str, text: str) -> None:
     """The leader itself, a stranger and a learner are refused, and nothing changes."""
     cluster = led("abc", "d")
     before = cluster["a"].status()
@@ -98,13 +98,13 @@ def test_tr_03_bad_targets(target: str, text: str) -> None:
     assert cluster["a"].status() == before
 
 
-def test_tr_03_who_does_not_lead_can_not_hand_over() -> None:
+def test_a_follower_refuses_a_transfer_and_names_the_leader() -> None:
     """A follower refuses, and names the leader."""
     with pytest.raises(NotLeader, match="the leader is a"):
         led()["b"].transfer("c")
 
 
-def test_tr_03_no_membership_change_meanwhile() -> None:
+def test_membership_changes_are_refused_during_a_transfer() -> None:
     """The target can't be removed or demoted during the transfer."""
     cluster = led()
     cluster.cut("b")
@@ -115,7 +115,7 @@ def test_tr_03_no_membership_change_meanwhile() -> None:
             cluster.change("a", change)
 
 
-def test_tr_03_a_removed_member_is_no_target() -> None:
+def test_a_transfer_to_a_removed_member_is_refused() -> None:
     """Once removed or demoted, even before that is committed, a server can't be handed
     leadership.
     """
@@ -127,7 +127,7 @@ def test_tr_03_a_removed_member_is_no_target() -> None:
         cluster["a"].transfer("b")
 
 
-def test_tr_03_a_second_transfer_replaces_the_first() -> None:
+def test_a_second_transfer_replaces_the_first() -> None:
     """The last named target leads."""
     cluster = led()
     cluster.cut("b")
@@ -138,7 +138,7 @@ def test_tr_03_a_second_transfer_replaces_the_first() -> None:
     assert cluster.leaders == ["c"]
 
 
-def test_a_transfer_replaces_even_a_fresh_vote_of_silence() -> None:
+def test_a_target_that_is_already_campaigning_starts_a_new_election() -> None:
     """A node that waits in a candidacy of its own campaigns anew when the leader of its term hands
     over to it.
     """
@@ -151,7 +151,7 @@ def test_a_transfer_replaces_even_a_fresh_vote_of_silence() -> None:
     assert (cluster["b"].role, cluster["b"].term) == (Role.CANDIDATE, 2)
 
 
-def test_tr_05_transfers_under_continuous_writes() -> None:
+def test_transfers_under_load_neither_lose_nor_repeat_a_write() -> None:
     """Three transfers amid 10,000 queued writes each: what was taken is there once and in order on
     every node, what was refused is not.
     """
@@ -185,7 +185,7 @@ def test_tr_05_transfers_under_continuous_writes() -> None:
     assert [cluster.commands(node) for node in "abc"] == [taken] * 3
 
 
-def test_a_target_that_dies_costs_an_election_timeout() -> None:
+def test_the_leader_resumes_after_a_timeout_if_the_target_dies() -> None:
     """When the target is gone after it was told to campaign, the leader takes proposals again, in
     its own term.
     """
@@ -198,7 +198,7 @@ def test_a_target_that_dies_costs_an_election_timeout() -> None:
     assert (cluster.leaders, cluster["a"].term, cluster.commands("a")) == (["a"], 1, [b"x"])
 
 
-def test_an_old_request_to_campaign_starts_nothing() -> None:
+def test_a_repeated_or_outdated_timeout_now_starts_no_election() -> None:
     """A TimeoutNow that arrives again after the transfer, or of an earlier term, changes neither
     leader nor term.
     """
@@ -212,7 +212,7 @@ def test_an_old_request_to_campaign_starts_nothing() -> None:
     assert (cluster.leaders, cluster.terms) == (["b"], {2})
 
 
-def test_an_answer_in_the_term_of_a_transfer_counts() -> None:
+def test_the_new_leader_learns_the_progress_of_its_followers() -> None:
     """The new leader learns what its followers hold from the answers to its first append."""
     cluster = led()
     cluster["a"].transfer("b")
@@ -223,7 +223,7 @@ def test_an_answer_in_the_term_of_a_transfer_counts() -> None:
     assert {peer.match_index for peer in cluster["b"].status().peers} == {2}
 
 
-def test_a_late_call_to_campaign_is_ignored() -> None:
+def test_a_timeout_now_that_arrives_after_the_transfer_ended_is_ignored() -> None:
     """A target that was cut off while the leader gave up does not campaign when the old message
     arrives at last.
     """
@@ -239,7 +239,7 @@ def test_a_late_call_to_campaign_is_ignored() -> None:
     assert (cluster.leaders, cluster.terms) == (["a"], {1})
 
 
-def test_a_paused_target_ignores_an_earlier_call_to_campaign() -> None:
+def test_a_target_ignores_a_timeout_now_from_before_its_pause() -> None:
     """A process that was paused sees no time pass: the driver tells it, and earlier calls count no
     more.
     """
@@ -251,7 +251,7 @@ def test_a_paused_target_ignores_an_earlier_call_to_campaign() -> None:
     assert (cluster.leaders, cluster.terms) == (["a"], {1})
 
 
-def test_a_leader_of_protocol_version_1_names_no_round() -> None:
+def test_a_timeout_now_of_protocol_version_1_is_obeyed_at_once() -> None:
     """Its call to campaign is obeyed at once, as before."""
     cluster = led()
     cluster["b"].step(TimeoutNow("a", "b", 1))

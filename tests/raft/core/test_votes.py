@@ -19,7 +19,7 @@ T = QUICK.election_ticks
 
 
 @pytest.mark.parametrize("crash_at", ["before the write", "after the write"])
-def test_el_04_one_vote_a_term_across_crashes(crash_at: str) -> None:
+def test_a_node_votes_once_per_term_even_across_crashes(crash_at: str) -> None:
     """No grant leaves before term and vote are on the disk, in one step; after a restart the other
     candidate gets none.
     """
@@ -44,7 +44,7 @@ def test_el_04_one_vote_a_term_across_crashes(crash_at: str) -> None:
 
 
 @pytest.mark.parametrize("power_cut", [False, True])
-def test_el_04_a_vote_in_a_term_that_is_on_the_disk(power_cut: bool) -> None:
+def test_a_vote_is_synced_before_it_is_sent_even_in_a_known_term(power_cut: bool) -> None:
     """A vote given in a term that was written before, without a vote, is written too before the
     grant leaves.
     """
@@ -62,7 +62,7 @@ def test_el_04_a_vote_in_a_term_that_is_on_the_disk(power_cut: bool) -> None:
     assert VoteResponse("c", "b", 3, granted=False) in cluster.sent
 
 
-def test_el_04_a_vote_of_an_earlier_term_than_the_log_is_not_a_vote() -> None:
+def test_a_stored_vote_is_dropped_if_the_log_has_a_later_term() -> None:
     """A hard state behind the last entry's term gives the node that later term, without a vote."""
     node = Cluster("abc", logs={"a": (entries(1, 3), HardState(2, "b", 1))})["a"]
     assert (node.term, node.status().vote) == (3, None)
@@ -82,7 +82,7 @@ def test_el_04_a_vote_of_an_earlier_term_than_the_log_is_not_a_vote() -> None:
     ],
 )
 @pytest.mark.parametrize("pre_vote", [False, True])
-def test_el_06_up_to_date_comparison(
+def test_only_candidates_with_an_up_to_date_log_get_votes(
     own: tuple[int, ...], last_index: int, last_term: int, granted: bool, pre_vote: bool
 ) -> None:
     """Votes and pre-votes go to logs that end in a later term, or in the same one and are as long;
@@ -98,7 +98,7 @@ def test_el_06_up_to_date_comparison(
     assert answer.granted is granted
 
 
-def test_el_09_own_vote_counts_only_when_durable() -> None:
+def test_own_vote_counts_only_when_durable() -> None:
     """A candidate whose own vote is still being written does not win with one other vote of three;
     it wins when the write ends.
     """
@@ -118,7 +118,7 @@ def test_el_09_own_vote_counts_only_when_durable() -> None:
     assert slow["a"].role is Role.LEADER
 
 
-def test_el_09_a_late_write_of_a_vote_elects_no_loser() -> None:
+def test_a_defeated_candidate_does_not_win_when_its_own_vote_is_synced() -> None:
     """When a majority refused its vote before its own vote was written, the end of that
     write and a late grant elect nobody.
     """
@@ -140,7 +140,7 @@ def test_el_09_a_late_write_of_a_vote_elects_no_loser() -> None:
     )
 
 
-def test_el_09_a_late_write_of_a_vote_does_not_leak_into_the_next_term() -> None:
+def test_an_own_vote_synced_after_the_term_has_changed_does_not_count() -> None:
     """When the term has moved on before the own vote was written, the end of that write elects
     nobody.
     """
@@ -154,7 +154,7 @@ def test_el_09_a_late_write_of_a_vote_does_not_leak_into_the_next_term() -> None
     assert (cluster["a"].role, cluster["a"].leader, cluster["a"].term) == (Role.FOLLOWER, "b", 5)
 
 
-def test_el_09_a_second_candidacy_needs_its_own_write() -> None:
+def test_each_candidacy_must_sync_its_own_vote() -> None:
     """The vote of term 1 reaching the disk does not count for the candidacy of term 2."""
     cluster = Cluster("abc")
     cluster.tick("a", T)
@@ -171,7 +171,7 @@ def test_el_09_a_second_candidacy_needs_its_own_write() -> None:
     assert cluster["a"].role is Role.LEADER
 
 
-def test_an_answer_counts_once_however_often_it_arrives() -> None:
+def test_a_duplicated_vote_counts_once() -> None:
     """Two votes of five, the own among them, do not become three by arriving twice; and a voter's
     first answer stands.
     """
@@ -185,7 +185,7 @@ def test_an_answer_counts_once_however_often_it_arrives() -> None:
     assert cluster["a"].role is Role.LEADER
 
 
-def test_a_candidate_that_restarts_has_spent_its_vote() -> None:
+def test_a_restarted_candidate_cannot_vote_again_in_the_same_term() -> None:
     """A vote for oneself is a vote: after a restart nobody else gets it in that term."""
     cluster = Cluster("abc")
     cluster.drop = lambda message: isinstance(message, VoteRequest)
@@ -198,7 +198,7 @@ def test_a_candidate_that_restarts_has_spent_its_vote() -> None:
 
 
 @pytest.mark.parametrize("granted", [True, False])
-def test_only_a_granted_vote_makes_the_voter_wait(granted: bool) -> None:
+def test_only_a_granted_vote_resets_the_election_timer(granted: bool) -> None:
     """Who voted for somebody waits anew; a candidate with a bad log delays nobody's own
     campaign.
     """

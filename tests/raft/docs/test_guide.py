@@ -63,7 +63,7 @@ def printed(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[str]]:
 
 
 @pytest.mark.timeout(60)
-def test_the_samples_run(
+def test_the_code_samples_print_what_their_comments_say(
     blocks: list[str], printed: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """All the samples, in one session: each print gives what its comment promises, and every class
@@ -100,7 +100,7 @@ def test_the_samples_run(
     assert ran >= 6
 
 
-def test_every_print_promises_something(blocks: list[str]) -> None:
+def test_every_print_in_a_sample_states_its_expected_output(blocks: list[str]) -> None:
     """No sample prints without saying what, and there are many of them."""
     prints = sum(len(re.findall(r"\bprint\(", block)) for block in blocks)
     assert prints == sum(len(PROMISE.findall(block)) for block in blocks)
@@ -122,7 +122,7 @@ def test_the_named_programs_exist() -> None:
     }
 
 
-def test_the_pages_go_with_the_package() -> None:
+def test_the_package_includes_its_documentation() -> None:
     """The three pages lie beside the code, in the wheel too, and so does the mark of being
     typed.
     """

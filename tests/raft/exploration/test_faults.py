@@ -50,7 +50,9 @@ def planted(name: str) -> Mutant:
         ("learner counted", "membership-learner", CALM, "durable quorum"),
     ],
 )
-def test_breadth_finds_faults(name: str, part: str, bounds: dict[str, int], rule: str) -> None:
+def test_breadth_first_search_finds_planted_bugs(
+    name: str, part: str, bounds: dict[str, int], rule: str
+) -> None:
     """A fault that shows near a start is found breadth-first; the moves lead there again, and no
     shorter way would.
     """
@@ -77,7 +79,7 @@ def test_breadth_finds_faults(name: str, part: str, bounds: dict[str, int], rule
         ("M13 own sync", CALM | {"slow": 1}, {"durable quorum"}),
     ],
 )
-def test_walks_find_faults(name: str, bounds: dict[str, int], rules: set[str]) -> None:
+def test_random_walks_find_planted_bugs(name: str, bounds: dict[str, int], rules: set[str]) -> None:
     """A fault that shows only far from every start is found by a walk."""
     with planted(name).planted():
         for seed in range(1, 11):
@@ -94,7 +96,7 @@ def test_walks_find_faults(name: str, bounds: dict[str, int], rules: set[str]) -
 
 
 @pytest.mark.parametrize("part", PARTS)
-def test_the_core_is_clean(part: str) -> None:
+def test_the_unmodified_core_violates_no_rule(part: str) -> None:
     """The core as it is breaks no rule in a few thousand states of each part, near and far."""
     space, starts = enter(part, {})
     for outcome in (

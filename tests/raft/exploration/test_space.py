@@ -103,7 +103,7 @@ def chance_run(space: Space, state: Whole, seed: int, steps: int) -> tuple[list[
     return texts, state
 
 
-def test_every_counter_is_known() -> None:
+def test_the_explorer_knows_every_attribute_of_the_core() -> None:
     """Each attribute of the core is time, which is set back, or content, which is kept: who adds
     one must say which.
     """
@@ -116,7 +116,7 @@ def test_every_counter_is_known() -> None:
 
 
 @pytest.mark.parametrize("part", PARTS)
-def test_copies_are_whole(part: str) -> None:
+def test_a_copied_node_is_equal_and_shares_no_mutable_state(part: str) -> None:
     """A node that is frozen and thawed freezes to the same value again, and shares nothing that can
     change.
     """
@@ -153,7 +153,7 @@ def changing(value: object, kind: type) -> list[object]:
     ]
 
 
-def test_what_cannot_be_copied_is_refused() -> None:
+def test_copying_an_attribute_of_an_unknown_type_fails() -> None:
     """An attribute of a kind that the explorer does not know is an error, not a shared object."""
     node = fresh("a", enter("plain", {})[0].initial_boundary()).node
     node.state.votes = {"b": object()}  # type: ignore[dict-item]  # the point of the test
@@ -162,7 +162,7 @@ def test_what_cannot_be_copied_is_refused() -> None:
 
 
 @pytest.mark.parametrize("part", PARTS)
-def test_a_state_has_one_name(part: str) -> None:
+def test_the_same_moves_give_the_same_fingerprint(part: str) -> None:
     """The same moves lead to the same fingerprint in a space that has seen nothing else, and what
     is kept on the way is the sum of the parts.
     """
@@ -182,7 +182,7 @@ def test_a_state_has_one_name(part: str) -> None:
 
 
 @pytest.mark.processes
-def test_names_do_not_depend_on_the_process() -> None:
+def test_fingerprints_are_equal_in_different_processes() -> None:
     """Two processes with different hash seeds see the same fingerprints."""
     program = (
         "from tests.tools.explore.starts import enter\n"
@@ -203,7 +203,7 @@ def test_names_do_not_depend_on_the_process() -> None:
     assert sums[0] == sums[1] != ""
 
 
-def test_a_small_space_has_an_end() -> None:
+def test_a_small_state_space_is_searched_completely() -> None:
     """Where hardly anything may happen, the search says that it has seen all there is, and looked
     at each.
     """
@@ -228,7 +228,7 @@ def test_a_small_space_has_an_end() -> None:
     )
 
 
-def test_nodes_are_three() -> None:
+def test_every_start_state_has_three_nodes() -> None:
     """Every part begins with three nodes, whoever of them is a member."""
     for part in PARTS:
         space, starts = enter(part, {})

@@ -36,7 +36,9 @@ def crashed(library: Path, workspace: Path, role: str, *classes: str) -> Summary
 
 
 @pytest.mark.parametrize("role", ROLES)
-def test_st_01_killed_between_and_inside_calls(library: Path, workspace: Path, role: str) -> None:
+def test_a_kill_at_any_file_operation_loses_nothing_acknowledged(
+    library: Path, workspace: Path, role: str
+) -> None:
     """Stopped before, after or amid any write, sync, rename or removal, the node holds what it had
     acknowledged, and at most one step more.
     """
@@ -46,7 +48,7 @@ def test_st_01_killed_between_and_inside_calls(library: Path, workspace: Path, r
 
 
 @pytest.mark.parametrize("role", ROLES)
-def test_st_02_power_loss_takes_nothing_that_was_acknowledged(
+def test_a_power_loss_keeps_all_acknowledged_data(
     library: Path, workspace: Path, role: str
 ) -> None:
     """With what was not synced dropped in whole or by sectors, no acknowledged vote, entry, record
@@ -57,7 +59,9 @@ def test_st_02_power_loss_takes_nothing_that_was_acknowledged(
     assert sum(summary.checked.values()) == IMAGES
 
 
-def test_st_02_power_loss_while_the_files_are_made(library: Path, workspace: Path) -> None:
+def test_a_node_starts_after_a_power_loss_during_file_creation(
+    library: Path, workspace: Path
+) -> None:
     """Until the first acknowledgement, every place and however much is found: the node starts. A
     torn first page of the log is no damage. All roles begin with the same calls.
     """
@@ -95,26 +99,32 @@ def around(library: Path, workspace: Path, role: str, kind: type[Operation]) -> 
     return summary.failures
 
 
-def test_sn_06_killed_at_every_step_of_an_installation(library: Path, workspace: Path) -> None:
+def test_a_kill_during_a_snapshot_installation_leaves_the_old_or_new_state(
+    library: Path, workspace: Path
+) -> None:
     """From the first byte of an arriving snapshot to the last call of its installation: the old
     state or the new one, in full.
     """
     assert around(library, workspace, RECEIVER, Arrive) == []
 
 
-def test_st_09_killed_around_applying(library: Path, workspace: Path) -> None:
+def test_a_kill_while_applying_neither_skips_nor_repeats_an_entry(
+    library: Path, workspace: Path
+) -> None:
     """The cells and the applied index belong together, and the log can bring them up: nothing is
     applied twice or left out.
     """
     assert around(library, workspace, FOLLOWER, Apply) == []
 
 
-def test_st_12_killed_in_checkpoint_and_compaction(library: Path, workspace: Path) -> None:
+def test_a_kill_during_checkpoint_or_compaction_loses_no_entry(
+    library: Path, workspace: Path
+) -> None:
     """Indexes never go back, nothing compacted returns, and nothing kept vanishes."""
     assert around(library, workspace, LEADER, Compact) == []
 
 
-def test_st_13_a_single_node_acknowledges_after_its_sync(library: Path, workspace: Path) -> None:
+def test_a_single_node_acknowledges_after_its_sync(library: Path, workspace: Path) -> None:
     """Between the acknowledgements of two writes the log is synced, and the power may go at any
     call of a write.
     """
@@ -150,7 +160,7 @@ def test_planted_faults_are_found(library: Path, workspace: Path, mutant: str, r
     assert hunt(library, workspace, mutant, [role], count=2 * IMAGES)
 
 
-def test_the_command_counts_and_fails_at_zero(
+def test_the_command_fails_if_a_class_of_crashes_has_no_image(
     library: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It prints how many images of each role and class it checked, and a class without any is a

@@ -43,7 +43,9 @@ def holds(recording: Recording, workspace: Path) -> None:
 
 
 @pytest.mark.parametrize("number", range(1, 11))
-def test_st_03_sync_failure_is_final(library: Path, workspace: Path, number: int) -> None:
+def test_a_failed_sync_during_the_start_stops_the_node(
+    library: Path, workspace: Path, number: int
+) -> None:
     """Each of the first ten syncs fails once: the node stops with StorageFailed and acknowledges
     nothing more.
 
@@ -60,7 +62,9 @@ def test_st_03_sync_failure_is_final(library: Path, workspace: Path, number: int
 
 @pytest.mark.slow
 @pytest.mark.parametrize("number", [11, 17, 23, 41, 47, 53, 59, 65])
-def test_st_03_sync_failure_is_final_later_on(library: Path, workspace: Path, number: int) -> None:
+def test_a_failed_sync_during_later_operations_stops_the_node(
+    library: Path, workspace: Path, number: int
+) -> None:
     """The same in the middle of appends, votes, checkpoints, snapshots and installations: whoever
     was to be synced, nobody is answered any more.
     """
@@ -72,7 +76,7 @@ def test_st_03_sync_failure_is_final_later_on(library: Path, workspace: Path, nu
     holds(recording, workspace)
 
 
-def test_st_03_a_failed_sync_of_a_checkpoint_is_final_too(library: Path, workspace: Path) -> None:
+def test_a_failed_sync_of_a_checkpoint_stops_the_node(library: Path, workspace: Path) -> None:
     """The log's own checkpoints hear of a failed sync: SQLite's automatic ones would pass over it
     and try again.
     """

@@ -36,7 +36,7 @@ def configuration(**addresses: str) -> Configuration:
     )
 
 
-def test_the_newer_counts() -> None:
+def test_given_addresses_override_the_log_until_the_node_has_caught_up() -> None:
     """What is told wins over the configuration until the node has caught up; a configuration that
     is undone gives way to the one before it.
     """
@@ -56,7 +56,7 @@ def test_the_newer_counts() -> None:
     assert addresses.book("b") == {"a": "moved", "x": "elsewhere"}
 
 
-def test_a_leader_follows_its_configuration() -> None:
+def test_a_leader_prefers_the_addresses_in_its_configuration() -> None:
     """What a leader is told of its members counts for nothing: it has the newest configuration. Of
     others it counts.
     """
@@ -73,7 +73,7 @@ def test_verified_addresses_have_priority() -> None:
     assert addresses.book("a") == {"b": "moved"}
 
 
-def test_who_has_left_stays_reachable() -> None:
+def test_a_removed_member_keeps_its_last_address() -> None:
     """A former member keeps its last address while the node runs."""
     addresses = Addresses()
     addresses.configure(configuration(a="1", b="2"))
@@ -84,7 +84,7 @@ def test_who_has_left_stays_reachable() -> None:
 
 
 @pytest.mark.parametrize("bad", [{"": "a"}, {"a": ""}, {"a": None}, {7: "a"}], ids=repr)
-def test_what_is_no_address_is_refused(bad: Any) -> None:
+def test_an_empty_id_or_address_is_refused(bad: Any) -> None:
     """An empty id or address is named, and nothing of the same call is taken."""
     addresses = Addresses()
     with pytest.raises(ValueError, match="both must be text"):
@@ -92,7 +92,7 @@ def test_what_is_no_address_is_refused(bad: Any) -> None:
     assert addresses.book("") == {}
 
 
-def test_who_comes_back_is_noted() -> None:
+def test_the_return_of_an_unreachable_peer_is_recorded() -> None:
     """A peer counts as back from the first that is heard of it after messages to it were lost."""
     contact = Contact()
     contact.hear("a", 1.0)
@@ -154,7 +154,7 @@ async def lead(servers: Servers, name: str) -> None:
         await servers[leader].transfer(name)
 
 
-def test_a_member_that_moved_is_followed(run: Run) -> None:
+def test_a_member_is_reached_at_its_new_address_after_a_move(run: Run) -> None:
     """A member that comes in again at another address leads, answers and is answered there; the
     others learn it from the log.
     """
@@ -171,7 +171,7 @@ def test_a_member_that_moved_is_followed(run: Run) -> None:
     run(scenario())
 
 
-def test_a_joining_server_is_not_led_astray_by_old_entries(run: Run) -> None:
+def test_a_joining_server_ignores_outdated_addresses_in_old_entries(run: Run) -> None:
     """One that was told where the leader is now goes on answering there, though the first entries
     that it gets have it elsewhere.
     """
@@ -192,7 +192,7 @@ def test_a_joining_server_is_not_led_astray_by_old_entries(run: Run) -> None:
     run(scenario())
 
 
-def test_a_new_leader_s_commit_index_is_not_current(run: Run) -> None:
+def test_a_given_address_is_kept_until_the_new_leader_has_committed(run: Run) -> None:
     """A new leader may not know yet that the entry with its address is committed: what was told of
     it counts on until its term has one.
     """
@@ -226,7 +226,7 @@ def test_a_new_leader_s_commit_index_is_not_current(run: Run) -> None:
     run(scenario())
 
 
-def test_what_was_told_when_it_joined_does_not_last(run: Run) -> None:
+def test_addresses_given_at_the_join_are_later_replaced_by_the_log(run: Run) -> None:
     """A member that moved after a server has joined is followed by that server too, and so is one
     whose told address was wrong from the start.
     """
@@ -248,7 +248,7 @@ def test_what_was_told_when_it_joined_does_not_last(run: Run) -> None:
     run(scenario())
 
 
-def test_a_correction_is_taken(run: Run) -> None:
+def test_a_server_joins_once_a_wrong_address_is_corrected(run: Run) -> None:
     """A server that was told a wrong address, or whose own log has an old one, joins in once it is
     told the right one.
     """

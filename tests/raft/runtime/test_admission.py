@@ -105,7 +105,7 @@ def do(driver: Driver, call: tuple[str, Any, Any], settle: Callable[[Any], None]
 
 @pytest.mark.slow
 @pytest.mark.parametrize("who", ["leader", "follower"])
-def test_whatever_is_refused_has_changed_nothing(run: Run, who: str) -> None:
+def test_a_refused_call_leaves_the_node_unchanged(run: Run, who: str) -> None:
     """Any proposal, change, transfer, read or address that is refused leaves the node equal, and is
     refused as rejected or as a wrong argument.
     """
@@ -138,7 +138,7 @@ def test_whatever_is_refused_has_changed_nothing(run: Run, who: str) -> None:
     run(scenario())
 
 
-def test_every_answer_is_of_one_type(run: Run) -> None:
+def test_results_are_a_tuple_of_bytes_at_every_node(run: Run) -> None:
     """The results of a batch are a tuple of bytes, whoever was asked."""
 
     async def scenario() -> None:
@@ -171,7 +171,7 @@ def test_every_answer_is_of_one_type(run: Run) -> None:
     ],
     ids=lambda value: repr(value)[:30],
 )
-def test_bad_batches_are_refused_alike_everywhere(
+def test_leader_and_followers_refuse_the_same_invalid_batches(
     run: Run, commands: Any, error: type[Rejected], words: str
 ) -> None:
     """Leader and followers refuse the same batches with the same error, and take what is at the
@@ -192,7 +192,7 @@ def test_bad_batches_are_refused_alike_everywhere(
     run(scenario())
 
 
-def test_what_no_message_carries_is_refused_before_it_leaves(run: Run) -> None:
+def test_a_batch_over_the_transport_limit_is_refused_before_sending(run: Run) -> None:
     """A batch over the transport's limit is refused at once, names size and limit, and no request
     is sent; one within it passes.
     """
@@ -221,7 +221,7 @@ def test_what_no_message_carries_is_refused_before_it_leaves(run: Run) -> None:
     run(scenario())
 
 
-def test_results_that_no_message_carries_are_told_as_unknown(run: Run) -> None:
+def test_results_over_the_transport_limit_give_an_unknown_outcome(run: Run) -> None:
     """A follower's caller whose results can't travel learns at once that nobody tells it what came
     of it, and why; the commands took effect.
     """
@@ -263,7 +263,7 @@ def operations(
         ("5", TypeError),
     ],
 )
-def test_a_deadline_that_has_passed_begins_nothing(
+def test_a_call_with_an_expired_deadline_is_refused(
     run: Run, within: Any, expected: type[Exception]
 ) -> None:
     """With a deadline of 0 or less, or one that is no time, every operation is refused and leaves
@@ -287,7 +287,7 @@ def test_a_deadline_that_has_passed_begins_nothing(
     run(scenario())
 
 
-def test_no_deadline_at_all(run: Run) -> None:
+def test_a_call_with_an_infinite_deadline_waits_for_its_result(run: Run) -> None:
     """With an infinite deadline an operation waits as long as it takes, and ends when it can."""
 
     async def scenario() -> None:
@@ -311,7 +311,7 @@ def test_no_deadline_at_all(run: Run) -> None:
 
 
 @pytest.mark.parametrize("fault", [ValueError("no time"), "text"])
-def test_a_stamp_that_fails_refuses_the_batch(run: Run, fault: object) -> None:
+def test_a_batch_is_rejected_if_the_stamp_callback_fails(run: Run, fault: object) -> None:
     """What the application's stamp does not take is rejected, at the leader and through a follower,
     and those beside it go on.
     """
@@ -342,7 +342,7 @@ def test_a_stamp_that_fails_refuses_the_batch(run: Run, fault: object) -> None:
     run(scenario())
 
 
-def test_what_must_come_first_fails_the_batch(run: Run) -> None:
+def test_a_batch_is_rejected_if_the_precede_callback_fails(run: Run) -> None:
     """If the application can't say what belongs in front of a batch, or the leader can't take it,
     nothing of the batch is appended.
     """
@@ -367,7 +367,7 @@ def test_what_must_come_first_fails_the_batch(run: Run) -> None:
     run(scenario())
 
 
-def test_a_change_that_is_none_is_refused(run: Run) -> None:
+def test_a_malformed_membership_change_is_refused(run: Run) -> None:
     """What is no change, or names a member without an id, an address or of other things than text,
     is refused by name; the log stays.
     """

@@ -29,7 +29,7 @@ def newest(store: MemorySnapshots) -> int:
     return source.boundary.index
 
 
-def test_sn_03_a_second_snapshot_waits_for_the_first() -> None:
+def test_a_second_snapshot_is_refused_until_the_first_is_installed() -> None:
     """While one that has arrived is not installed yet, another is refused and the first stays the
     newest.
     """
@@ -44,7 +44,7 @@ def test_sn_03_a_second_snapshot_waits_for_the_first() -> None:
     assert newest(store) == 10
 
 
-def test_the_next_may_come_once_the_first_is_settled() -> None:
+def test_a_new_snapshot_is_accepted_once_the_previous_one_is_handled() -> None:
     """An installed snapshot, or one of no use, makes room."""
     store = MemorySnapshots()
     arrivals = Arrivals(store, accept)
@@ -54,7 +54,7 @@ def test_the_next_may_come_once_the_first_is_settled() -> None:
     assert newest(store) == 20
 
 
-def test_an_aborted_one_blocks_nobody() -> None:
+def test_an_aborted_snapshot_does_not_block_the_next() -> None:
     """A snapshot that never became whole leaves the way free."""
     store = MemorySnapshots()
     arrivals = Arrivals(store, accept)
@@ -63,7 +63,7 @@ def test_an_aborted_one_blocks_nobody() -> None:
     assert newest(store) == 20
 
 
-def test_one_that_the_node_never_heard_of_is_forgotten() -> None:
+def test_an_unannounced_snapshot_stops_blocking_others_after_a_while() -> None:
     """When nobody tells the node of a snapshot the next may come after a while; never while one is
     being installed.
     """
@@ -79,7 +79,7 @@ def test_one_that_the_node_never_heard_of_is_forgotten() -> None:
         arrivals.begin(arriving(30)).commit()
 
 
-def test_what_was_replaced_can_not_be_claimed() -> None:
+def test_only_the_newest_received_snapshot_can_be_installed() -> None:
     """A snapshot that was forgotten and replaced, one that is settled and one that never came are
     not to be installed; the newest is.
     """
@@ -95,7 +95,7 @@ def test_what_was_replaced_can_not_be_claimed() -> None:
     assert not arrivals.claim(Boundary(20, 1))
 
 
-def test_an_older_one_does_not_hide_behind_a_newer_one() -> None:
+def test_a_snapshot_older_than_the_stored_one_is_refused() -> None:
     """The store keeps the newest: one that is older than what had arrived before is refused, for it
     could never be found again.
     """
@@ -108,7 +108,7 @@ def test_an_older_one_does_not_hide_behind_a_newer_one() -> None:
     assert not arrivals.claim(Boundary(10, 1))
 
 
-def test_a_commit_that_fails_makes_room() -> None:
+def test_a_snapshot_that_fails_to_be_stored_does_not_block_the_next() -> None:
     """A snapshot that breaks on its last step blocks nobody."""
     store = MemorySnapshots()
     arrivals = Arrivals(store, accept)
@@ -119,7 +119,7 @@ def test_a_commit_that_fails_makes_room() -> None:
     assert newest(store) == 20
 
 
-def test_an_older_one_than_an_earlier_process_was_sent_is_refused() -> None:
+def test_a_snapshot_older_than_one_from_before_the_restart_is_refused() -> None:
     """A snapshot that arrived before a restart is still the newest: an older one would not be kept,
     and its installation would find the wrong one.
     """
@@ -132,7 +132,7 @@ def test_an_older_one_than_an_earlier_process_was_sent_is_refused() -> None:
     assert arrivals.claim(Boundary(20, 1))
 
 
-def test_a_snapshot_that_holds_no_state_is_not_kept() -> None:
+def test_a_snapshot_that_the_state_machine_rejects_is_discarded() -> None:
     """The state machine rejects it. The older one stays, and the next one may come."""
 
     def check(index: int, term: int, read: Callable[[int], bytes]) -> None:

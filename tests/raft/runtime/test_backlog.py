@@ -27,7 +27,7 @@ def into(left: list[tuple[Entry, ...]]) -> Apply:
     return apply
 
 
-def test_entries_gather(run: Run) -> None:
+def test_entries_in_quick_succession_are_applied_together_after_a_delay(run: Run) -> None:
     """After a pause they go at once; what comes behind them leaves together after the delay, in
     order and only once.
     """
@@ -52,7 +52,7 @@ def test_entries_gather(run: Run) -> None:
     run(scenario())
 
 
-def test_somebody_waits(run: Run) -> None:
+def test_delayed_entries_are_applied_at_once_when_a_caller_waits(run: Run) -> None:
     """Then all that have gathered go, the older ones first, and no timer is left."""
 
     async def scenario() -> None:
@@ -67,7 +67,7 @@ def test_somebody_waits(run: Run) -> None:
     run(scenario())
 
 
-def test_results_are_asked_for_where_somebody_waits(run: Run) -> None:
+def test_only_the_leader_asks_its_state_machine_for_results(run: Run) -> None:
     """Of the leader's machine, and of none that only follows: also when a read lets the entries go,
     and until another leads.
     """
@@ -87,7 +87,7 @@ def test_results_are_asked_for_where_somebody_waits(run: Run) -> None:
     run(scenario())
 
 
-def test_many_do_not_wait(run: Run) -> None:
+def test_a_full_batch_is_applied_without_delay(run: Run) -> None:
     """More than a good batch only hold up what comes behind."""
 
     async def scenario() -> None:
@@ -101,7 +101,9 @@ def test_many_do_not_wait(run: Run) -> None:
     run(scenario())
 
 
-def test_nobody_is_held_up(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_delayed_applying_blocks_neither_writes_nor_reads(
+    run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Where a follower would wait for ever: writes are answered at the leader and through a
     follower, and reads at any node.
     """
@@ -120,7 +122,9 @@ def test_nobody_is_held_up(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     run(scenario())
 
 
-def test_a_snapshot_comes_behind_what_waits(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_delayed_entries_are_applied_before_a_snapshot_is_installed(
+    run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """What was committed before it is applied before it: a machine that went back would stop the
     node.
     """
@@ -156,7 +160,7 @@ def test_a_snapshot_comes_behind_what_waits(run: Run, monkeypatch: pytest.Monkey
     run(scenario())
 
 
-def test_a_long_delay_ends_early(run: Run) -> None:
+def test_many_bytes_or_an_urgent_entry_end_the_delay_early(run: Run) -> None:
     """It ends when too many bytes wait, and when a later entry has a shorter delay."""
 
     async def scenario() -> None:

@@ -55,7 +55,7 @@ async def write(servers: Servers, leader: NodeId, commands: list[bytes], count: 
         await servers[leader].propose(commands[-1:])
 
 
-def test_sn_01_one_snapshot_is_enough_under_a_load(run: Run) -> None:
+def test_a_follower_needs_only_one_snapshot_under_constant_writes(run: Run) -> None:
     """What was written since a snapshot was taken is kept for whoever receives it, although the log
     becomes longer than it should be for that.
     """
@@ -77,7 +77,7 @@ def test_sn_01_one_snapshot_is_enough_under_a_load(run: Run) -> None:
     run(scenario())
 
 
-def test_a_log_is_not_kept_for_ever(run: Run) -> None:
+def test_the_leader_compacts_its_log_if_a_snapshot_transfer_takes_too_long(run: Run) -> None:
     """A follower that takes too long is not waited for: the log stays within a few times its
     threshold, and the follower gets another snapshot.
     """
@@ -100,7 +100,9 @@ def test_a_log_is_not_kept_for_ever(run: Run) -> None:
     run(scenario())
 
 
-def test_a_broken_attempt_frees_the_log(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_leader_compacts_its_log_after_a_failed_snapshot_transfer(
+    run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """When the sending of a snapshot fails, what was kept for its receiver is cut, although no
     more writes follow.
     """

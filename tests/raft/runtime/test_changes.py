@@ -49,7 +49,7 @@ def test_a_server_joins_and_becomes_a_voter(run: Run) -> None:
     run(scenario())
 
 
-def test_a_leader_that_leaves_is_told(run: Run) -> None:
+def test_a_leader_acknowledges_its_own_removal_to_the_caller(run: Run) -> None:
     """The leader's own removal is acknowledged to whoever asked for it, though its followers count
     it as a stranger already; the others go on.
     """
@@ -70,7 +70,7 @@ def test_a_leader_that_leaves_is_told(run: Run) -> None:
     run(scenario())
 
 
-def test_refusals_change_nothing(run: Run) -> None:
+def test_refused_membership_changes_have_no_effect(run: Run) -> None:
     """A follower refuses, as does a leader what makes no sense; both say that nothing happened."""
 
     async def scenario() -> None:
@@ -109,7 +109,7 @@ def test_a_learner_forgets_a_silent_leader(run: Run) -> None:
     run(scenario())
 
 
-def test_stopping_leaves_a_change_unknown(run: Run) -> None:
+def test_a_stop_gives_a_pending_change_an_unknown_outcome(run: Run) -> None:
     """A change that was appended when the server stops has an unknown outcome."""
 
     async def scenario() -> None:

@@ -24,7 +24,7 @@ def others(leader: str) -> list[str]:
 
 
 @pytest.mark.parametrize("keeps", [False, True])
-def test_sn_01_a_follower_far_behind_catches_up_by_snapshot(run: Run, keeps: bool) -> None:
+def test_a_follower_far_behind_catches_up_by_snapshot(run: Run, keeps: bool) -> None:
     """A follower that missed more than the log holds gets the state and then the rest, and keeps
     both across a restart.
     """
@@ -113,7 +113,7 @@ def test_a_machine_that_wants_a_checkpoint_gets_one(run: Run) -> None:
 
 
 @pytest.mark.parametrize("keeps", [True, False])
-def test_a_full_disk_puts_a_compaction_off(
+def test_a_full_disk_postpones_compaction(
     run: Run, monkeypatch: pytest.MonkeyPatch, keeps: bool
 ) -> None:
     """Without room for a checkpoint, or for a snapshot, the node goes on and says so; once there is
@@ -139,7 +139,7 @@ def test_a_full_disk_puts_a_compaction_off(
     run(scenario())
 
 
-def test_a_full_disk_puts_a_snapshot_for_a_peer_off(
+def test_a_full_disk_postpones_the_snapshot_for_a_follower(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A leader without room for a follower's snapshot goes on leading; once there is room the
@@ -175,7 +175,7 @@ def test_a_full_disk_puts_a_snapshot_for_a_peer_off(
     run(scenario())
 
 
-def test_stopping_waits_for_what_the_machine_has_begun(run: Run) -> None:
+def test_a_stop_waits_for_a_running_checkpoint(run: Run) -> None:
     """After the stop, no thread uses the machine: a checkpoint under way has ended, so its
     files can be closed.
     """
@@ -200,7 +200,7 @@ def test_stopping_waits_for_what_the_machine_has_begun(run: Run) -> None:
 
 
 @pytest.mark.parametrize("step", ["capture", "compact"])
-def test_stopping_in_the_middle_of_a_compaction(run: Run, step: str) -> None:
+def test_a_node_stops_cleanly_during_a_compaction(run: Run, step: str) -> None:
     """A node that stops while its machine captures, or its log is being cut, ends cleanly: no error
     unheard, no capture left open.
     """
@@ -228,7 +228,7 @@ def test_stopping_in_the_middle_of_a_compaction(run: Run, step: str) -> None:
     run(scenario())
 
 
-def test_sn_02_bounded_log(run: Run) -> None:
+def test_the_log_stays_bounded_under_many_writes(run: Run) -> None:
     """Under many writes every log is compacted, for machines that keep their state and for those
     that need snapshots.
     """
@@ -257,7 +257,7 @@ def test_sn_02_bounded_log(run: Run) -> None:
     run(scenario())
 
 
-def test_the_last_writes_arrive_during_a_checkpoint(run: Run) -> None:
+def test_writes_that_arrive_during_a_checkpoint_are_compacted_too(run: Run) -> None:
     """The log is compacted although no further write follows."""
 
     async def scenario() -> None:

@@ -99,7 +99,7 @@ async def open_follower(directory: Path) -> tuple[RaftServer, GatedLog, Wire, Li
 
 
 @pytest.mark.parametrize("same_length", [True, False])
-def test_a_write_that_was_overtaken_is_not_credited(
+def test_entries_replaced_during_a_disk_write_are_not_acknowledged(
     run: Run, tmp_path: Path, same_length: bool
 ) -> None:
     """While entries of term 1 are being written a leader of term 2 replaces them. When the old
@@ -146,7 +146,7 @@ def test_a_write_that_was_overtaken_is_not_credited(
     run(scenario())
 
 
-def test_a_vote_waits_for_its_own_write(run: Run, tmp_path: Path) -> None:
+def test_a_vote_is_sent_only_after_its_own_disk_write(run: Run, tmp_path: Path) -> None:
     """A vote leaves when its term and name are in the file, not when an earlier write ends."""
 
     async def scenario() -> None:

@@ -14,7 +14,7 @@ STALL = 2 * T
 EAGER = replace(BRISK, disk_stall_ms=STALL * BRISK.tick_ms)
 
 
-def test_st_11_a_leader_whose_disk_hangs_gives_way(run: Run) -> None:
+def test_a_leader_whose_disk_hangs_transfers_leadership(run: Run) -> None:
     """While its heart still beats: it hands over at the limit and says why, and another leads and
     commits.
 
@@ -55,7 +55,7 @@ def test_st_11_a_leader_whose_disk_hangs_gives_way(run: Run) -> None:
     run(scenario())
 
 
-def test_st_11_a_slow_disk_keeps_its_leader(run: Run) -> None:
+def test_a_leader_stays_if_its_disk_is_slow_but_within_the_limit(run: Run) -> None:
     """A disk that answers every write just before the limit costs nobody the leadership, however
     long that goes on.
     """
@@ -76,7 +76,7 @@ def test_st_11_a_slow_disk_keeps_its_leader(run: Run) -> None:
     run(scenario())
 
 
-def test_a_single_node_keeps_its_place(run: Run) -> None:
+def test_a_single_node_stays_leader_while_its_disk_hangs(run: Run) -> None:
     """Where nobody else could lead a hanging disk changes nothing: what waits for it succeeds once
     it works.
     """

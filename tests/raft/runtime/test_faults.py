@@ -31,7 +31,7 @@ async def nothing_changes(servers: Servers, leader: str) -> None:
 
 
 @pytest.mark.parametrize("slow", ["disk", "machine"])
-def test_st_11_a_slow_follower_answers_heartbeats(run: Run, slow: str) -> None:
+def test_a_slow_follower_answers_heartbeats(run: Run, slow: str) -> None:
     """While a follower's disk write, or its machine, takes three election timeouts nothing changes,
     and writes go on elsewhere.
     """
@@ -57,7 +57,7 @@ def test_st_11_a_slow_follower_answers_heartbeats(run: Run, slow: str) -> None:
 
 
 @pytest.mark.parametrize("slow", ["disk", "machine"])
-def test_st_11_a_slow_leader_keeps_beating(run: Run, slow: str) -> None:
+def test_a_leader_with_a_slow_disk_or_machine_still_sends_heartbeats(run: Run, slow: str) -> None:
     """A leader whose disk or machine is held up still leads, and commits by its followers'
     disks.
     """
@@ -82,7 +82,7 @@ def test_st_11_a_slow_leader_keeps_beating(run: Run, slow: str) -> None:
     run(scenario())
 
 
-def test_a_slow_restore_disturbs_nobody(run: Run) -> None:
+def test_a_slow_snapshot_restore_causes_no_election(run: Run) -> None:
     """While a follower restores for three election timeouts, and the leader compacts on, nothing
     changes; then it catches up.
     """
@@ -110,7 +110,7 @@ def test_a_slow_restore_disturbs_nobody(run: Run) -> None:
 
 
 @pytest.mark.parametrize("who", ["leader", "follower"])
-def test_st_03_a_disk_that_fails_is_fatal(run: Run, who: str) -> None:
+def test_a_failed_disk_write_stops_the_node(run: Run, who: str) -> None:
     """A failed write stops the node by name, is never tried again, and whoever waits learns that
     nobody knows; the others go on.
     """
@@ -165,7 +165,7 @@ def test_a_machine_that_raises_stops_the_node_at_that_index(run: Run) -> None:
     run(scenario())
 
 
-def test_a_node_waits_in_front_of_an_entry_of_a_later_version(run: Run) -> None:
+def test_a_node_stops_applying_at_an_entry_that_needs_a_newer_version(run: Run) -> None:
     """It answers what came before, leads no more, and keeps the log: a newer node gets its vote,
     and all go on.
     """
@@ -226,7 +226,7 @@ def test_a_checkpoint_that_raises_stops_the_node(run: Run) -> None:
     run(scenario())
 
 
-def test_a_silent_peer_costs_the_others_nothing(run: Run) -> None:
+def test_an_unresponsive_follower_blocks_neither_writes_nor_reads(run: Run) -> None:
     """With one follower deaf the leader writes and reads with the other."""
 
     async def scenario() -> None:
@@ -245,7 +245,7 @@ def test_a_silent_peer_costs_the_others_nothing(run: Run) -> None:
     run(scenario())
 
 
-def test_connections_that_break_are_made_up_for(run: Run) -> None:
+def test_the_cluster_continues_after_broken_connections(run: Run) -> None:
     """Cut links between all nodes heal; what was forwarded over them is unknown, and the cluster
     goes on.
     """

@@ -79,7 +79,7 @@ async def ask(servers: Servers, name: str, *commands: bytes) -> list[bytes]:
     return list(await servers[name].propose(commands))
 
 
-def test_the_answer_does_not_wait_for_the_machine(run: Run) -> None:
+def test_a_predictable_result_is_returned_before_the_command_is_applied(run: Run) -> None:
     """A foreseen result is told while the machine stands still, at the leader and to a follower's
     caller; the machine is asked for none then.
     """
@@ -100,7 +100,7 @@ def test_the_answer_does_not_wait_for_the_machine(run: Run) -> None:
     run(scenario())
 
 
-def test_what_depends_on_the_state_waits(run: Run) -> None:
+def test_a_result_that_depends_on_the_state_waits_for_the_state_machine(run: Run) -> None:
     """A result that can't be foreseen is the machine's, and so are all of its batch, wherever it
     was proposed; others are told meanwhile.
     """
@@ -139,7 +139,7 @@ def test_what_depends_on_the_state_waits(run: Run) -> None:
     run(scenario())
 
 
-def test_who_waits_is_never_told_of_later_entries(run: Run) -> None:
+def test_a_waiting_caller_never_gets_the_results_of_later_entries(run: Run) -> None:
     """A batch that waits for the machine goes on waiting, however many entries are committed behind
     it, and in pieces of whatever length.
     """
@@ -160,7 +160,7 @@ def test_who_waits_is_never_told_of_later_entries(run: Run) -> None:
     run(scenario())
 
 
-def test_a_barrier_waits_for_what_was_foreseen(run: Run) -> None:
+def test_a_barrier_waits_until_commands_answered_early_are_applied(run: Run) -> None:
     """Whoever was answered before the machine had the command finds it there after a barrier, under
     the lease as well.
     """
@@ -187,7 +187,7 @@ def test_a_barrier_waits_for_what_was_foreseen(run: Run) -> None:
 
 
 @pytest.mark.parametrize("need", ["lease", "quorum", "follower", "result", "election", "stop"])
-def test_gathered_entries_are_applied_when_needed(run: Run, need: str) -> None:
+def test_delayed_entries_are_applied_when_a_caller_needs_them(run: Run, need: str) -> None:
     """The delay never ends here, so only the need itself can apply the entry."""
 
     async def scenario() -> None:
@@ -220,7 +220,7 @@ def test_gathered_entries_are_applied_when_needed(run: Run, need: str) -> None:
     run(scenario())
 
 
-def test_every_committed_entry_is_asked_about_once(run: Run) -> None:
+def test_the_leader_calls_foresee_once_for_each_committed_entry(run: Run) -> None:
     """Only a leader is asked, about each entry that is committed while it leads, in order, and
     before the lease tells that it is there to be read.
     """
@@ -256,7 +256,7 @@ def test_every_committed_entry_is_asked_about_once(run: Run) -> None:
     run(scenario())
 
 
-def test_what_was_foreseen_survives_its_leader(run: Run) -> None:
+def test_a_command_answered_early_survives_a_change_of_leader(run: Run) -> None:
     """A command whose result was told, and which the leader's machine never got, is there under the
     next leader, which foresees as well.
     """
@@ -283,7 +283,9 @@ def test_what_was_foreseen_survives_its_leader(run: Run) -> None:
     run(scenario())
 
 
-def test_a_machine_that_is_far_behind_sets_the_pace(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_early_results_pause_while_the_state_machine_is_far_behind(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """No more is told ahead of the machine than the limit, until it has caught up: otherwise
     nothing would hold up whoever writes.
     """
@@ -341,7 +343,9 @@ def applied(proposals: Proposals, *terms: int, first: int) -> None:
     ],
     ids=str,
 )
-def test_a_batch_that_is_not_known_whole_waits(pieces: list[tuple[int, str]]) -> None:
+def test_a_batch_with_one_unpredictable_result_waits_for_the_state_machine(
+    pieces: list[tuple[int, str]],
+) -> None:
     """One that lies only partly among the entries, or has a result that is not known, gets all
     results from the machine.
     """
@@ -355,7 +359,7 @@ def test_a_batch_that_is_not_known_whole_waits(pieces: list[tuple[int, str]]) ->
     assert told == [(b"2", b"3", b"4")]
 
 
-def test_later_entries_tell_nothing_of_a_batch() -> None:
+def test_early_results_of_later_entries_do_not_complete_a_batch() -> None:
     """Results of entries behind a batch that waits for the machine are never taken for its own,
     wherever they begin and however many they are.
     """
@@ -370,7 +374,7 @@ def test_later_entries_tell_nothing_of_a_batch() -> None:
     assert mistaken == []
 
 
-def test_another_leader_s_entry_is_no_success() -> None:
+def test_an_early_result_from_another_term_does_not_complete_a_batch() -> None:
     """When the entry at its place is of another term a batch is not settled by what is known of
     that; applied, it is lost.
     """
@@ -384,7 +388,7 @@ def test_another_leader_s_entry_is_no_success() -> None:
 
 
 @pytest.mark.parametrize("known", list(product((False, True), repeat=4)), ids=str)
-def test_known_and_unknown_in_any_order(known: tuple[bool, ...]) -> None:
+def test_mixed_early_and_applied_results_reach_the_right_callers(known: tuple[bool, ...]) -> None:
     """Batches whose results are known are settled at once, whatever lies between; the others by the
     machine, each once and with its own results.
     """

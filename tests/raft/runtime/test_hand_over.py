@@ -14,7 +14,7 @@ from raft.testing.servers import Servers
 Run = Callable[[Coroutine[Any, Any, None]], None]
 
 
-def test_leadership_is_handed_over(run: Run) -> None:
+def test_a_leader_hands_over_to_a_follower_and_refuses_invalid_targets(run: Run) -> None:
     """A leader gives its place to a follower; one that follows already has nothing to do; bad
     targets are refused.
     """
@@ -40,7 +40,7 @@ def test_leadership_is_handed_over(run: Run) -> None:
     run(scenario())
 
 
-def test_successors_are_ranked(run: Run) -> None:
+def test_an_up_to_date_and_recently_restarted_voter_is_the_preferred_successor(run: Run) -> None:
     """Who keeps up comes before who does not; of those who do the last to come back, however long
     its log; then the longer log. A learner is none.
     """
@@ -83,7 +83,7 @@ def test_successors_are_ranked(run: Run) -> None:
     run(scenario())
 
 
-def test_nobody_to_hand_over_to(run: Run) -> None:
+def test_a_leader_without_a_reachable_voter_stays_leader(run: Run) -> None:
     """A cluster of one keeps its leader, and so does one whose others are gone; it says so."""
 
     async def scenario() -> None:

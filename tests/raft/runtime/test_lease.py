@@ -26,7 +26,7 @@ class Clock:
         return self.now
 
 
-def test_it_counts_from_the_sending() -> None:
+def test_the_lease_starts_when_the_heartbeats_are_sent() -> None:
     """The lease ends its length after the round was sent, however late the answers are
     looked at.
     """
@@ -40,7 +40,7 @@ def test_it_counts_from_the_sending() -> None:
     assert not lease.is_held(1, 1)
 
 
-def test_a_later_round_prolongs_it() -> None:
+def test_each_answered_heartbeat_round_extends_the_lease() -> None:
     """Each answered round begins the time anew, from its own sending; sending again under the same
     number does not.
     """
@@ -60,7 +60,7 @@ def test_a_later_round_prolongs_it() -> None:
     assert not lease.is_held(1, 4)
 
 
-def test_another_term_is_another_lease() -> None:
+def test_heartbeats_of_an_earlier_term_give_no_lease() -> None:
     """Rounds of an earlier leadership count for nothing, although their numbers come again."""
     clock = Clock()
     lease = Lease(100, clock)
@@ -73,7 +73,7 @@ def test_another_term_is_another_lease() -> None:
     assert lease.is_held(3, 1)
 
 
-def test_forgotten_rounds_only_shorten_it() -> None:
+def test_a_response_to_a_very_old_heartbeat_gives_no_lease() -> None:
     """When nobody asks for long, the oldest sending times are forgotten; an answer to one of those
     rounds gives no lease.
     """
@@ -85,21 +85,21 @@ def test_forgotten_rounds_only_shorten_it() -> None:
     assert lease.is_held(1, 2)
 
 
-def test_length_zero_is_no_lease() -> None:
+def test_a_drift_of_100_percent_disables_the_lease() -> None:
     """With a drift of 100 percent there is never a lease."""
     lease = Lease(0, Clock())
     lease.sending(1, 1)
     assert not lease.is_held(1, 1)
 
 
-def test_the_clock_goes_on_while_the_machine_sleeps() -> None:
+def test_the_lease_clock_includes_system_suspend() -> None:
     """The lease is counted on CLOCK_BOOTTIME where there is one."""
     before = time.clock_gettime_ns(module._CLOCK)
     assert before <= boot_time_ns() <= time.clock_gettime_ns(module._CLOCK)
     assert getattr(time, "CLOCK_BOOTTIME", module._CLOCK) == module._CLOCK
 
 
-def test_a_pause_is_noticed_once() -> None:
+def test_a_pause_of_the_process_is_detected_once() -> None:
     """More than the limit between two ticks is a pause; the tick after it is an ordinary one."""
     clock = Clock()
     pauses = Pauses(50, clock)
@@ -123,7 +123,7 @@ async def led(servers: Servers) -> str:
     return leader
 
 
-def test_a_read_at_the_leader_asks_nobody(run: Run) -> None:
+def test_a_lease_read_at_the_leader_sends_no_message(run: Run) -> None:
     """Under the lease the leader answers without a message; without ``lease``, and at a follower, a
     round is asked for.
     """
@@ -172,7 +172,7 @@ def test_a_read_under_the_lease_sees_what_is_committed(run: Run) -> None:
     run(scenario())
 
 
-def test_a_lease_that_has_run_out_makes_a_read_ask(run: Run) -> None:
+def test_a_read_after_the_lease_has_expired_needs_a_quorum(run: Run) -> None:
     """A leader whose last answered round is too old asks for another before it serves a read."""
 
     async def scenario() -> None:
@@ -214,7 +214,7 @@ async def quiet(servers: Servers, leader: str) -> str:
     return next(name for name in servers.names if name != leader)
 
 
-def test_a_follower_s_read_under_the_leader_s_lease_costs_no_round(run: Run) -> None:
+def test_a_follower_read_under_the_lease_needs_no_heartbeat_round(run: Run) -> None:
     """The leader answers at once when all who ask are content with its lease; for a strict read,
     also among others, it asks a quorum.
     """
@@ -245,7 +245,7 @@ def test_a_follower_s_read_under_the_leader_s_lease_costs_no_round(run: Run) -> 
     run(scenario())
 
 
-def test_a_follower_s_read_without_a_lease_is_confirmed_by_a_round(run: Run) -> None:
+def test_a_follower_read_without_a_lease_needs_a_heartbeat_round(run: Run) -> None:
     """A leader whose lease has run out asks a quorum before it answers a follower that would be
     content with the lease.
     """
@@ -264,7 +264,7 @@ def test_a_follower_s_read_without_a_lease_is_confirmed_by_a_round(run: Run) -> 
     run(scenario())
 
 
-def test_a_follower_s_read_sees_what_is_committed(run: Run) -> None:
+def test_a_follower_read_sees_all_acknowledged_writes(run: Run) -> None:
     """Whatever was acknowledged before it, at whichever server, is in the follower's machine after
     a read under the leader's lease.
     """
@@ -283,7 +283,7 @@ def test_a_follower_s_read_sees_what_is_committed(run: Run) -> None:
     run(scenario())
 
 
-def test_a_follower_s_read_does_not_wait_for_a_heartbeat(run: Run) -> None:
+def test_a_follower_read_does_not_wait_for_the_next_heartbeat(run: Run) -> None:
     """With the answer of a leader under its lease the follower learns that the entries are
     committed which it must have applied.
     """
@@ -321,7 +321,7 @@ def test_a_read_at_a_slow_follower_does_not_wait_for_a_heartbeat(run: Run, lease
     run(scenario())
 
 
-def test_followers_learn_of_the_commits_around_a_pause(run: Run) -> None:
+def test_followers_learn_the_first_and_last_commit_of_a_burst_at_once(run: Run) -> None:
     """The first and the last write of a stream need neither a read nor a regular heartbeat."""
 
     async def scenario() -> None:
@@ -369,7 +369,7 @@ def test_a_transfer_revokes_the_lease_first(run: Run) -> None:
     run(scenario())
 
 
-def test_it_is_told_while_it_lasts_and_that_it_ended() -> None:
+def test_the_lease_callback_reports_each_extension_and_the_end() -> None:
     """Others are told its end and the commit index at every change, once that there is none any
     more, and nothing where there never was one.
     """
@@ -387,7 +387,7 @@ def test_it_is_told_while_it_lasts_and_that_it_ended() -> None:
     assert told[2:] == [(0, 7)]
 
 
-def test_the_lease_is_told_before_anybody_can_act_on_it(run: Run) -> None:
+def test_the_lease_callback_runs_before_dependent_messages_are_sent(run: Run) -> None:
     """No message says more is committed than whoever relies on the lease was told before it left,
     and none calls a successor before the lease has ended for them; a leader that stops ends it,
     too.
@@ -432,7 +432,9 @@ def test_the_lease_is_told_before_anybody_can_act_on_it(run: Run) -> None:
     run(scenario())
 
 
-def test_a_pause_makes_the_node_silent(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_node_withholds_its_vote_after_a_pause_of_its_process(
+    run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A node whose clock has jumped promises silence anew at its next tick, once."""
 
     async def scenario() -> None:

@@ -17,7 +17,7 @@ from raft.testing.servers import BRISK, Servers, until
 Run = Callable[[Coroutine[Any, Any, None]], None]
 
 
-def test_a_read_runs_between_batches(run: Run) -> None:
+def test_no_entry_is_applied_while_a_read_function_runs(run: Run) -> None:
     """While the function runs no entry is applied, and it sees what was acknowledged before the
     call.
     """
@@ -77,7 +77,7 @@ def test_a_snapshot_on_demand_holds_the_present_state(run: Run) -> None:
     run(scenario())
 
 
-def test_a_change_can_be_tied_to_what_its_caller_has_seen(run: Run) -> None:
+def test_a_change_based_on_an_outdated_configuration_is_refused(run: Run) -> None:
     """A change that is based on an older configuration is refused."""
 
     async def scenario() -> None:
@@ -93,7 +93,7 @@ def test_a_change_can_be_tied_to_what_its_caller_has_seen(run: Run) -> None:
     run(scenario())
 
 
-def test_durations_are_measured(run: Run) -> None:
+def test_the_measure_callback_gets_the_durations_of_operations(run: Run) -> None:
     """An application that keeps metrics is called with the duration of each write, batch and
     proposal.
     """

@@ -68,7 +68,7 @@ def slow(servers: Servers, name: str) -> tuple[RaftServer, Gate]:
     return RaftServer(node_id=name, config=BRISK, ports=servers.ports(name)), machine.start_gate
 
 
-def test_stopping_in_the_middle_of_the_start(run: Run) -> None:
+def test_a_stop_during_the_start_closes_the_server_once(run: Run) -> None:
     """A stop while the disk is read waits for that; the start then says so, and both leave a server
     that is closed, once.
     """
@@ -136,7 +136,7 @@ def test_a_cancelled_start_waits_for_its_thread(run: Run) -> None:
     run(scenario())
 
 
-def test_two_stops_at_once_and_one_that_is_cancelled(run: Run) -> None:
+def test_concurrent_stops_complete_even_if_one_is_cancelled(run: Run) -> None:
     """Every stop returns when all is done and not before; one whose caller is cancelled does not
     keep it from being done.
     """
@@ -165,7 +165,7 @@ def test_two_stops_at_once_and_one_that_is_cancelled(run: Run) -> None:
     run(scenario())
 
 
-def test_a_server_is_started_once(run: Run) -> None:
+def test_a_second_start_is_refused(run: Run) -> None:
     """A second start, beside the first, after it or after the stop, is refused and disturbs
     nothing.
     """
@@ -183,7 +183,7 @@ def test_a_server_is_started_once(run: Run) -> None:
     run(scenario())
 
 
-def test_stopping_while_a_snapshot_is_installed(run: Run) -> None:
+def test_a_node_stops_cleanly_while_it_installs_a_snapshot(run: Run) -> None:
     """A node that stops while its machine takes over a snapshot ends cleanly, and finds the same
     state at its next start.
     """
@@ -218,7 +218,7 @@ def test_stopping_while_a_snapshot_is_installed(run: Run) -> None:
     run(scenario())
 
 
-def test_stopping_in_the_middle_of_a_transfer(run: Run) -> None:
+def test_a_stop_gives_a_running_transfer_an_unknown_outcome(run: Run) -> None:
     """Who waits for a transfer when the leader stops is told at once that the target may still take
     over.
     """
@@ -293,7 +293,7 @@ def test_a_caller_may_be_cancelled_at_any_moment(run: Run, operation: str) -> No
     run(scenario())
 
 
-def test_a_local_cluster_that_can_not_start_leaves_nothing(run: Run) -> None:
+def test_a_local_cluster_that_fails_to_start_leaves_no_thread_or_task(run: Run) -> None:
     """When one of its servers does not start the whole is stopped again: no thread and no task
     stays behind.
     """
@@ -308,7 +308,7 @@ def test_a_local_cluster_that_can_not_start_leaves_nothing(run: Run) -> None:
     run(scenario())
 
 
-def test_failure_ends_with_the_stop(run: Run) -> None:
+def test_waiting_for_a_failure_ends_when_the_server_stops(run: Run) -> None:
     """Whoever waits for a failure learns when the server is stopped instead; nobody has to."""
 
     async def scenario() -> None:
@@ -338,7 +338,7 @@ def test_a_cancelled_wait_for_a_failure_logs_nothing() -> None:
     assert reported == []
 
 
-def test_an_observer_that_raises_disturbs_nobody() -> None:
+def test_an_exception_in_an_observer_does_not_affect_the_node() -> None:
     """What observers and the callback for applied indexes raise goes to the loop's exception
     handler; the node, and other observers, go on.
     """
@@ -376,7 +376,7 @@ def test_an_observer_that_raises_disturbs_nobody() -> None:
     "results",
     [lambda good: good[:-1], lambda good: [*good, b""], lambda good: ["text"] * len(good)],
 )
-def test_a_machine_that_answers_wrongly_stops_the_node(
+def test_invalid_results_of_the_state_machine_stop_the_node(
     run: Run, results: Callable[[list[bytes]], Any]
 ) -> None:
     """Results that are too few, too many or no bytes would reach the wrong caller, or none: the

@@ -24,7 +24,7 @@ def violated(*_arguments: object) -> None:
 
 
 @pytest.mark.parametrize("place", ["applied_to", "propose"])
-def test_a_bug_of_the_core_stops_the_node_wherever_it_shows(
+def test_a_violated_invariant_stops_the_node(
     run: Run, monkeypatch: pytest.MonkeyPatch, place: str
 ) -> None:
     """An invariant that does not hold, met while entries are applied or proposed, stops the node by
@@ -49,7 +49,7 @@ def test_a_bug_of_the_core_stops_the_node_wherever_it_shows(
     run(scenario())
 
 
-def test_sn_03_a_message_for_a_snapshot_that_was_replaced_is_dropped(run: Run) -> None:
+def test_a_message_for_a_snapshot_that_was_replaced_is_dropped(run: Run) -> None:
     """When the node hears of a snapshot so late that another has taken its place it installs
     nothing and goes on; the other is installed.
     """
@@ -83,7 +83,7 @@ def test_sn_03_a_message_for_a_snapshot_that_was_replaced_is_dropped(run: Run) -
     run(scenario())
 
 
-def test_a_stopped_server_knows_nobody(run: Run) -> None:
+def test_a_stopping_server_reports_no_leader(run: Run) -> None:
     """From the moment its stop begins a server neither leads nor knows a leader, so that whoever
     looks at it now and then asks it no more.
     """

@@ -21,7 +21,7 @@ def isolate(servers: Servers, name: str) -> None:
             servers.network.cut(name, other)
 
 
-def test_re_04_no_quorum_no_success(run: Run) -> None:
+def test_a_proposal_without_a_quorum_has_an_unknown_outcome(run: Run) -> None:
     """A proposal whose acknowledgements never come back is unknown to its caller; here it takes
     effect once, later.
     """
@@ -39,7 +39,7 @@ def test_re_04_no_quorum_no_success(run: Run) -> None:
     run(told())
 
 
-def test_lr_07_who_waits_for_a_deposed_leader_is_told(run: Run) -> None:
+def test_a_proposal_at_a_deposed_leader_has_an_unknown_outcome(run: Run) -> None:
     """A proposal at a leader that is cut off and replaced is unknown to its caller, and no machine
     ever sees it.
     """
@@ -59,7 +59,7 @@ def test_lr_07_who_waits_for_a_deposed_leader_is_told(run: Run) -> None:
     run(told())
 
 
-def test_pv_04_a_leader_without_a_quorum_tells_everybody(run: Run) -> None:
+def test_a_leader_that_loses_its_quorum_ends_all_waiting_calls(run: Run) -> None:
     """When a leader steps down for want of a quorum its proposals are unknown, its reads are
     refused, and it names no leader.
     """
@@ -80,7 +80,7 @@ def test_pv_04_a_leader_without_a_quorum_tells_everybody(run: Run) -> None:
     run(told())
 
 
-def test_rd_06_a_follower_waits_until_it_has_applied(run: Run) -> None:
+def test_a_follower_read_waits_until_earlier_writes_are_applied(run: Run) -> None:
     """A read at a follower whose machine is behind returns only once that machine holds what was
     acknowledged before the read.
     """
@@ -105,7 +105,7 @@ def test_rd_06_a_follower_waits_until_it_has_applied(run: Run) -> None:
     run(told())
 
 
-def test_rd_09_stale_mode_is_honest(run: Run) -> None:
+def test_an_isolated_node_reports_no_leader_and_a_growing_age(run: Run) -> None:
     """A node that is cut off says so: it names no leader, its age grows, and what it has applied
     never goes back, across a restart too.
     """
@@ -138,7 +138,7 @@ def test_rd_09_stale_mode_is_honest(run: Run) -> None:
     run(told())
 
 
-def test_what_is_held_back_is_not_confirmed(run: Run) -> None:
+def test_no_proposal_is_acknowledged_while_appends_are_lost(run: Run) -> None:
     """As long as appends are lost no proposal ends, though heartbeats keep the leader; then each
     ends once.
     """

@@ -60,7 +60,7 @@ async def refused(tasks: list[asyncio.Task[RaftError | None]], count: int) -> No
         )
 
 
-def test_a_leader_that_can_not_commit_refuses(run: Run) -> None:
+def test_a_leader_that_cannot_commit_refuses_proposals_over_its_limit(run: Run) -> None:
     """With silent followers the leader takes a quota of proposals and refuses the rest; what is
     under way to each follower is bounded in count and bytes; once the followers answer, those that
     were taken end well and those that were refused may come again.
@@ -96,7 +96,7 @@ def test_a_leader_that_can_not_commit_refuses(run: Run) -> None:
     run(scenario())
 
 
-def test_a_leader_that_is_full_refuses_through_a_follower(run: Run) -> None:
+def test_a_follower_passes_on_the_refusal_of_an_overloaded_leader(run: Run) -> None:
     """A follower's callers are told the same, in the leader's words; none of them is left without
     an outcome.
     """
@@ -118,7 +118,7 @@ def test_a_leader_that_is_full_refuses_through_a_follower(run: Run) -> None:
     run(scenario())
 
 
-def test_what_is_under_way_to_the_leader_is_bounded(run: Run) -> None:
+def test_a_follower_limits_the_bytes_that_it_forwards_to_the_leader(run: Run) -> None:
     """While the leader does not answer a follower sends it a window of bytes, holds a quota with
     what it has sent, and refuses the rest at once.
     """
@@ -152,7 +152,7 @@ def test_what_is_under_way_to_the_leader_is_bounded(run: Run) -> None:
     run(scenario())
 
 
-def test_the_window_moves_on(run: Run) -> None:
+def test_thousands_of_forwarded_proposals_are_applied_once_and_in_order(run: Run) -> None:
     """Thousands of proposals at once at a follower pass through the window, each once and in their
     order, and none is refused or unknown.
     """
@@ -177,7 +177,7 @@ def test_the_window_moves_on(run: Run) -> None:
     run(scenario())
 
 
-def test_without_a_leader_what_waits_is_bounded(run: Run) -> None:
+def test_a_node_without_a_leader_limits_its_waiting_proposals(run: Run) -> None:
     """A node that knows no leader holds a quota of proposals and refuses the rest; what it held is
     rejected at its deadline, or was never sent.
     """
@@ -196,7 +196,7 @@ def test_without_a_leader_what_waits_is_bounded(run: Run) -> None:
     run(scenario())
 
 
-def test_who_waited_behind_the_window_learns_that_nothing_was_sent(run: Run) -> None:
+def test_a_proposal_that_times_out_before_it_is_forwarded_is_rejected(run: Run) -> None:
     """A proposal that was held until its deadline, because the leader took no more, is rejected and
     names that leader.
     """

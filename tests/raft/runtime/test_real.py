@@ -149,7 +149,7 @@ def scenario(run: Run, tmp_path: Path) -> Tell:
     return tell
 
 
-def test_propose_and_read_at_any_node(scenario: Tell) -> None:
+def test_every_node_serves_proposals_and_reads_over_http(scenario: Tell) -> None:
     """Commands and reads work at leader and followers alike, one by one and many at once."""
 
     async def story(servers: RealServers) -> None:
@@ -234,7 +234,7 @@ def test_a_follower_far_behind_gets_a_snapshot_over_http(scenario: Tell) -> None
     scenario(story)
 
 
-def test_cf_06_stop_all_start_all(scenario: Tell) -> None:
+def test_acknowledged_writes_survive_a_restart_of_all_nodes(scenario: Tell) -> None:
     """After all were stopped the files hold everything that was acknowledged, terms and votes
     included.
     """
@@ -259,7 +259,7 @@ def test_cf_06_stop_all_start_all(scenario: Tell) -> None:
     scenario(story)
 
 
-def test_a_machine_held_up_disturbs_nobody(scenario: Tell) -> None:
+def test_a_blocked_state_machine_causes_no_election(scenario: Tell) -> None:
     """While a follower's machine waits for three election timeouts heartbeats are answered over
     HTTP, and the term stays.
     """
@@ -284,7 +284,7 @@ def test_a_machine_held_up_disturbs_nobody(scenario: Tell) -> None:
     scenario(story)
 
 
-def test_leadership_is_handed_over(scenario: Tell) -> None:
+def test_a_leader_hands_over_its_leadership_over_http(scenario: Tell) -> None:
     """A leader that is about to stop gives its place away first."""
 
     async def story(servers: RealServers) -> None:
@@ -296,7 +296,7 @@ def test_leadership_is_handed_over(scenario: Tell) -> None:
     scenario(story)
 
 
-def test_a_batch_that_no_body_holds_is_refused_at_once(scenario: Tell) -> None:
+def test_a_batch_over_the_http_body_limit_is_refused_at_once(scenario: Tell) -> None:
     """Over HTTP, at a follower: a batch over the body's limit is rejected by name before it leaves,
     one within it passes; results over the limit are unknown, and told at once. The deadline plays
     no part.
@@ -322,7 +322,9 @@ def test_a_batch_that_no_body_holds_is_refused_at_once(scenario: Tell) -> None:
     )
 
 
-def test_settings_that_the_transport_can_not_carry_fail_the_start(tmp_path: Path, run: Run) -> None:
+def test_the_start_fails_if_appends_would_exceed_the_transport_limit(
+    tmp_path: Path, run: Run
+) -> None:
     """Appends over the body's limit would be dropped for ever: the server does not start, names
     setting, need and limit, and closes everything.
     """
@@ -355,7 +357,7 @@ def test_settings_that_the_transport_can_not_carry_fail_the_start(tmp_path: Path
 
 
 @pytest.mark.timeout(120)
-def test_thousands_at_once_through_a_follower(scenario: Tell) -> None:
+def test_thousands_of_concurrent_proposals_at_a_follower_all_succeed(scenario: Tell) -> None:
     """More proposals in one turn than the transport's queue holds: all of them get their results,
     none is lost on its way.
     """

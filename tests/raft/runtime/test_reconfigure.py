@@ -48,7 +48,7 @@ def test_settings_change_while_the_server_runs(run: Run) -> None:
     run(scenario())
 
 
-def test_what_needs_a_restart_is_named_and_nothing_changes(run: Run) -> None:
+def test_changing_a_setting_that_needs_a_restart_is_refused(run: Run) -> None:
     """Every setting that can't change is named, and those that could are left alone, too."""
 
     async def scenario() -> None:
@@ -77,12 +77,12 @@ def test_what_needs_a_restart_is_named_and_nothing_changes(run: Run) -> None:
     run(scenario())
 
 
-def test_the_list_names_settings() -> None:
+def test_every_reloadable_setting_exists() -> None:
     """What may change is a part of the table."""
     assert {setting.name for setting in SETTINGS} > RELOADABLE
 
 
-def test_an_append_stays_within_what_the_transport_takes() -> None:
+def test_the_append_size_cannot_be_raised_above_the_transport_limit() -> None:
     """An append may grow up to the limit that the buffers were made for, not beyond."""
     small = replace(BRISK, uncommitted_bytes_max=2 * MIB)
     assert small.changed_to(replace(small, append_bytes_max=2 * MIB)) == ("append_bytes_max",)

@@ -67,13 +67,13 @@ class Disk:
         )
 
 
-def test_a_fresh_disk() -> None:
+def test_a_node_with_an_empty_disk_starts_at_index_zero() -> None:
     """An empty node starts at zero."""
     found = Disk().recover()
     assert (found.applied, found.hard_state, found.log.boundary.configuration) == (0, HARD, ABC)
 
 
-def test_a_log_and_a_state_behind_it() -> None:
+def test_applying_resumes_at_the_index_of_the_state_machine() -> None:
     """A machine that keeps its state is fed from where it was; one that keeps nothing from the
     beginning.
     """
@@ -81,14 +81,14 @@ def test_a_log_and_a_state_behind_it() -> None:
     assert Disk(1, 1, 2).recover().applied == 0
 
 
-def test_a_machine_that_keeps_nothing_starts_from_its_snapshot() -> None:
+def test_an_in_memory_state_machine_starts_from_the_newest_snapshot() -> None:
     """The newest stored snapshot is restored, and the log continues it."""
     disk = Disk(2, 2, boundary=Boundary(5, 1, ABC), snapshots=((5, 1),))
     found = disk.recover()
     assert (found.applied, len(found.log.entries), disk.machine.restored) == (5, 2, [5])
 
 
-def test_sn_06_killed_before_the_machine_was_restored() -> None:
+def test_a_kill_before_a_snapshot_is_restored_keeps_the_old_state() -> None:
     """The snapshot arrived, machine and log are the old ones: the node starts from the old state,
     in full.
     """
@@ -102,7 +102,7 @@ def test_sn_06_killed_before_the_machine_was_restored() -> None:
     ) == (2, 0, 2, [])
 
 
-def test_sn_06_killed_between_machine_and_log() -> None:
+def test_a_kill_between_restore_and_log_reset_gives_the_new_state() -> None:
     """The machine holds the snapshot, the log is the old one: the log is reset, with the hard state
     kept, and the node starts from the new state.
     """
@@ -114,7 +114,7 @@ def test_sn_06_killed_between_machine_and_log() -> None:
     assert disk.recover().applied == 9  # and once more
 
 
-def test_sn_06_killed_after_the_log_before_the_machine() -> None:
+def test_a_snapshot_is_restored_again_if_only_the_log_was_reset() -> None:
     """The other order, of a machine that lost its restored state: the snapshot is restored
     again.
     """
@@ -123,7 +123,7 @@ def test_sn_06_killed_after_the_log_before_the_machine() -> None:
     assert (found.applied, disk.machine.restored, found.log.boundary.index) == (9, [9], 9)
 
 
-def test_sn_06_killed_while_a_newer_snapshot_had_arrived() -> None:
+def test_the_newest_received_snapshot_is_installed_after_a_kill() -> None:
     """The machine holds one snapshot, the store a newer one, the log neither: the newer one is
     installed.
     """
@@ -132,7 +132,7 @@ def test_sn_06_killed_while_a_newer_snapshot_had_arrived() -> None:
     assert (found.applied, disk.machine.restored, found.log.boundary.index) == (12, [12], 12)
 
 
-def test_a_machine_without_state_finishes_an_installation() -> None:
+def test_an_in_memory_state_machine_finishes_an_interrupted_installation() -> None:
     """A machine that keeps nothing takes a snapshot beyond its log, and the log follows."""
     disk = Disk(1, 1, snapshots=((9, 3),))
     found = disk.recover()
@@ -164,7 +164,7 @@ def test_a_machine_without_state_finishes_an_installation() -> None:
         ),
     ],
 )
-def test_parts_that_do_not_fit_are_named(disk: Disk, text: str) -> None:
+def test_a_mismatch_between_state_and_log_is_explained(disk: Disk, text: str) -> None:
     """A state ahead of the log, of another term, or behind its beginning: the node does not start,
     and says what to do.
     """
@@ -176,7 +176,7 @@ def test_parts_that_do_not_fit_are_named(disk: Disk, text: str) -> None:
     assert disk.log.load() == before
 
 
-def test_a_server_does_not_start_on_them(run: Run) -> None:
+def test_a_server_does_not_start_if_state_and_log_do_not_match(run: Run) -> None:
     """The start raises, and leaves no thread and no task behind."""
 
     async def scenario() -> None:
@@ -197,7 +197,9 @@ def test_a_server_does_not_start_on_them(run: Run) -> None:
         (Boundary(START_MAX, 1, ABC), 1, f"the last index is {START_MAX};"),
     ],
 )
-def test_numbers_out_of_range(run: Run, boundary: Boundary, term: int, text: str) -> None:
+def test_a_node_does_not_start_with_a_term_or_index_out_of_range(
+    run: Run, boundary: Boundary, term: int, text: str
+) -> None:
     """A node whose disk holds a term or an index that leaves no room for later ones does not start,
     and names the number.
     """
@@ -213,7 +215,7 @@ def test_numbers_out_of_range(run: Run, boundary: Boundary, term: int, text: str
     run(scenario())
 
 
-def test_cf_06_stop_all_start_all(run: Run) -> None:
+def test_acknowledged_writes_survive_a_restart_of_all_servers(run: Run) -> None:
     """Everything that was acknowledged is there after all servers were stopped and started, in any
     order.
     """
@@ -240,7 +242,7 @@ def test_cf_06_stop_all_start_all(run: Run) -> None:
     run(scenario())
 
 
-def test_terms_and_votes_survive(run: Run) -> None:
+def test_term_and_vote_survive_a_restart(run: Run) -> None:
     """A restarted server is in the term it was in, with the vote it gave."""
 
     async def scenario() -> None:
@@ -256,7 +258,7 @@ def test_terms_and_votes_survive(run: Run) -> None:
     run(scenario())
 
 
-def test_a_node_without_a_configuration_waits(run: Run) -> None:
+def test_a_node_without_a_configuration_never_campaigns(run: Run) -> None:
     """A server whose disk names no members starts, never campaigns, and holds what it is asked
     until its deadline.
     """

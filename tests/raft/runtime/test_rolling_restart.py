@@ -45,7 +45,7 @@ async def restart_all(servers: Servers, order: tuple[str, ...]) -> list[str]:
 
 
 @pytest.mark.parametrize("order", list(permutations("abc")), ids="".join)
-def test_leadership_moves_twice_at_most(run: Run, order: tuple[str, ...]) -> None:
+def test_a_rolling_restart_moves_leadership_at_most_twice(run: Run, order: tuple[str, ...]) -> None:
     """In whatever order, leadership goes to a server that was restarted already where there is one:
     two moves and elections at most.
     """

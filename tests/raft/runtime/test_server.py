@@ -28,7 +28,7 @@ Run = Callable[[Coroutine[Any, Any, None]], None]
 IMPATIENT = replace(BRISK, proposal_timeout_ms=150)
 
 
-def test_propose_and_read_at_any_node(run: Run) -> None:
+def test_every_node_serves_proposals_and_reads(run: Run) -> None:
     """Every node takes proposals and reads; results come back in order, and reads see them."""
 
     async def scenario() -> None:
@@ -49,7 +49,7 @@ def test_propose_and_read_at_any_node(run: Run) -> None:
     run(scenario())
 
 
-def test_many_at_once_keep_their_results(run: Run) -> None:
+def test_concurrent_proposals_each_get_their_own_result(run: Run) -> None:
     """Hundreds of proposals under way at all nodes each get their own answer, and take
     effect once.
     """
@@ -70,7 +70,7 @@ def test_many_at_once_keep_their_results(run: Run) -> None:
     run(scenario())
 
 
-def test_a_cluster_of_one(run: Run) -> None:
+def test_a_single_server_commits_and_keeps_its_data_across_a_restart(run: Run) -> None:
     """A single server elects itself, commits alone, and finds everything again after a restart."""
 
     async def scenario() -> None:
@@ -101,7 +101,7 @@ def test_a_stopped_leader_is_replaced(run: Run) -> None:
     run(scenario())
 
 
-def test_proposals_survive_a_change_of_leader_or_are_told(run: Run) -> None:
+def test_every_proposal_gets_a_true_outcome_while_leaders_change(run: Run) -> None:
     """While leaders stop one after the other every caller gets one answer: a result that is there
     once, or an honest error.
     """
@@ -183,7 +183,7 @@ def test_held_operations_are_carried_out_when_a_leader_appears(run: Run) -> None
     run(scenario())
 
 
-def test_a_short_deadline_behind_a_long_one_is_kept(run: Run) -> None:
+def test_a_waiting_call_times_out_before_an_earlier_one_with_a_longer_deadline(run: Run) -> None:
     """Held operations end at their own deadlines, whatever waits before them."""
 
     async def scenario() -> None:
@@ -199,7 +199,7 @@ def test_a_short_deadline_behind_a_long_one_is_kept(run: Run) -> None:
     run(scenario())
 
 
-def test_an_isolated_leader_says_unknown(run: Run) -> None:
+def test_a_proposal_at_an_isolated_leader_has_an_unknown_outcome(run: Run) -> None:
     """A proposal that a leader took and could not commit is unknown, whether it took it from its
     own caller or from a follower.
     """
@@ -245,7 +245,7 @@ def test_a_lost_forwarded_proposal_is_unknown_and_not_sent_again(run: Run) -> No
     run(scenario())
 
 
-def test_what_the_leader_refuses_is_rejected_at_a_follower(run: Run) -> None:
+def test_a_proposal_over_the_limits_is_rejected_at_a_follower_too(run: Run) -> None:
     """Limits are checked where the caller is, and at the leader; both say that nothing happened."""
 
     async def scenario() -> None:
@@ -275,7 +275,7 @@ def test_what_the_leader_refuses_is_rejected_at_a_follower(run: Run) -> None:
     run(scenario())
 
 
-def test_stop_settles_everybody(run: Run) -> None:
+def test_a_stop_ends_all_waiting_calls(run: Run) -> None:
     """Whoever waits when a node stops is told: unknown for what was in the log, rejected for reads;
     later calls are refused.
     """
@@ -307,7 +307,7 @@ def test_stop_settles_everybody(run: Run) -> None:
     run(scenario())
 
 
-def test_stopping_twice_and_before_the_start(run: Run) -> None:
+def test_a_server_can_be_stopped_twice_and_before_its_start(run: Run) -> None:
     """A server that never started stops without effect, and refuses everything."""
 
     async def scenario() -> None:
@@ -366,7 +366,7 @@ def test_commands_are_stamped_once_by_the_leader(run: Run) -> None:
     run(scenario())
 
 
-def test_a_leader_puts_commands_in_front_of_a_batch(run: Run) -> None:
+def test_commands_from_the_precede_callback_are_appended_before_the_batch(run: Run) -> None:
     """What the application wants before a batch lies right in front of it, stamped, at the leader
     and through a follower; the callers get the results of their own commands.
     """
@@ -394,7 +394,7 @@ def test_a_leader_puts_commands_in_front_of_a_batch(run: Run) -> None:
     run(scenario())
 
 
-def test_applied_indexes_are_told_in_order(run: Run) -> None:
+def test_the_callback_gets_applied_indexes_in_rising_order(run: Run) -> None:
     """The callback for applied indexes sees them grow, and before a caller that waits for the
     result goes on.
     """

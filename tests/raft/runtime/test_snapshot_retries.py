@@ -57,7 +57,7 @@ async def behind(servers: Servers, commands: list[bytes]) -> tuple[NodeId, NodeI
 SHORT_LOG = replace(BRISK, snapshot_threshold_entries=20, trailing_entries=3)
 
 
-def test_after_two_failures_nothing_is_sent_for_a_while(
+def test_the_leader_backs_off_after_two_failed_snapshot_transfers(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A heartbeat later the first failure is made good; after the second the peer is let alone,
@@ -77,7 +77,9 @@ def test_after_two_failures_nothing_is_sent_for_a_while(
     run(scenario())
 
 
-def test_it_arrives_in_the_end(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_follower_catches_up_after_several_failed_snapshot_transfers(
+    run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """However often it has failed, the next one that is taken brings the peer up to date, and its
     failures are forgotten.
     """
@@ -104,7 +106,7 @@ def test_it_arrives_in_the_end(run: Run, monkeypatch: pytest.MonkeyPatch) -> Non
     run(scenario())
 
 
-def test_pauses() -> None:
+def test_the_retry_delay_doubles_up_to_a_limit() -> None:
     """Twice as long each time, up to some seconds, however long it goes on."""
     found = [snapshotter.pause_seconds(failures) for failures in range(2, 10)]
     assert found == [0.25, 0.5, 1.0, 2.0, 4.0, 8.0, 8.0, 8.0]

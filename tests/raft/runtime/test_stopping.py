@@ -44,7 +44,7 @@ def operation(
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_stop_settles_everybody_at_any_moment(run: Run, seed: int) -> None:
+def test_a_stop_at_any_moment_gives_every_caller_a_true_outcome(run: Run, seed: int) -> None:
     """Whatever is under way, cut, cancelled or late when a node stops: each of its callers is told
     at once, no table keeps an entry.
 
@@ -106,7 +106,7 @@ def test_stop_settles_everybody_at_any_moment(run: Run, seed: int) -> None:
     run(scenario())
 
 
-def test_a_cancelled_caller_is_forgotten(run: Run) -> None:
+def test_a_cancelled_proposal_that_was_still_waiting_is_never_sent(run: Run) -> None:
     """What a caller had asked and was held is never sent once the caller is cancelled, and its
     entry goes at the next tick.
     """
@@ -152,7 +152,7 @@ def test_without_forwarding_a_follower_names_the_leader(run: Run) -> None:
     run(scenario())
 
 
-def test_a_transfer_that_fails_says_so(run: Run) -> None:
+def test_a_transfer_to_an_unreachable_target_has_an_unknown_outcome(run: Run) -> None:
     """A target that never hears of it leaves the leader in place; its caller learns that it may
     still take over, whichever limit comes first.
     """
@@ -174,7 +174,9 @@ def test_a_transfer_that_fails_says_so(run: Run) -> None:
 
 
 @pytest.mark.parametrize("who", ["leader", "follower"])
-def test_a_node_that_retires_leaves_no_unknown_write(run: Run, who: str) -> None:
+def test_retiring_a_node_under_load_leaves_no_write_with_an_unknown_outcome(
+    run: Run, who: str
+) -> None:
     """Under load at all nodes one is retired and stopped: every write is acknowledged, or refused
     because that node was stopping.
     """
@@ -217,7 +219,7 @@ def test_a_node_that_retires_leaves_no_unknown_write(run: Run, who: str) -> None
     run(scenario())
 
 
-def test_a_node_that_retires_is_not_chosen(run: Run) -> None:
+def test_a_retiring_node_does_not_become_leader(run: Run) -> None:
     """A leader that hands over finds another than a node that is about to stop, and such a node
     doesn't stand when the leader falls silent.
     """
@@ -245,7 +247,7 @@ def test_a_node_that_retires_is_not_chosen(run: Run) -> None:
     run(scenario())
 
 
-def test_a_retiring_node_votes_with_the_shortest_deadline(run: Run) -> None:
+def test_a_retiring_node_still_votes_if_its_election_timeout_is_the_shortest(run: Run) -> None:
     """The node skips the tick that would start its election, but must still grant its vote."""
 
     async def scenario() -> None:
@@ -263,7 +265,7 @@ def test_a_retiring_node_votes_with_the_shortest_deadline(run: Run) -> None:
     run(scenario())
 
 
-def test_retiring_alone(run: Run) -> None:
+def test_a_single_node_retires_without_handing_over_leadership(run: Run) -> None:
     """A node without a peer can hand over to nobody: it says so, after it has answered everybody;
     nobody new is let in.
     """

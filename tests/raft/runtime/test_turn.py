@@ -57,7 +57,7 @@ def record(driver: Driver) -> list[list[str]]:
 
 
 @pytest.mark.parametrize(("first", "second"), PAIRS)
-def test_steps_that_must_not_be_swapped(
+def test_the_driver_runs_dependent_steps_in_the_required_order(
     run: Callable[[Coroutine[Any, Any, None]], None], first: str, second: str
 ) -> None:
     """While a leader writes and reads, the first step always comes before the second one."""

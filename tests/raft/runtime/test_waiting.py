@@ -72,7 +72,7 @@ def nobody_leads(_name: int) -> None:
     raise NotLeader
 
 
-def test_a_batch_is_settled_when_its_last_entry_is_applied() -> None:
+def test_a_batch_completes_when_its_last_entry_is_applied() -> None:
     """Results gather over several applied pieces and are told once, in order."""
     proposals, told = Proposals(1.0), Told()
     in_log(proposals, 1, 2, told=told, count=3)
@@ -83,7 +83,7 @@ def test_a_batch_is_settled_when_its_last_entry_is_applied() -> None:
     assert proposals.waiting == 0
 
 
-def test_entries_of_another_term_are_another_leaders() -> None:
+def test_a_batch_overwritten_in_another_term_has_an_unknown_outcome() -> None:
     """When an entry of another term is applied at its place, a batch is lost: nobody knows what
     became of it.
     """
@@ -95,7 +95,7 @@ def test_entries_of_another_term_are_another_leaders() -> None:
     assert kept.outcomes == [(b"3",)]
 
 
-def test_a_batch_that_a_snapshot_has_passed_is_unknown() -> None:
+def test_a_batch_skipped_by_a_snapshot_has_an_unknown_outcome() -> None:
     """When entries after its place are applied first, its results will never come."""
     proposals, told = Proposals(1.0), Told()
     in_log(proposals, 1, 2, told=told)
@@ -104,7 +104,7 @@ def test_a_batch_that_a_snapshot_has_passed_is_unknown() -> None:
     assert told.error is LeadershipLost
 
 
-def test_a_new_entry_at_its_place_ends_a_batch() -> None:
+def test_a_waiting_batch_fails_when_its_index_is_reused() -> None:
     """A later leadership of the same node that appends at an index of an earlier batch has cut that
     one off.
     """
@@ -115,7 +115,7 @@ def test_a_new_entry_at_its_place_ends_a_batch() -> None:
     assert later.outcomes == []
 
 
-def test_answers_to_forwarded_batches() -> None:
+def test_the_response_to_a_forwarded_batch_reaches_its_caller() -> None:
     """Results, a refusal and an unknown outcome are passed on; a batch that may be tried again
     comes back; strangers are passed over.
     """
@@ -135,7 +135,7 @@ def test_answers_to_forwarded_batches() -> None:
     assert told[4].outcomes == []
 
 
-def test_deadlines_in_every_place() -> None:
+def test_at_the_deadline_unsent_batches_are_rejected_and_others_are_unknown() -> None:
     """Held batches are rejected at their deadlines, all others are unknown; a change of leader
     leaves one election timeout more.
     """
@@ -169,7 +169,7 @@ def test_a_batch_that_the_old_leader_refuses_gets_its_full_time_again() -> None:
     assert told.outcomes == []
 
 
-def test_a_broken_connection_ends_what_was_sent_over_it() -> None:
+def test_a_broken_connection_fails_only_the_batches_forwarded_over_it() -> None:
     """Only batches forwarded to that peer are unknown."""
     proposals, gone, there = Proposals(1.0), Told(), Told()
     proposals.forwarded(batch(1, gone), "b")
@@ -179,7 +179,7 @@ def test_a_broken_connection_ends_what_was_sent_over_it() -> None:
     assert there.outcomes == []
 
 
-def test_what_is_forwarded_is_bounded() -> None:
+def test_forwarded_batches_are_limited_in_number_and_bytes() -> None:
     """A leader gets so many bytes and batches at once and no more, but one batch always; what is
     answered makes room.
     """
@@ -200,7 +200,7 @@ def test_what_is_forwarded_is_bounded() -> None:
     assert (proposals.outside_bytes, proposals.waiting) == (0, 0)
 
 
-def test_what_was_held_too_long_says_for_what() -> None:
+def test_the_timeout_of_an_unsent_batch_names_its_cause() -> None:
     """Without a leader the error says so; with one that took nothing it names that one. Both are
     rejections.
     """
@@ -211,7 +211,7 @@ def test_what_was_held_too_long_says_for_what() -> None:
         assert told.error is error
 
 
-def test_stopping_tells_everybody() -> None:
+def test_at_a_stop_unsent_batches_are_rejected_and_others_are_unknown() -> None:
     """What was held had no effect; of the rest nobody knows."""
     proposals = Proposals(1.0)
     held, sent, handed, logged = Told(), Told(), Told(), Told()
@@ -246,7 +246,7 @@ def test_reads_wait_for_confirmation_and_for_the_machine() -> None:
     assert reads.waiting == 0
 
 
-def test_reads_are_asked_again_until_their_deadline() -> None:
+def test_reads_are_retried_until_their_deadline() -> None:
     """A refused or unanswered round is begun anew; at its deadline a read is refused."""
     reads, told = Reads(1.0), Told()
     reads.add(Read(told, 10.0))
@@ -294,7 +294,7 @@ def test_a_read_whose_index_is_never_reached_is_refused() -> None:
     assert late.error is ReadRefused
 
 
-def test_work_is_joined_up_to_the_next_task() -> None:
+def test_queued_work_is_batched_up_to_the_next_standalone_task() -> None:
     """All work before a task is one batch, the task comes alone, the end comes last; no batch is
     over the limit.
     """
@@ -308,7 +308,7 @@ def test_work_is_joined_up_to_the_next_task() -> None:
     assert [inbox.take(3) for _ in range(5)] == [[1, 2, 3], [4], task, [5], None]
 
 
-def test_joined_writes_leave_what_the_single_ones_would() -> None:
+def test_merged_disk_writes_have_the_same_effect_as_separate_ones() -> None:
     """Later entries replace earlier ones from their first index on; the last hard state counts."""
     first, second = HardState(1), HardState(2, "b")
     readies = [
@@ -324,7 +324,7 @@ def test_joined_writes_leave_what_the_single_ones_would() -> None:
     ).entries == entries(2, 2, first=8)
 
 
-def test_a_read_gets_through_to_a_distant_leader() -> None:
+def test_read_retries_wait_longer_so_that_a_slow_leader_can_respond() -> None:
     """Each response needs longer than the first attempt waits, so a later attempt waits longer."""
     reads, told = Reads(1.0), Told()
     reads.add(Read(told, deadline=10.0))

@@ -17,7 +17,7 @@ SHORT = "Two servers.\n\n> cluster a b\n> elect a\n> logs\n"
 
 
 @pytest.mark.parametrize("file", FILES, ids=lambda file: file.stem)
-def test_a_script_gives_its_answers(file: Path) -> None:
+def test_each_script_produces_its_recorded_output(file: Path) -> None:
     """Each command leads to exactly the messages, roles and logs that stand behind it; ``python -m
     raft.testing.scripts.runner --update`` rewrites them.
     """
@@ -27,7 +27,7 @@ def test_a_script_gives_its_answers(file: Path) -> None:
     )
 
 
-def test_the_scripts_use_the_whole_language() -> None:
+def test_every_script_command_is_used_by_some_script() -> None:
     """Every command occurs in a script, so none can rot; and there are scripts."""
     used = set(
         re.findall(
@@ -40,7 +40,7 @@ def test_the_scripts_use_the_whole_language() -> None:
     assert len(FILES) >= 12
 
 
-def test_running_twice_changes_nothing() -> None:
+def test_a_script_gives_the_same_output_twice() -> None:
     """The answers of a run are those of the next: nothing depends on time or chance, and prose and
     empty lines stay where they are.
     """
@@ -91,13 +91,13 @@ def test_running_twice_changes_nothing() -> None:
         ("", "script:1: : no such command"),
     ],
 )
-def test_a_command_that_is_none_is_named(commands: str, text: str) -> None:
+def test_an_invalid_command_is_reported_with_file_and_line(commands: str, text: str) -> None:
     """A script that can't be carried out fails with its file, its line and what would be right."""
     with pytest.raises(ScriptFailed, match=text):
         run(f"> {commands}\n")
 
 
-def test_a_difference_is_shown_and_written_on_request(
+def test_changed_output_is_shown_and_written_only_with_update(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Without the flag the tool shows the difference, fails and touches nothing; with it, it writes
@@ -117,7 +117,7 @@ def test_a_difference_is_shown_and_written_on_request(
     assert capsys.readouterr().out == ""
 
 
-def test_a_broken_script_is_never_written(
+def test_update_leaves_a_script_with_an_error_unchanged(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """A script with an error stays as it is, even with the flag; so does one that is not there, and
@@ -132,7 +132,7 @@ def test_a_broken_script_is_never_written(
     assert file.read_text(encoding="utf-8") == "> cluster a b\n  an answer\n> elekt a\n"
 
 
-def test_it_runs_from_the_command_line() -> None:
+def test_the_help_lists_every_script_command() -> None:
     """``--help`` lists every command of the language."""
     done = subprocess.run(
         [sys.executable, "-m", "raft.testing.scripts", "--help"],

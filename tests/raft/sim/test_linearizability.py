@@ -122,24 +122,24 @@ WRONG = {
 
 
 @pytest.mark.parametrize("name", RIGHT)
-def test_right_histories(name: str) -> None:
+def test_linearizable_histories_pass(name: str) -> None:
     """A history that one copy of the data could have produced is no anomaly."""
     assert anomalies(RIGHT[name]) == []
 
 
 @pytest.mark.parametrize("name", WRONG)
-def test_planted_wrong_histories(name: str) -> None:
+def test_non_linearizable_histories_are_reported(name: str) -> None:
     """Each planted fault is found, at its key."""
     assert [anomaly.key for anomaly in anomalies(WRONG[name])] == ["k"]
 
 
-def test_the_initial_value_counts() -> None:
+def test_a_first_read_must_return_the_initial_value() -> None:
     """What the keys held before the first operation is what may be read first."""
     assert anomalies([read("a", 0, 1)], initial="a") == []
     assert len(anomalies([read(None, 0, 1)], initial="a")) == 1
 
 
-def test_an_anomaly_tells_what_is_stuck() -> None:
+def test_an_anomaly_names_the_key_and_the_offending_operation() -> None:
     """The text names the key, the value that should have been read, and the operation that does not
     fit.
     """
@@ -192,7 +192,7 @@ OPERATIONS = some.one_of(
 
 @settings(max_examples=600, deadline=None)
 @given(some.lists(OPERATIONS, max_size=6))
-def test_same_verdict_as_trying_every_order(operations: list[Operation]) -> None:
+def test_the_checker_agrees_with_brute_force(operations: list[Operation]) -> None:
     """On any small history the search agrees with the definition."""
     assert (anomalies(operations) == []) is judged_by_trying_everything(operations)
 
@@ -234,7 +234,7 @@ def long_history(seed: int, count: int) -> list[Operation]:
 
 @pytest.mark.timeout(60)
 @pytest.mark.parametrize("seed", [1, 2, 3])
-def test_long_histories(seed: int) -> None:
+def test_one_stale_read_is_found_among_thousands_of_operations(seed: int) -> None:
     """Thousands of operations of eight clients take moments, unknown outcomes among them; one stale
     read among them is found.
     """
@@ -258,7 +258,7 @@ def clock() -> Iterator[float]:
         now += 1
 
 
-def test_recording() -> None:
+def test_the_history_keeps_unknown_writes_and_omits_failed_operations() -> None:
     """The history holds what was told of each operation: unknown writes without an end, unanswered
     reads and failed writes not at all.
     """
@@ -282,7 +282,7 @@ def test_recording() -> None:
 
 
 @pytest.mark.parametrize("stale", [False, True])
-def test_threads_at_a_real_register(stale: bool) -> None:
+def test_a_locked_variable_passes_and_one_with_stale_reads_fails(stale: bool) -> None:
     """Threads at a variable with a lock are linearizable; one whose readers now and then get the
     value of before is not.
     """

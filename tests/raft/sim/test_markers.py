@@ -52,7 +52,7 @@ def state_of(
     return state
 
 
-def test_an_old_terms_entry_is_withheld() -> None:
+def test_an_uncommitted_entry_of_an_old_term_on_a_quorum_is_counted() -> None:
     """Figure 8: a leader that sees a quorum hold an earlier term's entry, and nothing of its own
     yet, is noted; one that has committed is not.
     """
@@ -75,7 +75,7 @@ def test_an_old_terms_entry_is_withheld() -> None:
     assert "old-term entry withheld" not in noted(state, accepted)
 
 
-def test_a_late_vote_is_told_from_a_vote() -> None:
+def test_only_a_vote_of_an_earlier_term_is_counted_as_late() -> None:
     """A vote of an earlier term is noted, one of the present term and a refusal are not."""
     state = state_of()
     state.adopt_term(4)
@@ -85,7 +85,7 @@ def test_a_late_vote_is_told_from_a_vote() -> None:
     assert noted(state, VoteResponse("b", "a", 3, granted=False)) == set()
 
 
-def test_why_a_vote_is_refused() -> None:
+def test_refused_votes_are_counted_by_reason() -> None:
     """Silence, a vote that is given and a log that is behind are told apart."""
     state = state_of()
     assert noted(state, VoteRequest("b", "a", 4, 2, 1)) == {"vote refused: log behind"}
@@ -102,7 +102,7 @@ def test_why_a_vote_is_refused() -> None:
     }
 
 
-def test_old_snapshots_and_appends() -> None:
+def test_outdated_snapshots_and_appends_are_counted_separately() -> None:
     """A snapshot at or below the commit index, one that keeps the tail, and appends of earlier
     terms are told apart.
     """
@@ -119,7 +119,7 @@ def test_old_snapshots_and_appends() -> None:
     assert noted(state, Heartbeat("b", "a", 3, 9, 1)) == {"commit withheld: log not verified"}
 
 
-def test_a_round_that_was_lost_is_made_up_for() -> None:
+def test_a_retried_read_round_is_counted() -> None:
     """An answer to a later round than the one that reads wait for is noted when its sender had not
     answered that one.
     """
@@ -137,7 +137,7 @@ def test_a_round_that_was_lost_is_made_up_for() -> None:
     }
 
 
-def test_an_election_inside_a_joint_change() -> None:
+def test_an_election_during_a_joint_change_is_counted() -> None:
     """The configuration that counts is the one the log held at the election, not one that was
     appended since.
     """
@@ -154,7 +154,7 @@ def test_an_election_inside_a_joint_change() -> None:
     assert counts["elected in a joint change"] == 2
 
 
-def test_truncated_configurations() -> None:
+def test_a_truncated_configuration_is_counted() -> None:
     """A tail that held a configuration is told from one that did not."""
     counts = Counter[str]()
     markers.truncated(counts, entries(1, 1))
@@ -162,7 +162,7 @@ def test_truncated_configurations() -> None:
     assert (counts["logs truncated"], counts["configuration truncated"]) == (2, 1)
 
 
-def test_looking_changes_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_counting_markers_does_not_change_a_schedule(monkeypatch: pytest.MonkeyPatch) -> None:
     """A schedule takes the same steps whether or not anybody takes note."""
     watched = run_seed(3, digest=True)
     for kind in ARRIVING:
@@ -173,7 +173,7 @@ def test_looking_changes_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
     assert watched.counts["append with nothing new"]
 
 
-def test_the_minimum_grows_with_the_run() -> None:
+def test_the_required_marker_count_grows_with_the_number_of_schedules() -> None:
     """A hundred in a hundred thousand; in short runs the common ones once; nothing in very short
     ones.
     """
@@ -192,13 +192,13 @@ def test_the_minimum_grows_with_the_run() -> None:
     ]
 
 
-def test_what_was_missed_is_named() -> None:
+def test_a_marker_below_its_minimum_is_reported() -> None:
     """A marker below its minimum is named with both numbers."""
     counts = {marker.name: MINIMUM for marker in MARKERS} | {"read round retried": 99}
     assert markers.missed(counts, MINIMUM_OF) == [("read round retried", 99, MINIMUM)]
 
 
-def test_names_are_unique() -> None:
+def test_marker_names_are_unique() -> None:
     """Forty markers or more, each once; what counts as a fault is listed once too."""
     names = [marker.name for marker in MARKERS]
     assert len(set(names)) == len(names) >= 40

@@ -53,13 +53,13 @@ QUICK = [mutant for mutant in MUTANTS if mutant.name not in RARE]
 
 
 @pytest.mark.parametrize("mutant", QUICK, ids=lambda mutant: mutant.name)
-def test_mutants_are_found(mutant: Mutant) -> None:
+def test_the_simulator_finds_each_mutant(mutant: Mutant) -> None:
     """A core with a planted fault fails within a few schedules."""
     verdict = hunt(mutant, limit=LIMIT, start=FIRST_SEEDS.get(mutant.name, 1))
     assert verdict.rule, f"{mutant.name} survived {verdict.schedules} schedules: {mutant.fault}"
 
 
-def test_a_failure_says_how_to_see_it_again() -> None:
+def test_a_failed_schedule_prints_its_replay_command() -> None:
     """What a failing schedule raises names the rule, shows the last steps and gives the command
     that replays it.
     """
@@ -79,7 +79,7 @@ def test_the_command_fails_with_a_violation(capsys: pytest.CaptureFixture[str]) 
     assert "failed: python -m raft.testing.sim --seed 1" in capsys.readouterr().out
 
 
-def test_nothing_outlives_a_mutant() -> None:
+def test_the_core_works_again_after_a_mutant_is_removed() -> None:
     """The core is whole again after a hunt."""
     with MUTANTS[0].planted():
         pass

@@ -36,7 +36,7 @@ planted again (:mod:`tests.tools.mutants.core`).
 """
 
 
-def test_the_faults_really_happen() -> None:
+def test_the_first_schedules_pass_and_inject_every_kind_of_fault() -> None:
     """The first schedules violate nothing, inject every kind of fault, and reach the common ones of
     the branches that only faults reach.
     """
@@ -57,7 +57,7 @@ def test_the_faults_really_happen() -> None:
 
 
 @pytest.mark.parametrize("seed", sorted(FOUND))
-def test_schedules_that_once_failed(seed: int) -> None:
+def test_seeds_that_once_failed_now_pass(seed: int) -> None:
     """A seed that finds an old fault of the core, as long as that is there, passes now."""
     report = run_seed(seed)
     assert report.committed >= COMMITTED_MIN

@@ -104,7 +104,7 @@ def _tables(content: bytes) -> bytes:
     return content[4096:8192]
 
 
-def test_a_store_found_damaged_refuses_to_go_on(directory: Path) -> None:
+def test_a_damaged_store_refuses_further_writes(directory: Path) -> None:
     """Nothing is written behind a damage."""
     _sql(directory, "DELETE FROM entries WHERE log_index = 17")
     store = SqliteLog(directory)
@@ -127,7 +127,7 @@ def test_a_damaged_structure_is_detected(directory: Path) -> None:
         raised(StorageCorrupt, lambda: _open_and_load(directory))
 
 
-def test_a_file_that_is_no_database(tmp_path: Path) -> None:
+def test_a_file_that_is_not_a_database_is_refused(tmp_path: Path) -> None:
     """Any other file under the name is refused and left alone."""
     (tmp_path / "log.db").write_bytes(b"not a database" * 100)
     error = raised(StorageCorrupt, lambda: SqliteLog(tmp_path))
@@ -139,7 +139,7 @@ def test_a_file_that_is_no_database(tmp_path: Path) -> None:
     ("length", "journal"),
     [(4097, b"\xd9\xd5\x05\xf9\x20\xa1\x63\xd7"), (4096, b"another"), (4096, b"")],
 )
-def test_a_file_that_is_no_database_beside_a_journal(
+def test_a_foreign_file_is_refused_even_beside_a_journal(
     tmp_path: Path, length: int, journal: bytes
 ) -> None:
     """Only what the first write of a log can have left is taken for that: no more than a page,
@@ -152,7 +152,7 @@ def test_a_file_that_is_no_database_beside_a_journal(
 
 
 @pytest.mark.parametrize("application_id", [0, 77])
-def test_a_database_of_another_program(tmp_path: Path, application_id: int) -> None:
+def test_a_database_of_another_program_is_refused(tmp_path: Path, application_id: int) -> None:
     """Another program's database is refused and left alone, whether it has named itself or not."""
     connection = dbapi2.connect(tmp_path / "log.db")
     connection.executescript(
@@ -176,7 +176,7 @@ def test_a_newer_format_is_refused(directory: Path) -> None:
     assert (directory / "log.db").read_bytes() == before
 
 
-def test_half_made_files_are_finished(tmp_path: Path) -> None:
+def test_a_partly_created_file_becomes_an_empty_log(tmp_path: Path) -> None:
     """A crash while the file was being made leaves nothing, an empty file or one empty page: all
     become a fresh log.
     """
@@ -221,7 +221,7 @@ def crashed(tmp_path: Path) -> Callable[[], Path]:
     return make
 
 
-def test_st_06_damage_before_the_last_transaction_is_detected(crashed: Callable[[], Path]) -> None:
+def test_damage_before_the_last_transaction_is_detected(crashed: Callable[[], Path]) -> None:
     """SQLite would forget everything behind a bad frame in silence; acknowledged batches behind it
     prove that it is damage.
     """
@@ -238,7 +238,7 @@ def test_st_06_damage_before_the_last_transaction_is_detected(crashed: Callable[
             shutil.rmtree(image)
 
 
-def test_st_06_torn_last_transaction_is_no_damage(crashed: Callable[[], Path]) -> None:
+def test_a_torn_last_transaction_is_dropped_without_an_error(crashed: Callable[[], Path]) -> None:
     """The last transaction may have been under way when the power went: it is dropped, and the log
     goes on from the one before.
     """

@@ -39,7 +39,7 @@ def test_a_second_lock_is_refused_until_release(tmp_path: Path) -> None:
 
 
 @pytest.mark.processes
-def test_a_lock_of_another_process(tmp_path: Path) -> None:
+def test_a_lock_of_another_process_blocks_until_that_process_dies(tmp_path: Path) -> None:
     """The error names the directory and the holder; a holder killed by signal 9 leaves no lock."""
     with subprocess.Popen(
         [sys.executable, "-c", HOLDER, str(tmp_path)],
@@ -57,7 +57,7 @@ def test_a_lock_of_another_process(tmp_path: Path) -> None:
     DirectoryLock(tmp_path).release()
 
 
-def test_a_file_in_the_directory_s_place(tmp_path: Path) -> None:
+def test_a_file_in_place_of_the_directory_gives_a_clear_error(tmp_path: Path) -> None:
     """The error names the path."""
     (tmp_path / "file").touch()
     error = raised(StorageFailed, lambda: DirectoryLock(tmp_path / "file"))

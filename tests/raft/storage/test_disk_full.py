@@ -43,7 +43,7 @@ def fill(place: Path) -> Path:
             return path
 
 
-def test_a_full_disk_at_the_first_start(small_disk: Path) -> None:
+def test_the_first_start_on_a_full_disk_fails_with_a_hint(small_disk: Path) -> None:
     """A log that can't be made fails with a hint, and can be made once there is space."""
     filler = fill(small_disk)
     error = raised(StorageFull, lambda: SqliteLog(small_disk))
@@ -55,7 +55,7 @@ def test_a_full_disk_at_the_first_start(small_disk: Path) -> None:
     store.close()
 
 
-def test_a_full_disk_at_a_later_start(small_disk: Path) -> None:
+def test_a_restart_on_a_full_disk_fails_without_losing_data(small_disk: Path) -> None:
     """The disk is asked for a write at start, not at the first vote; nothing is lost by the
     refusal.
     """
@@ -72,7 +72,7 @@ def test_a_full_disk_at_a_later_start(small_disk: Path) -> None:
     store.close()
 
 
-def test_a_disk_that_fills_up_while_writing(small_disk: Path) -> None:
+def test_acknowledged_writes_survive_when_the_disk_fills_up(small_disk: Path) -> None:
     """The write that does not fit fails for good; what was acknowledged before is found after a
     restart.
     """
@@ -101,7 +101,7 @@ def test_a_disk_that_fills_up_while_writing(small_disk: Path) -> None:
     opened.close()
 
 
-def test_a_log_goes_on_once_there_is_room(small_disk: Path) -> None:
+def test_a_reopened_log_accepts_writes_once_there_is_space(small_disk: Path) -> None:
     """Opened anew in the same process, the log holds what was acknowledged and takes the write that
     had not fitted.
     """
@@ -130,7 +130,7 @@ def test_a_log_goes_on_once_there_is_room(small_disk: Path) -> None:
 
 
 @pytest.mark.parametrize("step", ["directory", "snapshot"])
-def test_a_sync_without_space_is_final(
+def test_a_sync_that_fails_on_a_full_disk_is_not_retryable(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
     """A sync that fails for want of space is a failed sync: nobody may take it for a full disk and
@@ -152,14 +152,14 @@ def test_a_sync_without_space_is_final(
     assert "the sync failed" in str(error)
 
 
-def test_a_lock_on_a_full_disk(small_disk: Path) -> None:
+def test_locking_a_directory_on_a_full_disk_reports_the_full_disk(small_disk: Path) -> None:
     """The very first file of a node says it too."""
     fill(small_disk)
     error = raised(StorageFull, lambda: DirectoryLock(small_disk))
     assert "free some space" in error.hint
 
 
-def test_a_snapshot_that_does_not_fit(small_disk: Path) -> None:
+def test_a_snapshot_that_does_not_fit_leaves_the_previous_one_intact(small_disk: Path) -> None:
     """It leaves nothing behind; the one before stays, and a smaller one can be written at once."""
     store = FileSnapshots(small_disk / "snapshots")
     store_snapshot(store, Boundary(1, 1), b"old")

@@ -20,7 +20,7 @@ KILLS = 8
 
 
 @pytest.mark.processes
-def test_st_01_acknowledged_batches_survive_kill_nine(tmp_path: Path) -> None:
+def test_acknowledged_batches_survive_kill_nine(tmp_path: Path) -> None:
     """A writer is killed at random moments, again and again over one file; nothing that it had
     acknowledged is ever missing or different.
     """
@@ -75,7 +75,7 @@ def _run_and_kill(directory: Path, seed: int, lines: int) -> tuple[tuple[int, ..
     return acknowledged, terms
 
 
-def test_st_06_torn_tails_of_every_length_open(tmp_path: Path) -> None:
+def test_the_log_opens_after_a_torn_write_of_any_length(tmp_path: Path) -> None:
     """Whatever part of the last transaction reached the disk, the log opens with all earlier
     batches; the last is there whole or not at all.
     """
@@ -104,7 +104,7 @@ def test_st_06_torn_tails_of_every_length_open(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_power_losses_in_a_row(tmp_path: Path) -> None:
+def test_acknowledged_writes_survive_repeated_power_losses(tmp_path: Path) -> None:
     """Each loss leaves any mixture of old and new sectors of the write that was under way, over the
     remains of earlier losses.
 
@@ -161,7 +161,7 @@ def _mixed(random_source: random.Random, before: bytes, after: bytes) -> bytes:
     )
 
 
-def test_st_12_an_interrupted_compaction_is_finished(tmp_path: Path) -> None:
+def test_an_interrupted_compaction_is_finished_at_the_next_start(tmp_path: Path) -> None:
     """A crash between the boundary and the removal of what lies before it leaves dead rows, which
     load() skips and removes.
     """
@@ -182,7 +182,7 @@ def test_st_12_an_interrupted_compaction_is_finished(tmp_path: Path) -> None:
     opened.close()
 
 
-def test_dead_rows_go_with_the_writes(tmp_path: Path) -> None:
+def test_later_writes_gradually_delete_compacted_rows(tmp_path: Path) -> None:
     """After a compaction the dead rows vanish faster than new entries arrive, a bounded number with
     each write.
     """
@@ -199,7 +199,7 @@ def test_dead_rows_go_with_the_writes(tmp_path: Path) -> None:
     store.close()
 
 
-def test_the_file_does_not_keep_what_a_burst_took(
+def test_the_file_shrinks_again_after_a_burst_of_writes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Free pages beyond the reserve go back to the file system, a bounded number with each

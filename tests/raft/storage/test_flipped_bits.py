@@ -81,7 +81,9 @@ def flipped(files: Files, name: str, look: Callable[[Path], object]) -> Counter[
 @pytest.mark.parametrize(
     ("name", "stopped"), [(LOG, True), (LOG, False), (WAL, False), ("log.witness", True)]
 )
-def test_st_06_flipped_bits_of_the_log(tmp_path: Path, name: str, stopped: bool) -> None:
+def test_a_flipped_bit_in_the_log_is_detected_or_harmless(
+    tmp_path: Path, name: str, stopped: bool
+) -> None:
     """Log, term, vote and records: every flip is an error by name or changes nothing, the last
     transaction's included.
     """
@@ -102,7 +104,7 @@ def test_st_06_flipped_bits_of_the_log(tmp_path: Path, name: str, stopped: bool)
 
 
 @pytest.mark.parametrize("suffix", [".state", ".json"])
-def test_flipped_bits_of_a_snapshot(tmp_path: Path, suffix: str) -> None:
+def test_a_snapshot_with_a_flipped_bit_is_never_used(tmp_path: Path, suffix: str) -> None:
     """A damaged snapshot is passed over, never handed out: neither restored nor sent to a peer."""
     store_snapshot(
         FileSnapshots(tmp_path), Boundary(7, 2, CONFIGURATION), b"the state of this moment" * 50
@@ -123,7 +125,7 @@ def test_flipped_bits_of_a_snapshot(tmp_path: Path, suffix: str) -> None:
     assert outcomes.total() == FLIPS
 
 
-def test_the_last_transaction_is_torn_or_damaged(tmp_path: Path) -> None:
+def test_a_torn_last_write_is_damage_only_if_it_was_acknowledged(tmp_path: Path) -> None:
     """Without its last bytes a log goes on from the write before, unless that last write was
     acknowledged: then they are missed.
     """
@@ -165,7 +167,7 @@ def test_older_copies_and_lost_logs_are_refused(tmp_path: Path) -> None:
         assert "older copy" in str(raised(StorageCorrupt, lambda image=image: SqliteLog(image)))  # type: ignore[misc]  # the loop's value
 
 
-def test_rows_that_vanished_at_the_end_are_missed(tmp_path: Path) -> None:
+def test_missing_rows_at_the_end_of_the_log_are_detected(tmp_path: Path) -> None:
     """A file that is sound to SQLite and ends too early is refused: the tail knows how far the last
     write went.
     """

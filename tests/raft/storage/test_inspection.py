@@ -67,7 +67,7 @@ def _sql(directory: Path, statement: str) -> None:
     connection.close()
 
 
-def test_whole_log(directory: Path) -> None:
+def test_inspection_reports_an_intact_log_and_changes_no_file(directory: Path) -> None:
     """A stopped node's log is told as it is, and not one byte of the directory changes."""
     before = _bytes(directory)
     with hold_for_reading(directory):
@@ -89,7 +89,7 @@ def test_whole_log(directory: Path) -> None:
     assert _bytes(directory) == before
 
 
-def test_log_of_a_killed_node(crashed: Path) -> None:
+def test_inspection_includes_the_write_ahead_log_of_a_killed_node(crashed: Path) -> None:
     """What is still in the write-ahead log is seen as well, and the write-ahead log stays where it
     is.
     """
@@ -127,7 +127,9 @@ def test_log_of_a_killed_node(crashed: Path) -> None:
         ("UPDATE records SET value = x'00'", ["record 'identity': its checksum is wrong"]),
     ],
 )
-def test_every_damage_is_named(directory: Path, statement: str, due: list[str]) -> None:
+def test_inspection_lists_every_damaged_row(
+    directory: Path, statement: str, due: list[str]
+) -> None:
     """Each damaged or missing row is told by name and index, not only the first, and the rest is
     read all the same.
     """
@@ -137,7 +139,7 @@ def test_every_damage_is_named(directory: Path, statement: str, due: list[str]) 
     assert report.last_index == 41
 
 
-def test_terms_that_go_back(directory: Path) -> None:
+def test_decreasing_terms_are_reported_as_damage(directory: Path) -> None:
     """Rows whose checksums are right but whose terms can't be are damage too."""
     store = SqliteLog(directory)
     store.write(
@@ -152,7 +154,7 @@ def test_terms_that_go_back(directory: Path) -> None:
     ]
 
 
-def test_damaged_pages(directory: Path) -> None:
+def test_a_damaged_page_is_reported_without_an_exception(directory: Path) -> None:
     """A page of rubbish is told as what SQLite finds; nothing is raised."""
     content = bytearray((directory / "log.db").read_bytes())
     content[4096 : 2 * 4096] = bytes(4096)
@@ -162,14 +164,14 @@ def test_damaged_pages(directory: Path) -> None:
     assert all(damage.part in {"log", "hard state", "boundary"} for damage in report.damages)
 
 
-def test_no_database(tmp_path: Path) -> None:
+def test_an_invalid_or_missing_database_file_is_reported(tmp_path: Path) -> None:
     """A file that is no database is a damage, a missing one an error that names it."""
     assert "log.db" in str(raised(StorageFailed, lambda: inspect_log(tmp_path)))
     (tmp_path / "log.db").write_bytes(b"x" * 5000)
     assert "is not a SQLite file" in str(inspect_log(tmp_path).damages[0])
 
 
-def test_running_node_is_left_alone(directory: Path) -> None:
+def test_the_directory_of_a_running_node_is_refused(directory: Path) -> None:
     """A directory in use is refused, naming the process; lookers don't keep each other out, but
     they keep a node out.
     """
@@ -183,7 +185,7 @@ def test_running_node_is_left_alone(directory: Path) -> None:
         raised(DirectoryLocked, lambda: DirectoryLock(directory))
 
 
-def test_snapshots(tmp_path: Path) -> None:
+def test_inspection_lists_snapshots_and_verifies_their_checksums(tmp_path: Path) -> None:
     """Each snapshot is told with its boundary and whether its bytes are those of its checksum;
     opening the store would remove leftovers.
     """
@@ -204,7 +206,7 @@ def test_snapshots(tmp_path: Path) -> None:
     assert inspect_snapshots(tmp_path / "absent") == []
 
 
-def test_lost_end_of_the_log(directory: Path) -> None:
+def test_a_lost_end_of_the_log_is_reported_as_damage(directory: Path) -> None:
     """A log whose last rows have vanished, or that is older than its witness, is damaged: an
     acknowledged write is missing.
     """

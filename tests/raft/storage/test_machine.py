@@ -89,7 +89,7 @@ def test_the_contract_finds_a_broken_machine(machine: Callable[[], Counter]) -> 
     assert failed
 
 
-def test_a_machine_comes_back_from_snapshot_and_log() -> None:
+def test_a_state_machine_is_rebuilt_from_snapshot_and_log() -> None:
     """In a local cluster a counter that is started again, and one that is added, reach the sum of
     the others, by snapshot and by log.
     """

@@ -50,7 +50,7 @@ def test_every_damaged_byte_is_noticed(store: FileSnapshots, tmp_path: Path, suf
     del store
 
 
-def test_an_older_whole_one_serves_where_the_newest_is_damaged(tmp_path: Path) -> None:
+def test_an_older_snapshot_is_used_if_the_newest_is_damaged(tmp_path: Path) -> None:
     """A crash before the older one was removed leaves two; the damaged newest is passed over, kept
     as evidence, and goes with the next one.
     """
@@ -72,7 +72,7 @@ def test_an_older_whole_one_serves_where_the_newest_is_damaged(tmp_path: Path) -
     assert store.damaged == {}
 
 
-def test_a_missing_state_is_noticed(store: FileSnapshots, tmp_path: Path) -> None:
+def test_a_manifest_without_its_data_file_is_reported(store: FileSnapshots, tmp_path: Path) -> None:
     """A manifest alone is no snapshot, and is reported."""
     _only(tmp_path, ".state").unlink()
     assert store.latest() is None
@@ -100,14 +100,16 @@ def test_half_written_files_are_removed_at_open(store: FileSnapshots, tmp_path: 
     sink.abort()
 
 
-def test_older_ones_are_removed(store: FileSnapshots, tmp_path: Path) -> None:
+def test_a_new_snapshot_removes_the_older_ones(store: FileSnapshots, tmp_path: Path) -> None:
     """One snapshot takes the space of one."""
     for index in (6, 7, 8):
         store_snapshot(store, Boundary(index, 2), b"state")
     assert len(list(tmp_path.iterdir())) == 2
 
 
-def test_a_state_is_verified_once(store: FileSnapshots, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_snapshot_is_verified_only_at_its_first_use(
+    store: FileSnapshots, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The first use reads the whole file, later ones do not."""
     read: list[int] = []
     pread = os.pread
@@ -164,14 +166,14 @@ def test_a_newer_format_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     assert "format 2" in str(error)
 
 
-def test_a_directory_that_can_not_be_made(tmp_path: Path) -> None:
+def test_a_directory_that_cannot_be_created_is_named_in_the_error(tmp_path: Path) -> None:
     """The error names the path."""
     (tmp_path / "file").touch()
     error = raised(StorageFailed, lambda: FileSnapshots(tmp_path / "file" / "snapshots"))
     assert "file" in error.cause
 
 
-def test_a_closed_source_says_so(store: FileSnapshots) -> None:
+def test_reading_a_closed_snapshot_raises_a_storage_error(store: FileSnapshots) -> None:
     """Use after close is an error of the library."""
     source = store.latest()
     assert source is not None

@@ -35,7 +35,7 @@ def store(tmp_path: Path) -> Iterator[SqliteLog]:
     log.close()
 
 
-def test_st_14_pragmas_hold_on_every_connection(tmp_path: Path) -> None:
+def test_pragmas_hold_on_every_connection(tmp_path: Path) -> None:
     """Each connection that the pool opens has every pragma, also one that replaces another."""
     SqliteLog(tmp_path).close()
     engine = open_engine(tmp_path / "log.db")
@@ -78,7 +78,7 @@ def test_an_error_does_not_quote_what_was_written(tmp_path: Path) -> None:
     assert "a secret" not in str(raised_error.value)
 
 
-def test_a_pragma_that_does_not_hold_is_an_error(tmp_path: Path) -> None:
+def test_a_pragma_that_cannot_be_set_is_an_error(tmp_path: Path) -> None:
     """A file made without incremental vacuum can't be switched, and that is said, not ignored."""
     connection = dbapi2.connect(tmp_path / "log.db")
     connection.execute("CREATE TABLE a (b)")
@@ -88,7 +88,7 @@ def test_a_pragma_that_does_not_hold_is_an_error(tmp_path: Path) -> None:
     assert "PRAGMA auto_vacuum is 0" in str(error)
 
 
-def test_st_14_a_second_connection_is_impossible(store: SqliteLog, tmp_path: Path) -> None:
+def test_a_second_connection_is_impossible(store: SqliteLog, tmp_path: Path) -> None:
     """The pool has one connection, and SQLite refuses that of anybody else."""
     with pytest.raises(Exception, match="QueuePool limit"):
         store._engine.connect()
@@ -106,7 +106,7 @@ def test_st_14_a_second_connection_is_impossible(store: SqliteLog, tmp_path: Pat
         ((4, 0, 0), True),
     ],
 )
-def test_st_14_old_libraries_are_refused(found: tuple[int, int, int], accepted: bool) -> None:
+def test_old_sqlite_versions_are_refused(found: tuple[int, int, int], accepted: bool) -> None:
     """The error names the version found and the one needed."""
     if accepted:
         require_library(found)
@@ -116,14 +116,16 @@ def test_st_14_old_libraries_are_refused(found: tuple[int, int, int], accepted: 
     assert "3.51.3" in str(error)
 
 
-def test_the_library_is_asked_at_start(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_sqlite_version_is_checked_before_the_log_is_created(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A log is not even created with a library that may corrupt it."""
     monkeypatch.setattr(dbapi2, "sqlite_version_info", (3, 40, 1))
     raised(StorageVersion, lambda: SqliteLog(tmp_path))
     assert not list(tmp_path.iterdir())
 
 
-def test_a_batch_is_one_statement(store: SqliteLog) -> None:
+def test_a_batch_is_written_with_one_sql_statement(store: SqliteLog) -> None:
     """Entries and hard state go in one INSERT: one transaction, one sync, one hand-over of the
     interpreter lock.
     """
@@ -145,7 +147,7 @@ def test_a_batch_is_one_statement(store: SqliteLog) -> None:
     assert not statements
 
 
-def test_the_driver_begins_no_transaction_of_its_own(store: SqliteLog) -> None:
+def test_no_call_leaves_a_transaction_open(store: SqliteLog) -> None:
     """After every kind of call nothing is left open that a crash would undo."""
     driver = store._connection.connection.driver_connection
     assert driver is not None
@@ -176,7 +178,7 @@ def test_numbers_beyond_63_bits_are_refused(store: SqliteLog) -> None:
     assert store.hard_state() == HardState()
 
 
-def test_a_failed_write_is_final(store: SqliteLog, tmp_path: Path) -> None:
+def test_the_store_is_unusable_after_a_failed_write(store: SqliteLog, tmp_path: Path) -> None:
     """After an error of the disk nothing works any more, not even what would not need the disk; the
     file opens again as it was.
     """
@@ -205,7 +207,9 @@ def test_a_failed_write_is_final(store: SqliteLog, tmp_path: Path) -> None:
     opened.close()
 
 
-def test_a_failed_transaction_is_final(store: SqliteLog, tmp_path: Path) -> None:
+def test_a_failed_transaction_rolls_back_and_closes_the_store(
+    store: SqliteLog, tmp_path: Path
+) -> None:
     """An error in the middle of a transaction leaves the former state on disk and closes
     the store.
     """
@@ -228,7 +232,7 @@ def test_a_failed_transaction_is_final(store: SqliteLog, tmp_path: Path) -> None
     opened.close()
 
 
-def test_a_closed_store_says_so(store: SqliteLog) -> None:
+def test_using_a_closed_store_raises_a_storage_error(store: SqliteLog) -> None:
     """Use after close is an error of the library, not of the driver."""
     store.close()
     assert "closed" in str(raised(StorageFailed, store.load))
@@ -241,7 +245,7 @@ def test_a_missing_directory_is_named(tmp_path: Path) -> None:
     assert "exists" in error.hint
 
 
-def test_no_error_of_the_driver_escapes(tmp_path: Path) -> None:
+def test_sqlite_errors_are_raised_as_storage_errors(tmp_path: Path) -> None:
     """A directory in the file's place is a storage error like any other."""
     (tmp_path / "log.db").mkdir()
     raised(StorageError, lambda: SqliteLog(tmp_path))

@@ -64,7 +64,7 @@ def check(tmp_path: Path) -> Check:
     return checked
 
 
-def test_which_header_lies_across_two_sectors() -> None:
+def test_one_frame_header_in_64_spans_two_sectors() -> None:
     """One of 64: the others have the word and the salts in one sector."""
     across = [
         number
@@ -74,7 +74,7 @@ def test_which_header_lies_across_two_sectors() -> None:
     assert across == [STRADDLING, STRADDLING + 64]
 
 
-def test_any_sectors_of_the_last_transaction_may_be_lost(check: Check) -> None:
+def test_lost_sectors_of_the_last_transaction_do_not_count_as_damage(check: Check) -> None:
     """It was never synced, and an earlier round of the log, in which every frame committed, shows
     through: that is a torn end, not damage.
     """
@@ -86,7 +86,7 @@ def test_any_sectors_of_the_last_transaction_may_be_lost(check: Check) -> None:
     check(new)
 
 
-def test_an_old_mark_with_old_salts_does_not_count(check: Check) -> None:
+def test_a_leftover_commit_mark_with_old_salts_is_ignored(check: Check) -> None:
     """The header of frame 62 lies across two sectors, too: the mark and the salts are in the first,
     the checksum in the second. If only the first is lost, the frame still has the checksum that the
     next frame continues.

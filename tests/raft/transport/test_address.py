@@ -15,7 +15,7 @@ from raft.transport.http_server import HttpServer
         ("a.b:0", ("a.b", 0)),
     ],
 )
-def test_addresses_are_read(address: str, expected: tuple[str, int]) -> None:
+def test_an_address_is_parsed_into_host_and_port(address: str, expected: tuple[str, int]) -> None:
     """Names, IPv4 and bracketed IPv6 addresses give host and port."""
     assert parse_address(address) == expected
 
@@ -36,7 +36,7 @@ def test_addresses_are_read(address: str, expected: tuple[str, int]) -> None:
         "[]:1",
     ],
 )
-def test_what_is_no_address_is_refused(address: str) -> None:
+def test_an_invalid_address_is_refused(address: str) -> None:
     """An address without host or with an impossible port is refused by name."""
     with pytest.raises(ValueError, match=r"is not an address|has the port"):
         HttpServer(address)

@@ -65,7 +65,7 @@ def accept(body: bytes, limit: int = MIB) -> tuple[Message, ...]:
 HEARTBEAT = Heartbeat(SENDER, TO, 3, 4, 5)
 
 
-def test_every_message_class_has_a_kind() -> None:
+def test_every_message_class_has_a_kind_number() -> None:
     """The table of kinds holds each class of ``Message`` once: a new message can't be forgotten
     here.
     """
@@ -73,7 +73,7 @@ def test_every_message_class_has_a_kind() -> None:
     assert len(KINDS) == len(get_args(Message))
 
 
-def test_kind_numbers_stay() -> None:
+def test_the_numbers_of_message_kinds_never_change() -> None:
     """Numbers on the wire never change their meaning."""
     assert {kind: message_class.__name__ for kind, message_class in KINDS.items()} == {
         1: "PreVoteRequest",
@@ -97,7 +97,7 @@ def test_kind_numbers_stay() -> None:
     }
 
 
-def test_bytes_on_the_wire_stay() -> None:
+def test_the_wire_format_never_changes() -> None:
     """The layout of a body, part by part. What version 1 looks like has tests of its own
     (`test_versions.py`).
     """
@@ -114,7 +114,7 @@ def test_bytes_on_the_wire_stay() -> None:
 @pytest.mark.slow
 @given(st.lists(messages, min_size=1, max_size=8))
 @RELAXED
-def test_round_trip(batch: list[Message]) -> None:
+def test_messages_survive_encoding_and_decoding(batch: list[Message]) -> None:
     """Decoding gives back what was encoded, for any messages in one body."""
     decoded = accept(encode(CLUSTER, batch))
     assert decoded == tuple(batch)
@@ -123,7 +123,7 @@ def test_round_trip(batch: list[Message]) -> None:
 
 @given(append_requests())
 @RELAXED
-def test_entries_keep_their_types(message: AppendRequest) -> None:
+def test_decoded_entries_keep_their_types(message: AppendRequest) -> None:
     """Entries come back as ``Entry`` with an ``EntryKind`` and ``bytes``, not as things that merely
     equal them.
     """
@@ -137,7 +137,9 @@ def test_entries_keep_their_types(message: AppendRequest) -> None:
 
 @given(install_snapshots(), st.binary(max_size=100), st.integers(0, 50), st.integers(0, 50))
 @RELAXED
-def test_piece_round_trip(message: InstallSnapshot, data: bytes, before: int, behind: int) -> None:
+def test_snapshot_pieces_survive_encoding_and_decoding(
+    message: InstallSnapshot, data: bytes, before: int, behind: int
+) -> None:
     """Pieces of snapshots survive the way too, and know whether they are the last."""
     piece = SnapshotPiece(message, before + len(data) + behind, "0" * 64, before, data)
     decoded = decode_piece(encode_piece(CLUSTER, piece), CLUSTER, TO, MIB)
@@ -166,7 +168,9 @@ def test_garbage_is_refused(body: bytes) -> None:
 
 @given(messages, st.data())
 @settings(RELAXED, max_examples=300)
-def test_changed_bytes_are_refused_or_make_sense(message: Message, data: st.DataObject) -> None:
+def test_a_body_with_a_changed_byte_is_refused_or_decodes_to_valid_messages(
+    message: Message, data: st.DataObject
+) -> None:
     """A body with one changed byte is refused or decodes to legal messages; no other error gets
     out.
     """
@@ -210,7 +214,7 @@ def damages(draw: st.DrawFn) -> Callable[[bytes], bytes]:
 
 @given(st.lists(messages, min_size=1, max_size=4), st.lists(damages(), min_size=1, max_size=5))
 @settings(RELAXED, max_examples=200)
-def test_damaged_frames_are_refused_or_make_sense(
+def test_a_damaged_frame_is_refused_or_decodes_to_valid_messages(
     batch: list[Message], accidents: list[Callable[[bytes], bytes]]
 ) -> None:
     """However a frame was damaged, it is refused as rejected, or it holds legal messages that
@@ -231,7 +235,7 @@ def test_damaged_frames_are_refused_or_make_sense(
 
 @given(install_snapshots(), st.binary(max_size=100), st.lists(damages(), min_size=1, max_size=5))
 @settings(RELAXED, max_examples=120)
-def test_damaged_pieces_are_refused_or_make_sense(
+def test_a_damaged_snapshot_piece_is_refused_or_still_valid(
     message: InstallSnapshot, data: bytes, accidents: list[Callable[[bytes], bytes]]
 ) -> None:
     """The same for a piece of a snapshot: what is taken ends within the whole, and its data are
@@ -250,7 +254,7 @@ def test_damaged_pieces_are_refused_or_make_sense(
 
 @given(st.lists(messages, min_size=1, max_size=3), st.lists(damages(), max_size=3))
 @settings(RELAXED, max_examples=120)
-def test_every_frame_has_an_answer(
+def test_the_transport_answers_any_frame_without_raising(
     batch: list[Message], accidents: list[Callable[[bytes], bytes]]
 ) -> None:
     """A transport answers any frame by a status that says what was wrong, or hands all of its
@@ -292,7 +296,7 @@ def test_every_frame_has_an_answer(
         b"\xc9\xff\xff\xff\xff\x01",
     ],
 )
-def test_what_claims_to_be_large_or_deep_is_refused_soon(head: bytes) -> None:
+def test_huge_lengths_and_deep_nesting_are_refused_without_using_memory(head: bytes) -> None:
     """Lists in lists, maps in maps and lengths beyond the body, at the top and in a message:
     refused, with no memory taken for what was claimed.
     """
@@ -397,13 +401,15 @@ def test_wrong_types_and_impossible_fields_are_refused(message: object) -> None:
     ],
     ids=lambda value: repr(value)[:40],
 )
-def test_refusals_say_why(body: bytes, error: type[MessageRefused], words: str) -> None:
+def test_each_decoding_error_names_its_cause(
+    body: bytes, error: type[MessageRefused], words: str
+) -> None:
     """Each refusal has its own error, and its text names what was found."""
     with pytest.raises(error, match=words):
         accept(body)
 
 
-def test_the_first_thing_wrong_decides() -> None:
+def test_version_cluster_recipient_and_content_are_checked_in_this_order() -> None:
     """Version comes before cluster, cluster before recipient, recipient before content."""
     for body, error in (
         (body_of(["bad"], version=9, cluster="other", to="n3"), UnsupportedVersion),
@@ -452,7 +458,9 @@ def test_one_body_has_one_sender_and_one_recipient() -> None:
         (lambda fields: fields.append(1), "can't be decoded"),
     ],
 )
-def test_impossible_pieces_are_refused(change: Callable[[list[object]], None], words: str) -> None:
+def test_inconsistent_snapshot_pieces_are_refused(
+    change: Callable[[list[object]], None], words: str
+) -> None:
     """A piece whose parts contradict each other is malformed."""
     message = InstallSnapshot(SENDER, TO, 3, Boundary(5, 2))
     parts = msgspec.msgpack.decode(

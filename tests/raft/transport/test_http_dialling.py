@@ -30,7 +30,9 @@ def open_files() -> int:
     return len(list(Path("/proc/self/fd").iterdir()))
 
 
-def test_host_that_never_answers_a_dial(caplog: pytest.LogCaptureFixture, single: Any) -> None:
+def test_an_unanswered_dial_times_out_and_leaks_nothing(
+    caplog: pytest.LogCaptureFixture, single: Any
+) -> None:
     """A dial that gets no answer ends in time, is reported, and leaves neither task nor socket; it
     is logged once as a warning.
     """
@@ -133,7 +135,7 @@ def test_call_reports_every_failure_as_oserror(raw_peer: Any) -> None:
     asyncio.run(scenario(), debug=True)
 
 
-def test_caller_dials_anew_after_a_failure(raw_peer: Any) -> None:
+def test_a_caller_reconnects_after_a_failure(raw_peer: Any) -> None:
     """A caller keeps its connection between calls and gets a new one after a broken call."""
 
     async def scenario() -> None:
@@ -199,7 +201,7 @@ def test_names_are_resolved_at_each_dial(
     asyncio.run(scenario(), debug=True)
 
 
-def test_name_server_that_hangs_is_asked_once(
+def test_concurrent_dials_share_one_hanging_dns_lookup(
     monkeypatch: pytest.MonkeyPatch, raw_peer: Any, single: Any
 ) -> None:
     """Dials to a name that nobody resolves share one question, end in time, and don't hold up
@@ -251,7 +253,7 @@ def test_second_address_of_a_host_is_tried(monkeypatch: pytest.MonkeyPatch, raw_
     asyncio.run(scenario(), debug=True)
 
 
-def test_nobody_hears_of_a_name_that_nobody_asks_for_any_more() -> None:
+def test_an_abandoned_dns_lookup_logs_no_error() -> None:
     """When everybody has given up before the name server answers, its error is not reported as one
     that was forgotten.
     """
@@ -280,7 +282,7 @@ def test_nobody_hears_of_a_name_that_nobody_asks_for_any_more() -> None:
 @pytest.mark.parametrize(
     "number", [errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL, errno.ENETUNREACH, errno.ETIMEDOUT, None]
 )
-def test_the_next_address_is_tried(
+def test_the_next_address_is_tried_after_any_error_or_timeout(
     monkeypatch: pytest.MonkeyPatch, raw_peer: Any, number: int | None
 ) -> None:
     """Every error of the first address leads to the second one, and so does silence (None)."""

@@ -35,7 +35,7 @@ def lane(world: Any, kind: str) -> Lane:
     return cast("Lane", getattr(world.transports["a"]._peers["b"], kind))
 
 
-def test_connections_are_kept_and_lanes_are_apart(open_http_world: OpenWorld) -> None:
+def test_control_and_bulk_messages_each_reuse_one_connection(open_http_world: OpenWorld) -> None:
     """Many messages use two connections, one a lane; after the peer's restart on the same port
     there are again two.
     """
@@ -63,7 +63,7 @@ def test_connections_are_kept_and_lanes_are_apart(open_http_world: OpenWorld) ->
     asyncio.run(scenario(), debug=True)
 
 
-def test_frozen_peer_is_reported_and_left(
+def test_a_frozen_peer_is_reported_and_disconnected(
     open_http_world: OpenWorld, impatient: HttpLimits
 ) -> None:
     """A peer that holds its connections and reads nothing is given up after the control lane's
@@ -94,7 +94,9 @@ def test_frozen_peer_is_reported_and_left(
     asyncio.run(scenario(), debug=True)
 
 
-def test_slow_peer_is_not_given_up(raw_peer: Any, single: Any, impatient: HttpLimits) -> None:
+def test_a_slow_peer_keeps_its_connection(
+    raw_peer: Any, single: Any, impatient: HttpLimits
+) -> None:
     """A peer that answers one request after the other, each in time, keeps its connection, however
     long the last one waits in all.
     """
@@ -210,7 +212,9 @@ def test_each_append_has_a_request_of_its_own(raw_peer: Any, single: Any) -> Non
     asyncio.run(scenario(), debug=True)
 
 
-def test_window_and_queue_are_bounded(raw_peer: Any, single: Any, impatient: HttpLimits) -> None:
+def test_requests_and_queues_for_an_unresponsive_peer_are_bounded(
+    raw_peer: Any, single: Any, impatient: HttpLimits
+) -> None:
     """A peer that takes requests and never answers gets a window's worth; behind it the oldest
     control and the newest bulk messages go.
     """
@@ -253,7 +257,9 @@ def test_window_and_queue_are_bounded(raw_peer: Any, single: Any, impatient: Htt
     ],
     ids=lambda value: repr(value[:30]),
 )
-def test_odd_answers_are_losses(answer: bytes, raw_peer: Any, single: Any) -> None:
+def test_an_invalid_response_is_reported_as_a_lost_message(
+    answer: bytes, raw_peer: Any, single: Any
+) -> None:
     """A refusal, an answer without a question, one without end, and what is no HTTP: reported, and
     the lane goes on.
     """
@@ -342,7 +348,7 @@ def test_message_over_the_limit_is_dropped(
     asyncio.run(scenario(), debug=True)
 
 
-def test_no_descriptor_is_inherited(single: Any) -> None:
+def test_child_processes_inherit_no_socket(single: Any) -> None:
     """Sockets are not handed to child processes."""
 
     async def scenario() -> None:

@@ -80,7 +80,7 @@ async def connect(world: Any, node: NodeId) -> tuple[asyncio.StreamReader, async
     return await asyncio.open_connection(host, int(port))
 
 
-def test_every_message_is_a_question_a_reply_or_neither() -> None:
+def test_every_message_is_classified_as_request_reply_or_neither() -> None:
     """A new message must be thought of here: what asks may hold an answer back, what replies may
     ride on one.
     """
@@ -123,7 +123,7 @@ def test_replies_need_no_connection_of_their_own(open_http_world: OpenWorld) -> 
     asyncio.run(scenario(), debug=True)
 
 
-def test_other_messages_do_not_ride(open_http_world: OpenWorld) -> None:
+def test_only_replies_are_sent_inside_http_responses(open_http_world: OpenWorld) -> None:
     """Appends, heartbeats and batches keep to their lanes, where their order is kept; what is held
     back waits for a reply.
     """
@@ -143,7 +143,9 @@ def test_other_messages_do_not_ride(open_http_world: OpenWorld) -> None:
     asyncio.run(scenario(), debug=True)
 
 
-def test_answers_leave_together_and_in_order(open_http_world: OpenWorld, run: Run) -> None:
+def test_several_replies_share_one_response_and_keep_their_order(
+    open_http_world: OpenWorld, run: Run
+) -> None:
     """As many answers are given as there are replies; the first carries them all, the next requests
     are answered by later replies.
     """
@@ -174,7 +176,7 @@ def test_answers_leave_together_and_in_order(open_http_world: OpenWorld, run: Ru
     ],
     ids=["who reads no messages", "who reads something else", "nothing to reply to"],
 )
-def test_what_is_not_held_back(
+def test_a_request_that_expects_no_reply_is_answered_at_once(
     open_http_world: OpenWorld, messages: tuple[Message, ...], headers: bytes
 ) -> None:
     """Who does not say that it reads messages in answers gets the answer at once, and so does who
@@ -194,7 +196,7 @@ def test_what_is_not_held_back(
     asyncio.run(scenario(), debug=True)
 
 
-def test_stranger_is_answered_at_once(open_http_world: OpenWorld) -> None:
+def test_a_request_of_an_unknown_peer_is_answered_at_once(open_http_world: OpenWorld) -> None:
     """Nothing rides on the answers to one whose address is not known: it may be a candidate that
     was removed.
     """
@@ -209,7 +211,9 @@ def test_stranger_is_answered_at_once(open_http_world: OpenWorld) -> None:
     asyncio.run(scenario(), debug=True)
 
 
-def test_no_answer_is_held_back_for_long(open_http_world: OpenWorld, run: Run) -> None:
+def test_a_response_waits_only_a_short_time_for_a_reply(
+    open_http_world: OpenWorld, run: Run
+) -> None:
     """A request that nobody replies to is answered long before its sender takes the silence for an
     end; a later reply goes over the lane.
     """
@@ -229,7 +233,7 @@ def test_no_answer_is_held_back_for_long(open_http_world: OpenWorld, run: Run) -
     run(scenario())
 
 
-def test_few_answers_are_held_back(open_http_world: OpenWorld) -> None:
+def test_the_number_of_delayed_responses_is_limited(open_http_world: OpenWorld) -> None:
     """Behind so many the oldest is given: a peer that asks much must not wait for its window."""
 
     async def scenario() -> None:
@@ -247,7 +251,7 @@ def test_few_answers_are_held_back(open_http_world: OpenWorld) -> None:
     asyncio.run(scenario(), debug=True)
 
 
-def test_long_replies_take_the_lane(open_http_world: OpenWorld) -> None:
+def test_a_large_reply_is_sent_as_a_separate_request(open_http_world: OpenWorld) -> None:
     """What is longer than a caller reads of an answer goes over the lane, and so does what does not
     fit behind others.
     """
@@ -276,7 +280,7 @@ def test_long_replies_take_the_lane(open_http_world: OpenWorld) -> None:
     ],
     ids=["another route", "not HTTP"],
 )
-def test_nobody_waits_for_a_reply_behind_which_others_are(
+def test_a_request_of_another_kind_releases_the_delayed_responses(
     open_http_world: OpenWorld, run: Run, behind: bytes, status: bytes
 ) -> None:
     """Another request on the connection is answered at once, and so is what was held back before
@@ -297,7 +301,9 @@ def test_nobody_waits_for_a_reply_behind_which_others_are(
     run(scenario())
 
 
-def test_request_that_ends_its_connection_is_answered(open_http_world: OpenWorld, run: Run) -> None:
+def test_a_request_with_connection_close_is_answered_at_once(
+    open_http_world: OpenWorld, run: Run
+) -> None:
     """``Connection: close`` leaves no time for a reply."""
 
     async def scenario() -> None:
@@ -310,7 +316,9 @@ def test_request_that_ends_its_connection_is_answered(open_http_world: OpenWorld
     run(scenario())
 
 
-def test_reply_finds_its_way_when_the_connection_is_gone(open_http_world: OpenWorld) -> None:
+def test_a_reply_is_sent_separately_if_the_connection_has_closed(
+    open_http_world: OpenWorld,
+) -> None:
     """An answer that can't be given any more takes no message with it."""
 
     async def scenario() -> None:
@@ -327,7 +335,9 @@ def test_reply_finds_its_way_when_the_connection_is_gone(open_http_world: OpenWo
 
 
 @pytest.mark.parametrize("how", ["the connection ends", "others ask", "the time is up"])
-def test_reply_whose_answer_is_given_in_the_same_turn(open_http_world: OpenWorld, how: str) -> None:
+def test_a_reply_is_not_lost_if_its_response_is_released_at_the_same_time(
+    open_http_world: OpenWorld, how: str
+) -> None:
     """Between the moment in which a message is put on an answer and the end of the turn the answer
     may be given: no message is lost by that.
     """
@@ -358,7 +368,7 @@ def test_reply_whose_answer_is_given_in_the_same_turn(open_http_world: OpenWorld
     asyncio.run(scenario())
 
 
-def test_peer_that_left_is_answered(open_http_world: OpenWorld) -> None:
+def test_delayed_responses_are_released_when_a_peer_is_removed(open_http_world: OpenWorld) -> None:
     """What was held back for one who is no peer any more is given."""
 
     async def scenario() -> None:
@@ -384,7 +394,7 @@ def test_peer_that_left_is_answered(open_http_world: OpenWorld) -> None:
     ],
     ids=["not a body", "nothing", "of another node", "of another cluster", "for another node"],
 )
-def test_answer_that_makes_no_sense_is_told_and_dropped(
+def test_a_malformed_response_is_logged_and_dropped(
     raw_peer: Any, single: Any, caplog: pytest.LogCaptureFixture, body: bytes
 ) -> None:
     """Nothing of it is handed on, the log says why, and the next request is answered as if nothing

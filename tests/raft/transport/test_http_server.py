@@ -185,7 +185,7 @@ def test_body_at_the_limit_is_taken(run: Run) -> None:
     run(scenario())
 
 
-def test_client_may_ask_for_leave_to_send(run: Run) -> None:
+def test_expect_100_continue_is_granted(run: Run) -> None:
     """``Expect: 100-continue`` is granted, so that common clients don't wait."""
 
     async def scenario() -> None:
@@ -202,7 +202,7 @@ def test_client_may_ask_for_leave_to_send(run: Run) -> None:
     run(scenario())
 
 
-def test_slow_clients_are_cut(run: Run) -> None:
+def test_slow_clients_are_disconnected(run: Run) -> None:
     """A request that is not whole in time gets 408; one that is idle for too long is closed; others
     on time are not touched.
     """
@@ -222,7 +222,7 @@ def test_slow_clients_are_cut(run: Run) -> None:
     run(scenario())
 
 
-def test_client_that_reads_no_answers_is_cut(run: Run) -> None:
+def test_a_client_that_reads_no_responses_is_disconnected(run: Run) -> None:
     """Requests without end from a client that takes no answer: the server stops to read, then
     breaks the connection; memory stays bounded.
     """
@@ -286,7 +286,7 @@ def test_a_new_connection_takes_the_place_of_the_longest_idle_one(run: Run) -> N
     run(scenario())
 
 
-def test_connections_that_are_all_in_use(run: Run) -> None:
+def test_a_new_connection_gets_503_if_all_others_are_busy(run: Run) -> None:
     """While all others wait for answers a new connection gets 503; when they end there is room
     again.
     """
@@ -363,7 +363,7 @@ def test_route_that_raises_is_an_internal_error(run: Run, caplog: pytest.LogCapt
 
 
 @pytest.mark.parametrize("body", [b'{"a":' * 100_000, b'{"a":"\xff"}'])
-def test_a_body_that_no_decoder_can_follow(
+def test_an_undecodable_body_gets_400(
     run: Run, caplog: pytest.LogCaptureFixture, body: bytes
 ) -> None:
     """A body that is nested too deeply, or is no text where text must be, is the client's mistake:
@@ -384,7 +384,7 @@ def test_a_body_that_no_decoder_can_follow(
     assert [line for line in caplog.messages if not line.startswith("Executing <")] == []
 
 
-def test_address_that_is_taken_is_named(run: Run) -> None:
+def test_a_second_server_on_the_same_port_fails(run: Run) -> None:
     """A second server on the same port fails with an OSError and leaves the first one alone."""
 
     async def scenario() -> None:
@@ -421,7 +421,7 @@ def test_dead_listener_is_noticed(run: Run) -> None:
     run(scenario())
 
 
-def test_stop_ends_routes_that_are_at_work(run: Run) -> None:
+def test_a_stop_cancels_running_handlers(run: Run) -> None:
     """Stopping does not wait for a route that never ends, and leaves no task."""
 
     async def scenario() -> None:

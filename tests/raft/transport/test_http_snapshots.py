@@ -20,7 +20,7 @@ from raft.transport.limits import HttpLimits
 OpenWorld = Callable[..., AbstractAsyncContextManager[Any]]
 
 
-def test_stop_breaks_off_what_is_under_way(raw_peer: Any, single: Any) -> None:
+def test_a_stop_aborts_snapshots_dials_and_pending_requests(raw_peer: Any, single: Any) -> None:
     """Stopping ends a snapshot, a dial and unanswered requests at once: the snapshot's caller gets
     an OSError, no task is left.
     """

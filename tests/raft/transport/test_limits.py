@@ -11,12 +11,12 @@ from raft.transport.limits import HttpLimits
 INDEX = 2**61
 
 
-def test_the_defaults_are_those_of_the_default_settings() -> None:
+def test_the_default_limits_match_the_default_raft_settings() -> None:
     """A transport without settings and one with the default settings behave alike."""
     assert HttpLimits.for_config(RaftConfig()) == HttpLimits()
 
 
-def test_times_follow_heartbeat_and_election_timeout() -> None:
+def test_transport_timeouts_scale_with_the_raft_timeouts() -> None:
     """Ten times slower settings make a peer silent after ten times as long, and dial it a tenth as
     often.
     """
@@ -32,7 +32,7 @@ def test_times_follow_heartbeat_and_election_timeout() -> None:
     assert slow.sweep_seconds == 10 * base.sweep_seconds
 
 
-def test_the_largest_messages_fit() -> None:
+def test_the_largest_allowed_messages_fit_into_a_body() -> None:
     """Whatever the settings let a leader append or a follower forward fits into a body, with as
     many entries as a log may hold.
     """

@@ -66,7 +66,9 @@ def open_mixed_world(open_http_world: OpenWorld) -> OpenWorld:
     return opened
 
 
-def test_old_node_gets_what_it_knows(open_mixed_world: OpenWorld) -> None:
+def test_an_old_node_gets_only_the_messages_and_fields_of_its_version(
+    open_mixed_world: OpenWorld,
+) -> None:
     """Each message that an old node knows arrives once, and replies come back.
 
     New fields are left out, and so are new messages. Nothing is refused, and so nothing is lost.
@@ -90,7 +92,7 @@ def test_old_node_gets_what_it_knows(open_mixed_world: OpenWorld) -> None:
     asyncio.run(scenario(), debug=True)
 
 
-def test_old_node_remembers_no_position(open_mixed_world: OpenWorld) -> None:
+def test_a_position_request_to_an_old_node_is_answered_locally(open_mixed_world: OpenWorld) -> None:
     """The transport answers a question for a position in the name of a peer that can't know it.
 
     The peer gets no body without messages either: it would refuse that.
@@ -172,7 +174,7 @@ def test_answers_have_the_version_of_the_request(open_http_world: OpenWorld, ver
     asyncio.run(scenario(), debug=True)
 
 
-def test_answer_without_known_messages_is_empty(open_http_world: OpenWorld) -> None:
+def test_a_reply_unknown_to_an_old_node_gives_an_empty_response(open_http_world: OpenWorld) -> None:
     """A reply that the version of the request does not know is dropped: its sender is answered."""
 
     async def scenario() -> None:
@@ -183,7 +185,9 @@ def test_answer_without_known_messages_is_empty(open_http_world: OpenWorld) -> N
     asyncio.run(scenario(), debug=True)
 
 
-def test_version_follows_an_upgrade_and_a_downgrade(open_http_world: OpenWorld) -> None:
+def test_the_protocol_version_follows_upgrades_and_downgrades_of_a_peer(
+    open_http_world: OpenWorld,
+) -> None:
     """A peer that comes back in another version gets messages in that one."""
 
     async def scenario() -> None:
@@ -220,7 +224,7 @@ def test_peer_without_a_common_version_is_unreachable(
     asyncio.run(scenario(), debug=True)
 
 
-def test_silent_peer_is_given_up(
+def test_messages_are_dropped_if_a_peer_never_states_its_version(
     open_http_world: OpenWorld, impatient: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
     """What waits for a node that takes connections and tells no version is dropped and reported."""

@@ -88,7 +88,7 @@ def _without_certificate(authority: Authority) -> Contexts:
 
 @pytest.mark.parametrize("path", ["/note", VERSIONS_PATH, MESSAGES_PATH, SNAPSHOT_PATH])
 @pytest.mark.parametrize("reason", ["another authority", "expired", "no certificate", "no TLS"])
-def test_strangers_are_refused(
+def test_clients_without_a_valid_certificate_are_refused(
     run: Run, authority: Authority, tmp_path: Path, reason: str, path: str
 ) -> None:
     """On every route, before a body is read."""
@@ -160,7 +160,7 @@ class Pair:
             await until(lambda found=recorder: found.messages, f"{to} has a message of {sender}")
 
 
-def test_a_message_of_another_sender_is_refused(run: Run, authority: Authority) -> None:
+def test_a_message_with_a_forged_sender_is_refused(run: Run, authority: Authority) -> None:
     """A node with a valid certificate can't send messages in the name of another node."""
 
     async def scenario() -> None:
@@ -219,7 +219,9 @@ def test_certificates_are_replaced_while_nodes_run(
 
 
 @pytest.mark.parametrize("old", [None, "optional"])
-def test_a_cluster_changes_to_tls(run: Run, authority: Authority, old: str | None) -> None:
+def test_a_node_in_transition_talks_to_peers_with_and_without_tls(
+    run: Run, authority: Authority, old: str | None
+) -> None:
     """A node that accepts both talks to a node without TLS, and to one that requires TLS."""
 
     async def scenario() -> None:
@@ -231,7 +233,7 @@ def test_a_cluster_changes_to_tls(run: Run, authority: Authority, old: str | Non
     run(scenario())
 
 
-def test_strangers_can_not_use_up_the_sockets(run: Run, authority: Authority) -> None:
+def test_unauthenticated_clients_cannot_use_up_the_sockets(run: Run, authority: Authority) -> None:
     """A client that sends nothing is disconnected when others come, and a node still gets in."""
 
     async def scenario() -> None:
@@ -253,7 +255,7 @@ def test_strangers_can_not_use_up_the_sockets(run: Run, authority: Authority) ->
     run(scenario())
 
 
-def test_no_connection_is_resumed(authority: Authority) -> None:
+def test_tls_sessions_are_never_resumed(authority: Authority) -> None:
     """A resumed connection would not check the certificate again, which may have expired."""
     server, client = own(authority, "a").listening, own(authority, "b").client
     session = None

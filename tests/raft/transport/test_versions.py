@@ -76,14 +76,14 @@ VERSION_ONE: tuple[tuple[Message, str], ...] = (
 @pytest.mark.parametrize(
     ("message", "written"), VERSION_ONE, ids=lambda value: type(value).__name__
 )
-def test_version_one_stays(message: Message, written: str) -> None:
+def test_the_message_format_of_version_1_never_changes(message: Message, written: str) -> None:
     """What the first nodes wrote is read, and what they read is written, byte by byte."""
     body = bytes.fromhex(f"9501a26331a26e31a26e3291{written}")
     assert encode_batch("c1", S, T, [in_version(1, encode_message(message))], 1) == body
     assert decode_batch(body, "c1", T, 1_000) == (1, (message,))
 
 
-def test_pieces_of_version_one_stay() -> None:
+def test_the_snapshot_format_of_version_1_never_changes() -> None:
     """The same for a piece of a snapshot."""
     piece, body = SnapshotPiece(SNAPSHOT, 10, "a" * 64, 2, b"data"), bytes.fromhex(PIECE_HEX)
     assert encode_piece("c1", piece, 1) == body
@@ -115,7 +115,7 @@ def test_new_fields_stand_last_and_have_a_default() -> None:
         (404, b"nothing is at /raft/versions", 1),
     ],
 )
-def test_the_highest_common_version_is_spoken(status: int, answer: bytes, version: int) -> None:
+def test_the_highest_common_version_is_chosen(status: int, answer: bytes, version: int) -> None:
     """Of what a peer knows the newest is used; one that does not know the question speaks 1."""
     assert common_version(status, answer) == version
 
@@ -129,7 +129,7 @@ def test_the_highest_common_version_is_spoken(status: int, answer: bytes, versio
         (503, b"too many connections", "status 503: too many connections"),
     ],
 )
-def test_nothing_is_spoken_without_a_common_version(status: int, answer: bytes, words: str) -> None:
+def test_negotiation_fails_without_a_common_version(status: int, answer: bytes, words: str) -> None:
     """With a peer that shares no version, or does not tell, there is no connection."""
     with pytest.raises(ConnectionError, match=words):
         common_version(status, answer)
