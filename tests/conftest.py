@@ -6,12 +6,10 @@ import sys
 from collections.abc import Iterator
 
 import pytest
-from hypothesis import Phase, settings
+from hypothesis import settings
 
 # On a busy machine, any example may be slow. In CI, Hypothesis has no deadline anyway.
 settings.register_profile("default", settings.get_profile("default"), deadline=None)
-# A mutant only needs one failing case. The search for the smallest one can take minutes.
-settings.register_profile("mutants", phases=(Phase.explicit, Phase.generate))
 
 
 def pytest_collection_finish() -> None:

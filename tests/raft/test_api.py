@@ -39,7 +39,9 @@ class Nobody:
         if name.split(".")[0] not in sys.stdlib_module_names and name.split(".")[0] != "raft":
             raise ImportError(f"{name} is out of reach")
 sys.meta_path.insert(0, Nobody())
-import raft, raft.storage.memory, raft.transport.memory, raft.testing.scripts.cluster
+import raft
+assert "raft.testing" not in sys.modules
+import raft.storage.memory, raft.transport.memory, raft.testing.scripts.cluster
 print(raft.RaftServer.__name__)
 """
     done = subprocess.run(

@@ -41,7 +41,7 @@ COMMANDS = {
         "three-machines": (".containers.three_machines", "the commands of the guide, as printed"),
     },
     "Generated files": {
-        "library-pages": (".pages.library", "the tables in the guides of raft/"),
+        "library-pages": (".pages.library", "raft/REFERENCE.md"),
         "compatibility-page": (".pages.compatibility", "docs/consul-compatibility.md"),
         "record-log": (".record_log", "the recorded log of a feature level, in tests/compat"),
         "ui-pictures": (".ui.pictures", "screenshots of every page of the web UI"),

@@ -116,14 +116,14 @@ def test_a_violation_before_the_search_begins_is_reported(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     """A rule that breaks before a search can begin is reported and replayed like any other."""
-    assert main(["--states", "100", "--variant", "plain", "--mutant", "M05 early replies"]) == 1
+    assert main(["--states", "100", "--variant", "plain", "--mutant", "early replies"]) == 1
     found = re.search(
         r"^(durability: .*)\nbefore the starts of plain were reached\nreplay: .*--replay (\S+)$",
         capsys.readouterr().out,
         re.MULTILINE,
     )
     assert found is not None
-    assert main(["--mutant", "M05 early replies", "--replay", found[2]]) == 1
+    assert main(["--mutant", "early replies", "--replay", found[2]]) == 1
     assert capsys.readouterr().out == found[1] + "\n"
 
 

@@ -40,9 +40,9 @@ def planted(name: str) -> Mutant:
 @pytest.mark.parametrize(
     ("name", "part", "bounds", "rule"),
     [
-        ("M02 follower commit", "plain", CALM | {"commands": 0}, "commit"),
-        ("M03 any log", "plain", CALM | {"heartbeats": 0}, "leader completeness"),
-        ("M06 vote unwritten", "plain", CALM | {"heartbeats": 0, "commands": 0}, "durability"),
+        ("follower commit", "plain", CALM | {"commands": 0}, "commit"),
+        ("any log", "plain", CALM | {"heartbeats": 0}, "leader completeness"),
+        ("vote unwritten", "plain", CALM | {"heartbeats": 0, "commands": 0}, "durability"),
         ("vote forgotten", "plain", CALM | {"crashes": 1}, "monotonic"),
         ("appends blindly", "plain", CALM | {"heartbeats": 0, "commands": 0}, "log matching"),
         ("applied on arrival", "snapshot", CALM | {"slow": 1, "commands": 0}, "apply"),
@@ -75,8 +75,8 @@ def test_breadth_first_search_finds_planted_bugs(
 @pytest.mark.parametrize(
     ("name", "bounds", "rules"),
     [
-        ("M01 figure 8", CALM | {"commands": 0}, {"commit rule", "leader completeness"}),
-        ("M13 own sync", CALM | {"slow": 1}, {"durable quorum"}),
+        ("figure 8", CALM | {"commands": 0}, {"commit rule", "leader completeness"}),
+        ("own sync", CALM | {"slow": 1}, {"durable quorum"}),
     ],
 )
 def test_random_walks_find_planted_bugs(name: str, bounds: dict[str, int], rules: set[str]) -> None:

@@ -9,20 +9,20 @@ from tests.tools.mutants.core import MUTANTS, Mutant, hunt
 pytestmark = pytest.mark.slow
 
 LIMIT = 60
-RARE = {"M04 longest log"}
+RARE = {"longest log"}
 """Found within the 10,000 schedules that the targets allow, but not within seconds: ``python -m
 tests.tools mutants-core`` hunts these too.
 """
 
 FIRST_SEEDS = {
-    "M06 vote unwritten": 3,
-    "M13 own sync": 10,
-    "M15 early reads": 3,
-    "M18 early change": 3,
-    "M19 change stays": 21,
-    "M20 union": 3,
-    "M21 learners count": 6,
-    "M24 install in two": 16,
+    "vote unwritten": 3,
+    "own sync": 10,
+    "early reads": 3,
+    "early change": 3,
+    "change stays": 21,
+    "union": 3,
+    "learners count": 6,
+    "install in two": 16,
     "appends blindly": 17,
     "applied on arrival": 45,
     "half a quorum": 3,
@@ -63,7 +63,7 @@ def test_a_failed_schedule_prints_its_replay_command() -> None:
     """What a failing schedule raises names the rule, shows the last steps and gives the command
     that replays it.
     """
-    mutant = next(mutant for mutant in MUTANTS if mutant.name == "M05 early replies")
+    mutant = next(mutant for mutant in MUTANTS if mutant.name == "early replies")
     with mutant.planted(), pytest.raises(ScheduleFailed) as caught:
         World(1).run()
     assert caught.value.rule == "durability"
@@ -73,7 +73,7 @@ def test_a_failed_schedule_prints_its_replay_command() -> None:
 
 def test_the_command_fails_with_a_violation(capsys: pytest.CaptureFixture[str]) -> None:
     """The exit status is 1 when a schedule failed, and the seeds are listed."""
-    mutant = next(mutant for mutant in MUTANTS if mutant.name == "M05 early replies")
+    mutant = next(mutant for mutant in MUTANTS if mutant.name == "early replies")
     with mutant.planted():
         assert main(["--start", "1", "--count", "2"]) == 1
     assert "failed: python -m raft.testing.sim --seed 1" in capsys.readouterr().out

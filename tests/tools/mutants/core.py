@@ -1,8 +1,7 @@
 """Plants bugs (mutants) in the core, in disks and in leases. The simulator must find each of them.
 
 For each mutant, the program runs schedules until one fails, and prints the violated rule and the
-number of runs. The bugs are patched in at run time, so the core has no switches for them. Numbers
-such as M01 refer to the catalogue of scenarios.
+number of runs. The bugs are patched in at run time, so the core has no switches for them.
 """
 
 import argparse
@@ -88,12 +87,12 @@ def hunt_by_name(name: str, limit: int, start: int) -> Verdict:
 
 MUTANTS: tuple[Mutant, ...] = (
     Mutant(
-        "M01 figure 8",
+        "figure 8",
         "counts entries of earlier terms toward commitment",
         ((replication, "maybe_commit", core_faults.commit_earlier_terms),),
     ),
     Mutant(
-        "M02 follower commit",
+        "follower commit",
         "heartbeats announce the whole commit index, and followers take it up to their last index,"
         " unverified",
         (
@@ -102,52 +101,52 @@ MUTANTS: tuple[Mutant, ...] = (
         ),
     ),
     Mutant(
-        "M03 any log",
+        "any log",
         "grants votes without comparing logs",
         ((RaftLog, "is_up_to_date", core_faults.any_log_will_do),),
     ),
     Mutant(
-        "M04 longest log",
+        "longest log",
         "compares the length of logs before the term",
         ((RaftLog, "is_up_to_date", core_faults.longest_log_wins),),
     ),
     Mutant(
-        "M05 early replies",
+        "early replies",
         "answers before its disk has",
         ((State, "send_after_persist", core_faults.send_at_once),),
     ),
     Mutant(
-        "M06 vote unwritten",
+        "vote unwritten",
         "writes the term, and the vote only along with something else",
         ((State, "must_save", property(core_faults.write_the_term_only)),),
     ),
     Mutant(
-        "M13 own sync",
+        "own sync",
         "the leader counts itself before its own disk has answered",
         ((replication, "maybe_commit", core_faults.commit_before_own_sync),),
     ),
     Mutant(
-        "M14 no round",
+        "no round",
         "serves reads without asking a quorum",
         ((ReadQueue, "confirm", core_faults.confirm_at_once),),
     ),
     Mutant(
-        "M15 early reads",
+        "early reads",
         "serves reads before the first commit of the term",
         ((State, "has_committed_in_term", property(core_faults.leads)),),
     ),
     Mutant(
-        "M18 early change",
+        "early change",
         "changes the membership before a commit of its term",
         ((leader, "change", core_faults.change_before_a_commit),),
     ),
     Mutant(
-        "M19 change stays",
+        "change stays",
         "keeps a configuration whose entry was truncated",
         ((ConfigurationTrail, "undo_from", core_faults.keep_what_is_undone),),
     ),
     Mutant(
-        "M20 union",
+        "union",
         "takes a majority of all who vote in a joint change for one of each half",
         (
             (state, "jointly_agreed", core_faults.union_agreed),
@@ -156,17 +155,17 @@ MUTANTS: tuple[Mutant, ...] = (
         ),
     ),
     Mutant(
-        "M21 learners count",
+        "learners count",
         "counts learners in every quorum",
         ((Configuration, "voter_ids", property(core_faults.voters_and_learners)),),
     ),
     Mutant(
-        "M37 pre-vote's term",
+        "pre-vote's term",
         "enters a new term to ask around",
         ((elections, "_ask_around", core_faults.ask_in_a_new_term),),
     ),
     Mutant(
-        "M38 no check-quorum",
+        "no check-quorum",
         "leads on without a quorum",
         ((leader, "_has_quorum", lambda _state: True),),
     ),
@@ -186,7 +185,7 @@ MUTANTS: tuple[Mutant, ...] = (
         ((RaftNode, "boundary_at", core_faults.label_with_what_is_in_force),),
     ),
     Mutant(
-        "M24 install in two",
+        "install in two",
         "puts a snapshot in place by two transactions",
         ((Disk, "crash", disk_faults.install_in_two),),
     ),
@@ -216,17 +215,17 @@ MUTANTS: tuple[Mutant, ...] = (
         ((stall, "tick", lambda _state: None),),
     ),
     Mutant(
-        "M25 apply in two",
+        "apply in two",
         "moves effects and the applied index by two transactions",
         ((SimulatedNode, "crash", disk_faults.apply_in_two),),
     ),
     Mutant(
-        "M26 lost sync",
+        "lost sync",
         "a disk that says it has synced and has not",
         prepare=disk_faults.lie_about_syncs,
     ),
     Mutant(
-        "M27 sync tried again",
+        "sync tried again",
         "takes a sync that failed once for done",
         ((Disk, "_end", disk_faults.forget_failed_syncs),),
     ),
