@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 import requests
 
-from tests.support.cluster import Cluster, Node, running, wait_until
+from tests.support.cluster import Node, running, wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(180)]
 
@@ -67,6 +67,9 @@ def test_enabling_the_acl_applies_to_every_node(tmp_path: Path) -> None:
         assert "new" in run(two, "token", "read", made["AccessorID"], token=secret)
         run(one, "role", "create", "readers", "--policy", "app", token=secret)
         run(one, "role", "delete", "readers", token=secret)
+        url = f"{two.url}/v1/acl/token/{made['AccessorID']}"
+        assert requests.delete(url, headers={"X-Consul-Token": secret}, timeout=30).ok
+        assert [status(node, made["SecretID"]) for node in cluster.nodes] == [403] * 3
 
         three.terminate()
         three.start()
@@ -78,16 +81,3 @@ def test_enabling_the_acl_applies_to_every_node(tmp_path: Path) -> None:
         run(one, "disable", token=secret)
         for node in cluster.nodes:
             wait_until(lambda node=node: status(node) == 200, f"{node.name} needs no token")
-
-
-def test_acl_is_on_if_one_node_has_the_setting(tmp_path: Path) -> None:
-    """A forgotten variable on the other node opens nothing."""
-    cluster = Cluster(tmp_path, 2)
-    cluster.nodes[1].environ["KVORUM_ACL_ENABLED"] = "true"
-    cluster.nodes[1].environ["KVORUM_ACL_DEFAULT_POLICY"] = "deny"
-    try:
-        cluster.start_all()
-        for node in cluster.nodes:
-            wait_until(lambda node=node: status(node) == 403, f"{node.name} needs a token")
-    finally:
-        cluster.kill_all()

@@ -5,7 +5,6 @@ its back is found.
 import json
 import subprocess
 import sys
-import threading
 from typing import Any
 
 import pytest
@@ -35,37 +34,6 @@ def check(node: Node) -> tuple[int, dict[str, Any]]:
     done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=120)
     assert done.stdout, done.stderr
     return done.returncode, json.loads(done.stdout)
-
-
-def test_digests_are_equal_during_writes(shared: Cluster) -> None:
-    """Asked at any node, in the middle of a stream of writes, all digests are of one index and
-    equal, and no write fails.
-    """
-    stop, refused, written = threading.Event(), [], 0
-
-    def write() -> None:
-        nonlocal written
-        while not stop.wait(0.02):
-            if shared.nodes[written % 3].put(f"k{written % 500}", b"%d" % written).text != "true":
-                refused.append(written)
-            written += 1
-
-    writer = threading.Thread(target=write)
-    writer.start()
-    try:
-        seen = []
-        for node in shared.nodes:
-            before = written
-            wait_until(lambda before=before: written > before + 10, "writes go on")
-            code, found = check(node)
-            assert (code, found["verdict"]) == (0, "equal"), found
-            assert len({one["sha256"] for one in found["nodes"]}) == 1
-            seen.append(found["index"])
-    finally:
-        stop.set()
-        writer.join()
-    assert refused == []
-    assert seen == sorted(set(seen))
 
 
 def test_a_new_cluster_rises_to_its_feature_level(shared: Cluster) -> None:

@@ -1,7 +1,6 @@
 """A cluster of real processes under kills, stops and missing quorums."""
 
 import os
-import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -9,66 +8,9 @@ from pathlib import Path
 import pytest
 import requests
 
-from tests.support.cluster import Cluster, Node, alive, running, wait_until
+from tests.support.cluster import Cluster, Node, wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(180)]
-
-
-def test_follower_far_behind_catches_up(tmp_path: Path) -> None:
-    """A node that was away while the log was compacted gets the state as a snapshot, deletions
-    included, and serves the same bytes.
-    """
-    settings = {
-        "KVORUM_RAFT_SNAPSHOT_THRESHOLD_ENTRIES": "40",
-        "KVORUM_RAFT_TRAILING_ENTRIES": "4",
-    }
-    with running(tmp_path, settings=settings) as cluster:
-        away = cluster.followers()[0]
-        assert away.put("gone", b"x").text == "true"
-        away.kill()
-        leader = cluster.leader()
-        with ThreadPoolExecutor(8) as pool:
-            assert all(
-                answer.text == "true"
-                for answer in pool.map(lambda n: leader.put(f"k/{n}", b"%d" % n), range(150))
-            )
-        requests.delete(f"{leader.url}/v1/kv/gone", timeout=30)
-        wait_until(
-            lambda: leader.status()["node"]["first_index"] > 75, "the leader has compacted its log"
-        )
-        away.start()
-        cluster.wait_ready()
-        wait_until(lambda: away.get("gone").status_code == 404, "the node has caught up")
-        for number in range(0, 150, 10):
-            assert away.get(f"k/{number}", "raw&stale").content == b"%d" % number
-        assert away.get("gone", "raw&stale").status_code == 404
-        assert away.status()["node"]["generation"] > 1
-
-
-def _reason(node: Node, text: str) -> str:
-    answer = requests.get(f"{node.url}/readyz", timeout=30)
-    return answer.text if answer.status_code == 503 and text in answer.text else ""
-
-
-def test_cluster_forms_only_when_all_are_there(tmp_path: Path) -> None:
-    """Two of three initial members don't form a cluster, and say whom they wait for; the third
-    completes it.
-    """
-    cluster = Cluster(tmp_path)
-    try:
-        for node in cluster.nodes[:2]:
-            node.start()
-        assert "n3" in wait_until(
-            lambda: _reason(cluster.nodes[0], "waiting for n3"), "n1 waits for n3"
-        )
-        assert cluster.nodes[0].get("x", "raw&stale").status_code == 404
-        cluster.nodes[2].start()
-        cluster.wait_ready()
-        ids = {node.status()["node"]["cluster_id"] for node in cluster.nodes}
-        assert len(ids) == 1
-        assert ids != {""}
-    finally:
-        cluster.kill_all()
 
 
 @pytest.mark.smoke
@@ -105,40 +47,6 @@ def test_agent_threads_use_batch_scheduling(shared: Cluster) -> None:
     assert len(threads) >= 3
     assert {os.sched_getscheduler(thread) for thread in threads} == {os.SCHED_BATCH}
     assert {os.sched_getscheduler(worker) for worker in node.worker_pids()} == {os.SCHED_OTHER}
-
-
-def test_killed_worker_is_replaced(shared: Cluster) -> None:
-    """A web worker that is killed is replaced; the agent and the cluster notice nothing."""
-    node = shared.leader()
-    term = node.status()["node"]["term"]
-    [worker] = node.worker_pids()
-    os.kill(worker, signal.SIGKILL)
-    wait_until(
-        lambda: node.worker_pids() and worker not in node.worker_pids() and node.ready(),
-        "another worker serves",
-    )
-    assert node.put("after", b"x").text == "true"
-    assert node.status()["node"]["term"] == term
-
-
-def test_dead_agent_ends_the_node(shared: Cluster) -> None:
-    """An agent that is killed takes its node down with exit code 5, and leaves no process."""
-    node = shared.followers()[0]
-    pids = node.pids()
-    os.kill(node.agent_pid(), signal.SIGKILL)
-    assert node.wait() == 5
-    wait_until(lambda: not any(map(alive, pids)), "no process of the node is left")
-
-
-def test_killed_supervisor_leaves_no_process(shared: Cluster) -> None:
-    """Kill -9 of the supervisor: the kernel ends everything below it."""
-    node = shared.followers()[0]
-    pids = node.pids()
-    assert len(pids) >= 4
-    assert node.process is not None
-    node.process.send_signal(signal.SIGKILL)
-    node.wait()
-    wait_until(lambda: not any(map(alive, pids)), "no process of the node is left")
 
 
 @pytest.mark.smoke

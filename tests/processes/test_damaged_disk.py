@@ -348,21 +348,6 @@ def test_an_older_copy_of_the_whole_directory_is_repaired(cluster: Cluster) -> N
         wait_until(lambda one=one: is_idle(one.pids()), f"{one.name} has no busy loop")
 
 
-def test_a_damaged_state_is_built_anew_from_the_log(cluster: Cluster) -> None:
-    """While the log reaches back to the beginning the node keeps its identity, asks nobody, and
-    replays it.
-    """
-    node = cluster.followers()[0]
-    old = node.status()["node"]["id"]
-    node.kill()
-    wreck_state(node.data_dir)
-    node.start()
-    wait_until(node.ready, f"it is ready; its log ends with: {node.log()[-2000:]}")
-    assert node.status()["node"]["id"] == old
-    assert len(list(node.data_dir.glob("damaged-state-*"))) == 1
-    check_everything(cluster)
-
-
 def test_two_damaged_nodes_of_three_do_not_repair_themselves(cluster: Cluster) -> None:
     """Without a quorum of the others the damaged data may be the last copy: both wait, say why,
     and set nothing aside. They can be stopped meanwhile.

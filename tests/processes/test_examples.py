@@ -182,17 +182,11 @@ def shop(shop_of_the_file: Shop) -> Shop:
     return shop_of_the_file
 
 
-def test_examples_reload_changed_settings(shop: Shop) -> None:
-    """A change reaches each program, and each worker that gunicorn has forked."""
-    shop.write(banner="Sale", discount_percent=25, pool_size=12)
-    shop.await_offer("Sale", 25)
-    shop.await_state("current")
-
-
-def test_examples_reject_an_invalid_value(shop: Shop) -> None:
+def test_examples_apply_valid_and_reject_invalid_changes(shop: Shop) -> None:
     """The valid half of the change does not appear either, and the cluster knows the reasons."""
     shop.write(banner="Before", discount_percent=10)
     shop.await_offer("Before", 10)
+    shop.await_state("current")
     shop.write(banner="After", pool_size=500)
     shop.await_state("rejected")
     wait_until(lambda: shop.log("flask").count("was rejected") > WORKERS, "each worker rejects it")

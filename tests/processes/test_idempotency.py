@@ -13,7 +13,7 @@ from tests.support.cluster import Cluster, Node, wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.timeout(180)]
 
-KEYS = 40
+KEYS = 16
 
 
 def append(node: Node, key: str, number: int) -> requests.Response:

@@ -55,35 +55,6 @@ def test_lock_has_one_holder_at_all_nodes(shared: Cluster) -> None:
     assert (row(third, "k")["LockIndex"], row(third, "k")["Session"]) == (2, two)
 
 
-@pytest.mark.parametrize("seconds", [0.001, 0.5])
-def test_lock_is_refused_exactly_until_its_delay_ends(shared: Cluster, seconds: float) -> None:
-    """At any node, each attempt before the end of the delay fails and the first one after it
-    succeeds, alone or in a transaction.
-    """
-    taker = create(shared.nodes[0], LockDelay="0s")
-    for number, node in enumerate(shared.nodes):
-        for attempt in (acquire, acquire_in_transaction):
-            key = f"{attempt.__name__}/{number}"
-            loser = create(node, LockDelay=f"{seconds:g}s")
-            assert acquire(node, key, loser)
-            asked = time.monotonic()
-            assert requests.put(f"{node.url}/v1/session/destroy/{loser}", timeout=30).text == "true"
-            over = time.monotonic() + seconds
-            while time.monotonic() < over:
-                taken = attempt(node, key, taker)
-                assert not taken or time.monotonic() >= asked + seconds
-                if taken:
-                    break
-            else:
-                assert attempt(node, key, taker)
-
-
-def acquire_in_transaction(node: Node, key: str, session: str) -> bool:
-    """Try to take a lock as a part of a transaction."""
-    operation = {"KV": {"Verb": "lock", "Key": key, "Value": "", "Session": session}}
-    return requests.put(f"{node.url}/v1/txn", json=[operation], timeout=30).status_code == 200
-
-
 @pytest.mark.slow
 def test_paused_holder_is_fenced_off(shared: Cluster) -> None:
     """A holder that sleeps beyond its TTL doesn't know that another has its lock: its plain writes

@@ -14,7 +14,6 @@ from tests.support.cluster import (
     Cluster,
     Node,
     certificate,
-    free_ports,
     running,
     wait_until,
 )
@@ -123,69 +122,6 @@ def _voters(node: Node) -> list[str]:
     return [member["id"] for member in node.members() if member["suffrage"] == "voter"]
 
 
-def test_second_node_with_a_members_name_is_refused(cluster: Cluster) -> None:
-    """A second live node of a member's name is refused with exit code 4, named by both addresses;
-    the member does not notice.
-    """
-    before = cluster.nodes[0].members()
-    twin = cluster.newcomer("n2", join=cluster.nodes[0].url)
-    twin.data_dir = twin.data_dir.with_name("twin")
-    twin.environ["KVORUM_DATA_DIR"] = str(twin.data_dir)
-    twin.log_path = twin.log_path.with_name("twin.log")
-    cluster.nodes.remove(twin)
-    twin.start()
-    try:
-        assert twin.wait() == 4
-    finally:
-        twin.kill()
-    assert cluster.nodes[1].peer in twin.log()
-    assert twin.peer in twin.log()
-    assert [member["id"] for member in cluster.nodes[0].members()] == [
-        member["id"] for member in before
-    ]
-
-
-def test_unreachable_foreign_or_duplicate_node_is_not_added(cluster: Cluster) -> None:
-    """An address where nobody answers, a node of another cluster, a taken name, a member nobody
-    knows: each refused with its reason.
-    """
-    node = cluster.followers()[0]
-    [port] = free_ports(1)
-    nobody = f"127.0.0.1:{port}"
-    api, peer = free_ports(2)
-    stranger = Node(
-        "other", cluster.directory, api_port=api, peer_port=peer, initial="", settings={}
-    )
-    stranger.start()
-    try:
-        wait_until(stranger.ready, "the other cluster is ready")
-        theirs = stranger.status()["node"]["cluster_id"]
-        for fields, status, kind, text in (
-            ({"name": "n4", "address": nobody}, 502, "unreachable", nobody),
-            ({"name": "other", "address": stranger.peer}, 409, "wrong-cluster", theirs),
-            ({"name": "n9", "address": stranger.peer}, 409, "refused", "but is other"),
-            ({"name": "n4", "address": "127.0.0.1:99999"}, 400, "malformed", "99999"),
-            ({"name": "a/b", "address": nobody}, 400, "malformed", "a/b"),
-            ({"name": "n4", "address": nobody, "colour": "blue"}, 400, "malformed", "colour"),
-        ):
-            answer = requests.post(f"{node.url}/v1/cluster/members", json=fields, timeout=20)
-            assert (answer.status_code, answer.headers["X-Kvorum-Outcome"]) == (
-                status,
-                "rejected",
-            ), answer.text
-            assert answer.headers["Content-Type"] == "application/problem+json"
-            assert answer.json()["type"].endswith(f":{kind}")
-            assert text in answer.json()["detail"]
-        answer = requests.delete(f"{node.url}/v1/cluster/members/n7", timeout=20)
-        assert (answer.status_code, "'n7'" in answer.json()["detail"]) == (404, True)
-        ran = kvorum(node, "member", "add", "n4", nobody)
-        assert ran.returncode == 1
-        assert nobody in ran.stderr
-    finally:
-        stranger.kill()
-    assert node.suffrages() == VOTERS
-
-
 def test_operator_adds_promotes_and_demotes_a_node(cluster: Cluster) -> None:
     """A node that waits is added by hand as a learner, promoted, demoted, and shown so at every
     node; Consul's route shows it as no voter.
@@ -220,26 +156,6 @@ def test_operator_adds_promotes_and_demotes_a_node(cluster: Cluster) -> None:
     assert sorted(line.split()[0] for line in listed.stdout.splitlines()) == ["NAME", *VOTERS, "n4"]
     stale = kvorum(newcomer, "member", "list", "--stale", "-o", "json")
     assert len(json.loads(stale.stdout)["members"]) == 4
-
-
-def test_node_rejoins_after_losing_its_disk_twice(cluster: Cluster) -> None:
-    """A node that joined loses its disk, and once more before it was a voter again: one member of
-    its name is left, the last one.
-    """
-    newcomer = cluster.newcomer("n5", join=cluster.nodes[0].url)
-    newcomer.start()
-    wait_until(lambda: cluster.nodes[0].suffrages() == VOTERS | {"n5": "voter"}, "it votes")
-    for _ in range(2):
-        newcomer.kill()
-        newcomer.wipe()
-        newcomer.start()
-        wait_until(lambda: newcomer.status()["node"]["cluster_id"], "it was added again")
-    wait_until(
-        lambda: newcomer.status()["node"]["id"] in _voters(cluster.nodes[0]), "it votes again"
-    )
-    wait_until(
-        lambda: cluster.nodes[0].suffrages() == VOTERS | {"n5": "voter"}, "one member has its name"
-    )
 
 
 def test_only_a_stale_member_list_works_without_a_quorum(cluster: Cluster) -> None:

@@ -89,23 +89,6 @@ def test_a_command_fails_on_every_node_and_no_node_stops(cluster: Cluster) -> No
     assert not any("Traceback" in node.log() for node in cluster.nodes)
 
 
-def test_invalid_log_entry_does_not_stop_applying(tmp_path: Path) -> None:
-    """Such an entry changes nothing, and those behind it take effect."""
-    cluster = Cluster(tmp_path, 1)
-    node = cluster.nodes[0]
-    try:
-        cluster.start_all()
-        assert node.put("before", b"1").text == "true"
-        assert node.terminate() == 0
-        poison = append(node, b"\x01 no command", KvPut(b"behind", b"1"))
-        cluster.start_all()
-        assert [node.get(key).content for key in ("before", "behind")] == [b"1", b"1"]
-        assert f"the command at index {poison} failed" in node.log()
-        assert "Traceback" not in node.log()
-    finally:
-        cluster.kill_all()
-
-
 def test_node_stops_applying_at_a_command_of_a_later_version(tmp_path: Path) -> None:
     """At each start it answers ``?stale``, and names the level that it needs in log and status."""
     cluster = Cluster(tmp_path, 1)

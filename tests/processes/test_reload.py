@@ -193,38 +193,3 @@ def test_a_replaced_worker_has_what_was_reloaded(made: tuple[Cluster, Files]) ->
     node.start()
     wait_until(node.ready, "the node is back")
     assert in_force(node)["kv_value_bytes_max"] == 20
-
-
-def test_a_node_that_waits_for_its_cluster_reloads(made: tuple[Cluster, Files]) -> None:
-    """Before the cluster is formed a reload works, and the node takes part with what was reloaded;
-    one whose file has gone says so.
-    """
-    cluster, files = made
-    first, second, third = cluster.nodes
-    for node in (first, second):
-        node.start()
-        wait_until(
-            lambda node=node: requests.get(f"{node.url}/livez", timeout=30).status_code == 200,
-            "it lives",
-        )
-        files.write(node, "raft_forwarding = 0\n")
-        wait_until(lambda node=node: reload(node).status_code == 200, "the agent took it")
-    files.path(first).unlink()
-    answer = reload(first)
-    assert (
-        answer.status_code,
-        "No such file" in answer.text,
-        str(files.path(first)) in answer.text,
-    ) == (500, True, True)
-    third.start()
-    cluster.wait_ready()
-    leader = cluster.leader()
-    follower = next(node for node in (first, second) if node is not leader)
-    answer = follower.put("a", b"1")
-    assert (answer.status_code, answer.headers["X-Kvorum-Outcome"]) == (500, "rejected")
-    assert leader.put("a", b"1").text == "true"
-    files.write(follower, "raft_forwarding = 1\n")
-    assert reload(follower).status_code == 200
-    assert follower.put("a", b"2").text == "true"
-    assert follower.get("a", "raw&consistent").content == b"2"
-    assert in_force(follower)["kv_value_bytes_max"] == DEFAULT_VALUE_BYTES

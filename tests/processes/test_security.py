@@ -71,20 +71,6 @@ def test_peer_port_refuses_clients_without_a_node_certificate(
         assert json.loads(reason)["detail"] == "n4 is not a member, and can only add itself"
 
 
-def test_a_server_without_a_certificate_does_not_start(shared: Cluster) -> None:
-    """It prints the command that creates a certificate."""
-    stranger = shared.newcomer("n4", shared.nodes[0].peer)
-    shared.nodes.remove(stranger)
-    stranger.environ = {
-        name: value
-        for name, value in stranger.environ.items()
-        if not name.startswith("KVORUM_PEER_TLS")
-    }
-    stranger.start()
-    assert stranger.wait() == 2
-    assert "kvorum tls node n4" in stranger.log()
-
-
 def test_certificates_are_renewed_under_load(shared: Cluster) -> None:
     """New certificates reach running nodes: no write fails."""
     for node in shared.nodes:

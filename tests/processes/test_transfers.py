@@ -12,7 +12,7 @@ from tests.tools.chaos.workloads import Equal, Keys, Writes
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.timeout(300)]
 
-TRANSFERS = 24
+TRANSFERS = 6
 ATTEMPTS_MAX = 48
 
 

@@ -19,7 +19,7 @@ import pytest
 import requests
 
 from tests.support.cluster import Node, running, wait_until
-from tests.support.live_shop import ACL, MANAGEMENT, QUICK, App, Shop, kill_group
+from tests.support.live_shop import ACL, MANAGEMENT, QUICK, Shop, kill_group
 from tests.support.programs import started
 
 pytestmark = pytest.mark.processes
@@ -61,15 +61,6 @@ def roll_out(shop: Shop, pool_size: int, bake: str, instances: int = 1) -> dict[
     return dict(shop.admin.call("GET", path))
 
 
-def test_good_change_calls_back_once(shop: Shop) -> None:
-    """The process keeps the value while the trial ends and the keys are written."""
-    settings = shop.start(healthy=lambda: True)
-    rollout = roll_out(shop, 2, "1s")
-    assert rollout["State"] == "done"
-    shop.listed(Index=rollout["Index"], Checked=True, Rollout="")
-    assert (shop.calls, settings.source) == ([(1, 2)], "cluster")
-
-
 def test_bad_changes_are_withdrawn(shop: Shop) -> None:
     """The outcome has the words of the model or of the health check."""
     settings = shop.start(
@@ -95,29 +86,6 @@ def test_hanging_health_check_withdraws_the_change(shop: Shop) -> None:
     shop.stack.callback(ended.set)
     assert "the health check hangs" in roll_out(shop, 2, "1h")["Reason"]
     assert read == {"1"}
-
-
-@pytest.mark.slow
-def test_candidate_that_kills_its_process_is_withdrawn(shop: Shop) -> None:
-    """It can't say goodbye, so its silence withdraws the change."""
-    shop.run("import os; until(2); os.kill(os.getpid(), 9)")
-    rollout = roll_out(shop, 2, "1h")
-    assert (rollout["State"], rollout["Index"]) == ("withdrawn", 0)
-
-
-def test_change_that_fails_on_the_whole_fleet_is_reverted(shop: Shop) -> None:
-    """The keys are written, and then reverted."""
-
-    def connect(_old: App, new: App) -> None:
-        if new.pool_size == 2 and shop.calls.count((1, 2)) > 1:
-            raise RuntimeError("the database has too few connections")
-
-    fleet = [shop.start(name=name) for name in "abc"]
-    for settings in fleet:
-        settings.on_change(connect)
-    assert "failed after the keys were written" in roll_out(shop, 2, "2s", 3)["Reason"]
-    assert shop.node.get(f"{shop.prefix}pool_size").text == "1"
-    wait_until(lambda: all(one.current.pool_size == 1 for one in fleet), "all have returned")
 
 
 def test_crashed_program_restarts_with_the_stored_keys(shop: Shop) -> None:

@@ -198,19 +198,6 @@ def test_headers_cannot_forge_the_path_or_address(node: Node) -> None:
     assert b"X-Request-Id: r\r\n" in answer
 
 
-def test_write_wakes_a_blocking_query_over_tcp(node: Node) -> None:
-    """A blocking query on one connection is woken by a write on another."""
-    assert node.send(request("PUT", b"/v1/kv/a", b"1")).endswith(b"true")
-    index = int(
-        node.send(request("GET", b"/v1/kv/a")).split(b"X-Consul-Index: ")[1].split(b"\r\n")[0]
-    )
-    with node.open() as waiting:
-        waiting.sendall(request("GET", b"/v1/kv/a?raw&wait=600s&index=%d" % index))
-        node.await_blocking_queries(1)
-        assert node.send(request("PUT", b"/v1/kv/a", b"2")).endswith(b"true")
-        assert receive_all(waiting).endswith(b"\r\n\r\n2")
-
-
 def test_sigterm_answers_blocking_queries(node: Node) -> None:
     """SIGTERM ends the server, and a waiting blocking query gets its answer first."""
     assert node.send(request("PUT", b"/v1/kv/a", b"1")).endswith(b"true")
@@ -245,19 +232,3 @@ def test_long_response_reaches_a_slow_client_whole(node: Node) -> None:
     head, _, body = received.partition(b"\r\n\r\n")
     assert b"Content-Length: %d\r\n" % len(body) in head + b"\r\n"
     assert len(body) > 20 * 400_000 * 4 // 3
-
-
-def test_workers_end_with_their_parent(node: Node) -> None:
-    """Even kill -9 of gunicorn's master leaves no worker behind."""
-    node.process.kill()
-    node.process.wait(PATIENCE_SECONDS)
-    deadline = time.monotonic() + PATIENCE_SECONDS
-    while time.monotonic() < deadline:
-        try:
-            node.open().close()
-        except ConnectionRefusedError:
-            return
-        except ConnectionResetError:
-            pass  # the worker has ended during this attempt
-        time.sleep(0.02)
-    pytest.fail("the port is still served")

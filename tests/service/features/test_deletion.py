@@ -4,14 +4,15 @@ import os
 import re
 import shutil
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import consul
 import pytest
 
+from service.domain.levels import FEATURE_LEVEL
 from tests.processes import test_check, test_cluster, test_idempotency, test_python_clients
-from tests.support.cluster import Cluster, running
+from tests.support.cluster import Cluster, Node, running, wait_until
 
 SERVICE = Path(__file__).parents[3] / "service"
 FEATURES = sorted(path.parent.name for path in SERVICE.glob("features/*/__init__.py"))
@@ -50,43 +51,50 @@ def copy_without(features: set[str], directory: Path) -> Path:
     return copy
 
 
-@pytest.fixture
-def cluster(feature: str, tmp_path: Path) -> Iterator[Cluster]:
-    """Three nodes that run a copy of the code without the feature."""
-    copy = copy_without(with_dependents(feature), tmp_path / "code")
+@contextmanager
+def running_without(features: set[str], tmp_path: Path, count: int) -> Iterator[Cluster]:
+    """Run nodes from a copy of the code that lacks the features. No task of theirs may fail."""
+    copy = copy_without(features, tmp_path / "code")
     paths = filter(None, (str(copy.parent), os.environ.get("PYTHONPATH")))
-    with running(tmp_path, settings={"PYTHONPATH": os.pathsep.join(paths)}) as made:
+    with running(tmp_path, count, {"PYTHONPATH": os.pathsep.join(paths)}) as made:
         importers = set(map(int, (copy / "importers").read_text().split()))
         for node in made.nodes:
             # A web worker is a fork of gunicorn's main process, and inherits its imports.
             assert set(node.pids()) - set(node.worker_pids()) <= importers
         yield made
-
-
-def test_the_features_are_found() -> None:
-    """Otherwise the next test would pass without a case."""
-    assert "events" in FEATURES
+        assert not any("Traceback" in node.log() for node in made.nodes)
 
 
 @pytest.mark.processes
 @pytest.mark.slow
 @pytest.mark.parametrize("feature", FEATURES)
-def test_core_works_with_any_feature_deleted(cluster: Cluster) -> None:
-    """Keys, sessions, locks, transactions, blocking queries, repeated writes, the comparison of
-    states and a change of the leader work, and no task fails.
-    """
-    test_check.test_a_new_cluster_rises_to_its_feature_level(cluster)
-    test_cluster.test_any_node_takes_any_request(cluster)
+def test_node_works_with_any_one_feature_deleted(feature: str, tmp_path: Path) -> None:
+    """The remaining features start, and keys, sessions, locks and transactions work."""
+    with running_without(with_dependents(feature), tmp_path, 1) as cluster:
+        use_the_core(cluster.nodes * 3)
+
+
+@pytest.mark.processes
+@pytest.mark.slow
+def test_cluster_works_with_all_features_deleted(tmp_path: Path) -> None:
+    """Replication, repeated writes, the comparison of states and a change of the leader work."""
+    assert "events" in FEATURES
+    with running_without(set(FEATURES), tmp_path, 3) as cluster:
+        test_check.test_a_new_cluster_rises_to_its_feature_level(cluster)
+        use_the_core([cluster.leader(), *cluster.followers()])
+        test_idempotency.test_concurrent_duplicates_apply_once(cluster)
+        test_cluster.test_stop_answers_waiting_queries_and_hands_over(cluster)
+
+
+def use_the_core(nodes: list[Node]) -> None:
+    """Run the tests of py-consul, with one client for each of three nodes."""
+    wait_until(lambda: nodes[0].status()["node"]["feature_level"] == FEATURE_LEVEL, "the level")
     with ExitStack() as stack:
         clients = []
-        for node in (cluster.leader(), *cluster.followers()):
+        for node in nodes:
             clients.append(consul.Consul("127.0.0.1", int(node.url.rpartition(":")[2])))
             stack.callback(clients[-1].http.close)
         test_python_clients.test_py_consul_reads_and_writes_keys(clients)
         test_python_clients.test_py_consul_uses_sessions_and_locks(clients)
         test_python_clients.test_py_consul_runs_atomic_transactions(clients)
         test_python_clients.test_py_consul_blocking_query_wakes_on_a_write(clients)
-    test_idempotency.test_concurrent_duplicates_apply_once(cluster)
-    test_cluster.test_stop_answers_waiting_queries_and_hands_over(cluster)
-    for node in cluster.nodes:
-        assert "Traceback" not in node.log()

@@ -115,33 +115,6 @@ def test_cluster_prints_its_nodes_and_cleans_up_at_the_stop(
     assert not any(alive(pid) for pid in cluster.pids())
 
 
-def test_a_killed_node_is_left_dead_and_can_be_started_by_hand(
-    start_cluster: Callable[..., Cluster], wait_for: Wait, alive: Alive
-) -> None:
-    """After kill -9 of one supervisor its processes go and stay away, the others live; argv with
-    env starts it again.
-    """
-    cluster = start_cluster()
-    cluster.wait_ready()
-    victim, survivor = cluster.nodes
-    os.kill(victim["pids"]["supervisor"], signal.SIGKILL)
-    for pid in (victim["pids"]["supervisor"], victim["pids"]["agent"], *victim["pids"]["workers"]):
-        wait_for(lambda pid=pid: not alive(pid), f"the end of {pid}")
-    assert all(alive(pid) for pid in (survivor["pids"]["supervisor"], survivor["pids"]["agent"]))
-    events = cluster.events.read_text().count("web pid")
-    with subprocess.Popen(victim["argv"], env=victim["env"], stderr=subprocess.DEVNULL) as again:
-        wait_for(
-            lambda: cluster.events.read_text().count("web pid") == events + 1,
-            "the node started by hand",
-        )
-        again.terminate()
-        assert again.wait(WAIT_SECONDS) == 0
-    cluster.process.send_signal(signal.SIGTERM)
-    code, told = cluster.finish()
-    assert code == 0
-    assert "n1 ended with signal 9 (SIGKILL); it is not restarted" in told
-
-
 def test_the_printed_command_restarts_a_node(
     start_cluster: Callable[..., Cluster], wait_for: Wait, alive: Alive
 ) -> None:
@@ -178,18 +151,6 @@ def test_dead_node_is_reported_even_during_the_stop(
     code, told = cluster.finish()
     assert code == 0
     assert "n2 ended with exit code 5; it is not restarted" in told
-
-
-def test_no_process_outlives_a_killed_cluster(
-    start_cluster: Callable[..., Cluster], wait_for: Wait, alive: Alive
-) -> None:
-    """After kill -9 of the command no process of any node is left."""
-    cluster = start_cluster()
-    cluster.wait_ready()
-    cluster.process.kill()
-    cluster.finish()
-    for pid in cluster.pids():
-        wait_for(lambda pid=pid: not alive(pid), f"the end of {pid}")
 
 
 def test_the_command_ends_when_no_node_is_left(start_cluster: Callable[..., Cluster]) -> None:

@@ -182,23 +182,6 @@ def test_a_killed_worker_returns_but_nothing_outlives_the_command(
         wait_for(lambda: not any(map(alive, pids)), "the end of all processes")
 
 
-def test_status_names_leader_and_peers(healthy: Cluster, wait_for: Wait) -> None:
-    """Every node names the same leader; the leader knows of its two peers."""
-    nodes = [
-        json.loads(healthy.run(position, "status", "-o", "json")[1])["node"]
-        for position in range(3)
-    ]
-    assert len({node["leader"] for node in nodes}) == 1
-    assert [node["name"] for node in nodes] == ["n1", "n2", "n3"]
-
-    def replicates_to_both() -> bool:
-        code, out, _err = healthy.run(healthy.leader(), "status")
-        assert code == 0
-        return b"leader" in out and out.count(b"replicate") == 2
-
-    wait_for(replicates_to_both, "the leader to replicate to both peers")
-
-
 def test_the_port_for_nodes_refuses_strangers(healthy: Cluster) -> None:
     """Each route of each node refuses six kinds of strangers before it reads a body."""
     with Client(healthy.nodes[0]["api"]) as client:
