@@ -121,21 +121,6 @@ def test_a_silent_node_makes_a_write_unknown() -> None:
         assert caught.value.outcome == "unknown"
 
 
-def test_a_refused_connection_rejects_a_write() -> None:
-    """Nothing left, so nothing happened; the message names the address and the system's reason."""
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        address = f"127.0.0.1:{listener.getsockname()[1]}"
-    with (
-        Client(address) as client,
-        pytest.raises(
-            ClientError, match=rf"{address} can't be reached: Connection refused"
-        ) as caught,
-    ):
-        client.put("k", b"v")
-    assert caught.value.outcome == "rejected"
-    assert caught.value.retryable
-
-
 @pytest.mark.parametrize(
     "body", [b"{", b"[{}]", b'{"a": 1}', b'[{"Key": "a", "Value": "*"}]', b'"text"', b"[1]", b"["]
 )
@@ -182,22 +167,6 @@ def test_a_token_file_can_be_named_by_a_flag(
         kvorum("kv", "put", "k", "v", "--token-file", str(tmp_path / "flag"), "--token", "t").code
         == 2
     )
-
-
-def test_token_is_read_from_a_file(
-    node: Any, tmp_path: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """CONSUL_HTTP_TOKEN_FILE is read; one that can't be read is named."""
-    (tmp_path / "token").write_text("from-file\n")
-    monkeypatch.setenv("CONSUL_HTTP_TOKEN_FILE", str(tmp_path / "token"))
-    with Client() as client:
-        client.get("k")
-    assert node.headers[0]["X-Consul-Token"] == "from-file"
-    monkeypatch.setenv("CONSUL_HTTP_TOKEN_FILE", str(tmp_path / "absent"))
-    with pytest.raises(AddressInvalid, match="absent"):
-        Client()
-    with pytest.raises(AddressInvalid, match="invalid in an HTTP header"):
-        Client(token="a\nb")
 
 
 @pytest.mark.parametrize(

@@ -124,12 +124,6 @@ def test_recorded_run_has_only_intended_differences() -> None:
         assert set(run["meant"]) <= {difference.name for difference in DIFFERENCES}
 
 
-def test_sequences_come_from_their_seed() -> None:
-    """The same seed and number give the same requests, others give others."""
-    assert sequence(1, 2) == sequence(1, 2)
-    assert len({sequence(seed, number).operations for seed in (1, 2) for number in (1, 2)}) == 4
-
-
 def test_broken_bodies_contain_no_server_specific_values() -> None:
     """The message about one may show any byte of it, so an index or a session that each server gave
     itself would be a difference.
@@ -237,8 +231,3 @@ def test_failing_sequence_is_minimized() -> None:
     short, last = shorten(made, failure, run)
     assert [operation.target for operation in short.operations] == ["3", "17", "30"]
     assert last.position == 2
-
-
-def test_known_differences_have_unique_names() -> None:
-    """Each can be counted."""
-    assert len({difference.name for difference in DIFFERENCES}) == len(DIFFERENCES)

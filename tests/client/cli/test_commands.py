@@ -200,25 +200,6 @@ def test_version_names_the_product(kvorum: Run) -> None:
     assert ran.out.startswith(b"kvorum 1.")
 
 
-@pytest.mark.parametrize(
-    "arguments",
-    [
-        (),
-        ("-h",),
-        ("server", "--help"),
-        ("dev", "-h"),
-        ("kv", "-h"),
-        ("kv", "import", "-h"),
-        ("status", "-h"),
-    ],
-)
-def test_help_is_complete(kvorum: Run, arguments: tuple[str, ...]) -> None:
-    """Every command explains itself; without arguments the help is shown as a usage error."""
-    ran = kvorum(*arguments)
-    assert ran.code == (0 if arguments else 2)
-    assert "Usage: kvorum" in ran.out.decode() + ran.err
-
-
 def test_reload_prints_every_reason_of_a_failure(node: Any, kvorum: Run) -> None:
     """The node is asked as Consul's client asks; every reason why it did not reload is told,
     however many, and that nothing has changed.

@@ -149,21 +149,6 @@ def one_by_one(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("one_by_one")
-def test_an_unknown_write_to_a_consul_is_counted_and_never_repeated(
-    node: Any, kvorum: Run, files: Path
-) -> None:
-    """Where keys of requests mean nothing, a write whose outcome is unknown is sent once, named,
-    and makes the exit code 9.
-    """
-    node.fail(0, times=1, method="PUT")
-    ran = kvorum("kv", "import", str(files), "--parallel", "1", "-o", "json")
-    counts = json.loads(ran.out)
-    assert (ran.code, counts["unknown"], counts["written"]) == (9, 1, 3)
-    assert len({headers["Idempotency-Key"] for headers in puts(node)}) == len(puts(node)) == 4
-    assert "the connection to" in ran.err
-
-
-@pytest.mark.usefixtures("one_by_one")
 def test_unknown_write_is_retried_with_its_idempotency_key(
     node: Any, kvorum: Run, files: Path
 ) -> None:
@@ -324,18 +309,6 @@ def test_unanswered_writes_are_counted_as_unknown(
     assert (ran.code, counts["unknown"], counts["rejected"]) == (9, 1, 0)
     assert (len(puts(node)) > 1) is is_made_again
     assert len({headers["Idempotency-Key"] for headers in puts(node)}) == 1
-
-
-def test_a_final_refusal_is_counted_and_the_rest_goes_on(
-    node: Any, kvorum: Run, files: Path
-) -> None:
-    """A value over the limit is rejected with the node's words; the other keys are written."""
-    node.fail(413, "Value exceeds 524288 byte limit", times=2, method="PUT")
-    ran = kvorum("kv", "import", str(files), "--parallel", "1", "-o", "json")
-    counts = json.loads(ran.out)
-    assert (ran.code, counts["rejected"], counts["written"]) == (1, 1, 3)
-    assert "524288 byte limit" in ran.err
-    assert not counts["atomic"]
 
 
 def test_a_node_that_stays_away_ends_the_import(

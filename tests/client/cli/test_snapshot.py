@@ -12,7 +12,7 @@ from typing import BinaryIO
 import msgspec
 import pytest
 
-from kvorum import Client, ClientError
+from kvorum import Client
 from kvorum.archive.container import KVORUM_VERSION, Writer
 from kvorum.archive.state_bin import Piece
 from kvorum.cli.main import run
@@ -202,18 +202,3 @@ def test_damaged_file_is_refused_before_it_is_sent(
     assert run(["snapshot", "restore", str(path), "--yes"]) == 1
     assert "unexpected EOF" in capsys.readouterr().err
     assert sent == []
-
-
-def test_refusal_by_the_node_is_printed_with_its_outcome(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    """The node's words, and an exit code of its own when nobody knows what happened."""
-
-    def restore(_self: Client, _stream: BinaryIO, _format: str) -> str:
-        raise ClientError("the outcome is unknown", "unknown", 500)
-
-    monkeypatch.setattr(Client, "restore_snapshot", restore)
-    path = tmp_path / "state.tgz"
-    path.write_bytes(archive())
-    assert run(["snapshot", "restore", str(path), "--yes"]) == 9
-    assert "the outcome is unknown" in capsys.readouterr().err

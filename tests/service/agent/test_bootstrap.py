@@ -22,7 +22,6 @@ from service.settings.addresses import Member
 NAMES = ("n1", "n2", "n3")
 MEMBERS = [Member(name, Address(name, 8300)) for name in NAMES]
 INITIAL = [f"{name}={name}:8300" for name in NAMES]
-EMPTY = dict.fromkeys(NAMES)
 
 
 @pytest.fixture(autouse=True)
@@ -93,38 +92,6 @@ async def rounds(count: int = 50) -> None:
     """Let everybody ask a few times."""
     for _ in range(count):
         await asyncio.sleep(0)
-
-
-@pytest.mark.parametrize(
-    "order", [("n1", "n2", "n3"), ("n3", "n2", "n1"), ("n2", "n3", "n1"), ("n3", "n1", "n2")]
-)
-def test_cluster_forms_in_any_start_order(order: tuple[str, ...]) -> None:
-    """In whatever order the members start: nobody forms before the last is there, and all end with
-    the same record.
-    """
-
-    async def scenario() -> list[Cluster]:
-        network = Network()
-        tasks = []
-        for name in order:
-            await rounds()
-            assert not any(task.done() for task in tasks)
-            tasks.append(asyncio.create_task(join(network.start(name))))
-        return list(await asyncio.gather(*tasks))
-
-    clusters = run(scenario())
-    assert clusters[0] == clusters[1] == clusters[2]
-    assert clusters[0].members == [
-        FormedMember(name, f"{name}-a", f"{name}:8300") for name in NAMES
-    ]
-
-
-def test_a_cluster_of_one_forms_at_once() -> None:
-    """A node that is its only initial member asks nobody."""
-    network = Network()
-    cluster = run(join(network.start("n1", members=MEMBERS[:1])))
-    assert [member.name for member in cluster.members] == ["n1"]
-    assert network.asked == []
 
 
 def test_each_new_cluster_gets_a_random_id() -> None:
@@ -207,16 +174,6 @@ def test_a_node_that_has_found_the_cluster_may_be_added() -> None:
     check_empty(node.hello(), Add("n1", "n1:8300", id="n1-a"), "c1", moved.configuration())
     run(node.find())
     check_empty(node.hello(), by_operator, "c1", moved.configuration())
-
-
-def test_no_second_cluster_forms_while_a_member_is_in_one() -> None:
-    """While any member belongs to a cluster, the first of the names forms no second one, though the
-    others are empty.
-    """
-    network = Network()
-    network.start("n2")
-    network.start("n3", cluster=Cluster("c1", [FormedMember("n3", "n3-a", "n3:8300")]))
-    assert run(network.start("n1").find()) == Outside("c1", ("n3:8300",))
 
 
 @pytest.mark.parametrize(

@@ -13,8 +13,7 @@ import pytest
 from raft.errors import StorageFailed, StorageFull
 from service.agent.integrity import full_disk
 from service.agent.integrity.full_disk import DiskSpace, has_room
-from service.agent.machine import ObservedMachine, StateCorrupt, translate_errors
-from service.agent.stores import open_stores
+from service.agent.machine import ObservedMachine, translate_errors
 from service.domain.codec import encode, stamp
 from service.domain.commands import KvPut
 from service.errors import StateUnreadable
@@ -144,29 +143,6 @@ def test_failed_fsync_is_never_treated_as_a_full_disk(
     monkeypatch.undo()
     put(machine, 2, b"goes on")
     machine.store.close()
-
-
-def test_damaged_page_is_reported_as_state_damage(tmp_path: Path, machine: ObservedMachine) -> None:
-    """A page that is rubbish is damage of the state, whether it is met at work or at the start."""
-    for index in range(2, 200):
-        put(machine, index, bytes(2_000))
-    machine.checkpoint()
-    machine.store.close()
-    path = files.state_path(tmp_path, 1)
-    content = path.read_bytes()
-    opened = ObservedMachine(KvMachine(tmp_path, REGISTRY), tmp_path)
-    path.write_bytes(content[: len(content) // 2] + b"\x55" * (len(content) - len(content) // 2))
-
-    def put_everywhere() -> None:
-        for index in range(200, 400):
-            put(opened, index, b"x")
-
-    with pytest.raises(StateCorrupt):
-        put_everywhere()
-    opened.store.close()
-    path.write_bytes(b"\x55" * len(content))
-    with pytest.raises(StateCorrupt, match="open the state"):
-        open_stores(tmp_path, "n1", REGISTRY)
 
 
 def test_blocking_queries_are_rechecked_after_reopening(

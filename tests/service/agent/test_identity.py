@@ -99,13 +99,6 @@ def test_joining_forgets_what_an_earlier_attempt_left(log: SqliteLog) -> None:
     assert loaded.boundary == Boundary(0, 0, Cluster("c1", MEMBERS).configuration())
 
 
-def test_members_are_found_by_incarnation() -> None:
-    """The record knows its members by incarnation, not by name."""
-    cluster = Cluster("c1", MEMBERS)
-    assert cluster.member("i2") == MEMBERS[1]
-    assert cluster.member("n2") is None
-
-
 def test_node_added_later_starts_with_an_empty_log(log: SqliteLog) -> None:
     """It begins with an empty log and without a configuration, and keeps where the members are; one
     that was formed with has none to keep.

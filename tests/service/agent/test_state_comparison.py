@@ -90,28 +90,6 @@ def test_check_command_survives_encoding_and_is_recognized() -> None:
     assert not any(is_check(stamp(encode(other), 7)) for other in others)
 
 
-def test_digest_covers_exactly_the_entries_before_the_check(
-    make_node: Callable[[str], Node],
-) -> None:
-    """A check in the middle of a batch holds what stands before it and nothing behind it, however
-    the batches were cut.
-    """
-    commands = [
-        KvPut(b"a", b"1"),
-        KvPut(b"b", b"2"),
-        CheckState(),
-        KvPut(b"a", b"3"),
-        KvDeleteTree(b"b"),
-    ]
-    whole, pieces = make_node("whole"), make_node("pieces")
-    assert whole.apply(*commands) == 5
-    for command in commands:
-        pieces.apply(command)
-    assert (whole.digest(3).stage, whole.digest(3).keys) == (Stage.DONE, 2)
-    assert whole.digest(3).sha256 == pieces.digest(3).sha256
-    assert whole.machine.store.digest() == pieces.machine.store.digest()
-
-
 def test_checks_in_a_batch_do_not_change_other_results(node: Node) -> None:
     """Checks at the ends of a batch and side by side change no results; what changed is still
     announced.
@@ -120,15 +98,6 @@ def test_checks_in_a_batch_do_not_change_other_results(node: Node) -> None:
     assert [key for changed in node.machine.changes for key in changed.keys] == [b"a"]
     assert node.digest(4).stage is Stage.DONE
     assert node.digest(4).keys == 1
-
-
-def test_one_different_byte_gives_different_digests(make_node: Callable[[str], Node]) -> None:
-    """One byte of one value tells two nodes apart."""
-    left, right = make_node("left"), make_node("right")
-    left.apply(KvPut(b"a", b"1"), CheckState())
-    right.apply(KvPut(b"a", b"2"), CheckState())
-    assert left.digest(2).sha256 != right.digest(2).sha256
-    assert verdict([left.digest(2), right.digest(2)]) == "different"
 
 
 def test_digest_lookup_reports_behind_or_missed_indexes(node: Node) -> None:

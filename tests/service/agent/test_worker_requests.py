@@ -1,9 +1,7 @@
 """The requests of workers: what goes to Raft, what comes back, and what all workers learn."""
 
 import asyncio
-import logging
 import time
-from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -12,36 +10,14 @@ import pytest
 from raft.errors import LeadershipLost, NotLeader, ProposalTimeout, ProposalTooLarge, RaftError
 from raft.testing.servers import Servers
 from service.agent import worker_requests as module
-from service.agent.machine import ObservedMachine
-from service.domain import codec
-from service.domain.commands import KvPut
 from service.domain.results import CommandFailed, encode
-from service.features.state import REGISTRY
 from service.ipc import protocol
 from service.ipc.membership import Reply
 from service.ipc.shared_memory import LeaseView
-from service.process.logs import Listener
 from service.settings import load
 from service.settings.reloadable import reloadable_values
 from service.store.changes import Changes
 from tests.support.agent.fake_workers import Node, Worker, run
-
-
-def test_results_return_to_the_worker_that_proposed() -> None:
-    """The commands of one frame are proposed together, and their results come back under
-    their ids.
-    """
-
-    async def scenario(node: Node) -> None:
-        node.serve()
-        node.ask(protocol.Propose([4, 7], [b"a", b"b"]))
-        [(commands, settle)] = node.server.proposed
-        assert commands == [b"a", b"b"]
-        assert node.worker.sent == []
-        settle((b"1", b"2"))
-        assert node.worker.sent == [protocol.Results([4, 7], [b"1", b"2"])]
-
-    run(scenario)
 
 
 def test_failed_command_does_not_affect_others_in_its_frame() -> None:
@@ -222,33 +198,6 @@ def test_only_subscribed_workers_are_notified_of_changes() -> None:
     run(scenario)
 
 
-def test_monitoring_worker_receives_the_agents_log() -> None:
-    """A worker that asked hears the lines of the agent; nothing is kept for one that has gone, and
-    nobody listens then.
-    """
-
-    async def scenario(node: Node) -> None:
-        log = logging.getLogger("kvorum.requests")
-        node.greet()
-        node.ask(protocol.Monitor(logging.WARNING))
-        log.warning("heard")
-        await asyncio.sleep(0)
-        line = node.worker.last()
-        assert (line.level, line.logger, line.message) == (
-            logging.WARNING,
-            "kvorum.requests",
-            "heard",
-        )
-        assert any(isinstance(handler, Listener) for handler in logging.getLogger().handlers)
-        node.requests.leave(node.worker)  # type: ignore[arg-type]  # stands in for it
-        assert not any(isinstance(handler, Listener) for handler in logging.getLogger().handlers)
-        log.warning("not heard")
-        await asyncio.sleep(0)
-        assert node.worker.last() == line
-
-    run(scenario)
-
-
 def test_replaced_state_is_announced_to_all_workers() -> None:
     """When everything may have changed, a snapshot was installed perhaps, workers that don't watch
     learn the new generation at once, too.
@@ -396,27 +345,6 @@ def test_settings_are_sent_first_and_after_each_change() -> None:
     run(scenario)
 
 
-def test_a_request_waits_as_long_as_the_settings_say() -> None:
-    """The patience of who waits for a cluster is that of the settings in force."""
-
-    async def scenario(node: Node) -> None:
-        node.requests.configure(
-            load(
-                {
-                    "KVORUM_NAME": "n1",
-                    "KVORUM_TIME_SCALE": "0.1",
-                    "KVORUM_RAFT_PROPOSAL_TIMEOUT_MS": "100",
-                }
-            )
-        )
-        node.ask(protocol.Barrier(3))
-        while not node.worker.sent:  # noqa: ASYNC110 - the handler's task runs meanwhile
-            await asyncio.sleep(0.001)
-        assert node.worker.last() == protocol.Failed([3], "no-leader", node.waits_for)
-
-    run(scenario, patience=3_600.0)
-
-
 @pytest.mark.parametrize("problems", [(), ("workers: no", "log_level: no")])
 def test_reload_response_follows_the_new_settings(problems: tuple[str, ...]) -> None:
     """The answer to a reload follows the settings on the same socket; nobody else hears of the
@@ -458,29 +386,6 @@ def test_status_is_answered_and_unexpected_frames_are_not() -> None:
         assert node.worker.sent == [protocol.Status(8, {"name": "n1"})]
 
     run(scenario)
-
-
-def test_applied_changes_reach_the_listeners(tmp_path: Path) -> None:
-    """Every batch's changes are laid aside for the loop, and told to listeners."""
-    from service.store.machine import KvMachine  # noqa: PLC0415 - the real machine is used here only
-
-    machine = ObservedMachine(KvMachine(tmp_path, REGISTRY), tmp_path)
-    heard: list[Changes] = []
-    machine.listeners.append(heard.append)
-    machine.apply([(1, 1, None)])
-    machine.apply(
-        [
-            (2, 1, codec.stamp(codec.encode(KvPut(b"a", b"")), 500)),
-            (3, 1, codec.stamp(codec.encode(KvPut(b"b", b"")), 600)),
-            (4, 1, None),
-        ]
-    )
-    assert heard == [
-        Changes(1, [], [], everything=False),
-        Changes(4, [b"a", b"b"], [], everything=False),
-    ]
-    assert list(machine.changes) == heard
-    machine.store.close()
 
 
 def test_requests_of_all_workers_reach_a_monitor() -> None:

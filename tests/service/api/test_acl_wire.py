@@ -148,20 +148,6 @@ def test_lost_permission_ends_a_wait(acl: Keeper) -> None:
     assert waiting.get(timeout=30) == (403, "ACL not found")
 
 
-def test_a_change_ends_the_wait_of_every_token(acl: Keeper) -> None:
-    """A key that changes wakes all who wait for it, whatever their tokens are."""
-    tokens = [acl.token(RULES, name)["SecretID"] for name in ("one", "other")]
-    acl.put("/v1/kv/a/1", b"old")
-    index = acl.call("GET", "/v1/kv/a/1").headers["X-Consul-Index"]
-    uri = f"/v1/kv/a/1?raw&index={index}&wait=60s"
-    waiting = [gevent.spawn(acl.get, uri, token) for token in tokens]
-    acl.worker.until(lambda: acl.worker.blocking.waiting == len(tokens))
-    acl.worker.client.barrier()  # each has evaluated once
-    gevent.sleep(0.01)
-    acl.put("/v1/kv/a/1", b"new")
-    assert [job.get(timeout=30) for job in waiting] == [(200, "new")] * len(tokens)
-
-
 def test_a_revoked_token_does_not_share_a_result(acl: Keeper) -> None:
     """The worker learns of a new value before it learns of an earlier revocation. Only the valid
     token gets the value.

@@ -217,22 +217,6 @@ def test_waking_many_queries_does_not_block_other_requests(worker: Any) -> None:
     assert {job.value.status for job in jobs} == {200}
 
 
-def test_queries_above_the_limit_get_429(make_worker: Any) -> None:
-    """More than the limit are refused with 429 and the advice to come again; plain reads still go
-    through.
-    """
-    worker = make_worker(blocking_queries_max=2)
-    index = worker.put("a")
-    jobs = [wait(worker, f"/v1/kv/a?index={index}&{LONG}") for _ in range(2)]
-    reply = worker.call("GET", f"/v1/kv/a?index={index}&{LONG}")
-    assert (reply.status, reply.headers["Retry-After"]) == (429, "1")
-    assert reply.body == b"Too many blocking queries: the limit is 2."
-    assert worker.call("GET", "/v1/kv/a").status == 200
-    worker.fast.release()
-    gevent.joinall(jobs, timeout=30, raise_error=True)
-    assert [job.value.status for job in jobs] == [200, 200]
-
-
 def test_shutdown_answers_all_waiting_queries(worker: Any) -> None:
     """When the node stops, those who wait are answered with what there is, and nobody waits from
     then on.

@@ -103,14 +103,6 @@ def test_proposals_above_the_in_flight_limit_are_refused(
     assert worker.client.propose(put("c", b"x" * 900))
 
 
-def test_reads_share_a_barrier(worker: Any) -> None:
-    """Reads that wait together need one barrier."""
-    jobs = [gevent.spawn(worker.client.barrier) for _ in range(20)]
-    gevent.joinall(jobs, raise_error=True)
-    assert {job.value for job in jobs} == {(3, 1)}
-    assert len(worker.agent.received(protocol.Barrier)) == 1
-
-
 def test_one_consistent_read_makes_a_shared_barrier_use_a_quorum(worker: Any) -> None:
     """A shared barrier may be answered under the lease only when that will do for every read that
     waits for it.

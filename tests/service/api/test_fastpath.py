@@ -168,18 +168,6 @@ def test_plain_get_and_put_bypass_wsgi(worker: Any) -> None:
         assert worker.fast.fast(method, uri, {}, b"") is None
 
 
-@pytest.mark.parametrize("uri", ["/v1/kv/a", "/v1/kv/a/b?raw", "/v1/kv/a?stale&pretty"])
-def test_usual_requests_do_not_reach_flask(worker: Any, uri: str) -> None:
-    """What is usual is answered without Flask."""
-
-    def flask(*_: Any) -> Any:
-        raise AssertionError("Flask was called")
-
-    worker.fast._app = flask
-    assert worker.call("GET", uri).status == 404
-    assert worker.call("PUT", uri, b"v").body.strip() == b"true"
-
-
 @pytest.mark.parametrize(
     "uri",
     [

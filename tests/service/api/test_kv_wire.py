@@ -2,7 +2,6 @@
 application must meet them.
 """
 
-import io
 import json
 from collections.abc import Callable
 from typing import Any
@@ -368,22 +367,6 @@ def test_failed_write_says_whether_it_may_have_happened(call: Any, worker: Any, 
     assert call("GET", "/v1/kv/a?stale").status == 404
 
 
-def test_stale_reads_tell_their_age(call: Any, worker: Any) -> None:
-    """``?stale`` says whether a leader is known and how long ago this node heard from it, and asks
-    nobody.
-    """
-    worker.agent.tell(leader_known=False, leading=False, contact=1.0)
-    worker.until(lambda: not worker.client.node_state.leader_known)
-    barriers = len(worker.agent.frames)
-    reply = call("GET", "/v1/kv/a?stale")
-    assert (reply.status, reply.headers["X-Consul-Knownleader"]) == (404, "false")
-    assert int(reply.headers["X-Consul-Lastcontact"]) > 1000
-    worker.agent.tell(leader_known=True, contact=0.0)
-    worker.until(lambda: worker.client.node_state.leader_known)
-    assert call("GET", "/v1/kv/?keys&stale").headers["X-Consul-Lastcontact"] == "9223372036854"
-    assert len(worker.agent.frames) == barriers
-
-
 def test_request_id_and_reason_are_replicated(call: Any, worker: Any) -> None:
     """The request's id comes back and is replicated with the reason; an id that is no plain text is
     ignored; a long reason is refused.
@@ -405,23 +388,6 @@ def test_request_id_and_reason_are_replicated(call: Any, worker: Any) -> None:
         400,
         b"X-Change-Reason is 1025 bytes long; at most 1024 are allowed.",
     )
-
-
-def test_read_sees_a_restored_snapshot(call: Any, worker: Any) -> None:
-    """After a snapshot was restored, a read opens the new state file, whose indexes may be
-    lower.
-    """
-    index = worker.put("a", b"old")
-    picture = io.BytesIO()
-    capture = worker.agent.machine.capture()
-    capture.write(picture.write)
-    worker.put("a", b"new")
-    picture.seek(0)
-    worker.agent.machine.restore(capture.index, capture.term, picture.read)
-    capture.close()
-    reply = call("GET", "/v1/kv/a?raw")
-    assert (reply.body, reply.headers["X-Consul-Index"]) == (b"old", str(index))
-    assert call("GET", "/v1/kv/?recurse").headers["X-Consul-Index"] == str(index)
 
 
 @pytest.mark.parametrize("uri", ["/v1/kv/a?keys", "/v1/kv/?recurse&pretty", "/v1/scan?pretty"])

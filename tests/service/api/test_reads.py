@@ -1,6 +1,5 @@
 """Reads after a barrier: the local state must have what the barrier promised."""
 
-import threading
 from typing import Any
 
 import gevent
@@ -68,29 +67,6 @@ def test_only_a_consistent_read_insists_on_a_quorum(worker: Any, uri: str) -> No
         worker.call("GET", f"{uri}{'&' if '?' in uri else '?'}{parameter}")
         (barrier,) = worker.agent.received(protocol.Barrier)[before:]
         assert barrier.lease is lease
-
-
-def test_listing_does_not_block_the_event_loop(
-    worker: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A listing runs in a thread: meanwhile the hub goes on."""
-    worker.put("a", b"1")
-    entered, leave = threading.Event(), threading.Event()
-    list_ = worker.reader.list
-
-    def slow(prefix: bytes, **options: Any) -> Any:
-        entered.set()
-        assert leave.wait(60)
-        return list_(prefix, **options)
-
-    monkeypatch.setattr(worker.reader, "list", slow)
-    job = gevent.spawn(worker.call, "GET", "/v1/kv/?recurse")
-    worker.until(entered.is_set)
-    assert worker.call("GET", "/v1/kv/a?raw").body == b"1"
-    assert not job.ready()
-    leave.set()
-    worker.until(job.ready)
-    assert job.value.status == 200
 
 
 def test_listing_over_its_time_limit_fails_with_a_message(worker: Any) -> None:

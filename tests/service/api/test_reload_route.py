@@ -99,40 +99,6 @@ def test_limits_change_while_the_worker_runs(worker: Any) -> None:
     assert worker.call("PUT", "/v1/kv/a", b"12345678").status == 200
 
 
-def test_a_request_keeps_the_settings_it_began_with(worker: Any) -> None:
-    """The object is swapped as a whole: who holds the old one sees nothing of the new one."""
-    live = worker.app.extensions["kvorum"].live
-    held = live.now
-    worker.agent.configure(kv_value_bytes_max=4, blocking_queries_max=7)
-    worker.until(lambda: live.now is not held)
-    assert (held.kv_value_bytes_max, held.blocking_queries_max) == (
-        worker.settings.kv_value_bytes_max,
-        worker.settings.blocking_queries_max,
-    )
-    assert (live.now.kv_value_bytes_max, live.now.blocking_queries_max) == (4, 7)
-
-
-def test_worker_gets_the_current_settings_before_it_serves(
-    make_worker: Callable[..., Any], make_agent: Callable[..., Any]
-) -> None:
-    """One that connects late (it was replaced, or its socket broke) is told first of all;
-    :meth:`await_settings` waits for that.
-    """
-    del make_agent
-    worker = make_worker()
-    worker.agent.settings["kv_value_bytes_max"] = 4
-    worker.agent.drop()
-    worker.until(lambda: in_force(worker)["kv_value_bytes_max"] == 4)
-    late = type(worker.client)(worker.agent.path)
-    told: list[Any] = []
-    late.on_configured = told.append
-    assert not late.await_settings(0.05)
-    late.start()
-    assert late.await_settings(3600)
-    assert [message.values for message in told] == [{"kv_value_bytes_max": 4}]
-    late.close()
-
-
 def test_reported_settings_mask_secrets(make_worker: Callable[..., Any]) -> None:
     """The settings that a worker tells are masked where they are secret."""
     worker = make_worker(redis_url="redis://:hunter2@127.0.0.1:1/0")

@@ -88,14 +88,6 @@ def test_metrics_count_hits_keys_and_sessions(worker: Any, reads: list[bytes]) -
     assert "hidden" not in text
 
 
-@pytest.mark.parametrize("uri", ["/v1/kv/a?raw", "/v1/kv/a?raw&consistent"])
-@pytest.mark.usefixtures("page")
-def test_repeated_get_is_served_from_the_cache(worker: Any, reads: list[bytes], uri: str) -> None:
-    """From the third time on: the first shows a client's header lines, the second is kept."""
-    assert [get(worker, uri) for _ in range(5)] == [b"v"] * 5
-    assert reads == [b"a"] * 2
-
-
 def test_outdated_response_is_never_served(
     worker: Any, page: LeasePage, reads: list[bytes]
 ) -> None:

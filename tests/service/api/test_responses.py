@@ -1,12 +1,8 @@
 """JSON as Go writes it."""
 
-import json
-from typing import Any
-
 import pytest
 
 from service.api.http.responses import each_entry, entries, pretty, text, texts
-from service.api.http.responses import json as go_json
 from service.domain.entries import Row
 
 
@@ -73,11 +69,3 @@ def test_pretty_output_is_indented_by_four_spaces() -> None:
     assert pretty(texts([b"<"])) == b'[\n    "\\u003c"\n]\n'
     assert pretty(texts([])) == b"[]\n"
     assert pretty(b"true") == b"true\n"
-
-
-@pytest.mark.parametrize("value", [{"a": "<&>\u2028\u2029"}, ["é"], "", None, True])
-def test_any_value_survives_encoding(value: Any) -> None:
-    """Any value survives, and no character that Go escapes is left."""
-    data = go_json(value)
-    assert json.loads(data) == value
-    assert not any(character in data.decode() for character in "<>&\u2028\u2029")

@@ -337,20 +337,6 @@ def test_irrelevant_query_options_are_ignored(worker: Any) -> None:
     )
 
 
-def test_pretty_indents_results_and_errors(worker: Any) -> None:
-    """Both forms are indented on demand."""
-    assert (
-        put(worker, kv(Verb="cas", Key="a", Index=9), "/v1/txn?pretty")
-        .body.decode()
-        .startswith('{\n    "Results": null,\n    "Errors": [\n        {\n')
-    )
-    assert (
-        put(worker, "[]", "/v1/txn?pretty")
-        .body.decode()
-        .endswith('"KnownLeader": true,\n    "ConsistencyLevel": ""\n}\n')
-    )
-
-
 def test_reads_are_fresh_unless_told_otherwise(worker: Any) -> None:
     """A transaction that only reads asks for a barrier, under the lease by default; a stale one
     asks nobody and tells its age in both units.

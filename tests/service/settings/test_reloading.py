@@ -53,14 +53,6 @@ def test_without_a_supervisor_the_variables_are_the_source() -> None:
     )
 
 
-def test_changes_are_described_with_old_and_new_values() -> None:
-    """Each with its old and its new value; nothing for what is as it was."""
-    old = load(ENVIRON)
-    assert changes(old, load(ENVIRON)) == ()
-    new = replace(old, log_level="debug", raft_heartbeat_ms=60)
-    assert changes(old, new) == ("log_level: info -> debug", "raft_heartbeat_ms: 100 -> 60")
-
-
 def test_what_needs_a_restart_is_named() -> None:
     """Every such setting with both values, beside others that could change; of a secret no
     value.

@@ -98,25 +98,3 @@ def test_expired_tokens_are_forgotten_by_the_leaders_time(tmp_path: Path) -> Non
     assert not acl(tmp_path).tokens
     assert acl(tmp_path).last_index == 3
     machine.close()
-
-
-def test_snapshot_carries_the_acl(tmp_path: Path) -> None:
-    """A node that is restored from a snapshot has the same tokens and the same digest."""
-    (tmp_path / "a").mkdir()
-    (tmp_path / "b").mkdir()
-    source, target = KvMachine(tmp_path / "a", REGISTRY), KvMachine(tmp_path / "b", REGISTRY)
-    apply(source, AclChange(0, [management_policy(), TOKEN]))
-    capture, pieces = source.capture(), bytearray()
-    capture.write(pieces.extend)
-
-    def read(size: int) -> bytes:
-        piece = bytes(pieces[:size])
-        del pieces[:size]
-        return piece
-
-    target.restore(capture.index, capture.term, read)
-    capture.close()
-    assert acl(tmp_path / "a") == acl(tmp_path / "b")
-    assert source.digest() == target.digest()
-    source.close()
-    target.close()

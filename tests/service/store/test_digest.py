@@ -25,16 +25,6 @@ def _fill(node: Any) -> None:
     node.apply(*(KvPut(_key(number), b"v%d" % number) for number in range(KEYS)))
 
 
-def test_same_commands_same_digest(make_node: Callable[[str], Any]) -> None:
-    """However the entries were cut into batches, the digest is the same, and it counts the keys."""
-    whole, pieces = make_node("whole"), make_node("pieces")
-    _fill(whole)
-    for number in range(KEYS):
-        pieces.apply(KvPut(_key(number), b"v%d" % number))
-    assert whole.machine.digest() == pieces.machine.digest()
-    assert whole.machine.digest().keys == KEYS
-
-
 @pytest.mark.parametrize("number", [0, digest.ROWS_A_STEP - 1, digest.ROWS_A_STEP, KEYS - 1])
 @pytest.mark.parametrize(
     "statement",

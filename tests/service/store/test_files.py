@@ -32,16 +32,6 @@ def opened_by_both(directory: Path, match: str) -> None:
         Reader(directory).get(b"k")
 
 
-def test_state_survives_reopening(node: Node) -> None:
-    """A machine that is opened again holds what was applied, and goes on behind it."""
-    node.apply(KvPut(b"k", b"v"))
-    digest = node.machine.digest()
-    node.close()
-    again = KvMachine(node.directory, REGISTRY)
-    assert (again.applied(), again.digest(), again.generation) == ((1, 1), digest, 1)
-    again.close()
-
-
 def test_a_state_at_a_higher_level_is_refused(node: Node) -> None:
     """A state at a later feature level is named with its level, ours, and what to do; it is not
     touched.

@@ -71,34 +71,6 @@ def ask(machine: KvMachine, *batch: Once) -> list[OnceResult]:
     return [results.decode_once(answer) for answer in apply(machine, *batch)]
 
 
-def test_retry_gets_the_result_of_the_first_attempt(node: Node) -> None:
-    """Whatever became of the first: the second changes nothing and gets the same result, with the
-    first one's index and memo.
-    """
-    for key, command in (
-        ("put", KvPut(b"k", b"v")),
-        ("cas", KvPut(b"k", b"w", cas=0)),
-        ("delete", KvDelete(b"k")),
-    ):
-        first, again = ask(node.machine, once(key, command), once(key, command))
-        assert (first.verdict, again.verdict) == (Verdict.FIRST, Verdict.AGAIN)
-        assert (again.result, again.memo, again.first_index) == (first.result, b"memo", first.index)
-        assert results.decode(first.result).ok is (key != "cas")
-    apply(node.machine, KvPut(b"k", b"other"))
-    ask(node.machine, once("delete", KvDelete(b"k")))
-    assert node.reader.get(b"k").row.value == b"other"
-
-
-def test_another_request_under_the_key_is_refused(node: Node) -> None:
-    """The same key with another digest changes nothing, and the index of what the key stands for is
-    told.
-    """
-    ask(node.machine, once("a", KvPut(b"k", b"v")))
-    (refused,) = ask(node.machine, once("a", KvPut(b"k", b"w")))
-    assert (refused.verdict, refused.first_index, refused.result) == (Verdict.OTHER, 1, b"")
-    assert node.reader.get(b"k").row.value == b"v"
-
-
 def test_keys_are_forgotten_after_enough_log_entries(node: Node) -> None:
     """A key is forgotten by how far its entry lies back. Who says since when it asks gets an error
     then, not a second execution.

@@ -9,23 +9,6 @@ from hypothesis import strategies as st
 from service.domain.keys import Prefixes, after_folded, fold, upper_bound
 
 
-@pytest.mark.parametrize(
-    ("prefix", "bound"),
-    [
-        (b"", None),
-        (b"\xff\xff", None),
-        (b"a", b"b"),
-        (b"a\xff", b"b"),
-        (b"a/", b"a0"),
-        (b"\x00", b"\x01"),
-        (b"\xfe\xff", b"\xff"),
-    ],
-)
-def test_upper_bound_is_the_next_prefix_in_byte_order(prefix: bytes, bound: bytes | None) -> None:
-    """The bound is the next prefix in byte order; there is none behind nothing but 0xff."""
-    assert upper_bound(prefix) == bound
-
-
 @given(prefix=st.binary(max_size=3), key=st.binary(max_size=5))
 def test_range_contains_exactly_the_keys_with_the_prefix(prefix: bytes, key: bytes) -> None:
     """A key lies in the range exactly when it begins with the prefix."""

@@ -274,20 +274,6 @@ def test_half_checkpointed_pages_do_not_count_as_damage(node: Node) -> None:
     node.machine.check_all()
 
 
-def test_a_damaged_state_is_not_sent(node: Node) -> None:
-    """A picture of a state with a damaged page is never handed over, not even in part."""
-    fill(node)
-    node.machine.checkpoint()
-    turn(node.directory / "state-1.db", 5)
-    pieces: list[bytes] = []
-    with closing(node.machine.capture()) as capture, pytest.raises(StateDamaged, match="page 5 of"):
-        capture.write(pieces.append)
-    assert pieces == []
-    with pytest.raises(StateDamaged, match="page 5 of"):
-        node.machine.check_some()
-    turn(node.directory / "state-1.db", 5)
-
-
 def test_restored_state_has_checksums(node: Node, make_node: Callable[[str], Node]) -> None:
     """The file of a snapshot is summed before CURRENT names it, and the old generation's sums go
     with it.

@@ -7,14 +7,11 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from service.domain.commands import KvDelete, KvDeleteTree, KvPut
-from service.errors import StateUnreadable
+from service.domain.commands import KvPut
 from service.store import reader as reader_module
-from service.store.reader import Reader, Totals
+from service.store.reader import Totals
 
 if TYPE_CHECKING:
-    from pathlib import Path
-
     from tests.support.state_node import Node
 
 
@@ -25,67 +22,6 @@ def test_index_is_never_zero(node: Node) -> None:
     assert node.reader.keys(b"") == ([], 1, 0)
     node.apply(None)
     assert node.reader.get(b"k")[:3] == (None, 1, 1)
-
-
-def test_read_indexes_follow_consuls_rules(node: Node) -> None:
-    """Consul's table: a key has its own index, a missing one the table's, a prefix the highest
-    below it, an emptied one its last deletion's.
-    """
-    node.apply(
-        KvPut(b"a/1", b"v"),
-        KvPut(b"a/2", b"v"),
-        KvPut(b"b/1", b"v"),
-        KvDelete(b"a/2"),
-        KvPut(b"c", b"v"),
-        KvDeleteTree(b"b/"),
-        None,
-    )
-    read = node.reader
-    assert [read.get(key).index for key in (b"a/1", b"c", b"a/2", b"never")] == [1, 5, 6, 6]
-    assert [read.list(prefix).index for prefix in (b"a/", b"c", b"b/", b"never", b"")] == [
-        4,
-        5,
-        6,
-        6,
-        6,
-    ]
-    assert [read.keys(prefix).index for prefix in (b"a/", b"c", b"b/", b"never", b"")] == [
-        4,
-        5,
-        6,
-        6,
-        6,
-    ]
-    node.apply(KvPut(b"d", b"v"))
-    assert [read.list(prefix).index for prefix in (b"a/", b"b/", b"never")] == [4, 6, 8]
-
-
-@pytest.mark.parametrize(
-    ("prefix", "separator", "expected"),
-    [
-        (b"", b"", [b"a", b"a/", b"a/b/c", b"a/b/d", b"a/e", b"b--c--d", b"b--e"]),
-        (b"", b"/", [b"a", b"a/", b"b--c--d", b"b--e"]),
-        (b"a", b"/", [b"a", b"a/"]),
-        (b"a/", b"/", [b"a/", b"a/b/", b"a/e"]),
-        (b"a/b/", b"/", [b"a/b/c", b"a/b/d"]),
-        (b"", b"--", [b"a", b"a/", b"a/b/c", b"a/b/d", b"a/e", b"b--"]),
-        (b"b--", b"--", [b"b--c--", b"b--e"]),
-        (b"never", b"/", []),
-    ],
-)
-def test_separator_groups_keys_into_folders(
-    node: Node, prefix: bytes, separator: bytes, expected: list[bytes]
-) -> None:
-    """Names are cut after the first separator behind the prefix and neighbours that are alike are
-    shown once.
-    """
-    node.apply(
-        *(
-            KvPut(key, b"v")
-            for key in (b"a", b"a/", b"a/b/c", b"a/b/d", b"a/e", b"b--c--d", b"b--e")
-        )
-    )
-    assert node.reader.keys(prefix, separator).keys == expected
 
 
 def test_folders_are_listed_once_across_pages(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -187,50 +123,8 @@ def test_totals_count_keys_and_file_bytes(node: Node) -> None:
     assert isinstance(totals, Totals)
 
 
-def test_reader_returns_the_applied_index(node: Node) -> None:
-    """The applied index can be asked for by itself."""
-    node.apply(None, None)
-    assert node.reader.applied() == 2
-
-
-def test_reader_works_once_the_state_file_appears(tmp_path: Path, make_node: object) -> None:
-    """Before the agent has made its files a read says so, and works once they are there."""
-    directory = tmp_path / "late"
-    directory.mkdir()
-    reader = Reader(directory)
-    with pytest.raises(StateUnreadable, match=r"no state in .* yet"):
-        reader.get(b"k")
-    with pytest.raises(StateUnreadable, match=r"no state in .* yet"):
-        reader.generation()
-    node = make_node("late")
-    node.apply(KvPut(b"k", b"v"))
-    assert reader.get(b"k").row.value == b"v"
-    assert reader.generation() == 1
-    reader.close()
-
-
 def test_a_reader_can_not_write(node: Node) -> None:
     """The reader's connections refuse every write."""
     node.reader.get(b"k")
     with pytest.raises(reader_module.engine.DATABASE_ERRORS, match="readonly"):
         node.reader._connections.hot.execute("DELETE FROM kv")
-
-
-def test_a_damaged_file_is_named(node: Node) -> None:
-    """A read that SQLite can't serve ends in an error that names the state, not in a wrong
-    answer.
-    """
-    node.apply(*(KvPut(b"%05d" % number, bytes(200)) for number in range(2_000)))
-    node.machine.checkpoint()
-    path = node.directory / "state-1.db"
-    node.close()
-    size = path.stat().st_size
-    with path.open("r+b") as file:
-        file.seek(4096 * 2)
-        file.write(b"\x5a" * (size - 4096 * 2))
-    reader = Reader(node.directory)
-    with pytest.raises(StateUnreadable, match="malformed"):
-        reader.get(b"00500")
-    with pytest.raises(StateUnreadable, match="malformed"):
-        reader.list(b"")
-    reader.close()

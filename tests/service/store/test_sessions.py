@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import io
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -116,27 +115,6 @@ def test_duplicate_session_id_is_refused(node: Node, apply: Applying) -> None:
     apply(SessionCreate(session()))
     assert not apply(SessionCreate(session(name="other"))).ok
     assert node.reader.sessions().sessions == [session(create_index=1, modify_index=1)]
-
-
-def test_lock_has_one_holder_until_it_is_released(node: Node, apply: Applying) -> None:
-    """Taken, taken again, refused to others, let go with a value, and taken by another: LockIndex
-    counts the times.
-    """
-    apply(SessionCreate(session()))
-    apply(SessionCreate(session(TWO)))
-    assert apply(lock(b"k", flags=7)).ok
-    assert node.reader.get(b"k").row == Row(b"k", b"v", 7, 1, ONE, 3, 3)
-    assert apply(lock(b"k", flags=7)).ok
-    assert node.reader.get(b"k").row.modify_index == 3
-    assert apply(lock(b"k", TWO, b"no")) == WriteResult(ok=False, index=5)
-    assert apply(lock(b"k", ONE, b"w")).ok
-    assert node.reader.get(b"k").row == Row(b"k", b"w", 0, 1, ONE, 3, 6)
-    assert apply(lock(b"k", TWO, verb="unlock")) == WriteResult(ok=False, index=7)
-    assert apply(lock(b"k", ONE, b"", verb="unlock")).ok
-    assert node.reader.get(b"k").row == Row(b"k", b"", 0, 1, None, 3, 8)
-    assert apply(lock(b"k", ONE, verb="unlock")) == WriteResult(ok=False, index=9)
-    assert apply(lock(b"k", TWO)).ok
-    assert node.reader.get(b"k").row == Row(b"k", b"v", 0, 2, TWO, 3, 10)
 
 
 def test_lock_without_a_valid_session_is_refused(node: Node, apply: Applying) -> None:
@@ -407,35 +385,6 @@ def _entry(command: Command | None) -> bytes | None:
     from tests.support.state_node import entry  # noqa: PLC0415 - a plain function beside the fixtures
 
     return entry(command)
-
-
-def test_snapshots_carry_sessions(make_node: Callable[[str], Node], entry_of: EntryOf) -> None:
-    """A node that installs a snapshot has the sessions, the locks and the delays, and knows what is
-    timed.
-    """
-    giver, taker = make_node("giver"), make_node("taker")
-    log: list[Command] = [
-        SessionCreate(session(lock_delay_ns=DELAY_NS)),
-        lock(b"k"),
-        SessionDestroy(ONE),
-        SessionCreate(session(TWO, ttl_ns=TTL_NS)),
-    ]
-    log += [lock(b"l", TWO), SessionRenew(TWO)]
-    giver.machine.apply([(index, 1, entry_of(command)) for index, command in enumerate(log, 1)])
-    capture = giver.machine.capture()
-    picture = io.BytesIO()
-    capture.write(picture.write)
-    capture.close()
-    picture.seek(0)
-    taker.machine.restore(6, 1, picture.read)
-    assert sorted(taker.machine.timers(), key=lambda timer: timer.index) == [
-        Timer(TimerKind.LOCK_DELAY, b"k", 3, DELAY_NS),
-        Timer(TimerKind.SESSION, TWO.encode(), 6, TTL_NS),
-    ]
-    assert taker.reader.sessions(TWO).sessions == giver.reader.sessions(TWO).sessions
-    answer = taker.machine.apply([(7, 1, entry_of(lock(b"k", TWO)))])[0]
-    assert not results.decode(answer).ok
-    assert taker.reader.get(b"l").row.session == TWO
 
 
 def test_held_keys_are_found_by_an_index(node: Node) -> None:

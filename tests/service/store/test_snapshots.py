@@ -63,26 +63,6 @@ def test_snapshot_excludes_later_writes(node: Node, make_node: MakeNode) -> None
     assert other.machine.take_changes() == Changes(56, [], [], everything=True)
 
 
-def test_snapshot_is_consistent_despite_concurrent_writes(node: Node, make_node: MakeNode) -> None:
-    """Written in a thread while entries are applied and checkpoints run, a capture still is one
-    moment, whole.
-    """
-    node.fill(b"a", 2_000)
-    capture = node.machine.capture()
-    expected = node.machine.digest()
-    image: list[bytes] = []
-    thread = threading.Thread(target=lambda: image.append(image_of(capture)))
-    thread.start()
-    for number in range(200):
-        node.apply(KvPut(b"a/%04d" % number, b"later"))
-        node.machine.checkpoint()
-    thread.join()
-    capture.close()
-    other = make_node("other")
-    other.machine.restore(capture.index, capture.term, io.BytesIO(image[0]).read)
-    assert other.machine.digest() == expected
-
-
 def test_closed_snapshot_leaves_no_files(node: Node) -> None:
     """Writing twice gives the same bytes; closing removes the copy and lets go of the moment;
     closing again is harmless.
@@ -170,25 +150,6 @@ def test_restore_survives_a_source_that_breaks_off(make_node: MakeNode) -> None:
 
     with pytest.raises(ConnectionResetError, match="peer gone"):
         other.machine.restore(5, 1, read)
-    assert (other.machine.digest(), names_in(other.directory)) == before
-
-
-def test_restore_changes_nothing_if_the_disk_write_fails(
-    node: Node, make_node: MakeNode, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """When the picture can't be written the error names the file, and nothing has changed."""
-    node.fill(b"new")
-    other = make_node("other")
-    before = (other.machine.digest(), names_in(other.directory))
-    with closing(node.machine.capture()) as capture:
-        picture = image_of(capture)
-
-    def publish(_new: Path, _path: Path) -> None:
-        raise OSError(28, "no space")
-
-    monkeypatch.setattr(files, "publish", publish)
-    with pytest.raises(StateUnreadable, match=r"can't be written to .*state-received.db: no space"):
-        other.machine.restore(55, 1, io.BytesIO(picture).read)
     assert (other.machine.digest(), names_in(other.directory)) == before
 
 

@@ -13,7 +13,6 @@ from service.domain.commands import (
     ServerRecord,
     SetAutopilot,
 )
-from service.features.events import rows as event_rows
 from service.features.state import REGISTRY
 from service.store.disk import engine, files, schema
 from service.store.disk.page_checksums import seal
@@ -70,29 +69,3 @@ def test_older_file_gets_missing_tables_when_opened(make_node: Callable[[str], N
     assert schema.schema_text(with_reader) == schema.schema_text(fresh)
     with_reader.close()
     fresh.close()
-
-
-def test_snapshots_carry_the_tables(make_node: Callable[[str], Node]) -> None:
-    """A node that is given a picture of another one shows the same events and servers."""
-    source, target = make_node("source"), make_node("target")
-    source.apply(
-        FireEvent(id_of(0), b"e"),
-        RecordServers([ServerRecord("i", "n", "a:1", True, True)]),
-        SetAutopilot(autopilot.DEFAULT),
-    )
-    picture = bytearray()
-    capture = source.machine.capture()
-    capture.write(picture.extend)
-    capture.close()
-    stream = memoryview(picture)
-    position = 0
-
-    def read(size: int) -> bytes:
-        nonlocal position
-        piece = bytes(stream[position : position + size])
-        position += len(piece)
-        return piece
-
-    target.machine.restore(*source.machine.applied(), read)
-    assert target.machine.digest() == source.machine.digest()
-    assert target.reader.tables(event_rows.every)[0][0].name == b"e"

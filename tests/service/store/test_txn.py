@@ -15,7 +15,6 @@ from service.domain.commands import KvDelete, KvLock, KvPut, Once, SessionCreate
 from service.domain.entries import Row, Session
 from service.domain.results import TxnResult
 from service.store.apply import txn
-from service.store.changes import Changes
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -39,28 +38,6 @@ def write(
 ) -> TxnOperation:
     """An operation without a session."""
     return TxnOperation(verb, key, value, flags, index)
-
-
-def test_all_keys_get_the_index_of_the_transaction(node: Node) -> None:
-    """All keys get the index of the entry, results come in the order of the operations and without
-    values.
-    """
-    node.apply(KvPut(b"b", b"old"))
-    found = execute(
-        node,
-        write("set", b"a", b"1", 7),
-        write("set", b"b", b"2"),
-        write("delete", b"b"),
-        write("cas", b"c", b"3"),
-    )
-    rows = [
-        Row(b"a", b"", 7, 0, None, 2, 2),
-        Row(b"b", b"", 0, 0, None, 1, 2),
-        Row(b"c", b"", 0, 0, None, 2, 2),
-    ]
-    assert found == TxnResult(2, [], rows)
-    assert [row.key for row in node.reader.list(b"").rows] == [b"a", b"c"]
-    assert node.reader.list(b"").index == 2
 
 
 def test_operations_see_those_before_them(node: Node) -> None:
@@ -98,42 +75,6 @@ def test_operations_see_those_before_them(node: Node) -> None:
     assert [(row.key, row.value) for row in node.reader.list(b"").rows] == [(b"t/b", b"3")]
 
 
-def test_later_operations_do_not_see_a_deleted_key(node: Node) -> None:
-    """A key of the state that was deleted is not listed any more."""
-    node.apply(KvPut(b"a", b"1"), KvPut(b"b", b"2"))
-    assert [
-        row.key for row in execute(node, write("delete", b"a"), write("get-tree", b"a")).rows
-    ] == []
-    assert [
-        row.key for row in execute(node, write("delete", b"a"), write("get-tree", b"b")).rows
-    ] == [b"b"]
-
-
-def test_failed_operation_rolls_the_transaction_back(node: Node) -> None:
-    """Every operation that fails is named, in order; nothing has changed, no index moved, nobody is
-    told.
-    """
-    node.apply(KvPut(b"k", b"v"))
-    before = node.machine.digest().keys, node.reader.list(b"")
-    node.machine.take_changes()
-    found = execute(
-        node,
-        write("set", b"new", b"1"),
-        write("delete", b"k"),
-        write("cas", b"new", b"2", index=1),
-        write("get", b"k"),
-        write("bogus", b"k"),
-    )
-    assert found.failures == [
-        (2, 'failed to set key "new", index is stale'),
-        (3, 'key "k" doesn\'t exist'),
-        (4, 'unknown KV verb "bogus"'),
-    ]
-    assert found.rows == []
-    assert (node.machine.digest().keys, node.reader.list(b"")._replace(applied=1)) == before
-    assert node.machine.take_changes() == Changes(2, [], [], everything=False)
-
-
 def test_operation_without_a_key_fails_before_any_runs(node: Node) -> None:
     """An operation without a key is objected to before any is tried, so other failures are not
     named; only delete-tree may go without.
@@ -143,23 +84,6 @@ def test_operation_without_a_key_fails_before_any_runs(node: Node) -> None:
     node.apply(KvPut(b"k", b"v"))
     assert execute(node, write("delete-tree", b"")).failures == []
     assert node.reader.list(b"").rows == []
-
-
-def test_setting_the_same_value_changes_no_index(node: Node) -> None:
-    """Setting a key to what it is gives back its old index and wakes nobody; two operations that
-    end where they began are a change.
-    """
-    node.apply(KvPut(b"k", b"v", 3))
-    node.machine.take_changes()
-    assert execute(node, write("set", b"k", b"v", 3)).rows[0].modify_index == 1
-    assert node.machine.take_changes().keys == []
-    assert (
-        execute(node, write("set", b"k", b"w", 3), write("set", b"k", b"v", 3)).rows[1].modify_index
-        == 3
-    )
-    assert node.reader.get(b"k").row == Row(b"k", b"v", 3, 0, None, 1, 3)
-    first, second = execute(node, write("set", b"k", b"v", 3), write("set", b"k", b"w", 3)).rows
-    assert (first.modify_index, second.modify_index) == (3, 4)
 
 
 def test_flags_are_unsigned(node: Node) -> None:

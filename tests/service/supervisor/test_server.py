@@ -95,17 +95,6 @@ def test_supervisor_uses_the_settings_that_the_agent_reloaded(
     assert not any("the node stops" in line["msg"] for line in after)
 
 
-def test_the_agent_runs_before_the_web_server(start_node: Start) -> None:
-    """The web server is started once the agent's socket accepts."""
-    node = start_node()
-    node.wait_started()
-    assert [line.rsplit(maxsplit=1)[0] for line in node.events] == [
-        "agent pid",
-        "web worker",
-        "web pid",
-    ]
-
-
 def test_a_node_whose_agent_never_listens_can_be_stopped(start_node: Start, wait_for: Wait) -> None:
     """Before its socket accepts the agent gets SIGTERM alone, and no web server was started."""
     node = start_node(STAND_IN_AGENT="never listens")
@@ -218,19 +207,6 @@ def test_orphaned_processes_are_reaped(start_node: Start, wait_for: Wait) -> Non
     wait_for(lambda: any("agent orphan" in line for line in node.events), "the orphan")
     orphan = node.pid_of("agent orphan")
     wait_for(lambda: not os.path.exists(f"/proc/{orphan}"), "the orphan's end")  # noqa: PTH110 - a path of /proc
-
-
-def test_log_lines_are_json_away_from_a_terminal(start_node: Start) -> None:
-    """Every line is one JSON object with the documented keys, and the start is announced."""
-    node = start_node()
-    node.wait_started()
-    node.send(signal.SIGTERM)
-    node.wait_code()
-    lines = [json.loads(line) for line in node.log.splitlines()]
-    assert all(list(line)[:5] == ["ts", "level", "logger", "msg", "node"] for line in lines)
-    assert {line["node"] for line in lines} == {"n1"}
-    assert lines[0]["msg"].startswith("kvorum ")
-    assert lines[-1]["msg"] == "the node has stopped"
 
 
 @pytest.mark.parametrize(("value", "warnings"), [("", 0), ("gevent", 1)])

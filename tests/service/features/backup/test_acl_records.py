@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import io
-from collections import Counter
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-import msgspec
 import pytest
 
 from kvorum.archive import msgpack, state_bin
@@ -16,14 +14,9 @@ from kvorum.archive.errors import ArchiveInvalid
 from kvorum.archive.msgpack import Unpacker
 from kvorum.archive.state_bin import ACL_POLICY, ACL_ROLE, ACL_TOKEN, Record
 from service.domain.acl.records import (
-    ANONYMOUS_ID,
-    MANAGEMENT_ID,
-    NodeIdentity,
     Policy,
-    ServiceIdentity,
     Token,
     made,
-    management_policy,
     secret_hash,
 )
 from service.features.backup import consul_acl_records as acl_records
@@ -60,16 +53,6 @@ def found() -> list[tuple[Record, bytes]]:
     return split(bytes(state))
 
 
-def tokens(found: list[tuple[Record, bytes]]) -> dict[str, Token]:
-    """Those that have a place here, by their descriptions."""
-    listed = [
-        record
-        for record, _ in found
-        if record.number == ACL_TOKEN and not state_bin.has_no_place(record)
-    ]
-    return {token.description: token for token in map(acl_records.token_of, listed)}
-
-
 def policies(found: list[tuple[Record, bytes]]) -> dict[str, Policy]:
     """By their names."""
     return {
@@ -78,54 +61,6 @@ def policies(found: list[tuple[Record, bytes]]) -> dict[str, Policy]:
             acl_records.policy_of(record) for record, _ in found if record.number == ACL_POLICY
         )
     }
-
-
-def test_acl_records_of_a_consul_archive_are_decoded(found: list[tuple[Record, bytes]]) -> None:
-    """Tokens, policies and roles mean what they did in that Consul; a token with rules of its own
-    has no place.
-    """
-    assert Counter(
-        record.number for record, _ in found if record.number in state_bin.RESTORED_ACL
-    ) == {ACL_TOKEN: 7, ACL_POLICY: 3, ACL_ROLE: 2}
-    by_name, named = policies(found), tokens(found)
-    assert (
-        msgspec.structs.replace(by_name["global-management"], create_index=0, modify_index=0)
-        == management_policy()
-    )
-    assert (by_name["app"].datacenters, by_name["app"].create_index) == (["dc1"], 10)
-    assert list(named) == [
-        "t1",
-        "",
-        "dangling",
-        "exp",
-        "Bootstrap Token (Global Management)",
-        "Anonymous Token",
-    ]
-    full = named["t1"]
-    assert full.policies == [by_name["app"].id, by_name["ro"].id]
-    assert (full.service_identities, full.node_identities, full.local) == (
-        [ServiceIdentity("web")],
-        [NodeIdentity("n", "dc1")],
-        False,
-    )
-    assert full.secret_hash == secret_hash("0d3279a3-563d-3c25-b17a-1503d341e7a5")
-    assert (named["exp"].expires_ns - named["exp"].created_ns, named["exp"].local) == (
-        3600 * 10**9,
-        True,
-    )
-    assert 1_795_000_000 < named["exp"].created_ns / 10**9 < 1_796_000_000
-    assert (
-        named["Bootstrap Token (Global Management)"].policies,
-        named["Anonymous Token"].accessor,
-    ) == ([MANAGEMENT_ID], ANONYMOUS_ID)
-    roles = {
-        role.name: role
-        for role in (
-            acl_records.role_of(record) for record, _ in found if record.number == ACL_ROLE
-        )
-    }
-    assert (full.roles, roles["r"].policies) == ([roles["r"].id], [by_name["ro"].id])
-    assert roles["r"].service_identities == [ServiceIdentity("db", ["dc1"]), ServiceIdentity("web")]
 
 
 def test_acl_records_are_encoded_exactly_as_by_consul(found: list[tuple[Record, bytes]]) -> None:

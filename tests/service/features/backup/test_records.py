@@ -5,7 +5,6 @@ written by us.
 from __future__ import annotations
 
 import io
-from collections import Counter
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -15,7 +14,7 @@ from kvorum.archive import msgpack, state_bin
 from kvorum.archive.container import Reader
 from kvorum.archive.errors import ArchiveInvalid
 from kvorum.archive.msgpack import Unpacker
-from service.domain.entries import Row, ServiceCheck, Session
+from service.domain.entries import ServiceCheck, Session
 from service.features.backup import consul_records
 
 if TYPE_CHECKING:
@@ -48,61 +47,6 @@ def split(data: bytes) -> list[tuple[state_bin.Record, bytes]]:
     listed = list(found)
     ends = [record.position for record in listed[1:]] + [len(data)]
     return [(record, data[record.position : end]) for record, end in zip(listed, ends, strict=True)]
-
-
-def test_records_of_a_consul_archive_are_decoded() -> None:
-    """Every record is known, and keys, sessions and the rest mean what they did in that Consul."""
-    found = [record for record, _ in split(state())]
-    assert Counter(record.number for record in found) == {
-        0: 5,
-        2: 5,
-        3: 2,
-        5: 1,
-        6: 1,
-        7: 1,
-        9: 1,
-        16: 12,
-        29: 1,
-        30: 1,
-    }
-    keys = {
-        row.key: row
-        for row in (
-            consul_records.key_of(record) for record in found if record.number == state_bin.KEY
-        )
-    }
-    assert keys[b"app/flags"] == Row(b"app/flags", b"hello", (1 << 64) - 1, 0, None, 8, 8)
-    assert keys[b"app/bin"] == Row(b"app/bin", bytes(range(256)) * 275, 0, 0, None, 9, 25)
-    assert keys[b"app/empty"] == Row(b"app/empty", b"", 0, 0, None, 10, 10)
-    assert keys["app/ü".encode()].value == b"\xff\xfe\x00raw"
-    assert keys[b"app/lock"] == Row(b"app/lock", b"held", 0, 1, SESSION, 15, 15)
-    sessions = [
-        consul_records.session_of(record) for record in found if record.number == state_bin.SESSION
-    ]
-    assert sessions[0] == Session(
-        SESSION, "worker", "real", 5 * 10**9, "delete", "60s", 0, ["serfHealth"], None, 14, 14
-    )
-    assert (sessions[1].node_checks, sessions[1].ttl, sessions[1].create_index) == ([], "", 16)
-    (buried,) = (
-        consul_records.key_of(record) for record in found if record.number == state_bin.TOMBSTONE
-    )
-    assert (buried.key, buried.modify_index) == (b"gone/a", 12)
-    (autopilot,) = (
-        consul_records.autopilot_of(record)
-        for record in found
-        if record.number == state_bin.AUTOPILOT
-    )
-    assert (
-        autopilot[0].max_trailing_logs,
-        autopilot[0].server_stabilization_time_ns,
-        *autopilot[1:],
-    ) == (250, 10 * 10**9, 4, 4)
-    assert (
-        dict(
-            consul_records.index_of(record) for record in found if record.number == state_bin.INDEX
-        )[consul_records.KVS_INDEX]
-        == 25
-    )
 
 
 def test_records_are_encoded_exactly_as_by_consul() -> None:

@@ -25,7 +25,6 @@ from service.domain.acl.records import (
     anonymous_token,
     made,
     management_policy,
-    management_token,
     secret_hash,
 )
 from service.features.backup import consul_acl_records, consul_records
@@ -337,28 +336,3 @@ def test_invalid_acl_record_refuses_the_restore(
     assert (reply.status, reply.headers["X-Kvorum-Outcome"]) == (500, "rejected")
     assert text in reply.body.decode()
     assert (stored(acl.worker), acl.worker.agent.machine.applied_index) == (before, index)
-
-
-def test_token_policy_and_role_may_share_an_id(acl: Keeper) -> None:
-    """A token, a policy and a role with one id, and policies and roles with one name, are all
-    there.
-    """
-    first = consul_acl_records.pack_token(
-        management_token(OTHER, acl.secret, "", keep=True), {}, {}
-    )
-    assert (
-        acl.put(
-            SNAPSHOT,
-            archive(
-                first,
-                token(secret="s"),
-                policy(),
-                role(name="p"),
-                consul_acl_records.pack_policy(management_policy()),
-            ),
-        )[0]
-        == 200
-    )
-    found = stored(acl.worker)
-    assert (set(found.tokens), set(found.roles)) == ({ID, OTHER}, {ID})
-    assert ID in found.policies

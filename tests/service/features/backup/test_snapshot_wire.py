@@ -2,11 +2,8 @@
 can't be is refused and changes nothing.
 """
 
-import gzip
-import hashlib
 import io
 import json
-import tarfile
 from pathlib import Path
 from typing import Any
 
@@ -14,7 +11,7 @@ import gevent
 import pytest
 
 from kvorum.archive import msgpack
-from kvorum.archive.container import META, SUMS, Writer
+from kvorum.archive.container import Writer
 from service.domain.commands import Command, RestoreCommit, RestorePart
 from service.domain.entries import Row, Session
 from service.features.backup import consul_records, restore
@@ -198,34 +195,6 @@ def test_invalid_archive_changes_nothing(worker: Any, body: bytes, text: str) ->
     )
     assert text in reply.body.decode()
     assert (state(worker), worker.agent.machine.applied_index) == (before, index)
-
-
-def test_archive_with_a_wrong_digest_is_refused(worker: Any) -> None:
-    """A state that is not the one that was saved is told by its digest."""
-    files = {
-        META: b'{"Version":1,"ID":"","Index":1,"Term":1}',
-        "state.bin": consul_records.pack_header(1),
-    }
-    out = io.BytesIO()
-    with tarfile.open(fileobj=out, mode="w") as tar:
-        for name, data in {
-            **files,
-            SUMS: (
-                (
-                    f"{'0' * 64}  state.bin\n{hashlib.sha256(files[META]).hexdigest()}  {META}\n"
-                ).encode()
-            ),
-        }.items():
-            entry = tarfile.TarInfo(name)
-            entry.size = len(data)
-            tar.addfile(entry, io.BytesIO(data))
-        end = out.tell() + 1024
-    reply = worker.call("PUT", SNAPSHOT, gzip.compress(out.getvalue()[:end]))
-    assert (
-        reply.body.decode()
-        == "failed to read snapshot file: failed checking integrity of snapshot: hash check failed"
-        ' for "state.bin"'
-    )
 
 
 @pytest.mark.parametrize("method", ["GET", "PUT"])

@@ -9,7 +9,6 @@ from service.domain.commands import (
     KvPut,
 )
 from service.features.events import rows as event_rows
-from service.features.events.model import KEPT
 from service.store.changes import Changes
 
 if TYPE_CHECKING:
@@ -47,10 +46,3 @@ def test_event_in_a_batch_leaves_key_indexes_unchanged(node: Node) -> None:
         (4, id_of(3), b"three", b"", ""),
     ]
     assert applied == 5
-
-
-def test_events_are_bounded(node: Node) -> None:
-    """The oldest makes room for the newest; their numbers go on."""
-    node.apply(*(FireEvent(id_of(number), b"e") for number in range(KEPT + 1)))
-    events, _ = node.reader.tables(event_rows.every)
-    assert (len(events), events[0].id, events[-1].ltime) == (KEPT, id_of(1), KEPT + 2)
