@@ -1,6 +1,6 @@
 # Three nodes of kvorum on this machine: `docker compose up`. They answer at http://127.0.0.1:8501, 8502 and 8503.
 # Write your settings into .env; .env.example shows how. docker/secrets.yml takes secrets from files instead.
-# docs/operations.md says how to grow to five nodes. This file also works with docker-compose 1.29.
+# docs/operations/members.md says how to grow to five nodes. This file also works with docker-compose 1.29.
 
 x-confined: &confined
   restart: unless-stopped

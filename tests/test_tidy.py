@@ -451,15 +451,6 @@ def test_make_depends_on_neither_line_end_conversion_nor_execute_bits() -> None:
         assert re.findall(r"(?m)(?:^|[@({|&;])\s*[\w/-]+\.sh\b", text(name)) == []
 
 
-def test_decisions_are_numbered() -> None:
-    """Decisions are numbered without a gap, and each begins with its title."""
-    names = [
-        name for name in tracked() if re.fullmatch(r"docs/decisions/\d{4}-[a-z0-9-]+\.md", name)
-    ]
-    assert [int(Path(name).name[:4]) for name in names] == list(range(1, len(names) + 1))
-    assert [name for name in names if not text(name).startswith("# ")] == []
-
-
 def test_lock_files_name_no_package_index() -> None:
     """Lock files work with any package index: none is named in them."""
     locks = [name for name in tracked() if name.endswith(".lock")]

@@ -1,4 +1,4 @@
-"""A leader that can't finish entries gives way to another node (decision 45).
+"""A leader that can't finish entries gives way to another node (docs/design/consensus.md).
 
 Check-quorum only notices a leader whose heartbeats fail. But heartbeats are small and need no disk,
 so they can succeed while every write fails. This module notices two such stalls:

@@ -107,7 +107,8 @@ class Certificates:
         """Whether the node with this name may use an id.
 
         An unknown id may belong to a new member that has become the leader. So this node accepts
-        unknown ids, unless it is a voter and in contact with a leader that it knows (decision 36).
+        unknown ids, unless it is a voter and in contact with a leader that it knows
+        (docs/design/members.md).
         """
         server = self._server()
         if server is None:

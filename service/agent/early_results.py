@@ -7,7 +7,7 @@ applied.
 
 This module also records in shared memory which key each entry changes
 (:mod:`service.ipc.shared_memory`). So a read of one key waits only for entries that may change this
-key. See decision 30.
+key. See docs/design/consensus.md.
 """
 
 from collections.abc import Callable, Sequence

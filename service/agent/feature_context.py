@@ -189,7 +189,9 @@ class FeatureContext:
         return await handler(request)
 
     def clock_agrees(self) -> bool:
-        """Whether this node's clock is known to agree with a majority of the voters (decision 40).
+        """Whether this node's clock is known to agree with a majority of the voters.
+
+        See docs/design/members.md.
         A task that compares stored times with the clock must do nothing while this is False.
         """
         return self.node.discovery is not None and self.node.discovery.clock_agrees()

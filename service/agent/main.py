@@ -89,7 +89,7 @@ names that get no response from the name server would delay all other names.
 def main() -> int:
     """Run the agent until a signal or a failure stops it. The settings come from the environment.
 
-    :returns: the exit code; ``docs/operations.md`` lists them.
+    :returns: the exit code; ``docs/operations/troubleshooting.md`` lists them.
     """
     import uvloop  # noqa: PLC0415 - only the process that runs the event loop needs it
 
@@ -120,8 +120,8 @@ def main() -> int:
 
 def _let_others_finish() -> None:
     """Use the scheduling policy SCHED_BATCH for this process, so that its threads do not preempt
-    other processes; see decision 29. If the kernel does not allow this policy, the process keeps
-    its current policy.
+    other processes; see docs/design/reads.md. If the kernel does not allow this policy, the process
+    keeps its current policy.
     """
     if hasattr(os, "SCHED_BATCH"):
         with suppress(OSError):
@@ -389,7 +389,7 @@ class Agent:
         self._node.wait_for(
             "the other nodes have lost acknowledged writes, probably because one of them started"
             " from an older copy of its disk; this node still has these writes, keeps its data and"
-            ' serves nothing; see "Lost writes" in docs/operations.md'
+            ' serves nothing; see "Lost writes" in docs/operations/data.md'
         )
         log.error("%s (%s)", self._node.bootstrap.waiting_for, cause)
         self._node.has_diverged = True

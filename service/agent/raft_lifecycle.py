@@ -51,7 +51,7 @@ log = logging.getLogger(__name__)
 RETIRE_SECONDS = 1.5
 DATA_DIRECTORY = 3
 LISTENER = 7
-"""Exit codes; ``docs/operations.md`` lists them."""
+"""Exit codes; ``docs/operations/troubleshooting.md`` lists them."""
 
 
 class Ended(NamedTuple):

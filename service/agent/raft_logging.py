@@ -128,7 +128,7 @@ def describe(observation: Observation, configuration: Configuration) -> str:  # 
                 f" ended at entry {observation.last_index}, but"
                 f" {name_of(observation.witness, configuration)} remembers entry"
                 f' {observation.acknowledged_index}, so writes may be lost; follow "Lost writes"'
-                " in docs/operations.md"
+                " in docs/operations/data.md"
             )
 
 

@@ -162,7 +162,7 @@ def _read(stream: Any, count: int) -> bytes:
 
 def _too_large(found: str, bytes_max: int, setting: str, in_consul: str) -> RequestRefused:
     """Create the error for a long body. If Consul has the same error, the body is exactly Consul's
-    (decision 19), and only the header contains kvorum's advice.
+    (docs/design/consul-api.md), and only the header contains kvorum's advice.
     """
     problem = f"Request body{found} too large, max size: {bytes_max} bytes."
     ours = (

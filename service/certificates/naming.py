@@ -1,4 +1,4 @@
-"""Decides for which node a certificate counts (decision 55).
+"""Decides for which node a certificate counts (docs/design/members.md).
 
 An authority may also sign certificates for other programs. So a node compares each certificate with
 its own one. It compares names and not keys, because a renewal changes the key.

@@ -1,9 +1,9 @@
 """Says what a command can do, before the command is applied.
 
-All shortcuts for writes rely on :func:`effects`: early results (decision 30), the gathering of
-entries (decision 44), and the batches of the state machine. A wrong answer can acknowledge a write
-that then fails, so ``tests/service/agent/test_early_results.py`` compares the answers with the
-state.
+All shortcuts for writes rely on :func:`effects`: early results, the gathering of entries
+(docs/design/consensus.md), and the batches of the state machine. A wrong answer can acknowledge a
+write that then fails, so ``tests/service/agent/test_early_results.py`` compares the answers with
+the state.
 """
 
 from collections.abc import Sequence
@@ -121,8 +121,9 @@ def _of_operations(operations: Sequence[TxnOperation]) -> Effects:
 
 class Checks(NamedTuple):
     """The prefixes whose values a worker must check before they enter the log. The nodes can't
-    check a value when they apply it, because the leader may have acknowledged it (decision 30).
-    So they apply such a value only within a :class:`service.domain.commands.Checked`.
+    check a value when they apply it, because the leader may have acknowledged it
+    (docs/design/consensus.md). So they apply such a value only within a
+    :class:`service.domain.commands.Checked`.
 
     :param version: the index at which the rules for the values have last changed.
     :param indexes: for each prefix, the index at which its rules were set.

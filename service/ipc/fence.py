@@ -1,4 +1,4 @@
-"""A memory fence, which Python does not offer. Decision 23 explains why it is needed."""
+"""A memory fence, which Python does not offer. docs/design/reads.md explains why it is needed."""
 
 import ctypes
 import os

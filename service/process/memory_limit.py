@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
-_ADVICE = "a node needs at least 256 MB of memory; see docs/operations.md#memory"
+_ADVICE = "a node needs at least 256 MB of memory; see docs/operations/nodes.md#memory"
 _NO_LIMIT_BYTES = 1 << 60  # cgroup v1 writes a huge number for "no limit"
 
 

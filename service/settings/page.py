@@ -28,11 +28,11 @@ secret from a file, name the file in `KVORUM_…_FILE`. `kvorum server --print-c
 values and their sources, with secrets masked. You can use its output as a settings file.
 
 The variable `KVORUM_INVITATION` supplies several settings for the first start of an [invited
-node](operations.md#inviting-a-node). All three places have priority over it.
+node](operations/members.md#inviting-a-node). All three places have priority over it.
 
 Settings with the scope *cluster* must be the same on every node. A running node can
-[reload](operations.md#changing-settings-while-a-node-runs) those marked *reload*. Others need a
-restart.
+[reload](operations/nodes.md#changing-settings-while-a-node-runs) those marked *reload*. Others need
+a restart.
 
 | setting | default | unit | allowed | scope | reload | meaning |
 | --- | --- | --- | --- | --- | --- | --- |

@@ -40,7 +40,7 @@ CHECKPOINT_ATTEMPTS = 3
 LOG_FRAMES_MAX = 4_096
 """If the write-ahead log has more pages than this limit (16 MiB), no log entry is applied during
 the last step of a checkpoint. SQLite can then overwrite the log from the beginning, so the log
-stops growing. See decision 28.
+stops growing. See docs/design/storage.md.
 """
 
 CHANGES_MAX = 65_536
@@ -123,7 +123,7 @@ class KvMachine(StateMachine):
         new applied index.
 
         If a command fails in the same way on every node, the command changes nothing, and its
-        result contains the error (decision 32).
+        result contains the error (docs/design/consensus.md).
 
         :returns: the encoded result (:mod:`service.domain.results`) of each entry. The result is
             empty for the Raft library's own entries. The whole list is empty if ``awaited`` is

@@ -1,5 +1,5 @@
 """kvorum's own worker class for gunicorn. It accepts connections and serves each connection in a
-greenlet; see decision 22.
+greenlet; see docs/design/processes.md.
 
 The setting ``worker_connections`` limits the number of open connections. Above this limit,
 :mod:`service.worker.timeouts` makes room. Until there is room, new connections wait in the kernel's

@@ -13,7 +13,7 @@ The greenlet also does everything that must wait: it sends the rest of a respons
 and it ends the connection. While the worker is at a limit or logs each request, it offers nothing.
 
 Without this module, the responses would be the same. But each request would need two or four
-switches between greenlets; see decision 43.
+switches between greenlets; see docs/design/processes.md.
 """
 
 import logging

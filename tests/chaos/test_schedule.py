@@ -37,7 +37,10 @@ def test_all_kinds_of_faults_occur_equally_often_and_hit_every_node(nodes: int) 
 
 
 def test_only_faults_that_the_design_survives_are_combined() -> None:
-    """At most one node loses its vote, and an older copy meets healthy nodes (decision 33)."""
+    """At most one node loses its vote, and an older copy meets healthy nodes.
+
+    See docs/design/consensus.md.
+    """
     for episode in plan(1):
         names = {fault.kind.name for fault in episode}
         assert len(names & LOSE_A_VOTE) <= 1

@@ -215,14 +215,13 @@ def test_each_rule_fires_in_some_case() -> None:
 
 def test_each_alert_links_to_its_symptom() -> None:
     """The operations guide has the section, and the list of alerts has the same link."""
-    titles = re.findall(r"^#+ (.*)", (DOCS / "operations.md").read_text(), re.MULTILINE)
-    anchors = {re.sub(r"[^\w -]", "", title).lower().replace(" ", "-") for title in titles}
     listed = (DOCS / "monitoring.md").read_text()
     for rule in rules():
-        page, _, anchor = rule["annotations"]["runbook_url"].partition("#")
-        assert page == "docs/operations.md"
-        assert anchor in anchors
-        assert f"[`{rule['alert']}`](operations.md#{anchor})" in listed
+        url = rule["annotations"]["runbook_url"]
+        page, _, anchor = url.partition("#")
+        titles = re.findall(r"^#+ (.*)", (DOCS.parent / page).read_text(), re.MULTILINE)
+        assert anchor in {re.sub(r"[^\w -]", "", one).lower().replace(" ", "-") for one in titles}
+        assert f"[`{rule['alert']}`]({url.removeprefix('docs/')})" in listed
 
 
 def test_all_metrics_exist() -> None:

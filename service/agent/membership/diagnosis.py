@@ -1,7 +1,7 @@
 """Explains why another member is unreachable, and notices when its clock differs.
 
-``docs/operations.md`` lists the texts with their remedies. A text stays the same while its cause
-lasts, because the node logs every new text.
+``docs/operations/troubleshooting.md`` lists the texts with their remedies. A text stays the same
+while its cause lasts, because the node logs every new text.
 """
 
 import re

@@ -1,4 +1,4 @@
-"""Records which certificates count for the name of a node (decision 36).
+"""Records which certificates count for the name of a node (docs/design/members.md).
 
 A name without a record accepts every certificate of the authority. The cluster adds a record when
 an operator removes, replaces or admits a node, and when a node has a secret. Only the newest record

@@ -1,4 +1,6 @@
-"""Lets a node return as a new member after ``kvorum member keep`` has removed it (decision 55).
+"""Lets a node return as a new member after ``kvorum member keep`` has removed it.
+
+See docs/design/members.md.
 
 The command *releases* a name before it removes the member. A released node that runs turns unready,
 and stays out after its removal. A node that learns of its removal right after its start sets its

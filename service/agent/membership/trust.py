@@ -1,4 +1,4 @@
-"""Decides which nodes with a valid certificate are members (decision 36).
+"""Decides which nodes with a valid certificate are members (docs/design/members.md).
 
 A node counts as a member if the configuration has its name, and if it fits the record of this name
 (:mod:`service.agent.membership.node_keys`). All other nodes are strangers. If all nodes share one

@@ -4,7 +4,7 @@ contain, so that even members with an earlier version can apply every command.
 The leader asks every member for the highest level that the member supports. It then raises the
 level of the cluster to the lowest level in these responses. If a member does not respond, the level
 of the cluster stays the same. The leader repeats these steps until the cluster uses the highest
-level that the leader's own version supports. See decision 21.
+level that the leader's own version supports. See docs/design/upgrades.md.
 """
 
 import asyncio

@@ -1,5 +1,5 @@
 """Sends writes with an idempotency key again if their outcome is unknown, so that a failed leader
-costs their clients only a wait. No other write is ever sent twice (decision 5).
+costs their clients only a wait. No other write is ever sent twice (docs/design/consensus.md).
 """
 
 import time

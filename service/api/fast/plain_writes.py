@@ -7,7 +7,7 @@ is the only place that decides this. It never refuses a request. It only decline
 step, so that this module can't skip the step unnoticed.
 
 Without this module, the commands and responses would be the same, but a worker would need more
-processor time for each write; see decision 43.
+processor time for each write; see docs/design/processes.md.
 """
 
 import re

@@ -1,10 +1,11 @@
 """Parses the rules of policies, which are written in HCL version 1 or in JSON. The result is a list
 of items, each with keys and a value.
 
-There is no Python library for HCL version 1. The library python-hcl2 parses version 2, so this
-library refuses some rules that Consul accepts (``"key" "a" {…}``, ``"policy" = "read"``), and
-accepts some rules that Consul refuses. Error messages have the same text as Consul's messages,
-including the position.
+No library gives policies the meaning that they have in Consul. pyhcl accepts policies that Consul
+refuses, and lets a later ``write`` overwrite a ``deny``. python-hcl2 parses version 2, so it
+refuses some rules that Consul accepts (``"key" "a" {…}``, ``"policy" = "read"``).
+
+Error messages have the same text as Consul's messages, including the position.
 """
 
 import json

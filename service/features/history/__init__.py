@@ -1,3 +1,4 @@
-"""The record of changes: who changed a key, what it was before, and how to put it back (decision
-49).
+"""The record of changes: who changed a key, what it was before, and how to put it back.
+
+See docs/design/history.md.
 """

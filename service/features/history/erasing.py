@@ -1,4 +1,4 @@
-"""Erases purged values from the files of this node (decision 50).
+"""Erases purged values from the files of this node (docs/design/history.md).
 
 The state contains the index of the last purge. The file ``state-purged`` names the last purge that
 this node has finished, and the state file that was clean then. While the two differ, the node

@@ -1,1 +1,1 @@
-"""Changes of many keys at once, which chosen instances can try first (decision 53)."""
+"""Changes of many keys at once, which chosen instances can try first (docs/design/rollouts.md)."""

@@ -1,4 +1,4 @@
-"""Nodes form at most one cluster through a DNS name (decision 54)."""
+"""Nodes form at most one cluster through a DNS name (docs/design/members.md)."""
 
 import asyncio
 import logging

@@ -172,7 +172,7 @@ def test_a_killed_worker_returns_but_nothing_outlives_the_command(
         os.kill(worker, signal.SIGKILL)
         wait_for(lambda: not alive(worker), "the worker's end")
         cluster.wait_for_answer(0, "/readyz")
-        assert "docs/operations.md#memory" in (tmp_path / "n1/node.log").read_text()
+        assert "docs/operations/nodes.md#memory" in (tmp_path / "n1/node.log").read_text()
         pids = [supervisor]
         for pid in pids:
             pids += children_of(pid)

@@ -112,7 +112,7 @@ def test_a_killed_agent_takes_the_node_down(start_node: Start, alive: Alive) -> 
     assert node.wait_code() == 5
     assert node.signals() == ["web SIGTERM", "web ended"]
     assert "the agent ended unexpectedly with signal 9 (SIGKILL)" in node.log
-    assert "docs/operations.md#memory" in node.log
+    assert "docs/operations/nodes.md#memory" in node.log
     assert not alive(node.pid_of("web worker"))
 
 

@@ -27,7 +27,7 @@ MOVE_SECONDS = 2.0
 
 
 class Outcome(Enum):
-    """What a client knows about a request (docs/operations.md, "What a failed write means")."""
+    """What a client knows about a request (docs/operations/, "What a failed write means")."""
 
     ANSWERED = "answered"
     """The status is below 500, except for 429. The response says whether a write happened."""

@@ -274,7 +274,7 @@ class Kind:
 
 _NETWORK = (minority, one_way, bridge, lost_packets, large_packets, new_address)
 _CLAIMS = {
-    # A node notices an older copy only if the others answer in time (decision 33).
+    # A node notices an older copy only if the others answer in time (docs/design/consensus.md).
     Claim.CLUSTER: (older_copy, rolling_restart),
     Claim.VOTE: (members, wiped_disk),
     Claim.ALL_NODES: (kill_all,),

@@ -41,7 +41,7 @@ describes the features that Consul does not have.
 * **Sessions.** A session does not end when the node that created it stops. Give each session a TTL,
   or destroy it when you no longer need it. As in Consul, a session ends if it was not renewed for
   twice its TTL. The time during which the cluster has no leader does not count. Lock delays
-  continue after a change of leader ([decision 14](decisions/0014-sessions.md)).
+  continue after a change of leader ([design](design/consul-api.md#sessions-and-locks)).
 * **Events.** The cluster stores the newest 256 events, so they are not lost in a restart. A filter
   for events is a regular expression. If a compiled expression needs more than 256 KiB of memory,
   the event is refused.

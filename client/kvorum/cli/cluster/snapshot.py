@@ -343,7 +343,7 @@ def _rewindable(path: str) -> Iterator[BinaryIO]:
 
 
 def _warn_if_open(address: str | None, token: str | None) -> None:
-    """Warn if the cluster will not enforce the ACL of an archive (decision 38)."""
+    """Warn if the cluster will not enforce the ACL of an archive (docs/design/members.md)."""
     # Consul does not have this route. The restore itself reports any other error.
     with suppress(ClientError), Client(address, token) as client:
         switch = client.call("GET", "/v1/cluster/acl")

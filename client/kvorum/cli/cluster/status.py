@@ -130,7 +130,7 @@ def _show_problems(problems: list[Mapping[str, Any]], warnings: list[str]) -> No
     for warning in warnings:
         click.echo(f"warning: {printable(warning)}")
     if warnings:
-        click.echo("docs/operations.md explains each warning, also for nodes that still run.")
+        click.echo("docs/operations/ explains each warning, also for nodes that still run.")
 
 
 def _show_details(node: Mapping[str, Any], peers: list[Mapping[str, Any]]) -> None:

@@ -16,7 +16,7 @@ groups:
           severity: critical
         annotations:
           summary: The cluster {{ $labels.job }} has no leader, or Prometheus reaches none of its nodes.
-          runbook_url: docs/operations.md#no-leader
+          runbook_url: docs/operations/troubleshooting.md#no-leader
 
       # Ten minutes outlast a rolling restart. A cluster of one voter never has a spare one.
       - alert: KvorumNoSpareVoter
@@ -29,7 +29,7 @@ groups:
           severity: critical
         annotations:
           summary: The cluster {{ $labels.job }} stops if one more voter fails.
-          runbook_url: docs/operations.md#no-spare-voter
+          runbook_url: docs/operations/troubleshooting.md#no-spare-voter
 
       # The leader knows all members, also a pod that no longer exists and so is no target.
       - alert: KvorumNodeDown
@@ -42,7 +42,7 @@ groups:
           severity: warning
         annotations:
           summary: The leader of {{ $labels.job }} can't reach {{ $labels.peer }}.
-          runbook_url: docs/operations.md#a-dead-node
+          runbook_url: docs/operations/troubleshooting.md#a-dead-node
 
       # A limit in entries would be too low for a busy cluster, and too high for a quiet one.
       - alert: KvorumFollowerLagging
@@ -57,7 +57,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} is more than a minute behind the cluster {{ $labels.job }}."
-          runbook_url: docs/operations.md#a-lagging-follower
+          runbook_url: docs/operations/troubleshooting.md#a-lagging-follower
 
       - alert: KvorumDiskSlow
         expr: |
@@ -67,7 +67,7 @@ groups:
           severity: warning
         annotations:
           summary: A tenth of the writes to the disk of {{ $labels.instance }} take more than 100 ms.
-          runbook_url: docs/operations.md#a-slow-disk
+          runbook_url: docs/operations/troubleshooting.md#a-slow-disk
 
       # To send or receive a snapshot, a node needs twice the size of its state.
       - alert: KvorumDiskAlmostFull
@@ -79,7 +79,7 @@ groups:
           severity: critical
         annotations:
           summary: The disk of {{ $labels.instance }} has only {{ $value | humanize1024 }}B free.
-          runbook_url: docs/operations.md#a-full-disk
+          runbook_url: docs/operations/data.md#a-full-disk
 
       - alert: KvorumCertificateExpiring
         expr: |
@@ -89,7 +89,7 @@ groups:
           severity: warning
         annotations:
           summary: A certificate of {{ $labels.job }} has {{ $value | humanizeDuration }} left.
-          runbook_url: docs/operations.md#a-certificate-expires-soon
+          runbook_url: docs/operations/certificates.md#a-certificate-expires-soon
 
       # A node that is cut off does not learn of new backups, so the lowest age counts.
       - alert: KvorumBackupOld
@@ -101,7 +101,7 @@ groups:
           severity: warning
         annotations:
           summary: The cluster {{ $labels.job }} has made no backup for {{ $value | humanizeDuration }}.
-          runbook_url: docs/operations.md#an-old-backup
+          runbook_url: docs/operations/snapshots.md#an-old-backup
 
       - alert: KvorumSettingsRejected
         expr: |
@@ -111,7 +111,7 @@ groups:
           severity: warning
         annotations:
           summary: "Processes that have rejected their settings from {{ $labels.job }}: {{ $value }}."
-          runbook_url: docs/operations.md#instances-reject-their-settings
+          runbook_url: docs/operations/troubleshooting.md#instances-reject-their-settings
 
       - alert: KvorumInstancesUnhealthy
         expr: |
@@ -121,7 +121,7 @@ groups:
           severity: warning
         annotations:
           summary: "Processes that use {{ $labels.job }} and fail their health checks: {{ $value }}."
-          runbook_url: docs/operations.md#unhealthy-instances
+          runbook_url: docs/operations/troubleshooting.md#unhealthy-instances
 
       # The time is part of the replicated state, so a restart does not repeat the alert.
       - alert: KvorumRolloutWithdrawn
@@ -131,7 +131,7 @@ groups:
           severity: warning
         annotations:
           summary: A rollout in {{ $labels.job }} was withdrawn.
-          runbook_url: docs/operations.md#a-withdrawn-rollout
+          runbook_url: docs/operations/troubleshooting.md#a-withdrawn-rollout
 
       - alert: KvorumRolloutUnconfirmed
         expr: |
@@ -140,7 +140,7 @@ groups:
           severity: warning
         annotations:
           summary: A rollout in {{ $labels.job }} has written its keys, but is unconfirmed.
-          runbook_url: docs/operations.md#an-unconfirmed-rollout
+          runbook_url: docs/operations/troubleshooting.md#an-unconfirmed-rollout
 
       - alert: KvorumReloadRefused
         expr: |
@@ -150,7 +150,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} has refused its settings file, and may fail at its next start."
-          runbook_url: docs/operations.md#changing-settings-while-a-node-runs
+          runbook_url: docs/operations/nodes.md#changing-settings-while-a-node-runs
 
       - alert: KvorumCommandFailed
         expr: |
@@ -159,7 +159,7 @@ groups:
           severity: warning
         annotations:
           summary: The cluster {{ $labels.job }} could not apply a command.
-          runbook_url: docs/operations.md#a-command-that-failed
+          runbook_url: docs/operations/data.md#a-command-that-failed
 
       - alert: KvorumStatesDiffer
         expr: |
@@ -168,4 +168,4 @@ groups:
           severity: critical
         annotations:
           summary: Two nodes of {{ $labels.job }} hold different data.
-          runbook_url: docs/operations.md#do-all-nodes-hold-the-same-state
+          runbook_url: docs/operations/data.md#do-all-nodes-hold-the-same-state

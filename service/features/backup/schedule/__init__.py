@@ -1,1 +1,1 @@
-"""Backups on a schedule (decision 56)."""
+"""Backups on a schedule (docs/design/storage.md)."""
