@@ -7,7 +7,17 @@ from typing import Any
 from service.domain.history import Purge, Revert, Rollback, SetRetention, TrimHistory
 from service.domain.results import HistoryResult
 from service.errors import CommandInvalid
-from service.features.history import changes, errors, past, recording, retention, rows, times, undo
+from service.features.history import (
+    changes,
+    errors,
+    past,
+    recording,
+    removal,
+    retention,
+    rows,
+    times,
+    undo,
+)
 from service.features.history.errors import Refused
 from service.features.history.tables import TABLES
 from service.store.changes import Notice
@@ -78,7 +88,7 @@ def purge(transaction: Transaction, index: int, _stamp_ms: int, command: Purge) 
         ).fetchall():
             raise Refused(errors.NO_SUCH_CHANGE)
         what = f"revision {command.revision} of"
-    count = retention.drop_values(connection, condition, parameters)
+    count = removal.drop_values(connection, condition, parameters)
     for table in transaction.existing_tables():
         if table.purge is not None:
             table.purge(connection, command.name, command.tree)

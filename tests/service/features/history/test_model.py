@@ -20,7 +20,8 @@ import pytest
 from service.domain.commands import ExpireKeys, ReapTombstones
 from service.domain.history import SetRetention, TrimHistory
 from service.features.history import retention, rows
-from service.features.history.retention import DAY_MS, SPARED
+from service.features.history.removal import SPARED
+from service.features.history.retention import DAY_MS
 from tests.support.api_worker import Worker
 from tests.support.history_model import Keys, Model, content_of, difference_of, differences
 from tests.support.replicas import Replicas
