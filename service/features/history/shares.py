@@ -4,8 +4,10 @@ A *writer* is the id of an actor, or 0 for all changes without a token. Only a t
 write costs nothing more while the history has room.
 """
 
-from bisect import bisect_right
 from collections.abc import Iterable, Mapping
+from itertools import groupby
+from operator import itemgetter
+from os.path import commonprefix
 from sqlite3 import Connection
 
 from service.features.history.rows import CHANGE_BYTES, RECORD_BYTES, has_shares
@@ -16,12 +18,19 @@ ADD = """ON CONFLICT (id) DO UPDATE SET record_bytes = record_bytes + excluded.r
     value_bytes = value_bytes + excluded.value_bytes"""
 INSERT = "INSERT INTO writers (id, record_bytes, value_bytes)"
 
+_UNKNOWN_WRITER = -1
+"""Pays for a deleted value whose writer is no longer known. If the writer 0 paid, a token could
+push out the history from before access control, by letting such values expire.
+"""
 _COUNTED = "(SELECT counted FROM writers WHERE id = 0)"
 _NEW = "at > :after AND at <= :last"
 # No token asks for the end of a TTL or a session, so the writer of the old value pays for it.
 _CHARGE = f"""
-    INSERT INTO charges SELECT id,
-        coalesce(actor, (SELECT actor FROM changes WHERE at = previous)) AS writer
+    INSERT INTO charges SELECT id, coalesce(
+        actor,
+        (SELECT coalesce(actor, 0) FROM changes WHERE at = previous),
+        iif(deleted, {_UNKNOWN_WRITER}, 0)
+    ) AS writer
     FROM revisions CROSS JOIN changes USING (at)
     WHERE EXISTS (SELECT 1 FROM actors) AND {_NEW} AND writer
 """
@@ -77,20 +86,31 @@ def _add(connection: Connection, source: str, parameters: Mapping[str, object]) 
 
 
 def forget(connection: Connection, writer: int, keys: Iterable[tuple[bytes, int]]) -> None:
-    """Note that the changes of some keys are unknown, each up to an index. Many keys are cut to
-    prefixes, but no further than necessary, so that the folders of others are not affected.
-    """
+    """Note that the changes of some keys are unknown, each up to an index."""
     if not (found := [(key + b"\0", index) for key, index in keys]):
         return
     connection.execute("DELETE FROM forgotten WHERE at <= (SELECT floor FROM history)")
     query = "DELETE FROM forgotten WHERE writer = ? RETURNING prefix, at"
     found += connection.execute(query, (writer,))
-    width = bisect_right(
-        range(1, FORGOTTEN_BYTES_MAX + 1),
-        FORGOTTEN_MAX,
-        key=lambda width: len({key[:width] for key, _ in found}),
-    )
-    newest = dict(sorted((key[:width], index) for key, index in found))
+    newest = dict(sorted((key[:FORGOTTEN_BYTES_MAX], index) for key, index in found))
     query = f"INSERT INTO forgotten (writer, prefix, at) VALUES ({writer:d}, ?, ?)"
-    connection.executemany(query, newest.items())
+    connection.executemany(query, _merged(list(newest), newest, FORGOTTEN_MAX))
     connection.execute("UPDATE history SET trimmed = max(trimmed, ?)", (max(newest.values()),))
+
+
+def _merged(keys: list[bytes], indexes: Mapping[bytes, int], limit: int) -> list[tuple[bytes, int]]:
+    """Cover sorted keys with at most ``limit`` prefixes, each with the highest index of its keys.
+
+    Where the keys branch, each branch gets an equal part of the limit, and small branches pass on
+    what they leave. So a flood in one folder can't widen the prefixes of another folder.
+    """
+    if len(keys) <= limit:
+        return [(key, indexes[key]) for key in keys]
+    common = commonprefix([keys[0], keys[-1]]) or b""  # noqa: RUF071 - keys are not paths
+    branches = [list(group) for _, group in groupby(keys, itemgetter(slice(len(common) + 1)))]
+    if len(branches) > limit:
+        return [(common, max(indexes[key] for key in keys))]
+    found: list[tuple[bytes, int]] = []
+    for done, branch in enumerate(sorted(branches, key=len)):
+        found += _merged(branch, indexes, (limit - len(found)) // (len(branches) - done))
+    return found

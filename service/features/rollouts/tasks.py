@@ -210,6 +210,8 @@ def _end(rollout: Rollout, decision: Decision, level: int) -> EndRollout:
     # For the list of changes. The summary of a revert is shown to more clients than the rollout.
     is_revert = withdraws and rollout.written
     origin = Origin(reason="too many instances have failed" if is_revert else "")
+    if actor := rollout.origin.actor:  # its share of the history pays for the end, too
+        origin = Origin(actor, author="the leader", reason=origin.reason)
     expected = rollout.state, rollout.step
     return EndRollout(rollout.id, withdraws, reason, failed, expected, origin, confirms)
 

@@ -182,6 +182,26 @@ def test_a_writer_that_fills_the_history_loses_only_its_own(
     assert size == counted <= 100_000
 
 
+def test_keys_forgotten_in_two_folders_leave_a_neighbour_complete(node: Node) -> None:
+    """The many short keys must not cut the long key to a prefix that covers the neighbour."""
+    apply(node, SetRetention(bytes_max=10_000))
+    for key in [b"teams/a/k", *(b"a/%d" % n for n in range(700))]:
+        apply(node, put(key), KvDelete(key, origin=GREEDY))
+    lead(node)
+    assert len(query(node, "SELECT 1 FROM forgotten")) <= 512
+    node.reader.tables(lambda state: past.check_complete(state, [Range.below(b"teams/b/")], 0))
+
+
+def test_expired_values_of_a_forgotten_writer_push_out_no_other_values(node: Node) -> None:
+    """The token first pushes out the record that it has written the value."""
+    apply(node, SetRetention(bytes_max=10_000), KvPut(b"k", b"old"), KvPut(b"k", b"new"))
+    *locking, expiry = FLOODS["ended sessions"](b"a/lock", 0)
+    for commands in (locking, [put(b"a/%d" % n) for n in range(300)], [expiry]):
+        apply(node, *commands)
+        lead(node)
+    assert query(node, "SELECT old FROM revisions WHERE old IS NOT NULL") == [(b"old",)]
+
+
 def test_the_record_of_a_change_outlasts_its_values(node: Node) -> None:
     """The newest values stay."""
     apply(

@@ -30,6 +30,7 @@ def test_a_lost_permission_ends_a_trial_at_once(
     guarded.live(2)
     if state == "trying":
         assert guarded.shown(id_)["Reason"] == "its token may no longer write the keys"
+        assert guarded.proposed[-1].origin.actor == token["AccessorID"]  # pays for the record
         assert (guarded.value(), guarded.processes[0].trial) == (b"20", "")
     else:
         assert guarded.until(id_)["State"] == "done"
