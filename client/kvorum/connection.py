@@ -48,6 +48,8 @@ class Request(NamedTuple):
     :ivar reads: True if the request changes nothing, although its method is not GET.
     :ivar stream: whether the caller reads the body of the response as it arrives.
     :ivar answer_seconds: replaces the client's time limit.
+    :ivar has_index: True if the request contains an index from an earlier response. Only the
+        cluster that the client has last heard from accepts such a request.
     """
 
     method: str
@@ -58,6 +60,7 @@ class Request(NamedTuple):
     reads: bool = False
     stream: bool = False
     answer_seconds: float | None = None
+    has_index: bool = False
 
     @property
     def writes(self) -> bool:
@@ -103,7 +106,7 @@ class Connection:
     """The connections to the nodes of a cluster; see :class:`kvorum.Client` for the parameters.
 
     :ivar index: the highest log index in a response to a write; 0 before the first write. Responses
-        of Consul do not contain this index.
+        of Consul do not contain this index. It begins at 0 again in another cluster.
     :ivar cluster: the header with the id of the cluster, from the last response that had it.
     """
 
@@ -236,7 +239,9 @@ class Connection:
         """
         patience = self._retry_seconds if patient else 0
         give_up_at = time.monotonic() + patience
-        pause, since, is_first = _PAUSE_SECONDS_MIN, self.index, True
+        request = request._replace(headers={**self._cluster_header(request), **request.headers})
+        since = {SINCE_HEADER: str(self.index), **self.cluster} if self.index else NOTHING
+        pause, is_first = _PAUSE_SECONDS_MIN, True
         doubt: ClientError | None = None  # the first attempt that may have taken effect
         while True:
             failures: list[ClientError] = []
@@ -258,6 +263,24 @@ class Connection:
             threading.Event().wait(random.uniform(pause / 2, pause))  # noqa: S311 - no secret
             pause, is_first = min(2 * pause, _PAUSE_SECONDS_MAX), False
 
+    def _cluster_header(self, request: Request) -> Headers:
+        """Name the cluster of a request's index, or ask for the cluster's id. Of the writes, only
+        the first one asks, because a node serves a write faster without the header.
+        """
+        has_index = request.has_index or request.parameters.get("cas")
+        if self.cluster and (has_index or SINCE_HEADER in request.headers):
+            return self.cluster
+        return NOTHING if request.writes and self.index else {answers.CLUSTER_HEADER: "*"}
+
+    def _note_cluster(self, request: Request, response: requests.Response) -> None:
+        """Learn the cluster's id, and forget the index of a cluster that was replaced."""
+        if cluster := response.headers.get(answers.CLUSTER_HEADER):
+            if self.cluster.get(answers.CLUSTER_HEADER, cluster) != cluster:
+                self.index = 0
+            self.cluster = {answers.CLUSTER_HEADER: cluster}
+        elif response.status_code == 410 and SINCE_HEADER in request.headers:
+            self.index = 0  # the next write asks for the new id
+
     def _hurried(self, request: Request) -> Request:
         """Shorten the time limit of a request that can safely go to another node."""
         is_safe = not request.writes or KEY_HEADER in request.headers
@@ -271,14 +294,13 @@ class Connection:
             self._preferred = self.urls[(self.urls.index(url) + 1) % len(self.urls)]
 
     def _conclude(
-        self, url: str, request: Request, doubt: ClientError | None, since: int
+        self, url: str, request: Request, doubt: ClientError | None, since: Headers
     ) -> requests.Response:
         """Make one attempt. Return the response if it decides the request, and raise otherwise."""
         if doubt is not None:
             self._check_kvorum(url)
             # A first attempt needs no index, and an old index would make the node refuse it.
-            if since:
-                request = request._replace(headers={SINCE_HEADER: str(since), **request.headers})
+            request = request._replace(headers={**since, **request.headers})
         response = self.attempt(url, request)
         status = response.status_code
         # A conflict is a result that the cluster stores with the idempotency key. Any other refusal
@@ -326,8 +348,7 @@ class Connection:
                 _ = response.content  # the connection can also break within an error's text
         except (requests.RequestException, TransportError) as error:
             raise self.unanswered(error, request) from error
-        if cluster := response.headers.get(answers.CLUSTER_HEADER):
-            self.cluster = {answers.CLUSTER_HEADER: cluster}
+        self._note_cluster(request, response)
         if index := answers.index(response):
             self.record_write(index)
         if index or answers.OUTCOME_HEADER in response.headers:

@@ -92,7 +92,7 @@ class Conflict(ClientError):
 
 
 class HistoryGone(ClientError):
-    """The history does not reach back this far, or an old value is not kept (status 410)."""
+    """The history lacks a change or an old value, or the cluster was replaced (status 410)."""
 
     @property
     def oldest(self) -> int | None:

@@ -18,11 +18,11 @@ from service.api.acl import policy_routes, switch_routes, token_routes
 from service.api.acl import routes as acl
 from service.api.acl.guard import requirements_of
 from service.api.cluster import check, leadership, members, node
-from service.api.http import origins, paths
+from service.api.http import cluster_id, origins, paths
 from service.api.http.errors import OUTCOME, READ_METHODS, TEXT, RequestRefused, backend_failure
 from service.api.http.params import check_query, request_id
 from service.api.http.problem_json import JsonProvider
-from service.api.http.responses import CLUSTER, REQUEST_ID, respond
+from service.api.http.responses import REQUEST_ID, respond
 from service.api.http.routing import Application
 from service.api.http.types import Answer
 from service.api.keys import routes as keys
@@ -81,6 +81,7 @@ def create_app(
     _check_permissions(app)
     app.refuse_other_methods()
     app.before_request(_check_query)
+    app.before_request(_check_cluster)
     app.after_request(_finish)
     app.register_error_handler(RequestRefused, lambda refused: refused.answer(request.method))
     app.register_error_handler(404, lambda _: (b"", 404))
@@ -104,6 +105,11 @@ def _check_query() -> None:
     """As in Consul, check the syntax of the query first, then the method, then everything else."""
     if request.url_rule is not None:
         check_query(request.environ["QUERY_STRING"])
+
+
+def _check_cluster() -> None:
+    if named := request.environ.get(cluster_id.VARIABLE):
+        cluster_id.check(named, services().backend.node_state.cluster_id)
 
 
 def _wrong_method(error: MethodNotAllowed) -> Answer:
@@ -136,8 +142,8 @@ def _finish(response: Response) -> Response:
         response = make_response(finished)
     if named := request_id(environ):
         response.headers[REQUEST_ID] = named
-    if response.status_code == 200 and CLUSTER in environ:
-        response.headers[CLUSTER] = environ[CLUSTER]
+    if response.status_code == 200 and cluster_id.VARIABLE in environ:
+        response.headers[cluster_id.HEADER] = services().backend.node_state.cluster_id
     return response
 
 

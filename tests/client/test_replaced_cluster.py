@@ -1,11 +1,12 @@
 """An index of one cluster is not used in another one."""
 
-from contextlib import closing
+from contextlib import closing, suppress
 from unittest.mock import Mock
 
 import pytest
 
-from kvorum import Client, HistoryGone
+from kvorum import Client, ClientError, HistoryGone, Once
+from kvorum.connection import Connection
 from kvorum.live.prefixes import Prefixes
 from kvorum.live.remote import Remote
 from tests.support.trial_node import PREFIX, TrialNode
@@ -24,17 +25,25 @@ def test_watch_ends_if_the_cluster_was_replaced() -> None:
 
 
 def test_requests_with_an_index_name_its_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A dry run and a first page name none, so that a client can begin again."""
+    """Reads and dry runs accept any cluster, so that a client can begin again."""
     with TrialNode() as node, Client(node.url) as client:
         client.call("GET", "/v1/settings")
-        ask = Mock(side_effect=[([], b"next"), ([], None), *[Mock(index=1)] * 6])
-        monkeypatch.setattr(Client, "_ask", ask)
-        list(client.changes())
-        client.revert(1, dry_run=True)
-        client.revert(1)
-        client.rollback("a/", 1, seen=1)
-        client.apply("a/", {}, seen=1)
-        client.rollout("1")
-        client.promote("1")
-    named = [one.args[0].headers.get("X-Kvorum-Cluster") for one in ask.call_args_list]
-    assert named == [None, "c", None, *"ccccc"]
+        page = Mock(status_code=200, json=lambda: {"changes": [], "next": "1"})
+        attempt = Mock(side_effect=[page, *[ClientError("refused", status=400)] * 10])
+        monkeypatch.setattr(Connection, "attempt", attempt)
+        for call in (
+            lambda: list(client.changes()),
+            lambda: client.revert(1, dry_run=True),
+            lambda: client.revert(1),
+            lambda: client.rollback("a/", 1, seen=1),
+            lambda: client.apply("a/", {}, seen=1),
+            lambda: client.rollout("1"),
+            lambda: client.promote("1"),
+            lambda: client.put("a", "", cas=1),
+            lambda: client.delete("a//b", cas=1),
+            lambda: client.put("a", "", once=Once.new(1)),
+        ):
+            with suppress(ClientError):
+                call()
+    named = [one.args[1].headers["X-Kvorum-Cluster"] for one in attempt.call_args_list]
+    assert named == ["*", "c", "*", *"c" * 8]

@@ -81,10 +81,6 @@ class Base:
     def __exit__(self, *_exception: object) -> None:
         self.close()
 
-    def _in_same_cluster(self, request: Request) -> Request:
-        """Bind a request with an earlier index to the cluster that this client has last read."""
-        return request._replace(headers={**self._node.cluster, **request.headers})
-
     def _ask(
         self, request: Request, decode: Callable[[Any], _Result], subject: str = "history"
     ) -> _Result:

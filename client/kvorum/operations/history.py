@@ -204,7 +204,7 @@ class History(Base):
 
     def _undo(self, path: str, fields: Mapping[str, Any], headers: Headers) -> Undone:
         request = with_json("POST", path, fields, NOTHING if fields["DryRun"] else headers)
-        request = request if fields["DryRun"] else self._in_same_cluster(request)
+        request = request._replace(has_index=not fields["DryRun"])
         done = self._ask(request._replace(parameters=EXACT, reads=fields["DryRun"]), records.undone)
         if not fields["DryRun"]:
             self._node.record_write(done.index)
@@ -230,7 +230,7 @@ class History(Base):
         request = Request("GET", path, parameters)
         while True:
             items, following = self._ask(request._replace(parameters=parameters), page)
-            request = self._in_same_cluster(request)
+            request = request._replace(headers=request.headers or self._node.cluster)
             now = self._node.headers.get(answers.READ_INDEX_HEADER, "")
             yield from items
             if following is None:

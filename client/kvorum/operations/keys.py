@@ -81,6 +81,7 @@ class Keys(Base):
             shows both. All methods that write keys have these three parameters.
         :returns: True if the key was written. False if the condition was not met. In this case,
             nothing has changed.
+        :raises HistoryGone: with ``cas``, when the cluster was replaced since the last read.
         :raises TypeError: when the value is neither bytes nor text.
         :raises ClientError: also when the server has ignored ``ttl``, as Consul and kvorum 1.0 do.
             The key is then written, but does not expire.

@@ -156,7 +156,7 @@ class Rollouts(Base):
         body |= {} if seen is None else {"Seen": seen}
         headers = self._node.write_headers(once, author, reason)
         request = with_json("POST", _ROLLOUTS, body, headers)
-        return self._change(request if seen is None else self._in_same_cluster(request))
+        return self._change(request._replace(has_index=seen is not None))
 
     def rollout(self, id: str, *, keys: bool = False) -> Rollout:
         """The present state of a rollout.
@@ -201,7 +201,7 @@ class Rollouts(Base):
 
     def _ask_rollouts(self, request: Request, decode: Callable[[Any], _Result]) -> _Result:
         if request.path != _ROLLOUTS:  # the id of a rollout is an index
-            request = self._in_same_cluster(request)
+            request = request._replace(has_index=True)
         return self._ask(request, decode, "rollouts")
 
 

@@ -97,7 +97,7 @@ def _send(
     """
     body = json.dumps([{"KV": one} for one in operations], ensure_ascii=False).encode()
     request = Request("PUT", "/v1/txn", parameters, body, headers or NOTHING, headers is None)
-    response = node.send(request)
+    response = node.send(request._replace(has_index=any(one.get("Index") for one in operations)))
     if response.status_code == 200:
         return response
     position, error = _first_error(response)

@@ -19,6 +19,7 @@ from flask import Flask
 
 from service.api.app import failure
 from service.api.fast.plain_writes import PlainWrites
+from service.api.http import cluster_id
 from service.api.http.errors import RequestRefused
 from service.api.http.origins import is_browser
 from service.api.http.params import NO_PARAMS, parse
@@ -160,6 +161,9 @@ class FastPath:
         put = self._other_put(path, target) if method == "PUT" and not is_key else None
         if not (is_key or put) or is_browser(environ):
             return None
+        named = environ.get(cluster_id.VARIABLE)
+        if named and named not in {cluster_id.ANY, self._backend.node_state.cluster_id}:
+            return None  # Flask refuses the request
         params = NO_PARAMS
         if query:
             try:
@@ -183,12 +187,17 @@ class FastPath:
             answer = failure(error, method)
         if answer[1] in REFUSALS:
             answer = self._security_log.complete(environ, method, path, answer)  # type: ignore[arg-type]  # a refusal is never in a file
-        answer = self._compress(environ, answer)
+        answer = self._compress(environ, self._with_cluster(answer) if named else answer)
         if self._log.on:
             self._log.note(method, target, answer[1], perf_counter() - began)
         waited, traffic = "index=" in query, is_key or is_traffic(path)
         self._count(method, answer[1], perf_counter() - began, waited=waited, traffic=traffic)
         return answer
+
+    def _with_cluster(self, answer: LongAnswer) -> LongAnswer:
+        body, status, headers = answer
+        own = cluster_id.HEADER, self._backend.node_state.cluster_id
+        return (body, status, [*headers, own]) if status == 200 and own not in headers else answer
 
     def _other_put(self, path: str, target: str) -> Callable[[Environ], LongAnswer] | None:
         """The function for a PUT that is not that of a key; None if only Flask can handle it."""

@@ -28,8 +28,6 @@ FILTERED = ("X-Consul-Results-Filtered-By-ACLs", "true")
 the rules, so it does not reveal whether hidden keys exist.
 """
 REQUEST_ID = "X-Request-Id"
-CLUSTER = "X-Kvorum-Cluster"
-"""Names the cluster of a response's indexes. A view puts the id into the environ under this key."""
 INDENT = 4
 
 # The ASCII characters that Go's JSON does not escape.

@@ -13,9 +13,10 @@ import msgspec
 from flask import request
 
 from service.api.access import read_body
+from service.api.http import cluster_id
 from service.api.http.errors import RequestRefused
 from service.api.http.params import Params
-from service.api.http.responses import CLUSTER, FILTERED, JSON, OK, json, pretty
+from service.api.http.responses import FILTERED, JSON, OK, json, pretty
 from service.api.http.types import Answer, Environ, Headers
 from service.api.openapi.annotations import Parameter
 from service.api.reads.consistency import effective, evaluate
@@ -144,13 +145,6 @@ def next_text(start: bytes | None) -> str | None:
     return None if start is None else quote(start, safe="")
 
 
-def check_cluster(shared: Services, named: str | None) -> None:
-    """Refuse a request whose indexes come from another cluster, where they meant other changes."""
-    if named and shared.backend.node_state.cluster_id not in {"", named}:
-        problem = f"the cluster {quote_start(named)} was replaced, so its indexes mean nothing here"
-        raise RequestRefused(410, f"{problem}; read the history again, or reload the page")
-
-
 def read(
     shared: Services,
     environ: Environ,
@@ -166,7 +160,6 @@ def read(
     """
     if params.index:
         raise RequestRefused(400, "this request does not wait for changes; use GET /v1/watch")
-    check_cluster(shared, environ.get("HTTP_X_KVORUM_CLUSTER"))
 
     def checked(who: Authorizer, connection: Connection) -> tuple[Found, int]:
         if (level := engine.level(connection)) < rows.LEVEL:
@@ -176,7 +169,8 @@ def read(
     access, token = shared.access, partial(shared.permissions.token, environ)
     run = partial(access.reads.in_transaction_as, token, checked, name=name)
     (found, index), local = evaluate(shared.backend, params, run)
-    cast("dict[str, str]", environ)[CLUSTER] = shared.backend.node_state.cluster_id
+    # These responses name their cluster even if the client has not asked.
+    cast("dict[str, str]", environ).setdefault(cluster_id.VARIABLE, cluster_id.ANY)
     return found, [*access.index_headers(index, local), *effective(local)]
 
 

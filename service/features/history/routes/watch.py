@@ -11,7 +11,7 @@ from flask.blueprints import BlueprintSetupState
 
 from service.api.acl.guard import permission, view_checks
 from service.api.acl.resolver import denied
-from service.api.http import types
+from service.api.http import cluster_id, types
 from service.api.http.errors import RequestRefused
 from service.api.http.params import NO_PARAMS
 from service.api.http.responses import FILTERED, stream_headers
@@ -60,7 +60,7 @@ def watch() -> types.Stream:
     prefixes, token = common.prefixes_of(params), shared.permissions.token(environ)
     if params.index:
         raise RequestRefused(400, "this request has no parameter index; use since")
-    common.check_cluster(shared, params.query.get("cluster", ("",))[0])
+    cluster_id.check(params.query.get("cluster", ("",))[0], shared.backend.node_state.cluster_id)
     last = environ.get("HTTP_LAST_EVENT_ID")
     since = Moment.parse("Last-Event-ID", last) if last else common.moment_of(params, "since")
 

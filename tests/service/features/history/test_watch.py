@@ -474,6 +474,7 @@ def test_indexes_of_another_cluster_are_refused(server: Server) -> None:
         "revert": {"Index": index},
     }
     requests = [("GET", f"/v1/{path}{index}", b"") for path in reads]
+    requests += [(method, "/v1/kv/a/k?cas=1", b"") for method in ("GET", "PUT", "DELETE")]
     for dry in (True, False):
         requests += [
             ("POST", f"/v1/{path}", json.dumps(body | {"DryRun": dry}).encode())
@@ -482,6 +483,7 @@ def test_indexes_of_another_cluster_are_refused(server: Server) -> None:
     for one in requests:
         assert call(*one, X_Kvorum_Cluster="old").status == 410, one
         assert call(*one, X_Kvorum_Cluster="c1").headers.get("X-Kvorum-Cluster") == "c1", one
+    assert call("PUT", "/v1/kv/b", X_Kvorum_Cluster="*").headers["X-Kvorum-Cluster"] == "c1"
     assert server.watch("cluster=old", Last_Event_ID=index).problem()[0] == 410
     assert server.watch("since=999", X_Kvorum_Cluster="old").problem()[0] == 410
     assert server.watch("cluster=c1").response.headers["X-Kvorum-Cluster"] == "c1"

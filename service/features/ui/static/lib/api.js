@@ -8,8 +8,9 @@ import { token } from "./token.js";
 const API = new URL("../v1/", ROOT);
 const TIMEOUT_MS = 60_000;
 const CLUSTER = "X-Kvorum-Cluster";
+const WITH_INDEX = /[?&](since|start|at|from|to)=\d/;
 
-/** The cluster whose indexes this tab shows. Another one refuses to revert or roll back by them. */
+/** The cluster whose indexes this tab shows. Another one refuses them, and all changes. */
 let cluster = null;
 
 /**
@@ -41,7 +42,7 @@ export async function open(method, path, options = {}) {
   const headers = new Headers(options.headers);
   if (secret) headers.set("X-Consul-Token", secret);
   if (changes) headers.set("X-Change-Author", toLatin1(toBytes(authorName().trim() || NO_NAME)));
-  if (changes && cluster) headers.set(CLUSTER, cluster);
+  headers.set(CLUSTER, cluster && (changes || WITH_INDEX.test(path)) ? cluster : "*");
   if (json) headers.set("Content-Type", "application/json");
   const response = await fetch(apiUrl(path), {
     method,
@@ -52,7 +53,7 @@ export async function open(method, path, options = {}) {
     redirect: "error", // A redirect would lead to another key.
   }).catch(() => noAnswer(changes));
   if (!response.ok) throw await errorOf(response, changes);
-  cluster ??= response.headers.get(CLUSTER);
+  cluster ||= response.headers.get(CLUSTER);
   return response;
 }
 
