@@ -75,7 +75,8 @@ def permission(first: Requirement, *more: Requirement) -> Callable[[View], View]
     def decorate(view: View) -> View:
         @wraps(view)
         def guarded(**variables: Any) -> Response:
-            return _run_guarded(partial(_run, requirements, partial(view, **variables)))
+            run = partial(_run, requirements, partial(view, **variables))
+            return run() if requirements == (OPEN,) else _run_guarded(run)
 
         guarded.requirements = requirements  # type: ignore[attr-defined]  # read by requirements_of
         return guarded
@@ -89,18 +90,20 @@ def requirements_of(view: object) -> tuple[Requirement, ...]:
 
 
 def _run_guarded(run: Callable[[], Response]) -> Response:
-    """Run a view. Repeat a GET if access control was turned on while the request waited."""
-    permissions = services().permissions
-    was_enabled = permissions.enabled
-    if was_enabled or request.method != "GET":
+    """Run a view. Repeat a GET if access control was switched while the request waited."""
+    permissions, reads = services().permissions, services().access.reads
+    reads.await_switch()
+    if request.method != "GET":
         return run()
+    epoch = permissions.epoch
     try:
         response = run()
     except RequestRefused:
-        if permissions.enabled == was_enabled:
+        if permissions.epoch == epoch:
             raise
         return run()
-    return response if permissions.enabled == was_enabled else run()
+    reads.await_switch()
+    return response if permissions.epoch == epoch else run()
 
 
 def _run(requirements: tuple[Requirement, ...], view: View) -> Response:

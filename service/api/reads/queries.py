@@ -234,6 +234,15 @@ class StateReads:
         done = self._evaluate(lambda: _Outcome(None, self._state.applied()), Freshness(fresh=True))
         self._await_switch(done.applied)
 
+    def await_switch(self) -> None:
+        """Wait until this worker enforces access control as the local state demands. A state that
+        can't be read shows nothing, and must not keep an operator from asking for the status.
+        """
+        if self._backend.met and not all(self._resolver.switch):
+            with suppress(StateUnreadable, TimeoutError):
+                if self._resolver.lags():
+                    self._await_switch(self._state.applied())
+
     def session(self, id_: str) -> Sessions:
         """Read a session from this node's own state, whatever the client may read.
 

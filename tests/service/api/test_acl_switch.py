@@ -1,11 +1,15 @@
 """The route that turns access control on and off."""
 
 import json
+import re
+from collections.abc import Iterator
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
+from service.api.acl import recheck
+from service.api.acl.guard import OPEN, requirements_of
 from service.api.reads import queries
 from service.domain.commands import KvPut, SwitchAcl
 from service.domain.levels import FEATURE_LEVEL
@@ -15,6 +19,7 @@ from tests.support.acl_keeper import Keeper
 from tests.support.simulated_fleet import Fleet
 
 PATH = "/v1/cluster/acl"
+SOME_ID = "12345678-1234-1234-1234-123456789012"
 
 
 def test_the_switch_is_replicated(worker: Any) -> None:
@@ -32,44 +37,74 @@ def test_the_switch_is_replicated(worker: Any) -> None:
         assert worker.reader.tables(acl_rows.switch)[0] == (enabled, False)
 
 
+GET, SET = ({"KV": {"Verb": verb, "Key": "app/size"}} for verb in ("get", "set"))
+QUERIES = {
+    "GET /v1/kv/app/size": ["", "stale", "cached", "index=1", "recurse", "keys", "at=5"],
+    "GET /v1/ui/search": ["q=size"],
+    "GET /v1/diff": ["from=1"],
+    "GET /v1/settings": ["prefix=app/"],
+    "POST /v1/rollouts/withdraw": ["prefix=app/"],
+    "DELETE /v1/operator/raft/peer": ["id=n2"],
+}
+BODIES: dict[str, list[Any]] = {
+    "PUT /v1/txn": [[GET], [GET, SET]],
+    "POST /v1/schemas/check": [{"Key": "app/size", "Value": ""}],
+    "POST /v1/rollback": [{"Prefix": "app/", "To": 5, "DryRun": True}],
+    "POST /v1/revert": [{"Index": 5, "DryRun": True, "Force": True}],
+    "POST /v1/rollouts": [
+        {"Prefix": "app/", "Keys": [{"Key": "app/size", "New": ""}], "DryRun": True}
+    ],
+    "POST /v1/internal/acl/authorize": [[{"Resource": "key", "Access": "read"}]],
+    "PUT /v1/clients/process-1": [{"Name": "a", "Prefixes": ["app/"], "Sequence": 1}],
+}
+NAMES = {"key": "app/size", "prefix": "app/", "rollout": "1", "process": "process-1"}
+EXEMPT = {
+    "PUT /v1/kv/app/size",  # shows nothing, and does not wait for the switch
+    "PUT /v1/acl/bootstrap",  # needs no token
+}
+
+
+def all_requests(app: Any) -> Iterator[tuple[str, str, bytes]]:
+    """The method, URI and body of at least one request for each route that checks permissions."""
+    for rule in app.url_map.iter_rules():
+        if set(requirements_of(app.view_functions[rule.endpoint])) <= {OPEN}:
+            continue
+        path = re.sub(r"<(?:\w+:)?(\w+)>", lambda name: NAMES.get(name[1], SOME_ID), rule.rule)
+        for method in sorted(one for one in rule.methods if f"{one} {path}" not in EXEMPT):
+            for query in QUERIES.get(f"{method} {path}", [""]):
+                for body in BODIES.get(f"{method} {path}", [{}]):
+                    yield method, f"{path}?{query}".rstrip("?"), json.dumps(body).encode()
+
+
 @pytest.mark.parametrize("was_on", [False, True])
 def test_no_waiting_route_leaks_data_once_the_acl_is_on(
     worker: Any, monkeypatch: pytest.MonkeyPatch, was_on: bool
 ) -> None:
     """The state denies, but the worker hears of it only while it waits. Each route must respond as
-    it does afterwards.
+    it does afterwards. Status 400 proves nothing, so a new route may need a query or a body above.
     """
     fleet = Fleet(worker)
-    begun = worker.agent.machine.data_index
     fleet.apply(SwitchAcl(True, True))
+    allow = Configured({"acl_enabled": was_on, "acl_default_policy": "allow"})
     deny = Configured({"acl_enabled": True, "acl_default_policy": "deny"})
     told = SimpleNamespace(sleep=lambda _: worker.client.on_configured(deny))
     monkeypatch.setattr(queries, "gevent", told)
-    get, put = ({"KV": {"Verb": verb, "Key": "app/size"}} for verb in ("get", "set"))
-    reads = "kv/app/size kv/app/size?stale kv/app/size?cached kv/app/size?index=1 kv/app/?recurse"
-    reads += " kv/?keys scan history/app/size changes ui/tree ui/search?q=size snapshot"
-    change, leaks = {"Key": "app/size", "New": ""}, []
-    for method, uri, document in [
-        *(("GET", f"/v1/{one}", None) for one in reads.split()),
-        ("PUT", "/v1/txn", [get]),
-        ("PUT", "/v1/txn", [get, put]),
-        ("POST", "/v1/schemas/check", {"Key": "app/size", "Value": ""}),
-        ("POST", "/v1/rollback", {"Prefix": "app/", "To": begun, "DryRun": True}),
-        ("POST", "/v1/revert", {"Index": begun, "DryRun": True, "Force": True}),
-        ("POST", "/v1/rollouts", {"Prefix": "app/", "Keys": [change], "DryRun": True}),
-        ("POST", PATH, {"enabled": False}),
-    ]:
-        allow = Configured({"acl_enabled": was_on, "acl_default_policy": "allow"})
+    # A stream that is wrongly allowed would never end.
+    monkeypatch.setattr(recheck, "checked_pieces", lambda *_: iter([b"a stream"]))
+    failed = []
+    for method, uri, body in all_requests(worker.app):
         worker.client.on_configured(allow)
         fleet.apply(KvPut(b"app/size", uri.encode()))
-        body = json.dumps(document).encode() if document else b""
-        early = worker.call(method, uri, body)
+        with monkeypatch.context() as patch:
+            if b"DryRun" in body:  # it is never repeated, so its own read must find the switch
+                patch.setattr(queries.StateReads, "await_switch", lambda _: None)
+            early = worker.call(method, uri, body)
         worker.client.on_configured(deny)
         late = worker.call(method, uri, body)
-        assert late.status != 400, late.body
-        if (early.status, early.body) != (late.status, late.body):
-            leaks.append((uri, early.status, late.status))
-    assert leaks == []
+        is_safe = early.body in {late.body, b"ACL support disabled"}
+        if not is_safe or early.status not in {late.status, 401} or late.status == 400:
+            failed.append(f"{method} {uri}: {early.status}, then {late.status} {late.body[:99]}")
+    assert not failed, "\n".join(failed)
 
 
 @pytest.mark.parametrize(

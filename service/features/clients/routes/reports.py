@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from service.api.access import read_body
 from service.api.acl.guard import permission, view_checks
 from service.api.acl.resolver import denied
+from service.api.http import cluster_id
 from service.api.http.errors import RequestRefused
 from service.api.http.responses import JSON, OK, json
 from service.api.http.types import Answer, Environ
@@ -107,12 +108,13 @@ class _Reports:
         except (RequestRefused, BackendError) as error:
             cast("dict[str, object]", environ)[AS_PROBLEM] = True  # a PUT has its own dictionary
             return problems.answer({"REQUEST_METHOD": "PUT"}, error)
-        cluster = "X-Kvorum-Cluster", self._shared.backend.node_state.cluster_id
+        cluster = cluster_id.HEADER, self._shared.backend.node_state.cluster_id
         return json(receipt), OK, [JSON, cluster]
 
     def _pass_on(self, entries: list[Entry]) -> list[Receipts | None]:
         stored = self._shared.backend.ask_feature(Store(entries), list[bool])
         receipts = self.prepare()
+        self._shared.access.reads.await_switch()
         return [receipts if has_room else None for has_room in stored]
 
     def _store(self, id_: str, environ: Environ) -> Receipt:
@@ -123,18 +125,27 @@ class _Reports:
         report = _parse(read_body(environ, BODY_BYTES_MAX))
         if not (shared.backend.node_state.leader_known or report.goodbye):
             raise NoLeader(shared.backend.node_state.reason)
-        who = shared.permissions.local(environ)
-        if _hidden(who, report) is not None:
-            who = shared.permissions.fresh(environ)  # this node may not know a new permission yet
-            if (prefix := _hidden(who, report)) is not None:
-                raise denied(READ, "key_prefix", prefix)
+        epoch, who = shared.permissions.epoch, _authorize(shared, environ, report)
         address = shared.access.writes.origin(environ, who.accessor).address
         owner = shared.permissions.owner(environ)
         receipts = self._batches.submit(Process(owner, id_, address, 0.0, 0.0, report))
         if receipts is None:
             text = "this node has no room for more reports from this token and this address"
             raise RequestRefused(429, text, (("Retry-After", "10"),))
+        # A receipt can contain a candidate, which may be newer than the switch of access control.
+        if shared.permissions.epoch != epoch:
+            _authorize(shared, environ, report)
         return receipts(report)
+
+
+def _authorize(shared: Services, environ: Environ, report: Report) -> Authorizer:
+    """Return the permissions of a client that may read all prefixes of its report."""
+    who = shared.permissions.local(environ)
+    if _hidden(who, report) is not None:
+        who = shared.permissions.fresh(environ)  # this node may not know a new permission yet
+        if (prefix := _hidden(who, report)) is not None:
+            raise denied(READ, "key_prefix", prefix)
+    return who
 
 
 def _hidden(who: Authorizer, report: Report) -> str | None:
