@@ -16,11 +16,11 @@ from weakref import WeakSet
 import requests
 from requests.adapters import HTTPAdapter
 from urllib3.exceptions import HTTPError as TransportError
-from urllib3.exceptions import MaxRetryError, NewConnectionError
 
 from kvorum import answers, tls
 from kvorum.endpoint import checked, find_token, find_urls
-from kvorum.errors import REJECTED, UNKNOWN, ClientError, TlsFailed, Unreachable, causes
+from kvorum.errors import REJECTED, UNKNOWN, ClientError, TlsFailed, Unreachable
+from kvorum.network_errors import cause, is_timeout, never_left
 from kvorum.once import KEY_HEADER, SINCE_HEADER, Once
 from kvorum.text import escaped
 from kvorum.variables import Variables
@@ -368,14 +368,14 @@ class Connection:
         request, url = request or Request("GET", ""), url or self.url
         if (failure := tls.explain(url, error)) is not None:
             return failure
-        if _never_left(error):
-            return Unreachable(f"{url} can't be reached: {_cause(error)}")
+        if never_left(error):
+            return Unreachable(f"{url} can't be reached: {cause(error)}")
         outcome = UNKNOWN if request.writes else REJECTED
-        if _is_timeout(error):
+        if is_timeout(error):
             seconds = request.answer_seconds or self._answer_seconds
             return ClientError(f"{url} did not answer within {seconds:g} s", outcome)
         hint = tls.BROKEN if url.startswith("https") else ""
-        return ClientError(f"the connection to {url} broke: {_cause(error)}{hint}", outcome)
+        return ClientError(f"the connection to {url} broke: {cause(error)}{hint}", outcome)
 
     def refused(
         self, request: Request, response: requests.Response, reason: str = ""
@@ -465,11 +465,7 @@ def _may_pass(error: ClientError, is_first: bool, in_doubt: bool) -> bool:
     if error.status == 502 and error.problem:  # not from a proxy: a new member does not answer
         return False
     # An idle connection can break once. If a new one breaks too, the node refuses this client.
-    return error.status != 0 or is_first or _is_timeout(error)
-
-
-def _is_timeout(error: BaseException) -> bool:
-    return any(isinstance(one, requests.Timeout | TimeoutError) for one in causes(error))
+    return error.status != 0 or is_first or is_timeout(error)
 
 
 def _summary(failures: Sequence[ClientError], doubt: ClientError | None) -> ClientError:
@@ -496,22 +492,3 @@ def attribution(author: str, reason: str) -> dict[str, str]:
 def _as_sent(text: str) -> str:
     """Encode the text of a header so that the library ``requests`` sends it in UTF-8."""
     return text.encode("utf-8", "surrogateescape").decode("latin-1")
-
-
-def _never_left(error: BaseException) -> bool:
-    """Whether the request was certainly not sent, because no connection could be established."""
-    if isinstance(error, requests.ConnectTimeout):
-        return True
-    inner = error.args[0] if error.args else None
-    return isinstance(inner, MaxRetryError) and isinstance(inner.reason, NewConnectionError)
-
-
-def _cause(error: BaseException) -> str:
-    """The system's own error message."""
-    told = (
-        one.strerror
-        for one in causes(error)
-        if isinstance(one, OSError) and one.errno is not None and one.strerror
-    )
-    is_cut = isinstance(error, requests.exceptions.ChunkedEncodingError)
-    return next(told, "the response is incomplete" if is_cut else type(error).__name__)

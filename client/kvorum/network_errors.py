@@ -1,0 +1,30 @@
+"""Interprets the exceptions of the HTTP library."""
+
+import requests
+from urllib3.exceptions import MaxRetryError, NewConnectionError
+
+from kvorum.errors import causes
+
+
+def is_timeout(error: BaseException) -> bool:
+    """Whether a time limit has caused the error."""
+    return any(isinstance(one, requests.Timeout | TimeoutError) for one in causes(error))
+
+
+def never_left(error: BaseException) -> bool:
+    """Whether the request was certainly not sent, because no connection could be established."""
+    if isinstance(error, requests.ConnectTimeout):
+        return True
+    inner = error.args[0] if error.args else None
+    return isinstance(inner, MaxRetryError) and isinstance(inner.reason, NewConnectionError)
+
+
+def cause(error: BaseException) -> str:
+    """The system's own error message."""
+    told = (
+        one.strerror
+        for one in causes(error)
+        if isinstance(one, OSError) and one.errno is not None and one.strerror
+    )
+    is_cut = isinstance(error, requests.exceptions.ChunkedEncodingError)
+    return next(told, "the response is incomplete" if is_cut else type(error).__name__)
