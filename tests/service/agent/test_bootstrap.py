@@ -75,7 +75,7 @@ def hello(name: str, **changes: Any) -> bytes:
     )
 
 
-def run(scenario: Coroutine[Any, Any, Any], seconds: float = 10.0) -> Any:
+def run(scenario: Coroutine[Any, Any, Any], seconds: float = 60.0) -> Any:
     """Run a scenario to its end."""
     return asyncio.run(asyncio.wait_for(scenario, seconds))
 

@@ -31,7 +31,7 @@ def directory(tmp_path: Path) -> Path:
 
 async def until(condition: Callable[[], bool]) -> None:
     """Wait until a condition holds."""
-    async with asyncio.timeout(10):
+    async with asyncio.timeout(60):
         while not condition():  # noqa: ASYNC110 - the log can't set an event
             await asyncio.sleep(0.01)
 

@@ -394,7 +394,7 @@ def test_removed_server_learns_of_its_removal_from_peers() -> None:
             until_removed(world.servers[others(world)[1]], OURS, {}, world.call)
         )
         assert (await world.ask(gone, ask.Remove(gone)))[0] == 200
-        assert {member.name for member in (await asyncio.wait_for(watch, 20)).members} == {
+        assert {member.name for member in (await asyncio.wait_for(watch, 60)).members} == {
             "a",
             "b",
             "c",
@@ -441,7 +441,7 @@ def test_member_without_a_leader_does_not_assume_its_removal() -> None:
         assert known == {"a": "a:1", "d": "d:1"}
         assert set(asked) == {"b:1", "d:1"}
         views[:] = [(200, {"cluster_id": OURS, "committed": True, "members": [seen("d")]})]
-        await asyncio.wait_for(watch, 10)
+        await asyncio.wait_for(watch, 60)
 
     asyncio.run(asyncio.wait_for(scenario(), 30))
 

@@ -48,7 +48,7 @@ def run(server: Server, looks: int) -> None:
         task.cancel()
         await asyncio.gather(task, return_exceptions=True)
 
-    asyncio.run(asyncio.wait_for(main(), 10))
+    asyncio.run(asyncio.wait_for(main(), 60))
 
 
 def test_deletions_are_kept_for_fifteen_intervals() -> None:

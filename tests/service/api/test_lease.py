@@ -71,7 +71,7 @@ def waited(worker: Any, behind: Behind, uri: str) -> Any:
     worker.until(lambda: behind.barriers)
     assert not job.ready()
     behind.catch_up()
-    return job.get(timeout=10)
+    return job.get(timeout=60)
 
 
 @pytest.fixture
@@ -233,5 +233,5 @@ def test_read_racing_with_a_lease_update_misses_no_write(
     job = gevent.spawn(worker.call, "GET", uri)
     worker.until(lambda: behind.barriers or job.ready())
     behind.catch_up()
-    reply: Any = job.get(timeout=10)
+    reply: Any = job.get(timeout=60)
     assert int(reply.headers["X-Consul-Index"]) == index

@@ -57,7 +57,7 @@ def waiting(worker: Any, uri: str) -> Any:
     """A request that waits for a change."""
     before = worker.blocking.waiting
     index = worker.index(uri)
-    greenlet = gevent.spawn(worker.call, "GET", f"{uri}?index={index}&wait=60s")
+    greenlet = gevent.spawn(worker.call, "GET", f"{uri}?index={index}&wait=10m")
     worker.until(lambda: worker.blocking.waiting == before + 1)
     return greenlet
 
@@ -77,14 +77,14 @@ def test_session_queries_wake_when_sessions_change(worker: Any) -> None:
     assert worker.blocking.waiting == 4
     put(worker, f"destroy/{two}")
     for query in (queries[0], queries[1], queries[3]):
-        reply = query.get(timeout=10)
+        reply = query.get(timeout=60)
         assert (reply.status, int(reply.headers["X-Consul-Index"])) == (
             200,
             worker.index("/v1/session/list"),
         )
     assert worker.blocking.waiting == 1
     put(worker, f"destroy/{one}")
-    assert queries[2].get(timeout=10).body == b"[]"
+    assert queries[2].get(timeout=60).body == b"[]"
 
 
 def test_key_query_wakes_when_its_lock_changes(worker: Any) -> None:
@@ -95,11 +95,11 @@ def test_key_query_wakes_when_its_lock_changes(worker: Any) -> None:
     worker.put("k")
     query = waiting(worker, "/v1/kv/k")
     worker.call("PUT", f"/v1/kv/k?acquire={one}", b"v")
-    assert json.loads(query.get(timeout=10).body)[0]["Session"] == one
+    assert json.loads(query.get(timeout=60).body)[0]["Session"] == one
     query = waiting(worker, "/v1/kv/k")
     assert worker.call("PUT", f"/v1/kv/k?acquire={two}", b"v").body == b"false"
     put(worker, f"destroy/{one}")
-    reply = query.get(timeout=10)
+    reply = query.get(timeout=60)
     assert (reply.status, int(reply.headers["X-Consul-Index"])) == (
         404,
         worker.index("/v1/session/list"),

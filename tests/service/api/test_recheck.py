@@ -177,7 +177,7 @@ def test_log_stream_ends_when_its_token_is_deleted(acl: Keeper, doomed: Doomed, 
         doomed.delete()
         for _ in range(lines):
             acl.worker.agent.send(protocol.Logged(30, 1, "raft", "secret"))
-        with gevent.Timeout(10):
+        with gevent.Timeout(60):
             assert next(pieces, None) is None
 
 

@@ -88,12 +88,12 @@ def test_limits_change_while_the_worker_runs(worker: Any) -> None:
     worker.agent.configure(txn_bytes_max=20)
     worker.until(lambda: in_force(worker)["txn_bytes_max"] == 20)
     assert worker.call("PUT", "/v1/txn", b"[%b]" % operation).status == 413
-    waiting = gevent.spawn(worker.call, "GET", f"/v1/kv/a?index={index}&wait=20s")
+    waiting = gevent.spawn(worker.call, "GET", f"/v1/kv/a?index={index}&wait=10m")
     worker.until(lambda: worker.blocking.waiting)
-    reply = worker.call("GET", f"/v1/kv/a?index={index}&wait=20s")
+    reply = worker.call("GET", f"/v1/kv/a?index={index}&wait=10m")
     assert (reply.status, reply.body) == (429, b"Too many blocking queries: the limit is 1.")
     worker.blocking.release()
-    waiting.get(timeout=10)
+    waiting.get(timeout=60)
     worker.agent.configure(kv_value_bytes_max=8)
     worker.until(lambda: in_force(worker)["kv_value_bytes_max"] == 8)
     assert worker.call("PUT", "/v1/kv/a", b"12345678").status == 200

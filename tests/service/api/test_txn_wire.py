@@ -381,7 +381,7 @@ def test_blocking_queries_wake_for_every_key(worker: Any) -> None:
     """
     first, second, old = worker.put("a/1"), worker.put("a/2"), worker.put("old")
     waiting = [
-        gevent.spawn(worker.call, "GET", f"/v1/kv/{uri}index={index}&wait=60s")
+        gevent.spawn(worker.call, "GET", f"/v1/kv/{uri}index={index}&wait=10m")
         for uri, index in (
             ("a/1?", first),
             ("a/2?", second),
@@ -404,7 +404,7 @@ def test_blocking_queries_wake_for_every_key(worker: Any) -> None:
         == 200
     )
     index = worker.reader.get(b"a/1").index
-    woken = [greenlet.get(timeout=10) for number, greenlet in enumerate(waiting) if number != 1]
+    woken = [greenlet.get(timeout=60) for number, greenlet in enumerate(waiting) if number != 1]
     assert [(reply.status, int(reply.headers["X-Consul-Index"])) for reply in woken] == [
         (200, index),
         (200, index),

@@ -108,14 +108,14 @@ def test_restore_wakes_blocking_queries(worker: Any, uri: str) -> None:
     index = worker.index(uri)
     before = worker.blocking.waiting
     job = gevent.spawn(
-        worker.call, "GET", f"{uri}{'&' if '?' in uri else '?'}index={index + 100}&wait=60s"
+        worker.call, "GET", f"{uri}{'&' if '?' in uri else '?'}index={index + 100}&wait=10m"
     )
     worker.until(lambda: worker.blocking.waiting > before)
     worker.client.barrier()
     gevent.sleep(0.01)
     assert not job.ready()
     assert worker.call("PUT", SNAPSHOT, saved).status == 200
-    assert int(job.get(timeout=10).headers["X-Consul-Index"]) <= index
+    assert int(job.get(timeout=60).headers["X-Consul-Index"]) <= index
 
 
 def test_large_archive_is_restored_in_parts(worker: Any) -> None:

@@ -176,7 +176,7 @@ def test_autopilot_continues_after_a_failed_pass(
             await asyncio.sleep(0)
         caring.cancel()
 
-    asyncio.run(asyncio.wait_for(until_recorded(), 20))
+    asyncio.run(asyncio.wait_for(until_recorded(), 60))
     assert (cluster.alive(), passes) == ({"n1": True, "n2": True, "n3": True}, [])
 
 

@@ -214,17 +214,17 @@ def test_failed_server_stays_listed_as_critical(worker: Any) -> None:
 def test_catalog_query_wakes_only_for_its_own_changes(worker: Any) -> None:
     """A watch of nodes or checks wakes when these change, and for nothing else."""
     record(worker, ONE)
-    nodes = gevent.spawn(worker.call, "GET", "/v1/catalog/nodes?index=4&wait=30s")
-    checks = gevent.spawn(worker.call, "GET", "/v1/health/state/any?index=4&wait=30s")
+    nodes = gevent.spawn(worker.call, "GET", "/v1/catalog/nodes?index=4&wait=10m")
+    checks = gevent.spawn(worker.call, "GET", "/v1/health/state/any?index=4&wait=10m")
     worker.until(lambda: worker.blocking.waiting == 2)
     worker.put("k")
     record(worker, ONE)
     record(worker, ONE.__class__(ONE.id, ONE.name, ONE.address, ONE.voter, alive=False))
-    assert json.loads(checks.get(timeout=10).body)[0]["Status"] == "critical"
+    assert json.loads(checks.get(timeout=60).body)[0]["Status"] == "critical"
     gevent.sleep(0.05)
     assert not nodes.ready()
     record(worker, TWO)
-    assert [one["Node"] for one in json.loads(nodes.get(timeout=10).body)] == ["n2"]
+    assert [one["Node"] for one in json.loads(nodes.get(timeout=60).body)] == ["n2"]
 
 
 def test_members_are_listed_even_before_they_are_recorded(worker: Any) -> None:

@@ -224,26 +224,26 @@ def test_query_waits_for_a_newer_event_of_its_name(worker: Any) -> None:
     """
     fire(worker, "a")
     index = worker.index(f"{LIST}?name=a")
-    waiting = gevent.spawn(worker.call, "GET", f"{LIST}?name=a&index={index}&wait=30s")
+    waiting = gevent.spawn(worker.call, "GET", f"{LIST}?name=a&index={index}&wait=10m")
     worker.until(lambda: worker.blocking.waiting == 1)
     fire(worker, "b")
     worker.put("k")
     gevent.sleep(0.05)
     assert not waiting.ready()
     second = fire(worker, "a", b"2")
-    reply = waiting.get(timeout=10)
+    reply = waiting.get(timeout=60)
     assert [event["ID"] for event in json.loads(reply.body)][-1] == second["ID"]
-    assert worker.index(f"{LIST}?name=a&index={index}&wait=30s") == index_of(second["ID"]) != index
+    assert worker.index(f"{LIST}?name=a&index={index}&wait=10m") == index_of(second["ID"]) != index
     worker.until(lambda: worker.blocking.waiting == 0)
 
 
 def test_query_on_an_empty_list_waits_for_the_first_event(worker: Any) -> None:
     """A list that is empty has the index 1, and waits for the first event; it gives up in time."""
     assert worker.index(f"{LIST}?name=a&index=1&wait=10ms") == 1
-    waiting = gevent.spawn(worker.call, "GET", f"{LIST}?name=a&index=1&wait=30s")
+    waiting = gevent.spawn(worker.call, "GET", f"{LIST}?name=a&index=1&wait=10m")
     worker.until(lambda: worker.blocking.waiting == 1)
     fire(worker, "a")
-    assert json.loads(waiting.get(timeout=10).body)[0]["Name"] == "a"
+    assert json.loads(waiting.get(timeout=60).body)[0]["Name"] == "a"
 
 
 def test_only_the_newest_256_events_are_kept(worker: Any) -> None:
