@@ -3,7 +3,9 @@
 import gc
 import logging
 import sys
-from collections.abc import Iterator
+import tempfile
+from collections.abc import Generator, Iterator
+from pathlib import Path
 
 import pytest
 from hypothesis import settings
@@ -12,14 +14,26 @@ from hypothesis import settings
 settings.register_profile("default", settings.get_profile("default"), deadline=None)
 
 
-def pytest_collection_finish() -> None:
-    """Hide the collected tests from the garbage collector.
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Collect the tests without the garbage collector, and then hide them from it.
 
     Otherwise each full collection pauses the running test for a third of a second. Many tests run
     Raft nodes in this process, with timeouts that are shorter than that.
     """
-    gc.collect()
-    gc.freeze()
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.collect()
+        gc.freeze()
+        gc.enable()
+
+
+@pytest.fixture
+def tmp_path(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A new directory. pytest's own fixture lists the directories of all earlier tests."""
+    return Path(tempfile.mkdtemp(dir=tmp_path_factory.getbasetemp()))
 
 
 @pytest.fixture(autouse=True)

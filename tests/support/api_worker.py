@@ -5,7 +5,6 @@ Only Raft is missing: there is one node, and it always leads.
 """
 
 import io
-import tempfile
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
@@ -26,7 +25,6 @@ from service.api.http.routing import Application
 from service.domain import codec, commands
 from service.domain.levels import FEATURE_LEVEL
 from service.features.routes import BLUEPRINTS
-from service.features.state import REGISTRY
 from service.features.ui.model import News, Survey, Surveyed, Vitals
 from service.ipc import protocol
 from service.ipc.client import AgentClient
@@ -36,6 +34,7 @@ from service.settings import load
 from service.store.machine import KvMachine
 from service.store.reader import Reader
 from tests.support.acl_keeper import ON, Keeper
+from tests.support.state_node import open_machine
 
 LEADER = "127.0.0.1:8300"
 NUMBERS = {"raft_log_bytes": 4.0, "raft_disk_entries_total": 7.0}
@@ -277,21 +276,6 @@ class Reply(NamedTuple):
 
 
 @cache
-def _empty_state() -> dict[str, bytes]:
-    with tempfile.TemporaryDirectory() as place:
-        KvMachine(Path(place), REGISTRY).close()
-        return {path.name: path.read_bytes() for path in Path(place).iterdir()}
-
-
-def _open_machine(directory: Path) -> KvMachine:
-    """An empty directory gets a copy of an empty state, which is faster than creating one."""
-    if not any(directory.iterdir()):
-        for name, content in _empty_state().items():
-            (directory / name).write_bytes(content)
-    return KvMachine(directory, REGISTRY)
-
-
-@cache
 def _routed() -> Any:
     with mock.patch("service.api.app.Application", Application):
         return create_app(mock.MagicMock(), mock.MagicMock(), load({}), BLUEPRINTS)
@@ -314,7 +298,7 @@ class Worker:
     """
 
     def __init__(self, directory: Path, **settings: Any) -> None:
-        self.agent = FakeAgent(directory / "agent.sock", _open_machine(directory))
+        self.agent = FakeAgent(directory / "agent.sock", open_machine(directory))
         self.agent.start()
         self.client = AgentClient(self.agent.path)
         self.reader = Reader(directory)
@@ -473,7 +457,7 @@ def make_agent() -> Iterator[Callable[[Path], FakeAgent]]:
     machines: list[KvMachine] = []
 
     def make(directory: Path) -> FakeAgent:
-        machines.append(_open_machine(directory))
+        machines.append(open_machine(directory))
         return FakeAgent(directory / "agent.sock", machines[-1])
 
     yield make

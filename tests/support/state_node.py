@@ -1,6 +1,8 @@
 """Helpers for the state machine's tests: real SQLite files in a temporary directory."""
 
+import tempfile
 from collections.abc import Callable, Iterator
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -15,12 +17,27 @@ EntryOf = Callable[[Command | None], bytes | None]
 STAMP_MS = 1_700_000_000_000
 
 
+@cache
+def _empty_state() -> dict[str, bytes]:
+    with tempfile.TemporaryDirectory() as place:
+        KvMachine(Path(place), REGISTRY).close()
+        return {path.name: path.read_bytes() for path in Path(place).iterdir()}
+
+
+def open_machine(directory: Path) -> KvMachine:
+    """An empty directory gets a copy of an empty state, which is faster than creating one."""
+    if not any(directory.iterdir()):
+        for name, content in _empty_state().items():
+            (directory / name).write_bytes(content)
+    return KvMachine(directory, REGISTRY)
+
+
 class Node:
     """A state machine with its reader, numbering entries by itself."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
-        self.machine = KvMachine(directory, REGISTRY)
+        self.machine = open_machine(directory)
         self.reader = Reader(directory)
         self.term = 1
 

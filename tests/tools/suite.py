@@ -55,6 +55,7 @@ class Stage:
     :ivar command: the arguments of ``python -m``.
     :ivar needs: a key of :data:`NEEDS`, or empty.
     :ivar background: whether the stage only gets processor time that other stages leave unused.
+    :ivar waits: whether the stage mostly waits, so that it runs beside the others.
     """
 
     name: str
@@ -62,6 +63,7 @@ class Stage:
     command: str
     needs: str = ""
     background: bool = False
+    waits: bool = False
 
     @property
     def log(self) -> Path:
@@ -95,7 +97,7 @@ _COVERAGE = "--cov=raft.core --cov-branch --cov-fail-under=100 --cov-report=term
 
 
 def basic_stages(*, coverage: bool) -> list[Stage]:
-    """Return the stages of `make test`. They run one after the other."""
+    """Return the stages of `make test`."""
     return [
         Stage(
             "core",
@@ -107,7 +109,7 @@ def basic_stages(*, coverage: bool) -> list[Stage]:
             "the unit tests of the library, the service and the client",
             f"pytest {_SHARED}=3 {_NOT_CORE} -m 'not slow and {_IN_PROCESS}'",
         ),
-        Stage("smoke", "a few real clusters", f"pytest {_SHARED}=2 tests/processes -m smoke"),
+        Stage("smoke", "a few real clusters", "pytest tests/processes -m smoke", waits=True),
     ]
 
 
@@ -184,6 +186,8 @@ def run(stage: Stage, *, echo: bool) -> Outcome:
         subprocess.Popen(
             argv,
             cwd=TOP,
+            # Without cached bytecode, each test process and each node compiles all code again.
+            env=os.environ | {"PYTHONDONTWRITEBYTECODE": ""},
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE if echo else log,
             stderr=subprocess.STDOUT,
@@ -272,7 +276,10 @@ def main(arguments: list[str] | None = None) -> int:
     RESULTS.mkdir(parents=True, exist_ok=True)
     started = time.monotonic()
     alone = chosen if options.stages else basic
-    outcomes = [run(stage, echo=True) for stage in alone]
+    with ThreadPoolExecutor() as pool:
+        beside = [pool.submit(run, stage, echo=False) for stage in alone if stage.waits]
+        outcomes = [run(stage, echo=True) for stage in alone if not stage.waits]
+    outcomes += [future.result() for future in beside]
     if options.all and not options.stages:
         outcomes += run_in_pairs(WITH_NODES) + run_in_pairs(OTHERS)
     report(outcomes, time.monotonic() - started)

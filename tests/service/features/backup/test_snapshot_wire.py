@@ -237,8 +237,8 @@ def test_unanswered_restore_is_unknown_only_at_its_last_command(
     """Before the last command nothing can have happened; of the last one nobody knows, and that is
     said.
     """
-    monkeypatch.setattr(restore, "STEP_SECONDS_MAX", 0.2)
-    monkeypatch.setattr(restore, "COMMIT_SECONDS_MAX", 0.2)
+    limit = "STEP_SECONDS_MAX" if kind is RestorePart else "COMMIT_SECONDS_MAX"
+    monkeypatch.setattr(restore, limit, 0.2)
     worker.put("a", b"saved")
     saved = worker.call("GET", SNAPSHOT).body
     worker.agent.on_command = lambda command: setattr(
