@@ -8,10 +8,15 @@ from collections.abc import Generator, Iterator
 from pathlib import Path
 
 import pytest
-from hypothesis import settings
+from hypothesis import HealthCheck, settings
 
 # On a busy machine, any example may be slow. In CI, Hypothesis has no deadline anyway.
-settings.register_profile("default", settings.get_profile("default"), deadline=None)
+settings.register_profile(
+    "default",
+    settings.get_profile("default"),
+    deadline=None,
+    suppress_health_check=[HealthCheck.too_slow],
+)
 
 
 @pytest.hookimpl(wrapper=True)

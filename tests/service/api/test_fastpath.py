@@ -99,9 +99,7 @@ def pair(make_worker: Any) -> tuple[Any, Any]:
     return make_worker(), make_worker()
 
 
-@settings(
-    max_examples=150, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture]
-)
+@settings(max_examples=150, deadline=None, suppress_health_check=list(HealthCheck))
 @given(st.lists(requests, min_size=1, max_size=6))
 def test_fast_path_and_flask_give_identical_responses(
     pair: tuple[Any, Any], script: list[tuple[str, str, bytes | None]]
@@ -116,9 +114,7 @@ def test_fast_path_and_flask_give_identical_responses(
         )
 
 
-@settings(
-    max_examples=150, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture]
-)
+@settings(max_examples=150, deadline=None, suppress_health_check=list(HealthCheck))
 @given(st.lists(requests, min_size=1, max_size=12))
 def test_direct_responses_equal_those_through_wsgi(
     pair: tuple[Any, Any], script: list[tuple[str, str, bytes | None]]
