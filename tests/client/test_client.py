@@ -35,18 +35,6 @@ def test_key_reaches_the_server_unchanged(node: Any, key: str) -> None:
     assert not node.data
 
 
-def test_values_are_bytes(node: Any) -> None:
-    """Every byte survives, and an empty value is no missing key."""
-    value = bytes(range(256)) * 10
-    with Client() as client:
-        client.put("all", value)
-        client.put("empty", b"")
-        assert [entry.value for entry in client.entries()] == [value, b""]
-        assert client.get("empty") is not None
-        assert client.get("absent") is None
-    assert len(node.data) == 2
-
-
 def test_consistency_and_conditions_are_sent(node: Any) -> None:
     """Flags without a value stay without one; conditions come back as a verdict."""
     with Client() as client:

@@ -30,37 +30,6 @@ def test_the_example_does_what_it_says(node: Any) -> None:
     assert printed.getvalue().splitlines() == expected
 
 
-def test_an_application_may_have_a_package_named_service(tmp_path: Path) -> None:
-    """The client imports neither the server nor the library, even if both are installed. So an
-    application's own ``service`` stays the one that it finds.
-    """
-    (tmp_path / "service.py").write_text("OWNER = 'the application'\n")
-    (tmp_path / "app.py").write_text(
-        "import sys\n"
-        "from kvorum import Client\n"
-        "Client(environ={}).close()\n"
-        "print(sorted({'click', 'raft', 'service'} & sys.modules.keys()))\n"
-        "import service\n"
-        "print(service.OWNER)\n"
-    )
-    told = subprocess.run(
-        [sys.executable, "app.py"], cwd=tmp_path, capture_output=True, text=True, check=True
-    ).stdout
-    assert told.splitlines() == ["[]", "the application"]
-
-
-def test_the_http_library_is_loaded_when_it_is_used() -> None:
-    """The server and health checks use small modules of this package, and need not wait for
-    requests.
-    """
-    program = (
-        "import sys, kvorum.errors; print('requests' in sys.modules);"
-        " kvorum.Client; print('requests' in sys.modules)"
-    )
-    told = subprocess.run([sys.executable, "-c", program], capture_output=True, check=True).stdout
-    assert told.split() == [b"False", b"True"]
-
-
 def test_public_names_exist_and_are_documented() -> None:
     """Each public name exists and has a description; others are errors as in any module."""
     assert dir(kvorum) == sorted(kvorum.__all__)

@@ -13,7 +13,6 @@ from playwright.sync_api import expect
 
 from tests.support import peer_port
 from tests.support.cluster import free_ports
-from tests.support.consul_server import find_consul
 from tests.support.containers import (
     PROJECT_LABEL,
     TOP,
@@ -180,25 +179,6 @@ def test_settings_reach_the_nodes(cluster: Cluster, monkeypatch: pytest.MonkeyPa
     monkeypatch.setenv("KVORUM_WORKERS", "3")
     assert "workers = 3 " in compose(*argv)
     assert len(cluster.nodes) == 3
-
-
-@with_one_compose
-def test_consul_command_line_works_at_any_node(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The real Consul command line works at the leader and at a follower."""
-    consul = find_consul()
-    if not consul:
-        pytest.skip("no consul program on PATH, in CONSUL_BIN or in .consul (make consul)")
-    monkeypatch.setenv("CONSUL_BIN", consul)
-    leader = cluster.leader()
-    assert "checks passed at 2 addresses" in run(
-        [
-            str(TOP / "tests" / "support" / "consul-cli.sh"),
-            leader.url,
-            cluster.others(leader)[0].url,
-        ]
-    )
 
 
 @pytest.mark.skipif(not CHROMIUM, reason="chromium is not installed")

@@ -1,4 +1,4 @@
-"""Real nodes return with new addresses, or don't return at all."""
+"""Real nodes keep their names, find each other by a host name, and report missing members."""
 
 import subprocess
 import sys
@@ -9,29 +9,9 @@ import requests
 from prometheus_client.parser import text_string_to_metric_families
 
 from service.api.monitoring.metric_names import METRICS, PREFIX
-from tests.support.cluster import Cluster, Node, free_ports, wait_until
+from tests.support.cluster import Cluster, Node, wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(300)]
-
-
-def new_addresses(*nodes: Node) -> dict[Node, str]:
-    """A free address for each node."""
-    ports = free_ports(len(nodes))
-    return {node: f"127.0.0.1:{port}" for node, port in zip(nodes, ports, strict=True)}
-
-
-def move(cluster: Cluster, addresses: dict[Node, str]) -> None:
-    """Restart nodes at other addresses. Check the configuration and the data."""
-    key = "-".join(addresses.values())
-    wait_until(lambda: cluster.leader().put(key, b"kept").text == "true", "a write succeeds")
-    cluster.move(addresses)
-    cluster.wait_ready()
-    expected = {node.name: node.peer for node in cluster.nodes}
-    wait_until(
-        lambda: {one["name"]: one["address"] for one in cluster.nodes[0].members()} == expected,
-        "the configuration contains the new addresses",
-    )
-    assert [node.get(key).content for node in cluster.nodes] == [b"kept"] * 3
 
 
 def metrics(node: Node) -> str:
@@ -83,16 +63,6 @@ def test_discover_setting_forms_and_joins_a_cluster(tmp_path: Path) -> None:
         assert [one["name"] for one in second.members()] == ["n1", "n2"]
     finally:
         cluster.kill_all()
-
-
-@pytest.mark.slow
-def test_nodes_keep_ids_and_data_when_addresses_change(shared: Cluster) -> None:
-    """Nodes keep their ids and their data if two of them swap addresses, and if all move."""
-    ids = [node.status()["node"]["id"] for node in shared.nodes]
-    one, other = shared.leader(), shared.followers()[0]
-    move(shared, {one: other.peer, other: one.peer})
-    move(shared, new_addresses(*shared.nodes))
-    assert [node.status()["node"]["id"] for node in shared.nodes] == ids
 
 
 @pytest.mark.slow

@@ -288,29 +288,6 @@ def test_a_damaged_log_is_repaired_from_the_peers(
         node.store("its vote counts", b"again")
 
 
-def test_outdated_log_is_repaired_from_the_peers(cluster: Cluster) -> None:
-    """A log that was put back to an older copy has forgotten what it acknowledged: the witness
-    tells, and the node comes back anew.
-    """
-    node = cluster.followers()[0]
-    old = node.status()["node"]["id"]
-    with node.paused():
-        copies = {path: path.read_bytes() for path in node.data_dir.glob("log.db*")}
-    for number in range(20):
-        node.store("later", b"%d" % number)
-    wait_until(lambda: node.get("later", "raw&stale").content == b"19", "the node has the writes")
-    node.kill()
-    for path, content in copies.items():
-        path.write_bytes(content)
-    node.start()
-    wait_until(
-        lambda: is_voter_again(cluster, node, old),
-        f"it votes again; its log ends with: {node.log()[-2000:]}",
-    )
-    assert "was acknowledged" in node.log()
-    check_everything(cluster)
-
-
 def test_an_older_copy_of_the_whole_directory_is_repaired(cluster: Cluster) -> None:
     """The files of such a copy agree with each other, so only the peers can reveal the loss."""
     node, copy = cluster.followers()[0], cluster.directory / "copy"

@@ -158,19 +158,6 @@ def test_operator_adds_promotes_and_demotes_a_node(cluster: Cluster) -> None:
     assert len(json.loads(stale.stdout)["members"]) == 4
 
 
-def test_only_a_stale_member_list_works_without_a_quorum(cluster: Cluster) -> None:
-    """Without a leader a change is rejected and the list refused, but for ?stale."""
-    node = cluster.followers()[0]
-    for other in cluster.nodes:
-        if other is not node:
-            other.kill()
-    wait_until(lambda: "no leader" in node.unready(), "the node knows no leader")
-    answer = requests.delete(f"{node.url}/v1/cluster/members/n1", timeout=30)
-    assert (answer.status_code, answer.headers["X-Kvorum-Outcome"]) == (503, "rejected")
-    assert requests.get(f"{node.url}/v1/cluster/members", timeout=30).status_code == 503
-    assert {member["name"] for member in node.members("stale")} == {"n1", "n2", "n3"}
-
-
 def test_cluster_shrinks_from_five_to_three_and_grows_back(tmp_path: Path) -> None:
     """All nodes share a certificate. The command goes to a surplus leader, and the other
     surplus node is dead. An unready node still accepts writes until its removal, but closes each

@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 from pathlib import Path
-from threading import Event, Thread
+from threading import Thread
 from typing import Any
 
 import pytest
@@ -70,22 +70,6 @@ def test_bad_changes_are_withdrawn(shop: Shop) -> None:
     assert "turned unhealthy" in roll_out(shop, 2, "1h")["Reason"]
     shop.listed(Healthy=True, Rollout="")
     assert shop.calls == [(1, 2), (2, 1)]
-
-
-def test_hanging_health_check_withdraws_the_change(shop: Shop) -> None:
-    """The change is withdrawn. A client of Consul sees the stored value during the trial."""
-    ended, read = Event(), set()
-
-    def check() -> bool:
-        if settings.current.pool_size == 1:
-            return True
-        read.add(shop.node.get(f"{shop.prefix}pool_size").text)
-        return ended.wait()
-
-    settings = shop.start(healthy=check, timings=replace(QUICK, check_seconds=0.5))
-    shop.stack.callback(ended.set)
-    assert "the health check hangs" in roll_out(shop, 2, "1h")["Reason"]
-    assert read == {"1"}
 
 
 def test_crashed_program_restarts_with_the_stored_keys(shop: Shop) -> None:

@@ -330,16 +330,6 @@ class Cluster:
                 node.start()
         self.wait_ready()
 
-    def move(self, addresses: Mapping[Node, str]) -> None:
-        """Kill nodes, and start them at other peer addresses. Only their own settings change."""
-        for node, address in addresses.items():
-            node.kill()
-            node.peer = address
-        members = ",".join(f"{node.name}=https://{node.peer}" for node in self.nodes)
-        for node in addresses:
-            node.environ |= {"KVORUM_PEER_BIND": node.peer, "KVORUM_INITIAL_CLUSTER": members}
-            node.start()
-
     def wait_ready(self) -> None:
         """Wait until every node is ready."""
         for node in self.nodes:

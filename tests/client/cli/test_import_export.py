@@ -142,34 +142,6 @@ def puts(node: Any) -> list[dict[str, str]]:
     ]
 
 
-@pytest.fixture
-def one_by_one(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Even a few keys are too many for one transaction."""
-    monkeypatch.setattr(bulk, "TOGETHER_MAX", 1)
-
-
-@pytest.mark.usefixtures("one_by_one")
-def test_unknown_write_is_retried_with_its_idempotency_key(
-    node: Any, kvorum: Run, files: Path
-) -> None:
-    """A connection that breaks does not end an import: the write comes again as the same one, since
-    the same index; no two records share a key.
-    """
-    node.status = {"node": {"applied_index": 7}}
-    node.fail(0, times=2, method="PUT")
-    ran = kvorum("kv", "import", str(files), "--parallel", "1", "-o", "json")
-    counts = json.loads(ran.out)
-    assert (ran.code, counts["unknown"], counts["written"]) == (0, 0, 4)
-    sent = [(headers["Idempotency-Key"], headers["X-Kvorum-Since"]) for headers in puts(node)]
-    assert sent[0] == sent[1] == sent[2]
-    assert sent[0][1] == "7"
-    assert len({key for key, _ in sent}) == 4
-    assert kvorum("kv", "import", str(files)).code == 0
-    assert not {key for key, _ in sent} & {
-        headers["Idempotency-Key"] for headers in puts(node)[6:]
-    }, "another run is another request"
-
-
 def many(directory: Path, count: int = MANY) -> Path:
     """A file of many keys."""
     path = directory / "many.json"

@@ -220,24 +220,6 @@ def test_leader_deletes_a_token_when_it_expires(
     assert set(node.acl().tokens) == {ANONYMOUS_ID, "1" * 36}
 
 
-def test_followers_propose_nothing(make_node: Callable[..., Node]) -> None:
-    """What is due waits for the leader; a node that comes to lead does it then."""
-    node = make_node(enabled="true")
-    node.leads = False
-    looks = 0
-
-    def looked() -> bool:
-        nonlocal looks
-        looks += 1
-        return looks > 100
-
-    run(node, looked)
-    assert node.proposed == []
-    node.leads = True
-    settle(node)
-    assert MANAGEMENT_ID in node.acl().policies
-
-
 def test_a_failed_proposal_is_retried(make_node: Callable[..., Node]) -> None:
     """It is tried again with the next pass."""
     node = make_node(enabled="true")

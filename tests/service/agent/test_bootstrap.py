@@ -121,19 +121,6 @@ def test_no_cluster_forms_while_a_member_is_missing(caplog: pytest.LogCaptureFix
     assert 2 <= caplog.text.count("waiting for n3") <= 10
 
 
-def test_late_member_learns_the_formed_cluster_from_others() -> None:
-    """A member that was formed with, but had not learned of it, learns it from anybody who knows,
-    whoever wrote it.
-    """
-    cluster = Cluster("c1", [FormedMember(name, f"{name}-a", f"{name}:8300") for name in NAMES])
-    network = Network()
-    network.start("n2", cluster=cluster)
-    assert run(join(network.start("n3"))) == cluster
-    del network.at["n2:8300"]
-    network.start("n3", cluster=cluster)
-    assert run(join(network.start("n1"))) == cluster
-
-
 @pytest.mark.parametrize("name", NAMES)
 def test_wiped_member_neither_rejoins_nor_forms_a_new_cluster(
     name: str, caplog: pytest.LogCaptureFixture

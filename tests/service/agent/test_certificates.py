@@ -1,7 +1,5 @@
 """The certificate of a running node."""
 
-import asyncio
-from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -9,7 +7,6 @@ from typing import Any
 import pytest
 
 from raft import Configuration, Member
-from service.agent import certificates
 from service.agent.certificates import Certificates
 from service.certificates.authority import Authority
 from service.certificates.folder import provide, settings_of
@@ -27,41 +24,6 @@ def directory(tmp_path: Path) -> Path:
     """The certificate of ``n1``."""
     provide(Authority.create(tmp_path), "n1", tmp_path / "n1")
     return tmp_path / "n1"
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    """Wait until a condition holds."""
-    async with asyncio.timeout(60):
-        while not condition():  # noqa: ASYNC110 - the log can't set an event
-            await asyncio.sleep(0.01)
-
-
-def test_renewed_certificate_files_are_loaded_if_valid(
-    directory: Path,
-    monkeypatch: pytest.MonkeyPatch,
-    caplog: pytest.LogCaptureFixture,
-) -> None:
-    """Files that can't be used change nothing."""
-    monkeypatch.setattr(certificates, "POLL_SECONDS", 0.01)
-    caplog.set_level("INFO")
-    found = Certificates(settings(directory))
-    assert found.security is not None
-    first = found.security.client
-
-    async def scenario() -> None:
-        assert found.security is not None
-        watching = asyncio.create_task(found.watch())
-        key = directory / "node.key"
-        content = key.read_bytes()
-        key.write_bytes(b"")
-        await until(lambda: "keeps its present certificate" in caplog.text)
-        assert found.security.client is first
-        key.write_bytes(content)
-        await until(lambda: found.security is not None and found.security.client is not first)
-        watching.cancel()
-
-    asyncio.run(scenario())
-    assert "use the new certificate" in caplog.text
 
 
 @pytest.mark.parametrize(

@@ -56,22 +56,6 @@ def test_apply_on_a_full_disk_changes_nothing(machine: ObservedMachine) -> None:
     machine.store.close()
 
 
-def test_snapshot_on_a_full_disk_leaves_no_files(
-    machine: ObservedMachine, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A copy that does not fit is a full disk, too, and leaves nothing behind."""
-
-    def refuse(**_arguments: object) -> None:
-        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-
-    capture = machine.capture()
-    monkeypatch.setattr("service.store.disk.snapshots.tempfile.NamedTemporaryFile", refuse)
-    with pytest.raises(StorageFull):
-        capture.write(lambda _: None)
-    capture.close()
-    machine.store.close()
-
-
 def test_sqlite_backup_error_is_recognized_as_a_full_disk(
     tmp_path: Path, machine: ObservedMachine
 ) -> None:

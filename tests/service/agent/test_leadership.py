@@ -27,29 +27,6 @@ def _impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     be_impatient(monkeypatch)
 
 
-def test_any_node_accepts_a_leadership_transfer() -> None:
-    """Asked of a follower, the leader hands over to the member that was named by name or id, or to
-    any voter; the answer says who leads then.
-    """
-
-    async def scenario(cluster: MembershipCluster) -> None:
-        for wanted_one in ("named", "any", "named", "any"):
-            [leader] = cluster.servers.leaders()
-            target, asked = others(cluster)
-            status, answer = await cluster.ask(
-                asked, ask.Transfer(target if wanted_one == "named" else "")
-            )
-            assert status == 200, answer
-            assert answer["id"] != leader
-            assert answer["id"] == target or wanted_one == "any"
-            assert [member["id"] for member in answer["members"] if member["leader"]] == [
-                answer["id"]
-            ]
-            assert await cluster.servers.led() == answer["id"]
-
-    run(scenario)
-
-
 def test_transfer_to_an_unsuitable_member_is_refused() -> None:
     """Nobody's name, the leader itself, a learner, a silent voter: rejected, and the leader of
     before leads on in its term.

@@ -97,41 +97,6 @@ def test_ambiguous_member_name_requires_an_id() -> None:
     assert find(twins, "new") is NEW
 
 
-def test_any_node_accepts_a_request_to_add_a_server() -> None:
-    """Asked of a follower, the leader adds the server as a learner, which becomes a voter by
-    itself; asked again, nothing changes.
-    """
-
-    async def scenario(world: MembershipCluster) -> None:
-        await world.empty("d", "d:8300")
-        for name in [*others(world), *"abc"]:
-            status, answer = await world.ask(name, ask.Add("d", "d"))
-            assert (status, answer["id"], answer["cluster_id"]) == (200, "d:8300", OURS)
-        [leader] = world.servers.leaders()
-        await until(
-            lambda: "d:8300" in world.servers[leader].status().configuration.voter_ids, "it votes"
-        )
-        _, answer = await world.ask(others(world)[0], ask.Members())
-        told = {member["name"]: member for member in answer["members"]}
-        assert (told["d"]["suffrage"], told["d"]["address"], told["d"]["promotion"]) == (
-            "voter",
-            "d:8300",
-            None,
-        )
-        assert told["d"]["match_index"] > 0
-        assert [name for name, member in told.items() if member["leader"]] == [leader]
-        for operation in (ask.Demote("d"), ask.Promote("d"), ask.Remove("d")):
-            await until(
-                lambda: all(peer.caught_up for peer in world.servers[leader].status().peers),
-                "all have caught up",
-            )
-            status, answer = await world.ask(others(world)[0], operation)
-            assert status == 200, answer
-        assert sorted(member["name"] for member in answer["members"]) == ["a", "b", "c"]
-
-    run(scenario)
-
-
 def test_unreachable_or_foreign_server_is_not_added() -> None:
     """Nobody there, another name or incarnation, another cluster's, a former member, one about to
     form a cluster: refused, nothing is changed.

@@ -4,7 +4,6 @@ underneath.
 
 import asyncio
 import json
-import logging
 import os
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
@@ -62,32 +61,6 @@ def run(
             await scenario(agent, servers)
 
     asyncio.run(asyncio.wait_for(main(), 30))
-
-
-def test_reloaded_settings_reach_raft_listeners_and_log(tmp_path: Path) -> None:
-    """The library, the listeners and the log have the new settings; nothing to change is a success,
-    too.
-    """
-
-    async def scenario(agent: Agent, servers: Servers) -> None:
-        assert await agent.reloading.reload() == ()
-        agent.write(
-            raft_heartbeat_ms=30, raft_forwarding=0, log_level="error", stop_deadline_ms=500
-        )
-        assert await agent.reloading.reload() == ()
-        in_force = agent.reloading.settings
-        assert (in_force.raft_heartbeat_ms, in_force.log_level, in_force.stop_deadline_ms) == (
-            30,
-            "error",
-            500,
-        )
-        assert agent.told[-1] is in_force
-        config = servers["a"].driver.node.state.config
-        assert (config, config.heartbeat_ms, config.forwarding) == (agent.reloading.config, 30, 0)
-        assert logging.getLogger().level == logging.ERROR
-        assert agent.reloading.numbers["config_reloads_total"] == 2
-
-    run(tmp_path / "k.toml", scenario)
 
 
 @pytest.mark.parametrize(

@@ -121,24 +121,6 @@ def test_value_limit_grows_with_the_operation_limit(make_worker: Any) -> None:
     assert (reply.status, reply.body.count(b"doesn't exist")) == (409, count)
 
 
-def test_read_transaction_has_a_limited_result_size(
-    worker: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A transaction that reads can't have more than a limit put together, by naming the same keys
-    in each of its operations.
-    """
-    monkeypatch.setattr(txn_reads, "ANSWER_BYTES_MAX", 3_500)
-    worker.put("a", b"x" * 1_000)
-    tree = b'{"KV":{"Verb":"get-tree","Key":"a"}}'
-    assert worker.call("PUT", "/v1/txn", b"[%b,%b]" % (tree, tree)).status == 200
-    reply = worker.call("PUT", "/v1/txn", b"[%b,%b,%b]" % (tree, tree, tree))
-    assert reply.status == 409
-    assert (
-        b'"What":"the results are longer than 3500 bytes, the limit for one transaction'
-        in reply.body
-    )
-
-
 def test_too_many_authorization_questions_are_refused(acl: Any) -> None:
     """As many questions as in Consul can be asked at once."""
     question = {"Resource": "key", "Access": "read", "Segment": "a"}

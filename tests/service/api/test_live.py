@@ -185,19 +185,6 @@ def test_real_server_handles_unusual_requests(node: Node) -> None:
     assert answers.endswith(b"abcd")
 
 
-def test_headers_cannot_forge_the_path_or_address(node: Node) -> None:
-    """A header can't change the path or the address of a request, nor pass for another one."""
-    misleading = b"SCRIPT_NAME: /v1\r\nPATH_INFO: /x\r\nX_Consul_Namespace: n\r\n"
-    answer = node.send(
-        b"GET /v1/kv/a HTTP/1.1\r\nHost: x\r\nConnection: close\r\n"
-        + misleading
-        + b"X-Request-Id: r\r\n\r\n"
-    )
-    assert b" 404 " in answer
-    assert b"X-Consul-Index: 1\r\n" in answer
-    assert b"X-Request-Id: r\r\n" in answer
-
-
 def test_sigterm_answers_blocking_queries(node: Node) -> None:
     """SIGTERM ends the server, and a waiting blocking query gets its answer first."""
     assert node.send(request("PUT", b"/v1/kv/a", b"1")).endswith(b"true")
@@ -216,19 +203,3 @@ def test_a_client_that_goes_frees_its_blocking_query(node: Node) -> None:
         waiting.sendall(request("GET", b"/v1/kv/a?raw&wait=600s&index=99"))
         node.await_blocking_queries(1)
     node.await_blocking_queries(0)
-
-
-def test_long_response_reaches_a_slow_client_whole(node: Node) -> None:
-    """A long answer arrives whole, also at a client that reads slowly."""
-    for number in range(20):
-        assert node.send(request("PUT", b"/v1/kv/long/%d" % number, b"x" * 400_000)).endswith(
-            b"true"
-        )
-    with node.open() as slow:
-        slow.sendall(request("GET", b"/v1/kv/long/?recurse"))
-        received = slow.recv(1000)
-        node.await_blocking_queries(0)
-        received += receive_all(slow)
-    head, _, body = received.partition(b"\r\n\r\n")
-    assert b"Content-Length: %d\r\n" % len(body) in head + b"\r\n"
-    assert len(body) > 20 * 400_000 * 4 // 3

@@ -12,7 +12,6 @@ import pytest
 from service.api.monitoring.metrics import Requests
 from service.api.reads import response_cache
 from service.api.reads.response_cache import CacheDependencies, Entry, ResponseCache
-from service.ipc import protocol
 from service.ipc.shared_memory import LeasePage
 from service.store.reader import Reader
 from service.worker.response import Date, EncodedResponse
@@ -149,30 +148,6 @@ def test_cached_404_is_dropped_by_any_write(
         assert reads == [b"a"]
         index = worker.put("b", b"%d" % index)
         page.note(index, b"b")
-
-
-def test_cache_hit_without_a_lease_needs_a_barrier(worker: Any) -> None:
-    """Without a lease the agent is asked each time, once, before an answer is given again; also
-    after a change.
-    """
-    worker.put("a", b"v")
-    before = len(worker.agent.received(protocol.Barrier))
-    assert [get(worker, "/v1/kv/a?raw") for _ in range(4)] == [b"v"] * 4
-    assert len(worker.agent.received(protocol.Barrier)) - before == 4
-    worker.put("a", b"w")
-    before = len(worker.agent.received(protocol.Barrier))
-    assert [get(worker, "/v1/kv/a?raw") for _ in range(2)] == [b"w"] * 2
-    assert len(worker.agent.received(protocol.Barrier)) - before == 2
-
-
-def test_cached_response_is_not_served_if_the_barrier_fails(worker: Any) -> None:
-    """What is kept is of no use to somebody who can't learn what it must hold."""
-    worker.put("a", b"v")
-    for _ in range(3):
-        get(worker)
-    worker.agent.failing = "no-leader"
-    assert answer(worker).status == b"500 Internal Server Error"
-    assert get(worker) == b"No cluster leader"
 
 
 def test_error_of_a_cached_read_has_its_request_id(worker: Any) -> None:

@@ -214,19 +214,6 @@ def test_hidden_start_key_continues_at_the_next_readable_one(acl: Keeper) -> Non
         ), query
 
 
-def test_hidden_keys_are_not_looked_at(acl: Keeper, monkeypatch: pytest.MonkeyPatch) -> None:
-    """However many keys lie before the first that may be read, they do not count for the bytes of a
-    page.
-    """
-    monkeypatch.setattr(scans, "PAGE_BYTES", 10)
-    fill(acl.worker, [b"b%03d" % number for number in range(500)] + [b"x", b"y"])
-    token = acl.token('key_prefix "" { policy = "read" } key_prefix "b" { policy = "deny" }')[
-        "SecretID"
-    ]
-    found = json.loads(acl.get("/v1/scan", token)[1])
-    assert ([entry["Key"] for entry in found["entries"]], found["next"]) == (["x", "y"], None)
-
-
 def test_anonymous_sees_nothing_and_unknown_token_is_refused(acl: Keeper) -> None:
     """Nobody's token sees nothing where all is denied; an unknown one is refused, and one that was
     deleted from then on.

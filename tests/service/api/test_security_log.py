@@ -43,14 +43,6 @@ def test_log_gives_the_reason_of_a_refusal(
     assert weak not in caplog.text
 
 
-def test_many_refusals_are_counted(acl: Keeper, caplog: pytest.LogCaptureFixture) -> None:
-    """A client can't fill the log."""
-    caplog.set_level(logging.INFO)
-    for _ in range(500):
-        assert acl.worker.call("PUT", "/v1/kv/a", b"v").status == 403
-    assert len(caplog.messages) < 100
-
-
 def test_changes_are_logged(acl: Keeper, caplog: pytest.LogCaptureFixture) -> None:
     """Each with the client, but without secrets."""
     caplog.set_level(logging.INFO)

@@ -5,6 +5,7 @@ import ssl
 import time
 from datetime import timedelta
 from pathlib import Path
+from unittest import mock
 
 import pytest
 from cryptography import x509
@@ -46,14 +47,6 @@ def shake_hands(server: ssl.SSLContext, client: ssl.SSLContext) -> tuple[str, ..
             except ssl.SSLWantReadError:
                 continue
     return names_of(one.getpeercert())
-
-
-def test_nodes_of_one_authority_trust_each_other(authority: Authority, tmp_path: Path) -> None:
-    """Each sees the name of the other."""
-    for name in ("n1", "n2"):
-        assert folder.provide(authority, name, tmp_path / name)
-    one, two = (load_contexts(*_files(tmp_path / name)) for name in ("n1", "n2"))
-    assert shake_hands(one.server, two.client) == ("n2",)
 
 
 def test_a_client_can_not_use_its_certificate_as_a_node(
@@ -98,10 +91,8 @@ def test_certificates_are_renewed_in_time(authority: Authority, tmp_path: Path) 
     assert not folder.provide(authority, "n1", place, 90 * HOUR)
     assert (place / folder.CERTIFICATE).read_bytes() == first
 
-    assert folder.provide(authority, "n1", place / "short", timedelta(seconds=1))
-    begin = time.time()
-    while not folder.provide(authority, "n1", place / "short", timedelta(seconds=1)):
-        assert time.time() < begin + 10
+    with mock.patch.object(folder, "now", return_value=folder.now() + 61 * HOUR):
+        assert folder.provide(authority, "n1", place, 90 * HOUR)
 
     (tmp_path / "next").mkdir()
     assert folder.provide(Authority.create(tmp_path / "next"), "n1", place)

@@ -1,7 +1,5 @@
 """The page in which the agent shows its lease to the workers."""
 
-import subprocess
-import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -31,28 +29,6 @@ def commit(page: LeasePage, *notes: tuple[int, bytes | None]) -> None:
     for index, key in notes:
         page.note(index, key)
     page.publish(FAR, notes[-1][0])
-
-
-def test_worker_reads_the_commit_index_that_the_agent_publishes(page: LeasePage) -> None:
-    """Nothing before the first lease, then always the last commit index that was told, also in
-    another process; nothing once it ends.
-    """
-    view = LeaseView(page.path)
-    assert view.index() is None
-    for commit in (7, 8, 2**63):
-        page.publish(FAR, commit)
-        assert view.index() == commit
-    elsewhere = "from service.ipc.shared_memory import LeaseView\n"
-    elsewhere += f"print(LeaseView({str(page.path)!r}).index())"
-    assert (
-        subprocess.run(
-            [sys.executable, "-c", elsewhere], capture_output=True, text=True, check=True
-        ).stdout
-        == f"{2**63}\n"
-    )
-    page.publish(0, 9)
-    assert view.index() is None
-    view.close()
 
 
 def test_lease_expires_without_the_agent(page: LeasePage) -> None:

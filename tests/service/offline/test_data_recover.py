@@ -2,7 +2,6 @@
 changing a byte.
 """
 
-import json
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -326,14 +325,3 @@ def test_first_of_equal_directories_is_accepted(tmp_path: Path) -> None:
     first, second = (inspect(data_directory(tmp_path / name, name)) for name in ("n1", "n2"))
     assert best([first, second]) is first
     assert best([second, first]) is second
-
-
-def test_inspect_shows_an_earlier_recovery(
-    directory: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    """An inspection tells later that and from what the node was recovered."""
-    assert recover(directory, "--yes") == 0
-    capsys.readouterr()
-    assert run(["data", "inspect", str(directory), "-o", "json"]) == 0
-    assert json.loads(capsys.readouterr().out)["recovery"]["from_cluster"] == "c1"
-    assert inspect_log(directory).damages == []

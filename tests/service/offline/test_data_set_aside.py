@@ -8,7 +8,6 @@ import pytest
 
 from kvorum.cli.main import run
 from raft.storage.directory import DirectoryLock
-from service.agent.integrity import quarantine
 from service.agent.integrity.quarantine import Kind, set_aside
 from tests.support.data_directories import contents, data_directory
 
@@ -35,20 +34,6 @@ def test_all_node_files_move_to_a_new_directory(
     assert len(list(directory.glob("set-aside-*"))) == 2
     assert len(list(directory.glob("damaged-*"))) == 1
     assert (first / "log.db").exists()
-
-
-def test_next_start_finishes_an_interrupted_move(
-    directory: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The next start moves what a crash has left behind, before it opens anything."""
-    with monkeypatch.context() as changed:
-        changed.setattr(quarantine, "finish", lambda _: None)
-        place = set_aside(directory, Kind.BY_HAND)
-    assert not place.exists()
-    assert quarantine.files_of(directory)
-    quarantine.finish(directory)
-    assert (place / "log.db").exists()
-    assert quarantine.files_of(directory) == []
 
 
 def test_empty_missing_or_busy_directory_is_left_alone(

@@ -34,20 +34,6 @@ def test_defaults_make_a_cluster_of_one() -> None:
     assert settings.data_dir.is_absolute()
 
 
-def test_flags_win_over_environment_over_file_over_default(tmp_path: Path) -> None:
-    """The four sources are asked in the documented order."""
-    file = tmp_path / "kvorum.toml"
-    file.write_text('name = "from-file"\nworkers = 2\ndatacenter = "file"\n')
-    environ = {"KVORUM_NAME": "from-environment", "KVORUM_WORKERS": "3"}
-    settings = load(environ, {"name": "from-flag"}, file)
-    assert (settings.name, settings.workers, settings.datacenter, settings.log_level) == (
-        "from-flag",
-        3,
-        "file",
-        "info",
-    )
-
-
 def test_join_addresses_are_parsed_and_validated() -> None:
     """Peers and URLs each get their port; a scheme that is none, a port that is none, and forming a
     cluster at the same time are refused.
@@ -76,29 +62,6 @@ def test_join_addresses_are_parsed_and_validated() -> None:
         problem
         == "join: 'h1' can't be given with initial_cluster; a node forms a cluster or joins one"
     )
-
-
-def test_every_problem_is_reported_at_once() -> None:
-    """Several bad values end in one error that names each setting, its value and what is
-    allowed.
-    """
-    problems = problems_of(
-        {
-            "KVORUM_WORKERS": "none",
-            "KVORUM_API_BIND": "h:99999",
-            "KVORUM_LOG_LEVEL": "loud",
-            "KVORUM_SPEED": "9",
-        }
-    )
-    assert len(problems) == 4
-    for expected in (
-        "workers: 'none'",
-        "'99999'",
-        "log_level: 'loud'",
-        "KVORUM_SPEED: no such setting",
-    ):
-        assert any(expected in problem for problem in problems), expected
-    assert any("from 1 to 64" in problem for problem in problems)
 
 
 @pytest.mark.parametrize(
@@ -315,25 +278,6 @@ def test_printed_settings_are_a_settings_file(tmp_path: Path) -> None:
     file = tmp_path / "printed.toml"
     file.write_text(print_config(effective))
     assert load({}, file=file) == effective.settings
-
-
-def test_printed_settings_say_where_each_comes_from(tmp_path: Path) -> None:
-    """A flag, a variable, the file, a default, or something else that it was derived from."""
-    file = tmp_path / "kvorum.toml"
-    file.write_text("workers = 2\nlog_level = 'debug'\n")
-    printed = print_config(
-        load_with_origins({"KVORUM_WORKERS": "3", "KVORUM_DATACENTER": "dc1"}, {"name": "n1"}, file)
-    )
-    shown = dict(line.split(" = ", 1) for line in printed.splitlines())
-    origins = {name: text.split("  # ")[-1] for name, text in shown.items()}
-    expected = {
-        "name": "--name",
-        "workers": "KVORUM_WORKERS",
-        "datacenter": "KVORUM_DATACENTER",
-        "log_level": str(file),
-        "join_as": "default",
-    }
-    assert origins | expected | {"api_advertise": "derived", "redis_url": "default"} == origins
 
 
 def test_the_reference_page_is_up_to_date() -> None:

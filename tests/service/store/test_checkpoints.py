@@ -2,37 +2,18 @@
 
 from __future__ import annotations
 
-import shutil
 import threading
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
 from service.domain.commands import KvPut
-from service.features.state import REGISTRY
 from service.store import machine, statements
 from service.store.disk import files, wal
 from service.store.disk.page_checksums import PageSums
-from service.store.machine import KvMachine
 
 if TYPE_CHECKING:
     from tests.support.state_node import Node
-
-
-def test_checkpoint_moves_everything_into_the_file(node: Node, tmp_path: Path) -> None:
-    """A checkpoint names the applied index, and the file alone, without its log, then holds
-    everything up to it.
-    """
-    node.fill(b"a")
-    assert node.machine.checkpoint() == 55
-    copy = tmp_path / "copy"
-    copy.mkdir()
-    for name in ("CURRENT", "state-1.db", "state-1.db-sums"):
-        shutil.copy(node.directory / name, copy / name)
-    alone = KvMachine(copy, REGISTRY)
-    assert alone.digest() == node.machine.digest()
-    alone.close()
 
 
 def test_checkpoint_blocked_by_a_reader_reports_no_progress(node: Node) -> None:

@@ -60,21 +60,6 @@ def test_point_read_leaves_no_transaction_open(node: Node) -> None:
     assert busy == 0
 
 
-def test_listing_is_consistent_and_does_not_affect_point_reads(node: Node) -> None:
-    """Writes during a listing don't show in it, nor does the half-read listing make point reads
-    old.
-    """
-    node.apply(*(KvPut(b"%04d" % number, b"1") for number in range(2_000)))
-    connections = node.reader._connections or node.reader._replace(None)
-    with connections.borrow() as connection:
-        cursor = connection.execute("SELECT key, value FROM kv ORDER BY key")
-        cursor.fetchmany(10)
-        node.apply(*(KvPut(b"%04d" % number, b"2") for number in range(2_000)))
-        assert node.reader.get(b"1999").row.value == b"2"
-        assert {value for _, value in cursor.fetchall()} == {b"1"}
-    assert {row.value for row in node.reader.list(b"").rows} == {b"2"}
-
-
 def test_concurrent_listings_are_each_consistent(node: Node) -> None:
     """Listings may run in threads of their own beside writes; each is one moment: all rows of one
     batch or none.

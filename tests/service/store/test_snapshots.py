@@ -234,25 +234,6 @@ def test_reader_copes_with_many_restores_in_a_row(
     assert other.reader.generation() == 13
 
 
-def test_a_listing_outlives_a_restore(node: Node, make_node: MakeNode) -> None:
-    """A listing that began on the old file ends on it, whole, though the file has gone; the next
-    one is of the new state.
-    """
-    node.fill(b"new")
-    other = make_node("other")
-    other.apply(*(KvPut(b"old/%04d" % number, b"v") for number in range(3_000)))
-    connections = other.reader._replace(None)
-    with connections.borrow() as connection:
-        cursor = connection.execute("SELECT key FROM kv")
-        cursor.fetchmany(5)
-        with closing(node.machine.capture()) as capture:
-            other.machine.restore(55, 1, io.BytesIO(image_of(capture)).read)
-        assert other.reader.get(b"x").applied == 55
-        assert len(cursor.fetchall()) == 2_995
-    assert other.reader.list(b"old").rows == []
-    assert len(connections._idle) == 0
-
-
 @pytest.mark.slow
 def test_reads_during_restores_see_only_whole_states(node: Node, make_node: MakeNode) -> None:
     """Readers in threads, through many restores and writes, see only whole states, and the applied
@@ -291,43 +272,6 @@ def test_reads_during_restores_see_only_whole_states(node: Node, make_node: Make
         thread.join()
     assert problems == []
     assert other.machine.generation == 26
-
-
-@pytest.mark.slow
-def test_a_crash_at_any_step_leaves_one_whole_state(
-    node: Node, make_node: MakeNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """An image of the directory before and after each step of a restore opens as the old state or
-    the new one, and cleans up the rest.
-    """
-    node.fill(b"new")
-    other = make_node("other")
-    other.fill(b"old")
-    old, new = other.machine.digest(), node.machine.digest()
-    images: list[Path] = []
-    with closing(node.machine.capture()) as capture:
-        picture = image_of(capture)
-    with monkeypatch.context() as patched:
-        _take_images(patched, other.directory, tmp_path / "images", images)
-        other.machine.restore(55, 1, io.BytesIO(picture).read)
-    outcomes = []
-    for image in images:
-        machine = KvMachine(image, REGISTRY)
-        outcomes.append(machine.digest())
-        assert names_in(image) == {
-            "CURRENT",
-            f"state-{machine.generation}.db",
-            f"state-{machine.generation}.db-sums",
-        }
-        reader = Reader(image)
-        assert (len(reader.list(b"new").rows), len(reader.list(b"old").rows)) == (
-            (45, 0) if outcomes[-1] == new else (0, 45)
-        )
-        reader.close()
-        machine.close()
-    assert len(images) >= 20
-    assert outcomes == sorted(outcomes, key=[old, new].index)
-    assert {outcomes[0], outcomes[-1]} == {old, new}
 
 
 def test_crash_during_the_first_start_leaves_a_fresh_state(

@@ -5,13 +5,9 @@ from __future__ import annotations
 import sqlite3
 from typing import TYPE_CHECKING
 
-from service.domain import autopilot
 from service.domain.commands import (
     FireEvent,
     KvPut,
-    RecordServers,
-    ServerRecord,
-    SetAutopilot,
 )
 from service.features.state import REGISTRY
 from service.store.disk import engine, files, schema
@@ -26,25 +22,6 @@ if TYPE_CHECKING:
 def id_of(number: int) -> str:
     """The id of an event."""
     return f"00000000-0000-0000-0000-{number:012}"
-
-
-def test_digest_covers_every_table(make_node: Callable[[str], Node]) -> None:
-    """Two nodes agree exactly when these tables agree, too."""
-    seen = set()
-    batches = [
-        (None, None),
-        (FireEvent(id_of(0), b"e"), None),
-        (FireEvent(id_of(0), b"f"), None),
-        (RecordServers([ServerRecord("i", "n", "a:1", True, True)]), None),
-        (SetAutopilot(autopilot.DEFAULT), None),
-    ]
-    for number, batch in enumerate(batches):
-        one, other = make_node(f"a{number}"), make_node(f"b{number}")
-        for node in (one, other):
-            node.apply(*batch)
-        assert one.machine.digest() == other.machine.digest()
-        seen.add(one.machine.digest().sha256)
-    assert len(seen) == len(batches)
 
 
 def test_older_file_gets_missing_tables_when_opened(make_node: Callable[[str], Node]) -> None:

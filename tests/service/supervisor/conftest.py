@@ -154,12 +154,6 @@ def alive_fixture() -> Callable[[int], bool]:
     return alive
 
 
-@pytest.fixture(scope="session", name="free_port")
-def free_port_fixture() -> Callable[[], int]:
-    """Find a port, for a fixture that several tests share."""
-    return free_port
-
-
 @pytest.fixture
 def port() -> int:
     """A port that nobody listens on, nor on the one 200 below."""

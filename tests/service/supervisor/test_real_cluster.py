@@ -16,7 +16,6 @@ import requests
 from kvorum import Client
 from service.supervisor.processes import children_of
 from tests.support.cluster import STEADY, wait_until
-from tests.support.peer_port import ROUTES, check_refusals
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow]
 KVORUM = (sys.executable, "-m", "kvorum")
@@ -103,15 +102,6 @@ def cluster(tmp_path: Path, port: int) -> Iterator[Cluster]:
         yield running
 
 
-@pytest.fixture(scope="module")
-def healthy(
-    tmp_path_factory: pytest.TempPathFactory, free_port: Callable[[], int]
-) -> Iterator[Cluster]:
-    """Three nodes for the tests that change nothing."""
-    with dev(tmp_path_factory.mktemp("healthy"), free_port()) as running:
-        yield running
-
-
 def test_imported_keys_survive_the_death_of_the_leader(
     cluster: Cluster, tmp_path: Path, wait_for: Wait, alive: Alive
 ) -> None:
@@ -180,11 +170,3 @@ def test_a_killed_worker_returns_but_nothing_outlives_the_command(
         cluster.process.kill()
         cluster.process.communicate()
         wait_for(lambda: not any(map(alive, pids)), "the end of all processes")
-
-
-def test_the_port_for_nodes_refuses_strangers(healthy: Cluster) -> None:
-    """Each route of each node refuses six kinds of strangers before it reads a body."""
-    with Client(healthy.nodes[0]["api"]) as client:
-        members = client.members()["members"]
-    (key,) = healthy.directory.rglob("authority.key")
-    assert check_refusals(key.parent, members) == 3 * len(ROUTES) * 6

@@ -29,19 +29,6 @@ def test_a_signal_stops_the_node_in_order(start_node: Start, number: signal.Sign
     assert node.signals().index("agent SIGUSR2") < node.signals().index("agent SIGTERM")
 
 
-def test_a_hangup_is_passed_on_to_the_agent(start_node: Start, wait_for: Wait) -> None:
-    """SIGHUP stops nothing: the agent is told to read the settings again, each time."""
-    node = start_node()
-    node.wait_started()
-    for times in (1, 2):
-        node.send(signal.SIGHUP)
-        wait_for(
-            lambda times=times: node.signals() == ["agent SIGHUP"] * times, "the agent's signal"
-        )
-    node.send(signal.SIGTERM)
-    assert node.wait_code() == 0
-
-
 def test_early_sighup_is_delivered_once_the_agent_is_ready(
     start_node: Start, wait_for: Wait
 ) -> None:

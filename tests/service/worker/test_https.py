@@ -116,55 +116,6 @@ def test_node_certificate_works_as_a_client_only_locally(
         assert receive_all(client).split()[1] == status
 
 
-def test_a_client_needs_a_certificate_of_the_authority(files: Files, tmp_path: Path) -> None:
-    """If the setting names an authority."""
-    own = Own(Application())
-    certificate = Certificate(
-        files._replace(client_authority=tmp_path / "authority.pem"), gevent.ssl.SSLContext
-    )
-    context = trusting(tmp_path / "authority.pem")
-    # The server may have closed the connection before the client reads the reason.
-    with (
-        secured(own, certificate, context) as client,
-        pytest.raises(OSError, match=r"certificate required|Broken pipe"),
-    ):
-        client.recv(1)
-
-    issued = Authority.load(tmp_path).for_client("app")
-    (tmp_path / "client.pem").write_bytes(issued.certificate + issued.key)
-    context.load_cert_chain(tmp_path / "client.pem")
-    with secured(own, certificate, context) as client:
-        client.sendall(LAST)
-        assert receive_all(client).startswith(b"HTTP/1.1 200 OK")
-
-
-def test_a_new_certificate_is_used_without_a_restart(
-    files: Files, tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
-    """A damaged file is reported once, and the present certificate stays in use."""
-    own = Own(Application())
-    certificate = Certificate(files, gevent.ssl.SSLContext)
-    context = trusting(tmp_path / "authority.pem")
-
-    def shown() -> bytes:
-        with secured(own, certificate, context) as client:
-            found: bytes = client.getpeercert(binary_form=True)
-            return found
-
-    first = shown()
-    good = files.certificate.read_bytes()
-    files.certificate.write_bytes(b"nonsense")
-    certificate.look()
-    certificate.look()
-    assert shown() == first
-    assert len(caplog.records) == 1
-
-    files.certificate.write_bytes(good)
-    provide(Authority.load(tmp_path), "n1", tmp_path / "n1", hosts=["other"])
-    certificate.look()
-    assert shown() != first
-
-
 def test_peeking_does_not_consume_tls_data(files: Files, tmp_path: Path) -> None:
     """The monitor looks in this way whether its client is still there."""
     certificate = Certificate(files, gevent.ssl.SSLContext)

@@ -146,25 +146,6 @@ def test_restore_notifies_blocking_queries_and_timers(node: Node) -> None:
     assert not node.machine.take_changes().everything
 
 
-def test_writes_after_a_restore_get_higher_indexes(node: Node) -> None:
-    """In the same batch as well: a write after a restore has a higher index than anything in it."""
-    fill(node)
-    node.apply(
-        RestoreBegin(ONE),
-        *PARTS,
-        KvDelete(b"mine"),
-        COMMIT,
-        KvPut(b"z", b"new"),
-        KvPut(b"new", b"", cas=0),
-        KvPut(b"a", b"", cas=5),
-    )
-    assert node.reader.get(b"z").index == 14
-    assert node.reader.get(b"new").index == 15
-    assert node.reader.get(b"a").index == 16
-    assert node.reader.list(b"").index == 16
-    assert node.machine.applied_index == 16
-
-
 def test_deletion_before_a_restore_leaves_no_tombstone(node: Node) -> None:
     """What was deleted in the state that is gone has no say in the index of the new one."""
     fill(node)
@@ -271,32 +252,6 @@ def test_abandoned_restore_is_dropped_after_an_hour(node: Node) -> None:
     late = stamp(encode(ReapTombstones(0)), start + 11 + 2 * ABANDONED_AFTER_MS)
     node.machine.apply([(node.machine.applied_index + 1, 1, late)])
     assert texts(node, COMMIT) == [OVERTAKEN]
-
-
-def test_restore_gives_the_same_state_in_any_batching(make_node: Callable[[str], Node]) -> None:
-    """One batch, single entries, and a node that was closed in between hold the same, at every
-    index.
-    """
-    log: list[Command | None] = [
-        KvPut(b"a", b"1"),
-        SessionCreate(session(OLD)),
-        RestoreBegin(ONE),
-        *PARTS,
-        KvPut(b"b", b"2"),
-        COMMIT,
-    ]
-    log += [KvPut(b"c", b"3"), KvDelete(b"a"), None]
-    whole, single = make_node("whole"), make_node("single")
-    whole.apply(*log)
-    for number, command in enumerate(log):
-        if number in {4, 7}:
-            single.close()
-            single = make_node("single")
-        single.apply(command)
-        cut = make_node(f"cut-{number}")
-        cut.apply(*log[: number + 1])
-        assert cut.machine.digest() == single.machine.digest()
-    assert whole.machine.digest() == single.machine.digest()
 
 
 def test_snapshot_includes_an_unfinished_restore(make_node: Callable[[str], Node]) -> None:

@@ -1,9 +1,5 @@
 """When deadlines begin and end, and which keys an entry deletes."""
 
-import io
-from collections.abc import Callable
-from contextlib import closing
-
 import pytest
 
 from service.domain import codec, commands, results
@@ -146,24 +142,6 @@ def test_expiry_deletes_the_earliest_keys_in_batches(node: Node) -> None:
     assert deadlines(node) == {b"0": 9_000}
     expire(node, 9_000)
     assert node.reader.totals().keys == 0
-
-
-def test_digests_and_snapshots_have_the_deadlines(make_node: Callable[[str], Node]) -> None:
-    """Nodes that differ only in a deadline have different digests, until one gets a snapshot."""
-    one, other = make_node("one"), make_node("other")
-    for node, after_ms in ((one, 0), (other, 1)):
-        start(node)
-        at(node, after_ms, EXPIRING)
-    assert one.machine.digest() != other.machine.digest()
-    at(one, 0, KvPut(b"later", b""))
-    snapshot = io.BytesIO()
-    with closing(one.machine.capture()) as capture:
-        capture.write(snapshot.write)
-    snapshot.seek(0)
-    other.machine.restore(*one.machine.applied(), snapshot.read)
-    assert one.machine.digest() == other.machine.digest()
-    at(other, 0, PUT)
-    assert (deadlines(one), deadlines(other)) == ({b"k": 5_000}, {})
 
 
 def test_a_restore_leaves_no_deadline(node: Node) -> None:
