@@ -34,7 +34,7 @@ from service.settings import load
 from service.store.machine import KvMachine
 from service.store.reader import Reader
 from tests.support.acl_keeper import ON, Keeper
-from tests.support.state_node import open_machine
+from tests.support.state_node import discard_machine, open_machine
 
 LEADER = "127.0.0.1:8300"
 NUMBERS = {"raft_log_bytes": 4.0, "raft_disk_entries_total": 7.0}
@@ -322,7 +322,7 @@ class Worker:
         self.client.close()
         self.agent.stop()
         self.reader.close()
-        self.agent.machine.close()
+        discard_machine(self.agent.machine)
 
     def raise_level(self, level: int = FEATURE_LEVEL) -> None:
         """Raise the feature level of the state, and wait until the worker knows it."""

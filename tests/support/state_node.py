@@ -18,7 +18,8 @@ STAMP_MS = 1_700_000_000_000
 
 
 @cache
-def _empty_state() -> dict[str, bytes]:
+def _empty_state(*_levels: int) -> dict[str, bytes]:
+    """The files of an empty state. They depend on the levels of the tables, which tests change."""
     with tempfile.TemporaryDirectory() as place:
         KvMachine(Path(place), REGISTRY).close()
         return {path.name: path.read_bytes() for path in Path(place).iterdir()}
@@ -27,9 +28,14 @@ def _empty_state() -> dict[str, bytes]:
 def open_machine(directory: Path) -> KvMachine:
     """An empty directory gets a copy of an empty state, which is faster than creating one."""
     if not any(directory.iterdir()):
-        for name, content in _empty_state().items():
+        for name, content in _empty_state(*(table.level for table in REGISTRY.tables)).items():
             (directory / name).write_bytes(content)
     return KvMachine(directory, REGISTRY)
+
+
+def discard_machine(machine: KvMachine) -> None:
+    """Close a machine without its last checkpoint, which takes longer than most tests."""
+    machine._release(moved=False)
 
 
 class Node:
@@ -86,7 +92,8 @@ def make_node(tmp_path: Path) -> Iterator[Callable[[str], Node]]:
 
     yield make
     for made in nodes:
-        made.close()
+        made.reader.close()
+        discard_machine(made.machine)
 
 
 @pytest.fixture
