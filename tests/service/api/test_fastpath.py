@@ -114,6 +114,7 @@ def test_fast_path_and_flask_give_identical_responses(
         )
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None, suppress_health_check=list(HealthCheck))
 @given(st.lists(requests, min_size=1, max_size=12))
 def test_direct_responses_equal_those_through_wsgi(

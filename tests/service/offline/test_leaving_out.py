@@ -292,6 +292,7 @@ NUMBERS = {
 REPAIRED = {"commit", "mark"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", NUMBERS)
 def test_huge_number_in_any_file_is_repaired_or_refused(
     directory: Path, capsys: pytest.CaptureFixture[str], name: str

@@ -60,6 +60,7 @@ def test_point_read_leaves_no_transaction_open(node: Node) -> None:
     assert busy == 0
 
 
+@pytest.mark.slow
 def test_concurrent_listings_are_each_consistent(node: Node) -> None:
     """Listings may run in threads of their own beside writes; each is one moment: all rows of one
     batch or none.

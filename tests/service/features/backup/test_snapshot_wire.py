@@ -258,6 +258,7 @@ def test_only_a_stale_save_works_without_a_leader(worker: Any) -> None:
     assert worker.call("GET", SNAPSHOT + "?stale").status == 200
 
 
+@pytest.mark.slow
 def test_large_restore_does_not_block_other_requests(worker: Any) -> None:
     """While a large archive is looked through, other requests of the worker are answered."""
     body = archive(

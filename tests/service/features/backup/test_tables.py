@@ -288,6 +288,7 @@ def _random_command(dice: Random, index: int) -> Any:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_any_random_history_can_be_restored(
     cluster: Cluster, make_node: Callable[[str], Any], monkeypatch: pytest.MonkeyPatch, seed: int

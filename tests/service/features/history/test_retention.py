@@ -153,6 +153,7 @@ FLOODS: dict[str, Callable[[bytes, int], list[Command]]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("victim", [Origin("modest"), Origin()], ids=["token", "no token"])
 @pytest.mark.parametrize("flood", FLOODS)
 def test_a_writer_that_fills_the_history_loses_only_its_own(

@@ -258,6 +258,7 @@ def test_slow_clients_delay_nobody_and_miss_nothing(server: Server) -> None:
         assert [watcher.next().id for _ in indexes] == indexes
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("beating")
 @pytest.mark.parametrize("seed", range(3))
 def test_reconnecting_clients_get_each_change_exactly_once(server: Server, seed: int) -> None:

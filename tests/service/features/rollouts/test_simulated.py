@@ -23,6 +23,7 @@ def chosen(world: World) -> Instance:
     return next(one for one in world.instances if one.id in world.cluster.chosen)
 
 
+@pytest.mark.slow
 def test_rollout_invariants_hold_for_random_fleets() -> None:
     """Only noise and the known limits cause exceptions."""
     broken = [(one, *rest) for one, is_kept, *rest in play(SMALL) if not is_kept]
@@ -48,6 +49,7 @@ def leaving_fails(self: Fleet, witness: Witness) -> None:
     CHECK_PRESENCE(self, witness)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("patch", "promise"),
     [
@@ -204,6 +206,7 @@ def test_a_second_attempt_fails_like_the_first(harm: str, retry: int) -> None:
     assert world.roll_out().state == "withdrawn"
 
 
+@pytest.mark.slow
 def test_skipping_many_groups_takes_linear_work(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each host is a group, and all leave before one has baked."""
     world, scans, scan = World(Scenario((1,) * 500)), [], Evaluator._in

@@ -160,6 +160,7 @@ def test_the_outcome_names_what_was_not_tried(fleet: Fleet) -> None:
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("upgraded_after", [3, 15, 28, 99])
 @pytest.mark.parametrize("is_good", [False, True])
 def test_a_rollout_of_level_4_ends_properly(
@@ -355,6 +356,7 @@ def test_a_restore_ends_all_rollouts(fleet: Fleet) -> None:
     assert "Trial" not in fleet.report_of(process)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("failing", "how"),
     [(1, "unhealthy"), (2, "unhealthy"), (2, "rejects"), (2, "crashes"), (2, "stops")],

@@ -152,6 +152,7 @@ def test_check_is_repeated_only_if_a_relevant_schema_changed(
     assert (fleet.request({"app/b": b"1"})[0] == 200) == passes
 
 
+@pytest.mark.slow
 def test_the_leader_neither_runs_a_check_nor_waits_for_it(
     guarded: Fleet, tokens: Tokens, monkeypatch: pytest.MonkeyPatch
 ) -> None:

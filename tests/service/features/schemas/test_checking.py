@@ -159,6 +159,7 @@ def test_patterns_never_use_pythons_regex_engine(
         assert "can't be checked" not in problem[1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("schema", "key", "value"),
     [
