@@ -7,166 +7,19 @@ must be imported from their own modules, because some adapters need other packag
 :mod:`raft.transport.memory`, :mod:`raft.transport.http`.
 """
 
-from raft.config import RaftConfig
-from raft.core.membership import (
-    AddLearner,
-    AddVoter,
-    Change,
-    Demote,
-    JointChange,
-    LeaveJoint,
-    Relocate,
-    Remove,
-    Step,
-)
-from raft.core.model import (
-    Boundary,
-    Configuration,
-    Entry,
-    EntryKind,
-    HardState,
-    Member,
-    NodeId,
-    Promotion,
-)
-from raft.core.ready import (
-    CommitStalled,
-    ConfigurationChanged,
-    LeaderChanged,
-    Observation,
-    OlderCopyNoticed,
-    PeerContact,
-    RoleChanged,
-    SnapshotMoved,
-)
-from raft.core.roles import Role
-from raft.core.status import PeerStatus, Status
-from raft.errors import (
-    AcknowledgedDataLost,
-    BatchTooLarge,
-    ChangeOutdated,
-    ChangePending,
-    ChangeRefused,
-    ConfigInvalid,
-    DeadlinePassed,
-    DirectoryLocked,
-    EmptyProposal,
-    EntryUnknown,
-    IdentityMismatch,
-    ImplausibleJump,
-    InsideJointChange,
-    InvariantViolation,
-    LeadershipLost,
-    LearnerBehind,
-    LogDiverged,
-    MachineFailed,
-    MalformedMessage,
-    MessageRefused,
-    NodeStopped,
-    NotLeader,
-    Outcome,
-    OutcomeUnknown,
-    OutsideJointChange,
-    ProposalInvalid,
-    ProposalTimeout,
-    ProposalTooLarge,
-    RaftError,
-    ReadRefused,
-    Rejected,
-    StorageCorrupt,
-    StorageError,
-    StorageFailed,
-    StorageFull,
-    StorageVersion,
-    TransferInProgress,
-    TransferRefused,
-    UncommittedLimit,
-    UnsupportedVersion,
-    WrongCluster,
-    WrongRecipient,
-    WrongSender,
-)
-from raft.offline import recover_cluster, restore_cluster
-from raft.ports.machine import Capture, StateMachine
-from raft.runtime.server import Ports, RaftServer
+from importlib import import_module
+from typing import TYPE_CHECKING
 
-__all__ = [
-    "AcknowledgedDataLost",
-    "AddLearner",
-    "AddVoter",
-    "BatchTooLarge",
-    "Boundary",
-    "Capture",
-    "Change",
-    "ChangeOutdated",
-    "ChangePending",
-    "ChangeRefused",
-    "CommitStalled",
-    "ConfigInvalid",
-    "Configuration",
-    "ConfigurationChanged",
-    "DeadlinePassed",
-    "Demote",
-    "DirectoryLocked",
-    "EmptyProposal",
-    "Entry",
-    "EntryKind",
-    "EntryUnknown",
-    "HardState",
-    "IdentityMismatch",
-    "ImplausibleJump",
-    "InsideJointChange",
-    "InvariantViolation",
-    "JointChange",
-    "LeaderChanged",
-    "LeadershipLost",
-    "LearnerBehind",
-    "LeaveJoint",
-    "LogDiverged",
-    "MachineFailed",
-    "MalformedMessage",
-    "Member",
-    "MessageRefused",
-    "NodeId",
-    "NodeStopped",
-    "NotLeader",
-    "Observation",
-    "OlderCopyNoticed",
-    "Outcome",
-    "OutcomeUnknown",
-    "OutsideJointChange",
-    "PeerContact",
-    "PeerStatus",
-    "Ports",
-    "Promotion",
-    "ProposalInvalid",
-    "ProposalTimeout",
-    "ProposalTooLarge",
-    "RaftConfig",
-    "RaftError",
-    "RaftServer",
-    "ReadRefused",
-    "Rejected",
-    "Relocate",
-    "Remove",
-    "Role",
-    "RoleChanged",
-    "SnapshotMoved",
-    "StateMachine",
-    "Status",
-    "Step",
-    "StorageCorrupt",
-    "StorageError",
-    "StorageFailed",
-    "StorageFull",
-    "StorageVersion",
-    "TransferInProgress",
-    "TransferRefused",
-    "UncommittedLimit",
-    "UnsupportedVersion",
-    "WrongCluster",
-    "WrongRecipient",
-    "WrongSender",
-    "recover_cluster",
-    "restore_cluster",
-]
+if TYPE_CHECKING:
+    from raft.public import *  # noqa: F403 - that module lists the names
+else:
+
+    def __getattr__(name: str) -> object:
+        # A process that needs only raft.config must not pay for the whole library and asyncio.
+        public = import_module("raft.public")
+        if name == "__all__":
+            return [one for one in dir(public) if not one.startswith("_")]
+        return getattr(public, name)
+
+    def __dir__() -> list[str]:
+        return [*globals(), *__getattr__("__all__")]

@@ -1,11 +1,12 @@
 """All settings of the library.
 
-:data:`SETTINGS` lists the name, unit, default, range and trade-off of each setting.
+:data:`SETTINGS` lists the name, unit, default, range and meaning of each setting.
 :class:`RaftConfig` holds the values. Its constructor checks all values, and reports all problems in
 one error. The core counts time in ticks, so properties convert durations into ticks.
 """
 
-from dataclasses import dataclass, fields
+from collections.abc import Callable
+from dataclasses import dataclass, field, fields
 from typing import NamedTuple
 
 from raft.errors import ConfigInvalid
@@ -22,172 +23,31 @@ class Setting(NamedTuple):
     default: int
     minimum: int
     maximum: int
-    rule: str
     help: str
 
+    @property
+    def rule(self) -> str:
+        """How the value must relate to other settings; empty if it is independent."""
+        return "; ".join(f"must {how} {other}" for name, how, other in RULES if name == self.name)
 
-SETTINGS: tuple[Setting, ...] = (
-    Setting(
-        "tick_ms",
-        "ms",
-        20,
-        1,
-        1_000,
-        "divides heartbeat_ms and election_timeout_ms",
-        "The interval between checks of the timers.",
-    ),
-    Setting(
-        "heartbeat_ms",
-        "ms",
-        100,
-        5,
-        10_000,
-        "at most a third of election_timeout_ms",
-        "The interval between heartbeats of the leader.",
-    ),
-    Setting(
-        "election_timeout_ms",
-        "ms",
-        500,
-        20,
-        60_000,
-        "at least three times heartbeat_ms",
-        "Without a leader, a follower starts an election after one to two times this value. Longer"
-        " times tolerate slower networks.",
-    ),
-    Setting(
-        "lease_drift_percent",
-        "percent",
-        10,
-        1,
-        100,
-        "",
-        "How much slower a leader's clock may run than a follower's. The lease is reduced by it. If"
-        " clocks differ more, a read that relies on the lease could return an old value. 100 turns"
-        " the lease off.",
-    ),
-    Setting(
-        "append_bytes_max",
-        "bytes",
-        MIB,
-        1,
-        64 * MIB,
-        "",
-        "The largest size of an append message. A message with only one entry may be larger.",
-    ),
-    Setting(
-        "inflight_appends_max",
-        "count",
-        64,
-        1,
-        4_096,
-        "",
-        "The largest number of unanswered appends for each follower. A higher number hides latency."
-        " A lower number limits the cost of a lost append.",
-    ),
-    Setting(
-        "inflight_bytes_max",
-        "bytes",
-        8 * MIB,
-        1,
-        1_024 * MIB,
-        "at least append_bytes_max",
-        "The largest size of all unanswered appends for each follower.",
-    ),
-    Setting(
-        "proposal_bytes_max",
-        "bytes",
-        MIB,
-        1,
-        64 * MIB,
-        "at most uncommitted_bytes_max",
-        "The largest proposal.",
-    ),
-    Setting(
-        "uncommitted_bytes_max",
-        "bytes",
-        64 * MIB,
-        1,
-        4_096 * MIB,
-        "",
-        "A leader refuses new proposals if all uncommitted ones together would exceed this size.",
-    ),
-    Setting(
-        "apply_bytes_max",
-        "bytes",
-        4 * MIB,
-        1,
-        256 * MIB,
-        "",
-        "The largest batch for the state machine.",
-    ),
-    Setting(
-        "snapshot_threshold_entries",
-        "count",
-        16_384,
-        1,
-        100_000_000,
-        "above trailing_entries",
-        "The node compacts its log when it has this many entries.",
-    ),
-    Setting(
-        "snapshot_threshold_bytes",
-        "bytes",
-        32 * MIB,
-        1,
-        16_384 * MIB,
-        "",
-        "The node compacts its log when its entries have this size.",
-    ),
-    Setting(
-        "trailing_entries",
-        "count",
-        4_096,
-        0,
-        100_000_000,
-        "below snapshot_threshold_entries",
-        "The entries that remain after a compaction, so that a follower that is a little behind"
-        " needs no snapshot.",
-    ),
-    Setting(
-        "proposal_timeout_ms",
-        "ms",
-        7_000,
-        10,
-        600_000,
-        "at least election_timeout_ms",
-        "How long a proposal or a read waits for its result, including elections.",
-    ),
-    Setting(
-        "disk_stall_ms",
-        "ms",
-        5_000,
-        100,
-        600_000,
-        "",
-        "A leader gives way if its slow disk delays committed entries for this time, or if no"
-        " quorum stores any entry for this time. At least two election timeouts apply.",
-    ),
-    Setting(
-        "forwarding",
-        "switch",
-        1,
-        0,
-        1,
-        "",
-        "Whether followers forward proposals and reads to the leader. With 0 they refuse them and"
-        " name the leader.",
-    ),
-    Setting(
-        "snapshot_chunk_bytes",
-        "bytes",
-        MIB,
-        KIB,
-        16 * MIB,
-        "",
-        "The size of the pieces in which a snapshot is sent.",
-    ),
+
+RELATIONS: dict[str, Callable[[int, int], bool]] = {
+    "divide": lambda value, other: other % value == 0,
+    "be at least three times": lambda value, other: value >= 3 * other,
+    "be at least": lambda value, other: value >= other,
+    "be at most": lambda value, other: value <= other,
+    "be below": lambda value, other: value < other,
+}
+RULES = (
+    ("tick_ms", "divide", "heartbeat_ms"),
+    ("tick_ms", "divide", "election_timeout_ms"),
+    ("election_timeout_ms", "be at least three times", "heartbeat_ms"),
+    ("inflight_bytes_max", "be at least", "append_bytes_max"),
+    ("proposal_bytes_max", "be at most", "uncommitted_bytes_max"),
+    ("trailing_entries", "be below", "snapshot_threshold_entries"),
+    ("proposal_timeout_ms", "be at least", "election_timeout_ms"),
 )
+"""Each rule names a setting, one of the :data:`RELATIONS`, and another setting."""
 
 RELOADABLE = frozenset(
     {
@@ -210,31 +70,93 @@ election timeout and the drift, or the transport's buffers have a fixed size.
 """
 
 
+def _setting(default: int, unit: str, limits: tuple[int, int], help: str) -> int:
+    return field(default=default, metadata={"row": (unit, default, *limits, help)})
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RaftConfig:
-    """The settings of a node. :data:`SETTINGS` has the units and meanings.
+    """The settings of a node.
 
     :raises ConfigInvalid: when a value is out of range, or when values contradict each other. The
         error lists all problems.
     """
 
-    tick_ms: int = 20
-    heartbeat_ms: int = 100
-    election_timeout_ms: int = 500
-    lease_drift_percent: int = 10
-    append_bytes_max: int = MIB
-    inflight_appends_max: int = 64
-    inflight_bytes_max: int = 8 * MIB
-    proposal_bytes_max: int = MIB
-    uncommitted_bytes_max: int = 64 * MIB
-    apply_bytes_max: int = 4 * MIB
-    snapshot_threshold_entries: int = 16_384
-    snapshot_threshold_bytes: int = 32 * MIB
-    trailing_entries: int = 4_096
-    proposal_timeout_ms: int = 7_000
-    disk_stall_ms: int = 5_000
-    forwarding: int = 1
-    snapshot_chunk_bytes: int = MIB
+    tick_ms: int = _setting(20, "ms", (1, 1_000), "The interval between checks of the timers.")
+    heartbeat_ms: int = _setting(
+        100, "ms", (5, 10_000), "The interval between heartbeats of the leader."
+    )
+    election_timeout_ms: int = _setting(
+        500,
+        "ms",
+        (20, 60_000),
+        "Without a leader, a follower starts an election after one to two times this value.",
+    )
+    lease_drift_percent: int = _setting(
+        10,
+        "percent",
+        (1, 100),
+        "How much slower a leader's clock may run than a follower's. If clocks differ more, a"
+        " read that relies on the lease could return an old value. 100 turns the lease off.",
+    )
+    append_bytes_max: int = _setting(
+        MIB, "bytes", (1, 64 * MIB), "The largest append message. A single entry may be larger."
+    )
+    inflight_appends_max: int = _setting(
+        64, "count", (1, 4_096), "The most unanswered appends for each follower."
+    )
+    inflight_bytes_max: int = _setting(
+        8 * MIB,
+        "bytes",
+        (1, 1_024 * MIB),
+        "The largest size of all unanswered appends for each follower.",
+    )
+    proposal_bytes_max: int = _setting(MIB, "bytes", (1, 64 * MIB), "The largest proposal.")
+    uncommitted_bytes_max: int = _setting(
+        64 * MIB,
+        "bytes",
+        (1, 4_096 * MIB),
+        "The largest size of all uncommitted proposals. A leader refuses further ones.",
+    )
+    apply_bytes_max: int = _setting(
+        4 * MIB, "bytes", (1, 256 * MIB), "The largest batch for the state machine."
+    )
+    snapshot_threshold_entries: int = _setting(
+        16_384,
+        "count",
+        (1, 100_000_000),
+        "The node compacts its log when it has this many entries.",
+    )
+    snapshot_threshold_bytes: int = _setting(
+        32 * MIB,
+        "bytes",
+        (1, 16_384 * MIB),
+        "The node compacts its log when its entries have this size.",
+    )
+    trailing_entries: int = _setting(
+        4_096, "count", (0, 100_000_000), "The entries that remain in the log after a compaction."
+    )
+    proposal_timeout_ms: int = _setting(
+        7_000,
+        "ms",
+        (10, 600_000),
+        "How long a proposal or a read waits for its result, including elections.",
+    )
+    disk_stall_ms: int = _setting(
+        5_000,
+        "ms",
+        (100, 600_000),
+        "A leader gives way if it can't commit, or its disk delays writes, for this time.",
+    )
+    forwarding: int = _setting(
+        1,
+        "switch",
+        (0, 1),
+        "Whether followers forward proposals and reads to the leader, or refuse them.",
+    )
+    snapshot_chunk_bytes: int = _setting(
+        MIB, "bytes", (KIB, 16 * MIB), "The size of the pieces in which a snapshot is sent."
+    )
 
     def __post_init__(self) -> None:
         problems = (*self._out_of_range(), *self._broken_rules())
@@ -320,57 +242,14 @@ class RaftConfig:
         return tuple(problems)
 
     def _broken_rules(self) -> tuple[str, ...]:
-        if (
-            any(not isinstance(getattr(self, field.name), int) for field in fields(self))
-            or self.tick_ms < 1
-        ):
+        values = {setting.name: getattr(self, setting.name) for setting in SETTINGS}
+        if not all(isinstance(value, int) for value in values.values()) or self.tick_ms < 1:
             return ()
-        rules = (
-            (
-                self.heartbeat_ms % self.tick_ms == 0,
-                f"tick_ms {self.tick_ms} must divide heartbeat_ms {self.heartbeat_ms}",
-            ),
-            (
-                self.election_timeout_ms % self.tick_ms == 0,
-                (
-                    f"tick_ms {self.tick_ms} must divide election_timeout_ms"
-                    f" {self.election_timeout_ms}"
-                ),
-            ),
-            (
-                3 * self.heartbeat_ms <= self.election_timeout_ms,
-                (
-                    f"election_timeout_ms {self.election_timeout_ms} must be at least three times"
-                    f" heartbeat_ms {self.heartbeat_ms}"
-                ),
-            ),
-            (
-                self.inflight_bytes_max >= self.append_bytes_max,
-                (
-                    f"inflight_bytes_max {self.inflight_bytes_max} must be at least"
-                    f" append_bytes_max {self.append_bytes_max}"
-                ),
-            ),
-            (
-                self.proposal_bytes_max <= self.uncommitted_bytes_max,
-                (
-                    f"proposal_bytes_max {self.proposal_bytes_max} must be at most"
-                    f" uncommitted_bytes_max {self.uncommitted_bytes_max}"
-                ),
-            ),
-            (
-                self.trailing_entries < self.snapshot_threshold_entries,
-                (
-                    f"trailing_entries {self.trailing_entries} must be below"
-                    f" snapshot_threshold_entries {self.snapshot_threshold_entries}"
-                ),
-            ),
-            (
-                self.proposal_timeout_ms >= self.election_timeout_ms,
-                (
-                    f"proposal_timeout_ms {self.proposal_timeout_ms} must be at least"
-                    f" election_timeout_ms {self.election_timeout_ms}"
-                ),
-            ),
+        return tuple(
+            f"{name} {values[name]} must {how} {other} {values[other]}"
+            for name, how, other in RULES
+            if not RELATIONS[how](values[name], values[other])
         )
-        return tuple(problem for holds, problem in rules if not holds)
+
+
+SETTINGS = tuple(Setting(one.name, *one.metadata["row"]) for one in fields(RaftConfig))

@@ -34,7 +34,14 @@ Settings with the scope *cluster* must be the same on every node. A running node
 [reload](operations/nodes.md#changing-settings-while-a-node-runs) those marked *reload*. Others need
 a restart.
 
-| setting | default | unit | allowed | scope | reload | meaning |
+"""
+RARE = """
+## Rarely needed
+
+These settings tune Raft. For a slow network or disk, try `time_scale` first.
+
+"""
+COLUMNS = """| setting | default | unit | allowed | scope | reload | meaning |
 | --- | --- | --- | --- | --- | --- | --- |
 """
 
@@ -146,7 +153,9 @@ def _origin(row: Setting, effective: Effective) -> str:
 
 def reference() -> str:
     """The text of ``docs/settings.md``."""
-    return HEAD + "".join(_reference_line(row) for row in SETTINGS)
+    usual = "".join(_reference_line(row) for row in SETTINGS if not row.name.startswith("raft_"))
+    rare = "".join(_reference_line(row) for row in SETTINGS if row.name.startswith("raft_"))
+    return HEAD + COLUMNS + usual + RARE + COLUMNS + rare
 
 
 def _reference_line(row: Setting) -> str:
@@ -159,9 +168,10 @@ def _reference_line(row: Setting) -> str:
         for part in (row.help, TRADE_OFFS.get(row.name, ""), "Secret." if row.secret else "")
         if part
     )
+    scope = "cluster" if row.cluster else "node"
     reload = "yes" if row.reloadable else "no"
     return (
-        f"| `{row.name}` | {default} | {row.unit} | {row.allowed} | {row.scope} | {reload} |"
+        f"| `{row.name}` | {default} | {row.unit} | {row.allowed} | {scope} | {reload} |"
         f" {meaning} |\n"
     )
 

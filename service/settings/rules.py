@@ -10,6 +10,7 @@ from pathlib import Path
 from tempfile import gettempdir
 
 from kvorum.addresses import WILDCARDS, Address, parse_address
+from raft.config import RELATIONS, RULES
 from service.certificates.files import Files
 from service.settings.addresses import parse_members
 from service.settings.node_name import host_address, host_name
@@ -228,43 +229,13 @@ def _size_rules(s: Settings) -> Iterator[Rule]:
 
 
 def _raft_rules(s: Settings) -> Iterator[Rule]:
-    """Check the rules that the Raft library also checks. This is useful because the library's error
-    messages do not contain the names of the node's settings. A test verifies that the rules here
-    match the rules in the library.
-    """
-    tick, heartbeat, election = s.raft_tick_ms, s.raft_heartbeat_ms, s.raft_election_timeout_ms
-    yield _rule(
-        heartbeat % tick == 0, f"raft_tick_ms: {tick} must divide raft_heartbeat_ms {heartbeat}"
-    )
-    yield _rule(
-        election % tick == 0,
-        f"raft_tick_ms: {tick} must divide raft_election_timeout_ms {election}",
-    )
-    yield _rule(
-        3 * heartbeat <= election,
-        f"raft_election_timeout_ms: {election} must be at least three times raft_heartbeat_ms",
-        f" {heartbeat}",
-    )
-    yield _rule(
-        s.raft_inflight_bytes_max >= s.raft_append_bytes_max,
-        f"raft_inflight_bytes_max: {s.raft_inflight_bytes_max} must be at least",
-        f" raft_append_bytes_max {s.raft_append_bytes_max}",
-    )
-    yield _rule(
-        s.raft_proposal_bytes_max <= s.raft_uncommitted_bytes_max,
-        f"raft_proposal_bytes_max: {s.raft_proposal_bytes_max} must be at most",
-        f" raft_uncommitted_bytes_max {s.raft_uncommitted_bytes_max}",
-    )
-    yield _rule(
-        s.raft_trailing_entries < s.raft_snapshot_threshold_entries,
-        f"raft_trailing_entries: {s.raft_trailing_entries} must be below",
-        f" raft_snapshot_threshold_entries {s.raft_snapshot_threshold_entries}",
-    )
-    yield _rule(
-        s.raft_proposal_timeout_ms >= s.raft_values["election_timeout_ms"],
-        f"raft_proposal_timeout_ms: {s.raft_proposal_timeout_ms} must be at least the election",
-        f" timeout {s.raft_values['election_timeout_ms']}",
-    )
+    """Check the rules of the Raft library, with messages that name the settings of the node."""
+    for name, how, other in RULES:
+        label = f"raft_{other}"
+        value, limit = getattr(s, f"raft_{name}"), getattr(s, label)
+        if name == "proposal_timeout_ms":  # time_scale changes only the other side of this rule
+            limit, label = s.raft_values[other], "the election timeout"
+        yield RELATIONS[how](value, limit), f"raft_{name}: {value} must {how} {label} {limit}"
 
 
 def _scaled_out_of_range(settings: Settings) -> list[str]:
@@ -273,5 +244,5 @@ def _scaled_out_of_range(settings: Settings) -> list[str]:
     return [
         f"time_scale: {settings.time_scale:g} changes {row.name} to {value}; allowed: {row.allowed}"
         for row, value in scaled
-        if row.kind is int and not row.minimum <= value <= row.maximum
+        if row.kind is int and not row.range[0] <= value <= row.range[1]
     ]

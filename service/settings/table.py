@@ -11,11 +11,11 @@ from dataclasses import MISSING, dataclass, fields
 from pathlib import Path
 
 from kvorum.addresses import parse_address
+from raft.config import KIB, MIB
 from service.settings.addresses import Member, parse_members, parse_targets
-from service.settings.declaring import KIB, MIB
-from service.settings.declaring import declare as _row
 from service.settings.raft_table import RaftSettings
 from service.settings.values import Setting
+from service.settings.values import declare as _row
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -116,13 +116,13 @@ class Settings(RaftSettings):
         "Web sites whose pages may use this node. Without HTTPS and access control, also the"
         " names under which browsers may reach it. The node's own address is always allowed.",
         form="origins",
-        live=True,
+        reloadable=True,
     )
     api_trusted_proxies: str = _row(
         "",
         "Load balancers whose header `X-Forwarded-For` names the client's address for the history.",
         form="networks",
-        live=True,
+        reloadable=True,
     )
     browser_url: str = _row(
         "",
@@ -196,23 +196,23 @@ class Settings(RaftSettings):
         form="place",
         cluster=True,
         derived="no backups",
-        live=True,
+        reloadable=True,
     )
     backup_every: str = _row(
-        "1h", "The time between two backups.", form="interval", cluster=True, live=True
+        "1h", "The time between two backups.", form="interval", cluster=True, reloadable=True
     )
     backup_keep: str = _row(
         "last=24,daily=7,weekly=4",
         "Which backups stay: the last ones, and the newest one of some days and weeks.",
         form="keep",
         cluster=True,
-        live=True,
+        reloadable=True,
     )
     redis_url: str = _row(
         "", "The Redis for cached reads. Without it there is no cache.", form="url", secret=True
     )
     cache_ttl_seconds: int = _row(
-        60, "The highest age of a cached value.", unit="s", range=(1, 86_400), live=True
+        60, "The highest age of a cached value.", unit="s", range=(1, 86_400), reloadable=True
     )
     cache_timeout_ms: int = _row(
         50,
@@ -226,7 +226,7 @@ class Settings(RaftSettings):
         unit="bytes",
         range=(1, 60 * MIB),
         cluster=True,
-        live=True,
+        reloadable=True,
     )
     txn_operations_max: int = _row(
         128,
@@ -234,7 +234,7 @@ class Settings(RaftSettings):
         unit="operations",
         range=(1, 1_000_000),
         cluster=True,
-        live=True,
+        reloadable=True,
     )
     txn_bytes_max: int = _row(
         512 * KIB,
@@ -242,7 +242,7 @@ class Settings(RaftSettings):
         unit="bytes",
         range=(1, 60 * MIB),
         cluster=True,
-        live=True,
+        reloadable=True,
     )
     idempotency_entries: int = _row(
         10_000_000,
@@ -250,7 +250,7 @@ class Settings(RaftSettings):
         unit="entries",
         range=(1, 10**12),
         cluster=True,
-        live=True,
+        reloadable=True,
     )
     idempotency_bytes: int = _row(
         64 * MIB,
@@ -259,7 +259,7 @@ class Settings(RaftSettings):
         unit="bytes",
         range=(1, 16 * 1024 * MIB),
         cluster=True,
-        live=True,
+        reloadable=True,
     )
     acl_enabled: bool = _row(False, "Whether requests need a token with permissions.", cluster=True)
     acl_default_policy: str = _row(
@@ -287,7 +287,7 @@ class Settings(RaftSettings):
         "The most blocking queries and watch streams in a worker.",
         unit="requests",
         range=(1, 1_000_000),
-        live=True,
+        reloadable=True,
     )
     connections_max: int = _row(
         16_000,
@@ -306,13 +306,13 @@ class Settings(RaftSettings):
         "How long a stopping node may take before its processes are killed.",
         unit="ms",
         range=(100, 600_000),
-        live=True,
+        reloadable=True,
     )
     log_level: str = _row(
         "info",
         "The lowest level of log messages.",
         choices=("debug", "info", "warning", "error"),
-        live=True,
+        reloadable=True,
     )
     log_format: str = _row(
         "auto", "auto: text on a terminal, JSON elsewhere.", choices=("auto", "json", "text")

@@ -3,9 +3,10 @@
 import math
 import re
 from collections.abc import Callable
+from dataclasses import field
 from ipaddress import ip_network
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from kvorum.addresses import parse_address
 from service.settings.addresses import NAME, NAME_RULE, PEER_PORT, parse_targets
@@ -21,24 +22,23 @@ _SWITCH = {"true": True, "false": False, "1": True, "0": False}
 class Setting(NamedTuple):
     """The declaration of a setting.
 
-    ``minimum`` and ``maximum`` are inclusive. If the default is computed from other settings,
+    ``range`` includes both limits. If the default is computed from other settings,
     ``derived`` describes this default. ``reloadable`` is True if a reload can change the setting
-    while the node runs.
+    while the node runs. With ``cluster``, all nodes must have the same value.
     """
 
     name: str
     kind: type
     default: Value
-    unit: str
-    minimum: float
-    maximum: float
-    form: str
-    choices: tuple[str, ...]
-    scope: str
-    reloadable: bool
-    secret: bool
-    derived: str
     help: str
+    unit: str = ""
+    range: tuple[float, float] = (0, 0)
+    form: str = "text"
+    choices: tuple[str, ...] = ()
+    cluster: bool = False
+    reloadable: bool = False
+    secret: bool = False
+    derived: str = ""
 
     @property
     def variable(self) -> str:
@@ -52,12 +52,17 @@ class Setting(NamedTuple):
             return "true or false"
         if self.kind in (int, float):
             noun = "a whole number" if self.kind is int else "a number"
-            return f"{noun} from {self.minimum} to {self.maximum}" + (
+            return f"{noun} from {self.range[0]} to {self.range[1]}" + (
                 f" ({self.unit})" if self.unit else ""
             )
         if self.choices:
             return "one of " + ", ".join(self.choices)
         return _FORMS[self.form]
+
+
+def declare(default: Value, help: str, **details: Any) -> Any:
+    """Declare a setting as a field of a dataclass. ``details`` are fields of :class:`Setting`."""
+    return field(default=default, repr=not details.get("secret"), metadata=details | {"help": help})
 
 
 _FORMS = {
@@ -139,7 +144,7 @@ def _convert_number(row: Setting, text: str) -> int | float:
     if not re.fullmatch(pattern, text):
         raise ValueError("")
     number = int(text) if row.kind is int else float(text)
-    if not (math.isfinite(number) and row.minimum <= number <= row.maximum):
+    if not (math.isfinite(number) and row.range[0] <= number <= row.range[1]):
         raise ValueError("out of range")
     return number
 

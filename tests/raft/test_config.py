@@ -2,23 +2,12 @@
 at once.
 """
 
-from dataclasses import fields, replace
+from dataclasses import replace
 
 import pytest
 
 from raft.config import SETTINGS, RaftConfig, Setting
 from raft.errors import ConfigInvalid
-
-RULED = {
-    "tick_ms",
-    "heartbeat_ms",
-    "election_timeout_ms",
-    "inflight_bytes_max",
-    "proposal_bytes_max",
-    "snapshot_threshold_entries",
-    "trailing_entries",
-    "proposal_timeout_ms",
-}
 
 
 def problems(**values: object) -> tuple[str, ...]:
@@ -28,22 +17,12 @@ def problems(**values: object) -> tuple[str, ...]:
     return caught.value.problems
 
 
-def test_the_settings_table_matches_the_config_class() -> None:
-    """Names, order and defaults of the table are those of the class."""
-    assert [(row.name, row.default) for row in SETTINGS] == [
-        (field.name, field.default) for field in fields(RaftConfig)
-    ]
-
-
 def test_each_setting_has_a_unit_a_help_text_and_a_valid_default() -> None:
-    """Each row has a unit, a help text and a default within its range; a rule where values depend
-    on each other.
-    """
+    """Each row has a unit, a help text and a default within its range."""
     for row in SETTINGS:
         assert row.minimum <= row.default <= row.maximum, row.name
         assert row.unit in {"ms", "bytes", "count", "percent", "switch"}
         assert row.help.endswith(".")
-    assert {row.name for row in SETTINGS if row.rule} == RULED
 
 
 def test_the_defaults_are_valid() -> None:

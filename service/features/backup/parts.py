@@ -21,7 +21,7 @@ from service.features.backup.acl import AclOfArchive
 from service.features.backup.archived_tables import TablesOfArchive
 from service.settings import SETTINGS
 
-VALUE_BYTES_MAX = next(int(row.maximum) for row in SETTINGS if row.name == "kv_value_bytes_max")
+VALUE_BYTES_MAX = next(int(row.range[1]) for row in SETTINGS if row.name == "kv_value_bytes_max")
 """The highest possible limit. A backup can have values from before the limit was lowered."""
 ENVELOPE_BYTES = 256
 PART_BYTES = 256 * 1024

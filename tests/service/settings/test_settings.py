@@ -1,14 +1,12 @@
 """The settings table, the loader and what follows from them."""
 
 import os
-import random
 from dataclasses import fields
 from pathlib import Path
 
 import pytest
 
 from raft import config as raft_config
-from raft.errors import ConfigInvalid
 from service.errors import SettingsInvalid
 from service.settings import SETTINGS, Settings, load, load_with_origins, to_environ
 from service.settings.page import TRADE_OFFS, print_config, reference
@@ -289,9 +287,9 @@ def test_the_reference_page_is_up_to_date() -> None:
 
 
 def test_the_table_lists_every_field() -> None:
-    """Each field of the dataclass is one row, with help and a scope."""
+    """Each field of the dataclass is one row, with help."""
     assert sorted(row.name for row in SETTINGS) == sorted(entry.name for entry in fields(Settings))
-    assert all(row.help and row.scope in {"cluster", "node"} for row in SETTINGS)
+    assert all(row.help for row in SETTINGS)
 
 
 def test_documented_trade_offs_refer_to_existing_settings() -> None:
@@ -314,65 +312,6 @@ def test_reloadable_raft_settings_match_the_library() -> None:
     }
     assert ours == raft_config.RELOADABLE
     assert not any(row.secret for row in SETTINGS if row.reloadable)
-
-
-def test_raft_rows_agree_with_the_library() -> None:
-    """Defaults, units and ranges of raft_… are those of the library's own table."""
-    ours = {
-        row.name.removeprefix("raft_"): (row.default, row.unit, row.minimum, row.maximum)
-        for row in SETTINGS
-        if row.name.startswith("raft_") and row.kind is int
-    }
-    # The log is in memory, and a node must fit into 256 MB. So one default is lower.
-    default, *rest = ours["snapshot_threshold_bytes"]
-    ours["snapshot_threshold_bytes"] = (4 * default, *rest)
-    assert ours | {"forwarding": (1, "switch", 0, 1)} == {
-        row.name: (row.default, row.unit, row.minimum, row.maximum) for row in raft_config.SETTINGS
-    }
-
-
-def test_rules_between_raft_settings_agree_with_the_library() -> None:
-    """On random values both sides say yes or both say no: what load accepts, the library accepts,
-    and the reverse.
-    """
-    source = random.Random(20_261_121)
-    names = (
-        "tick_ms",
-        "heartbeat_ms",
-        "election_timeout_ms",
-        "proposal_timeout_ms",
-        "trailing_entries",
-        "snapshot_threshold_entries",
-    )
-    verdicts = set()
-    for _round in range(300):
-        values = dict(
-            zip(
-                names,
-                (
-                    source.choice((10, 20, 30)),
-                    source.choice((50, 60, 90)),
-                    source.choice((150, 270, 300)),
-                    7_000,
-                    10,
-                    source.choice((5, 20)),
-                ),
-                strict=True,
-            )
-        )
-        try:
-            raft_config.RaftConfig(**values)
-            accepted = True
-        except ConfigInvalid:
-            accepted = False
-        try:
-            load({"KVORUM_RAFT_" + name.upper(): str(value) for name, value in values.items()})
-            ours = True
-        except SettingsInvalid:
-            ours = False
-        assert ours == accepted, values
-        verdicts.add(ours)
-    assert verdicts == {True, False}
 
 
 @pytest.mark.parametrize("scale", ["0.1", "0.5", "1", "1.7", "3.33", "50"])
