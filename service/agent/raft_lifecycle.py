@@ -198,7 +198,7 @@ class RaftLifecycle:
             health=self._health,
         )
         self._http.add_route(member_requests.PATH, members.answer_peer)
-        self._http.add_route(state_comparison.PATH, self._comparison.answer_peer)
+        self._http.add_sync_route(state_comparison.PATH, self._comparison.answer_peer)
         self._workers.batching.attach(server.driver.backlog)
         if not self._node.upgrade:  # the state machine may already have found an unknown entry
             self._workers.serve(server, members.answer, self._scrubber.suspect)
@@ -270,7 +270,7 @@ class RaftLifecycle:
             call=self._call,
             on_other_cluster=hear,
         )
-        self._http.add_route(discovery.PATH, made.answer_peer)
+        self._http.add_sync_route(discovery.PATH, made.answer_peer)
         return made
 
     async def _until_stopped(

@@ -11,7 +11,6 @@ new one. Then the new one signs new certificates for all nodes. At last an opera
 in the old one.
 """
 
-import os
 import secrets
 import time
 from collections.abc import Iterable
@@ -29,6 +28,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from kvorum.errors import KvorumError
 from service.certificates.checks import Period
+from service.process.files import replace_file
 
 CERTIFICATE = "authority.pem"
 KEY = "authority.key"
@@ -333,12 +333,8 @@ def write(path: Path, content: bytes) -> None:
 
     :raises AuthorityUnusable: when the file can't be written.
     """
-    unfinished = path.with_name(f"{path.name}.new")
-    flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC
     try:
-        with os.fdopen(os.open(unfinished, flags, 0o600), "wb") as file:
-            file.write(content)
-        unfinished.replace(path)
+        replace_file(path, content, durable=False)
     except OSError as error:
         raise AuthorityUnusable(f"{path} can't be written: {error.strerror}") from error
 

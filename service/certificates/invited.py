@@ -11,6 +11,8 @@ from pathlib import Path
 
 import msgspec
 
+from service.process.files import replace_file
+
 SETTINGS_FILE = "invitation.json"
 SECRET_FILE = "node.secret"  # noqa: S105 - the name of a file
 """The node looks for this file in the directory of its key."""
@@ -44,15 +46,5 @@ def provide_secret(directory: Path) -> None:
     :raises OSError: when the file can't be written.
     """
     path = directory / SECRET_FILE
-    if path.exists():
-        return
-    unfinished = path.with_name(f"{SECRET_FILE}.new")
-    flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_SYNC
-    with os.fdopen(os.open(unfinished, flags, 0o600), "w") as file:
-        file.write(secrets.token_hex(32))
-    unfinished.replace(path)
-    descriptor = os.open(directory, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
+    if not path.exists():
+        replace_file(path, secrets.token_hex(32).encode())

@@ -4,17 +4,17 @@ not start a new cluster while the old one can continue.
 
 import asyncio
 from collections.abc import Mapping, Sequence
-from http import HTTPStatus
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
-
-import msgspec
 
 from raft.core.model import Configuration, NodeId
 from raft.core.quorum import is_quorum
 from raft.transport.http_client import call
 from raft.transport.security import Security, load_contexts
-from service.agent.membership.bootstrap import PATH, Hello
+from service.agent.membership.bootstrap import ROUTE
+from service.agent.peer_calls import ErrorResponse
 from service.certificates.folder import SETTINGS
 from service.offline.directory import DataUnusable
 
@@ -112,16 +112,16 @@ def check_lost(
 
 
 async def _ask(address: str, security: Security | None) -> Answer:
+    send = partial(call, address, security=security)
     try:
-        status, body = await call(address, PATH, b"", ASK_SECONDS, security=security)
-        if status != 200:
-            return Answer(address, f"answers {status}", refused=status == HTTPStatus.FORBIDDEN)
-        hello = msgspec.json.decode(body, type=Hello)
+        hello = await replace(ROUTE, seconds=ASK_SECONDS).ask(send, None)
+    except ErrorResponse as error:
+        return Answer(address, f"answers {error.status}", refused=error.status == 403)
     except (ConnectionResetError, ConnectionAbortedError) as error:
         return Answer(address, f"refuses the connection ({error})", refused=True)
     except OSError as error:
         return Answer(address, f"does not answer ({error})")
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+    except ValueError:
         return Answer(address, "answers like another program or version")
     if hello.cluster is None:
         return Answer(

@@ -6,7 +6,6 @@ of the new cluster, checks that no remaining log entry would stop the node again
 of the old files.
 """
 
-import os
 import shutil
 from collections.abc import Collection, Sequence
 from contextlib import closing
@@ -19,7 +18,6 @@ from raft.core.model import Configuration, Member, Promotion
 from raft.core.quorum import is_quorum
 from raft.errors import RaftError
 from raft.offline import TERM_MAX, next_term, recover_cluster
-from raft.storage.directory import sync_directory
 from raft.storage.inspection import StoredEntry
 from raft.storage.snapshots import FileSnapshots
 from raft.storage.sqlite import SqliteLog
@@ -37,6 +35,7 @@ from service.agent.membership.identity import (
 from service.features.state import REGISTRY
 from service.offline.directory import DataUnusable, Inspection, Mark
 from service.offline.leaving_out import entries_left_out
+from service.process.files import sync
 from service.store.machine import KvMachine
 
 MARK_FORMAT = 1
@@ -210,10 +209,6 @@ def _back_up(directory: Path, backup: Path) -> None:
         else:
             shutil.copyfile(source, partial / source.name)
     for path in (*partial.rglob("*"), partial):
-        descriptor = os.open(path, os.O_RDONLY)
-        try:
-            os.fsync(descriptor)
-        finally:
-            os.close(descriptor)
+        sync(path)
     partial.rename(backup)
-    sync_directory(directory)
+    sync(directory)

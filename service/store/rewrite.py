@@ -13,6 +13,7 @@ from contextlib import closing
 from pathlib import Path
 
 from service.errors import StateUnreadable
+from service.process.files import sync
 from service.store.disk import engine, files, page_checksums
 from service.store.machine import FIRST_GENERATION, KvMachine
 
@@ -80,7 +81,7 @@ class Rewrite:
         with files.explained(f"{path} can't be written"):
             files.publish(self._path, path)
             files.sums_path(self._path).rename(files.sums_path(path))
-            files.sync(self._data_dir)
+            sync(self._data_dir)
 
     def close(self) -> None:
         """Remove the temporary files. No other method may be running."""
@@ -94,7 +95,7 @@ class Rewrite:
         self._copy_rows()
         with closing(engine.open_writer(self._path)) as new:  # turns the write-ahead log on
             index, _ = engine.position(new)
-        files.sync(self._path)
+        sync(self._path)
         page_checksums.seal(self._path, index)
         files.write_current(self._directory, FIRST_GENERATION)
         return KvMachine(self._directory, self._machine.registry)
@@ -108,7 +109,7 @@ class Rewrite:
             while not wait((copying,), SYNC_SECONDS).done:
                 if self.cancelled:
                     old.interrupt()
-                files.sync(self._path)
+                sync(self._path)
             copying.result()
 
     def _catch_up(self, copy: KvMachine) -> None:

@@ -63,7 +63,7 @@ class KvSubject:
         faults = {
             "M25": patch.object(Transaction, "commit", _commit_in_two),
             "believes": patch.object(KvMachine, "checkpoint", _believe),
-            "unsynced": patch("service.store.disk.files.sync", lambda _path: None),
+            "unsynced": patch("os.fsync", lambda _descriptor: None),
         }
         with faults[mutant]:
             yield

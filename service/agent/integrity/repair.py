@@ -27,7 +27,6 @@ from raft.storage.sqlite import SqliteLog
 from service.agent.integrity.quarantine import Kind, set_aside
 from service.agent.machine import StateCorrupt
 from service.agent.membership import returning
-from service.agent.membership.bootstrap import Call
 from service.agent.membership.identity import (
     CLUSTER_RECORD,
     IDENTITY_RECORD,
@@ -36,6 +35,7 @@ from service.agent.membership.identity import (
     Identity,
 )
 from service.agent.membership.joining import way_to
+from service.agent.peer_calls import Call
 from service.ipc import membership as asking
 from service.settings import Settings
 from service.settings.rules import seeds
@@ -70,9 +70,7 @@ class _Known(NamedTuple):
 class Repair:
     """See the module's docstring.
 
-    :param call: a function that sends one request to a peer. The function takes the peer's address,
-        the path, the body and the timeout in seconds. It returns the status and the body of the
-        response, and raises OSError if there is no response.
+    :param call: sends one request to a peer.
     """
 
     def __init__(self, settings: Settings, call: Call) -> None:

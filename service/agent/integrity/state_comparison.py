@@ -8,19 +8,19 @@ crashes can't cause such a difference.
 
 import asyncio
 from collections.abc import Iterable
+from functools import partial
 from typing import Any
 
 import msgspec
 
 from raft.core.model import Member
 from raft.errors import NotLeader
-from raft.transport.http_answer import PLAIN, Origin
-from service.agent.membership.bootstrap import Call
+from raft.transport.http_answer import Origin
 from service.agent.node_context import NodeContext
+from service.agent.peer_calls import Call, ErrorResponse, PeerRoute
 from service.store.digests import Stage, StateDigest
 
 PATH = "/kvorum/v1/digest"
-ASK_SECONDS = 2.0
 
 
 class Question(msgspec.Struct, frozen=True):
@@ -30,36 +30,25 @@ class Question(msgspec.Struct, frozen=True):
     index: int
 
 
-class NodeDigest(msgspec.Struct, frozen=True):
-    """The digest of one member, with the member's name and role."""
-
-    name: str
-    id: str
-    address: str
-    voter: bool
-    digest: StateDigest
+ROUTE = PeerRoute(PATH, Question, StateDigest, seconds=2.0)
 
 
 class StateComparison:
     """See the module's docstring. All methods run on the event loop's thread.
 
-    :param call: sends one request to a peer; see
-        :class:`service.agent.membership.bootstrap.Bootstrap`.
+    :param call: sends one request to a peer.
     """
 
     def __init__(self, node: NodeContext, call: Call) -> None:
         self._node = node
         self._call = call
 
-    async def answer_peer(self, body: bytes, _origin: Origin = PLAIN) -> tuple[int, bytes]:
+    @ROUTE.handler
+    def answer_peer(self, question: Question, _origin: Origin) -> StateDigest:
         """Handle a peer's request for this node's digest."""
-        try:
-            question = msgspec.json.decode(body, type=Question)
-        except (ValueError, RecursionError) as error:
-            return 400, str(error).encode()
         if question.cluster_id != self._node.cluster_id:
-            return 409, f"this node belongs to cluster {self._node.cluster_id}".encode()
-        return 200, msgspec.json.encode(self._own_digest(question.index))
+            raise ErrorResponse(409, f"this node belongs to cluster {self._node.cluster_id}")
+        return self._own_digest(question.index)
 
     async def gather(self, index: int) -> dict[str, Any]:
         """Request the digest of the state at an index from every member.
@@ -75,16 +64,11 @@ class StateComparison:
             *(self._ask(member, index) for member in configuration.members)
         )
         nodes = [
-            NodeDigest(
-                member.name, member.id, member.address, configuration.is_voter(member.id), answer
-            )
+            {"name": member.name, "id": member.id, "address": member.address}
+            | {"voter": configuration.is_voter(member.id), **msgspec.to_builtins(answer)}
             for member, answer in zip(configuration.members, answers, strict=True)
         ]
-        return {
-            "index": index,
-            "verdict": verdict(answers),
-            "nodes": [_flat(node) for node in nodes],
-        }
+        return {"index": index, "verdict": verdict(answers), "nodes": nodes}
 
     def _own_digest(self, index: int) -> StateDigest:
         machine = self._node.machine
@@ -93,16 +77,10 @@ class StateComparison:
     async def _ask(self, member: Member, index: int) -> StateDigest:
         if member.id == self._node.identity.incarnation:
             return self._own_digest(index)
-        question = msgspec.json.encode(Question(self._node.cluster_id, index))
+        question = Question(self._node.cluster_id, index)
         try:
-            status, body = await self._call(member.address, PATH, question, ASK_SECONDS)
-            if status == 200:
-                return msgspec.json.decode(body, type=StateDigest)
-            return StateDigest(
-                Stage.UNREACHABLE,
-                problem=f"it answers {status}: {body[:200].decode(errors='replace')}",
-            )
-        except (OSError, ValueError, RecursionError) as error:
+            return await ROUTE.ask(partial(self._call, member.address), question)
+        except (OSError, ValueError) as error:
             return StateDigest(Stage.UNREACHABLE, problem=str(error))
 
 
@@ -118,9 +96,3 @@ def verdict(answers: Iterable[StateDigest]) -> str:
     if stages == {Stage.DONE}:
         return "equal"
     return "computing" if stages & {Stage.BEHIND, Stage.COMPUTING} else "incomplete"
-
-
-def _flat(node: NodeDigest) -> dict[str, Any]:
-    fields: dict[str, Any] = msgspec.to_builtins(node)
-    digest: dict[str, Any] = fields.pop("digest")
-    return fields | digest

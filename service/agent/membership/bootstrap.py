@@ -17,7 +17,8 @@ and the larger one needs the consent of the node that has created the smaller cl
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from functools import partial
 from typing import NamedTuple
 from uuid import uuid4
 
@@ -26,6 +27,7 @@ import msgspec
 from raft.transport.http_answer import PLAIN, Origin
 from service.agent.membership import diagnosis
 from service.agent.membership.identity import Cluster, FormedMember, Identity
+from service.agent.peer_calls import Call, ErrorResponse, PeerRoute
 from service.domain.levels import FEATURE_LEVEL, FIRST
 from service.errors import FormationFailed
 from service.settings.addresses import Member
@@ -40,8 +42,6 @@ QUICK_ROUNDS = 100
 """After this many rounds, the pauses are five times as long, because each request needs a TLS
 handshake.
 """
-
-Call = Callable[[str, str, bytes, float], Awaitable[tuple[int, bytes]]]
 
 
 class Hello(msgspec.Struct, frozen=True):
@@ -76,6 +76,9 @@ class Hello(msgspec.Struct, frozen=True):
     votes: bool = True
     founders: dict[str, str] | None = None
     found: str = ""
+
+
+ROUTE: PeerRoute[None, Hello] = PeerRoute(PATH, type(None), Hello, ASK_SECONDS)
 
 
 class Search(NamedTuple):
@@ -118,9 +121,7 @@ class Bootstrap:
 
     :param members: the initial members, including this node; empty with ``search``.
     :param cluster: the cluster to which the node already belongs; None if it belongs to no cluster.
-    :param call: a function that sends one request to a peer. The function takes the peer's address,
-        the path, the body and the timeout in seconds. It returns the status and the body of the
-        response, and raises OSError if there is no response.
+    :param call: sends one request to a peer.
     :param acl: returns :attr:`service.agent.tasks.acl_switch.AclSwitch.own`.
     """
 
@@ -387,12 +388,11 @@ async def ask_hello(call: Call, address: str) -> Hello:
     :raises OSError: when the node does not respond.
     :raises FormationFailed: when the response is invalid.
     """
-    status, body = await call(address, PATH, b"", ASK_SECONDS)
-    if status != 200:
-        raise ConnectionRefusedError(f"{address} answered with status {status}")
     try:
-        hello = msgspec.json.decode(body, type=Hello)
-    except (ValueError, RecursionError) as error:
+        hello = await ROUTE.ask(partial(call, address), None)
+    except ErrorResponse as error:
+        raise ConnectionRefusedError(f"{address} answered with status {error.status}") from error
+    except ValueError as error:
         raise FormationFailed(
             f"{address} has sent a response that this version can't read: {error}"
         ) from error
@@ -401,3 +401,15 @@ async def ask_hello(call: Call, address: str) -> Hello:
             f"{address} uses version {hello.version}; this node uses version {VERSION}"
         )
     return hello
+
+
+async def ask_all(call: Call, addresses: Iterable[str]) -> list[Hello | None]:
+    """Ask several nodes at once for their descriptions. None stands for no valid response."""
+
+    async def ask(address: str) -> Hello | None:
+        try:
+            return await ask_hello(call, address)
+        except (OSError, FormationFailed):
+            return None
+
+    return await asyncio.gather(*map(ask, addresses))

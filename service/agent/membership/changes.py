@@ -24,7 +24,7 @@ from raft.errors import (
 )
 from raft.runtime.server import RaftServer
 from raft.transport.security import Credential
-from service.agent.membership.bootstrap import Call, Hello, ask_hello
+from service.agent.membership.bootstrap import Hello, ask_hello
 from service.agent.membership.members import (
     Refused,
     addition,
@@ -33,6 +33,7 @@ from service.agent.membership.members import (
     predecessors,
     suffrage,
 )
+from service.agent.peer_calls import Call
 from service.errors import FormationFailed
 from service.ipc import membership as ask
 

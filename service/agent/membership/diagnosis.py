@@ -14,7 +14,7 @@ from raft.transport.dialer import PeerRefused
 
 CLOCK_SECONDS_MAX = 10.0
 """A larger difference between two clocks is reported."""
-REFUSAL_BYTES_MAX = 300
+REFUSAL_CHARACTERS_MAX = 300
 REPEAT_SECONDS = 60.0
 UNKNOWN_HOST = "its host name can't be resolved"
 OTHER_NODE = "another node responds at this address"
@@ -37,9 +37,9 @@ def of_error(error: Exception) -> str:
     return "no response; check its machine, the firewall, and the network with its MTU"
 
 
-def of_refusal(body: bytes) -> str:
+def of_refusal(text: str) -> str:
     """The reason that a member has sent, in a form that is safe for logs and HTTP headers."""
-    return "it reports: " + re.sub(rb"[^ -~]", b"?", body[:REFUSAL_BYTES_MAX]).decode()
+    return "it reports: " + printable(text[:REFUSAL_CHARACTERS_MAX])
 
 
 def printable(text: str) -> str:

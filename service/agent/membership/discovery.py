@@ -15,6 +15,7 @@ import asyncio
 import logging
 import time
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from typing import Annotated
 from uuid import uuid4
 
@@ -28,8 +29,9 @@ from raft.runtime.server import RaftServer
 from raft.transport.http_answer import PLAIN, Origin
 from raft.transport.resolver import Resolver
 from service.agent.membership import diagnosis
-from service.agent.membership.bootstrap import ASK_SECONDS, Call
+from service.agent.membership.bootstrap import ASK_SECONDS
 from service.agent.membership.shared_names import addresses_of
+from service.agent.peer_calls import Call, EarlierVersion, ErrorResponse, PeerRoute
 from service.certificates.naming import ANY_NODE
 
 log = logging.getLogger(__name__)
@@ -70,6 +72,8 @@ class Announcement(msgspec.Struct, frozen=True):
     clock_seconds: Annotated[float, msgspec.Meta(ge=0, le=1e12)] | None = None
     members: list[str] = []
 
+
+ROUTE = PeerRoute(PATH, Announcement, Announcement, ASK_SECONDS, BODY_BYTES_MAX, BODY_BYTES_MAX)
 
 Responses = dict[str, Announcement | None]
 """Maps each address that responded to its response. The response is None if the node runs an
@@ -124,31 +128,33 @@ class Discovery:
         self._leader: NodeId | None = None  # the leader during the last round
         self._member_moved = asyncio.Event()
 
-    async def answer_peer(self, body: bytes, origin: Origin = PLAIN) -> tuple[int, bytes]:
+    @ROUTE.handler
+    def answer_peer(self, received: Announcement, origin: Origin) -> Announcement:
         """Store the announcement of another member, and respond with this node's announcement."""
         try:
-            received = _decode(body)
+            parse_address(received.address)
             member = next((one for one in self._others() if one.id == received.id), None)
         except ValueError as error:
-            return 400, f"the announcement is invalid: {error}".encode()
+            raise ErrorResponse(400, f"the announcement is invalid: {error}") from error
         except RaftError as error:
-            return 503, str(error).encode()
+            raise ErrorResponse(503, str(error)) from error
         if received.cluster_id != self._own.cluster_id:
             self._on_other_cluster(received, origin)
-            return 409, b"this node belongs to another cluster"
+            raise ErrorResponse(409, "this node belongs to another cluster")
         if origin.is_stranger:
-            return 403, b"it does not know this node as a member, or refuses its key"
+            raise ErrorResponse(403, "it does not know this node as a member, or refuses its key")
         if member is not None:
             if origin.names is not None and {member.name, ANY_NODE}.isdisjoint(origin.names):
-                return 403, f"only {member.name} may announce the address of {member.name}".encode()
+                raise ErrorResponse(
+                    403, f"only {member.name} may announce the address of {member.name}"
+                )
             earlier = self._announced.get(member.id)
             if earlier is None or earlier.process != received.process:
                 self._is_urgent = True
                 if received.address != self._reached.get(member.id, member.address):
                     self._member_moved.set()
             self._announced[member.id] = received
-        response = msgspec.structs.replace(self._own, clock_seconds=self._clock())
-        return 200, msgspec.json.encode(response)
+        return msgspec.structs.replace(self._own, clock_seconds=self._clock())
 
     async def run(self) -> None:
         """Call :meth:`poll` regularly, until the task is cancelled.
@@ -344,7 +350,7 @@ class Discovery:
 
     async def _announce(self, addresses: Iterable[str]) -> Responses:
         names = [one.name for one in self._server.status().configuration.members]
-        request = msgspec.json.encode(msgspec.structs.replace(self._own, members=names))
+        request = msgspec.structs.replace(self._own, members=names)
         responses: Responses = {}
 
         async def send(address: str) -> None:
@@ -354,11 +360,13 @@ class Discovery:
                 return
             sent = self._clock()
             try:
-                status, body = await self._call(address, PATH, request, ASK_SECONDS)
-                if status in {200, 404}:
-                    responses[address] = _decode(body) if status == 200 else None
-                else:
-                    self._failures[address] = diagnosis.of_refusal(body)
+                response = await ROUTE.ask(partial(self._call, address), request)
+                parse_address(response.address)
+                responses[address] = response
+            except EarlierVersion:
+                responses[address] = None
+            except ErrorResponse as error:
+                self._failures[address] = diagnosis.of_refusal(error.text)
             except (OSError, ValueError) as error:
                 self._failures[address] = diagnosis.of_error(error)
             if (one := responses.get(address)) and one.clock_seconds is not None:
@@ -393,18 +401,3 @@ async def answer_without_data(_body: bytes, _origin: Origin = PLAIN) -> tuple[in
     would mistake this node for a healthy member with an earlier version.
     """
     return 503, b"its disk is empty, and it waits to join"
-
-
-def _decode(body: bytes) -> Announcement:
-    """Decode an announcement.
-
-    :raises ValueError: when it is too long or invalid.
-    """
-    if len(body) > BODY_BYTES_MAX:
-        raise ValueError(f"it has {len(body):,} bytes; the limit is {BODY_BYTES_MAX:,}")
-    try:
-        announcement = msgspec.json.decode(body, type=Announcement)
-    except RecursionError as error:
-        raise ValueError("its JSON is nested too deeply") from error
-    parse_address(announcement.address)
-    return announcement

@@ -9,10 +9,11 @@ from functools import partial
 from kvorum.addresses import Address, parse_address
 from raft.storage.sqlite import SqliteLog
 from service.agent.membership import identity, returning
-from service.agent.membership.bootstrap import Bootstrap, Call, Search
+from service.agent.membership.bootstrap import Bootstrap, Search
 from service.agent.membership.identity import Cluster, Identity
 from service.agent.membership.joining import AS_VOTER, Begin, Joined, Joining
 from service.agent.membership.shared_names import all_addresses, call_any
+from service.agent.peer_calls import Call
 from service.settings import Settings
 from service.settings.rules import seeds
 

@@ -19,11 +19,12 @@ from raft.core.model import Member, NodeId
 from raft.errors import RaftError
 from raft.runtime.server import RaftServer
 from raft.transport.security import Credential
-from service.agent.membership.bootstrap import Call, Hello, ask_hello
+from service.agent.membership.bootstrap import Hello, ask_hello
 from service.agent.membership.changes import Admission
 from service.agent.membership.members import Refused
 from service.agent.membership.node_keys import LEVEL, History, Record, facts_of
 from service.agent.membership.trust import Trust
+from service.agent.peer_calls import Call
 from service.certificates.invitation import InvitationInvalid, ticket_id, verify
 from service.certificates.invited import SECRET_FILE
 from service.domain.codec import encode

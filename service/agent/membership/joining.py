@@ -15,9 +15,9 @@ import msgspec
 
 from kvorum.addresses import parse_address
 from service.agent.membership import diagnosis
-from service.agent.membership.bootstrap import Call
 from service.agent.membership.identity import Identity
-from service.agent.membership.member_requests import PATH, Envelope
+from service.agent.membership.member_requests import send, wrap
+from service.agent.peer_calls import Call
 from service.errors import FormationFailed
 from service.ipc import membership as asking
 from service.ipc.membership import Reply
@@ -176,13 +176,11 @@ def way_to(target: str, call: Call) -> Ask:
     address = str(parse_address(target, PEER_PORT))
 
     async def ask(operation: asking.Operation) -> Reply:
-        envelope = msgspec.json.encode(Envelope(msgspec.Raw(asking.encode(operation))))
         try:
-            status, body = await call(address, PATH, envelope, ASK_SECONDS)
-            return status, msgspec.json.decode(body, type=dict[str, Any])
+            return await send(call, address, wrap(operation), ASK_SECONDS)
         except OSError as error:
             return asking.problem(asking.UNREACHABLE, f"it can't be reached: {error}")
-        except (ValueError, RecursionError) as error:
+        except ValueError as error:
             return asking.problem(
                 asking.MALFORMED,
                 "its response is invalid; the address may belong to another program or version:"

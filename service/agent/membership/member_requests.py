@@ -9,6 +9,7 @@ response reports an unknown outcome.
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -23,7 +24,6 @@ from raft.errors import (
 from raft.runtime.server import RaftServer
 from raft.transport.http_answer import PLAIN, Origin
 from raft.transport.security import Credential
-from service.agent.membership.bootstrap import Call
 from service.agent.membership.changes import MemberChanges
 from service.agent.membership.members import (
     Refused,
@@ -31,6 +31,7 @@ from service.agent.membership.members import (
     for_stranger,
 )
 from service.agent.membership.shared_response import SharedReply
+from service.agent.peer_calls import Call, ErrorResponse, PeerRoute
 from service.errors import StateUnreadable
 from service.ipc import membership as ask
 from service.ipc.membership import Reply, problem
@@ -57,12 +58,28 @@ class Envelope(msgspec.Struct, frozen=True):
     applicant: Credential | None = None
 
 
+def wrap(operation: ask.Operation) -> Envelope:
+    """The request for an operation that this node has made itself."""
+    return Envelope(msgspec.Raw(ask.encode(operation)))
+
+
+async def send(call: Call, address: str, request: Envelope, seconds: float) -> Reply:
+    """Send a request to a node, and return its document, which may describe a problem.
+
+    :raises OSError: when there is no response.
+    :raises ValueError: when the response is invalid.
+    """
+    route = PeerRoute(PATH, Envelope, dict[str, Any], seconds)
+    try:
+        return 200, await route.ask(partial(call, address), request)
+    except ErrorResponse as error:
+        return error.status, route.decode(error.text.encode())
+
+
 class MemberRequests:
     """Runs on each node, and handles requests to list or change the members.
 
-    :param call: a function that sends one request to a peer. The function takes the peer's address,
-        the path, the body and the timeout in seconds. It returns the status and the body of the
-        response, and raises OSError if there is no response.
+    :param call: sends one request to a peer.
     :param tick_ms: the length of a Raft tick, in milliseconds.
     :param health: returns the health of the servers. It is called only while this node leads.
     """
@@ -174,21 +191,14 @@ class MemberRequests:
         """
         if self._server.leader is None:  # also true for a stopped server, which has no status
             return problem(ask.NO_LEADER, "no leader is known")
-        leader = next(
-            (
-                member
-                for member in self._server.status().configuration.members
-                if member.id == self._server.leader
-            ),
-            None,
-        )
+        members = self._server.status().configuration.members
+        leader = next((one for one in members if one.id == self._server.leader), None)
         if leader is None or received.forwarded:
             return problem(ask.NO_LEADER, "no leader is known")
-        envelope = msgspec.json.encode(msgspec.structs.replace(received, forwarded=True))
+        envelope = msgspec.structs.replace(received, forwarded=True)
         try:
-            status, data = await self._call(leader.address, PATH, envelope, FORWARD_SECONDS)
-            return status, msgspec.json.decode(data, type=dict[str, Any])
-        except (OSError, ValueError, RecursionError) as error:
+            return await send(self._call, leader.address, envelope, FORWARD_SECONDS)
+        except (OSError, ValueError) as error:
             detail = f"the leader {leader.name} at {leader.address} did not answer: {error}"
             certain = isinstance(error, ConnectionRefusedError) or isinstance(
                 operation, ask.Members | ask.Health

@@ -11,8 +11,8 @@ import logging
 import time
 from collections.abc import Callable, Sequence
 
-from service.agent.membership.bootstrap import Call
 from service.agent.membership.joining import way_to
+from service.agent.peer_calls import Call
 from service.ipc import membership as asking
 
 log = logging.getLogger(__name__)

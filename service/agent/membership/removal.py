@@ -13,18 +13,18 @@ as if it had lost its disk again.
 
 import asyncio
 from collections.abc import Collection, Mapping, Sequence
+from functools import partial
 
 import msgspec
 
 from raft.errors import StorageCorrupt
 from raft.runtime.server import RaftServer
-from service.agent.membership.bootstrap import Call
 from service.agent.membership.identity import Identity
-from service.agent.membership.member_requests import PATH, Envelope
+from service.agent.membership.member_requests import PATH, Envelope, wrap
 from service.agent.membership.shared_names import all_addresses
+from service.agent.peer_calls import Call, PeerRoute
 from service.ipc import membership as asking
 
-ASK_SECONDS = 10.0
 PAUSE_SECONDS = 1.0
 
 
@@ -45,6 +45,9 @@ class View(msgspec.Struct, frozen=True):
     committed: bool
     members: list[MemberView]
     released: list[str] = []
+
+
+_ROUTE = PeerRoute(PATH, Envelope, View, seconds=10.0)
 
 
 async def until_removed(
@@ -124,14 +127,8 @@ async def _first_view(
 
 
 async def _view(address: str, call: Call) -> View | None:
-    """Request the list of members from a node, which forwards the request to the leader. Return
-    None if the node does not respond or if there is no leader.
-    """
-    envelope = msgspec.json.encode(
-        Envelope(msgspec.Raw(asking.encode(asking.Members(released=True))))
-    )
+    """Ask a node for the leader's list of members; None without a response or without a leader."""
     try:
-        status, body = await call(address, PATH, envelope, ASK_SECONDS)
-        return msgspec.json.decode(body, type=View) if status == 200 else None
-    except (OSError, ValueError, RecursionError):
+        return await _ROUTE.ask(partial(call, address), wrap(asking.Members(released=True)))
+    except (OSError, ValueError):
         return None

@@ -11,16 +11,16 @@ cluster and joins no other one. A repair also writes this file if the node uses 
 """
 
 import asyncio
-import os
 from collections.abc import Callable
 from pathlib import Path
 
 import msgspec
 
-from raft.storage.directory import sync_directory
 from raft.storage.failures import from_os
-from service.agent.membership.bootstrap import Call, ask_hello
+from service.agent.membership.bootstrap import ask_all
+from service.agent.peer_calls import Call
 from service.errors import FormationFailed
+from service.process.files import replace_file
 
 FILE = "returning.json"
 PAUSE_SECONDS = 0.25
@@ -62,16 +62,10 @@ def store(data_dir: Path, way: WayBack) -> None:
 
     :raises StorageError: when a disk operation fails.
     """
-    unfinished = data_dir / f"{FILE}.new"
     try:
-        with unfinished.open("wb") as file:
-            file.write(msgspec.json.encode(way))
-            file.flush()
-            os.fsync(file.fileno())
-        unfinished.replace(data_dir / FILE)
-        sync_directory(data_dir)
+        replace_file(data_dir / FILE, msgspec.json.encode(way))
     except OSError as error:
-        raise from_os("recording the cluster of this node", error, unfinished) from error
+        raise from_os("recording the cluster of this node", error, data_dir / FILE) from error
 
 
 def load(data_dir: Path) -> WayBack | None:
@@ -96,13 +90,5 @@ def forget(data_dir: Path) -> None:
 
 async def members_among(addresses: list[str], cluster_id: str, call: Call) -> list[str]:
     """The addresses at which a node of this cluster responds."""
-
-    async def belongs(address: str) -> bool:
-        try:
-            cluster = (await ask_hello(call, address)).cluster
-        except (OSError, FormationFailed):
-            return False
-        return cluster is not None and cluster.cluster_id == cluster_id
-
-    found = await asyncio.gather(*map(belongs, addresses))
-    return [address for address, is_ours in zip(addresses, found, strict=True) if is_ours]
+    found = zip(addresses, await ask_all(call, addresses), strict=True)
+    return [at for at, one in found if one and one.cluster and one.cluster.cluster_id == cluster_id]

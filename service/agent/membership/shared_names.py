@@ -9,7 +9,7 @@ from collections.abc import Iterable
 
 from kvorum.addresses import Address, parse_address
 from raft.transport.resolver import Resolver
-from service.agent.membership.bootstrap import Call
+from service.agent.peer_calls import Call
 
 RESOLVE_SECONDS = 2.0
 _NOT_SERVING = frozenset({404, 503})

@@ -15,7 +15,6 @@ from the leader.
 
 import asyncio
 import logging
-import os
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
@@ -27,19 +26,19 @@ from raft.core.model import Configuration, Member, NodeId
 from raft.core.node import RaftNode
 from raft.errors import NodeStopped, RaftError
 from raft.runtime.server import RaftServer
-from raft.storage.directory import sync_directory
 from raft.storage.failures import from_os
 from raft.transport import http_client
 from raft.transport.security import Credential, Guard, Security
 from service.agent.membership import member_requests, node_keys
-from service.agent.membership.bootstrap import Call
 from service.agent.membership.node_keys import History, Record, Secret, facts_of
+from service.agent.peer_calls import Call, PeerRoute
 from service.certificates import invited
 from service.certificates.invitation import ticket_id
 from service.certificates.naming import ANY_NODE
 from service.domain.codec import encode
 from service.errors import SettingsInvalid, StateUnreadable
 from service.ipc import membership as asking
+from service.process.files import replace_file
 from service.settings import Settings
 from service.store.reader import Reader
 
@@ -48,9 +47,7 @@ log = logging.getLogger(__name__)
 PASS_SECONDS = 0.25
 ASK_SECONDS = 2.0
 _VERDICTS_MAX = 1_024
-_QUESTION = msgspec.json.encode(
-    member_requests.Envelope(msgspec.Raw(asking.encode(asking.Members(True))))
-)
+_QUESTION = member_requests.wrap(asking.Members(stale=True))
 
 
 class View(msgspec.Struct, frozen=True):
@@ -99,6 +96,9 @@ class _Response(msgspec.Struct):
     members: list[_Listed]
     index: int = 0
     view: View | None = None
+
+
+_ROUTE = PeerRoute(member_requests.PATH, member_requests.Envelope, _Response, ASK_SECONDS)
 
 
 class _Stored(msgspec.Struct, frozen=True):
@@ -354,15 +354,7 @@ class Trust(Guard):
                 self._store(_Stored(self._cluster_id, own), sync=False)
 
     def _store(self, stored: _Stored, *, sync: bool) -> None:
-        unfinished = self._path.with_suffix(".new")
-        with unfinished.open("wb") as file:
-            file.write(msgspec.json.encode(stored))
-            if sync:
-                file.flush()
-                os.fsync(file.fileno())
-        unfinished.replace(self._path)
-        if sync:
-            sync_directory(self._path.parent)
+        replace_file(self._path, msgspec.json.encode(stored), durable=sync)
         self._stored = stored
 
     def _judge(self, view: View, peer: Credential) -> tuple[str, ...]:
@@ -431,13 +423,8 @@ class Trust(Guard):
             return "" if is_trusted(peer) else "it is not a member"
 
         try:
-            status, body = await self.calling(check)(
-                address, member_requests.PATH, _QUESTION, ASK_SECONDS
-            )
-            response = msgspec.json.decode(body, type=_Response)
-        except (OSError, ValueError, RecursionError):
-            return None
-        if status != 200:
+            response = await _ROUTE.ask(partial(self.calling(check), address), _QUESTION)
+        except (OSError, ValueError):
             return None
         members = {one.id: one.name for one in response.members}
         position = (own.position[0], response.index) if response.index else (0, 0)

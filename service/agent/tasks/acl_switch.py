@@ -11,13 +11,13 @@ import asyncio
 import logging
 from collections.abc import Callable
 
-from raft.core.model import Member
 from raft.errors import RaftError
 from raft.runtime.server import RaftServer
-from service.agent.membership.bootstrap import Call, ask_hello
+from service.agent.membership.bootstrap import ask_all
+from service.agent.peer_calls import Call
 from service.domain.codec import encode
 from service.domain.commands import SwitchAcl
-from service.errors import FormationFailed, StateUnreadable
+from service.errors import StateUnreadable
 from service.settings import Settings
 from service.store.reader import Reader
 from service.store.rows import acl as acl_rows
@@ -114,8 +114,8 @@ class AclSwitch:
         :returns: whether this node must ask again, because its state may be outdated.
         """
         others = [one for one in server.status().configuration.members if one.id != server.node_id]
-        answers = await asyncio.gather(*(_ask(call, member) for member in others))
-        known = [answer for answer in answers if answer is not None]
+        hellos = await ask_all(call, (member.address for member in others))
+        known = [Switch(hello.acl_enabled, hello.acl_denies) for hello in hellos if hello]
         if self._found is None:
             # The first value of the cluster: what any member wants for its protection.
             self._heard = Switch(
@@ -123,7 +123,7 @@ class AclSwitch:
             )
         else:
             self._heard = next((answer for answer in known if answer.enabled), None)
-        self._may_decide = self.now.enabled or len(known) == len(answers)
+        self._may_decide = self.now.enabled or len(known) == len(others)
         self._update()
         return self.now != self.own
 
@@ -138,12 +138,3 @@ class AclSwitch:
             self._turned_on.clear()
         self.now = now
         self._notify(now)
-
-
-async def _ask(call: Call, member: Member) -> Switch | None:
-    """The value of another member; None if the member does not respond."""
-    try:
-        hello = await ask_hello(call, member.address)
-        return Switch(hello.acl_enabled, hello.acl_denies)
-    except (OSError, FormationFailed):
-        return None

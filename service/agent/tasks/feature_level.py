@@ -19,7 +19,8 @@ from raft.core.status import Status
 from raft.errors import ProposalInvalid
 from raft.runtime.server import RaftServer
 from service.agent.machine import ObservedMachine
-from service.agent.membership.bootstrap import Call, ask_hello
+from service.agent.membership.bootstrap import ask_hello
+from service.agent.peer_calls import Call
 from service.agent.tasks.leader_loop import repeat_on_leader
 from service.domain.codec import admit, encode
 from service.domain.commands import RaiseLevel

@@ -12,9 +12,10 @@ from collections.abc import Sequence
 import msgspec
 
 from raft.core.model import Member, NodeId
-from raft.transport.http_answer import PLAIN, Origin
+from raft.transport.http_answer import Origin
 from raft.transport.http_client import Caller
 from service.agent.node_context import NodeContext
+from service.agent.peer_calls import EarlierVersion, ErrorResponse, PeerRoute
 from service.features.clients.model import BATCH_MAX, Mark, Number, Page, Survey
 from service.features.clients.table import Table
 
@@ -25,7 +26,6 @@ BODY_BYTES_MAX = 128 * 1024
 RESPONSE_SECONDS = 1.5
 SURVEY_BYTES_MAX = 48 * 1024 * 1024
 """A survey must fit into one frame for a worker."""
-_FAILURES = (OSError, ValueError, RecursionError)
 
 
 class Request(msgspec.Struct):
@@ -58,6 +58,9 @@ class Response(msgspec.Struct):
     ended: Sequence[bytes] = ()
 
 
+ROUTE = PeerRoute(PATH, Request, Response, RESPONSE_SECONDS, BODY_BYTES_MAX, codec=msgspec.msgpack)
+
+
 class Peers:
     """See the module's docstring. All methods run on the event loop's thread."""
 
@@ -65,22 +68,17 @@ class Peers:
         self._node = node
         self._table = table
 
-    def answer(self, body: bytes, _origin: Origin = PLAIN) -> tuple[int, bytes]:
+    @ROUTE.handler
+    def answer(self, request: Request, _origin: Origin) -> Response:
         """Respond to another member."""
-        if len(body) > BODY_BYTES_MAX:
-            return 400, f"the request has {len(body)} bytes; the limit is {BODY_BYTES_MAX}".encode()
-        try:
-            request = msgspec.json.decode(body, type=Request)
-        except (ValueError, RecursionError) as error:
-            return 400, f"the request is invalid: {error}".encode()
         own, table = self._node.identity, self._table
         if (request.cluster_id, request.recipient) != (self._node.cluster_id, own.incarnation):
-            return 409, b"the request is for another node"
+            raise ErrorResponse(409, "the request is for another node")
         for goodbye in request.goodbyes:
             table.end(goodbye)
         page = None if request.start is None else table.page(own.name, request.start)
         outdated = [mark for mark in request.silent if table.is_outdated(mark)]
-        return 200, msgspec.msgpack.encode(Response(page, outdated, table.ended(request.missing)))
+        return Response(page, outdated, table.ended(request.missing))
 
     async def survey(self) -> Survey:
         """Collect the entries of all members. This needs neither a leader nor a quorum."""
@@ -117,7 +115,7 @@ class Peers:
                     some = missing[at : at + BATCH_MAX]
                     request = Request(self._node.cluster_id, member.id, missing=some)
                     found += (await _ask(caller, request)).ended
-        except _FAILURES as error:
+        except (OSError, ValueError) as error:
             log.debug("the node %s did not list its goodbyes: %s", member.name, error)
         return found
 
@@ -128,7 +126,7 @@ class Peers:
                 while request.start is not None and (page := (await _ask(caller, request)).page):
                     _add(survey, page)
                     request.start = page.next
-        except _FAILURES as error:
+        except (OSError, ValueError) as error:
             log.debug("the node %s did not list its clients: %s", member.name, error)
             survey.unreachable.append(member.name)
 
@@ -142,17 +140,15 @@ class Peers:
                     request = Request(self._node.cluster_id, member.id, None, *some)
                     for mark in (await _ask(caller, request)).outdated:
                         self._table.forget(mark)
-        except _FAILURES as error:
+        except (OSError, ValueError) as error:
             log.debug("the node %s did not compare its clients: %s", member.name, error)
 
 
 async def _ask(caller: Caller, request: Request) -> Response:
-    status, body = await caller.call(PATH, msgspec.json.encode(request), RESPONSE_SECONDS)
-    if status == 404:  # an earlier version, which takes no reports
+    try:
+        return await ROUTE.ask(caller.call, request)
+    except EarlierVersion:  # it takes no reports
         return Response()
-    if status != 200:
-        raise ValueError(f"the response has status {status}")
-    return msgspec.msgpack.decode(body, type=Response)
 
 
 def _add(survey: Survey, page: Page) -> None:

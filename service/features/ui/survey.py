@@ -15,9 +15,10 @@ import msgspec
 
 from kvorum.addresses import Address, parse_address
 from raft.core.model import Member, NodeId
-from raft.transport.http_answer import PLAIN, Origin
+from raft.transport.http_answer import Origin
 from raft.transport.http_client import Caller
 from service.agent.node_context import NodeContext
+from service.agent.peer_calls import EarlierVersion, ErrorResponse, PeerRoute
 from service.features.ui.journal import Journal, View, merge
 from service.features.ui.model import (
     STEP_MS,
@@ -77,6 +78,9 @@ class Response(msgspec.Struct, frozen=True):
     traffic: dict[int, object]
     histograms: dict[int, Traffic] = {}
     journal: list[Event] = []
+
+
+ROUTE = PeerRoute(PATH, Request, Response, RESPONSE_SECONDS, BODY_BYTES_MAX)
 
 
 @dataclass
@@ -151,16 +155,11 @@ class Surveyor:
             survey = self._survey(asked.steps)
         return News(self._events.cursor, self._events.after(asked.cursor), survey)
 
-    def answer_peer(self, body: bytes, _origin: Origin = PLAIN) -> tuple[int, bytes]:
+    @ROUTE.handler
+    def answer_peer(self, request: Request, _origin: Origin) -> Response:
         """Respond to another member, and continue to record events."""
-        if len(body) > BODY_BYTES_MAX:
-            return 400, f"the request has {len(body)} bytes; the limit is {BODY_BYTES_MAX}".encode()
-        try:
-            request = msgspec.json.decode(body, type=Request)
-        except msgspec.DecodeError as error:
-            return 400, f"the request is invalid: {error}".encode()
         if request.cluster_id != self._node.cluster_id:
-            return 409, b"this node belongs to another cluster"
+            raise ErrorResponse(409, "this node belongs to another cluster")
         self._record()
         own = self._node.identity
         events = [
@@ -171,8 +170,7 @@ class Surveyor:
         traffic = {step: one for step, one in self._traffic.items() if step >= request.first_step}
         vitals = vitals_of(self._node, self._url)
         cursor, journal = self._events.cursor, self._journal.events(vitals.at_ms)
-        response = Response(own.incarnation, vitals, cursor, events, {}, traffic, journal)
-        return 200, msgspec.json.encode(response)
+        return Response(own.incarnation, vitals, cursor, events, {}, traffic, journal)
 
     def _view(self) -> View:
         server, discovery = self._node.running, self._node.discovery
@@ -240,7 +238,7 @@ class Surveyor:
                 try:
                     await self._ask(caller, member, peer)
                     peer.responds, peer.responded_at_ms = True, now_ms()
-                except (OSError, ValueError, RecursionError) as error:
+                except (OSError, ValueError) as error:
                     log.debug("the node %s did not respond to a survey: %s", member.name, error)
                     peer.responds = False
                 if not first.done():
@@ -252,13 +250,11 @@ class Surveyor:
         request = Request(
             node.cluster_id, node.identity.name, peer.cursor, max(peer.traffic, default=0)
         )
-        status, body = await caller.call(PATH, msgspec.json.encode(request), RESPONSE_SECONDS)
-        if status == 404:  # an earlier version
+        try:
+            response = await ROUTE.ask(caller.call, request)
+        except EarlierVersion:
             peer.vitals = None
             return
-        if status != 200:
-            raise ValueError(f"the response has status {status}")
-        response = msgspec.json.decode(body, type=Response)
         if response.id != member.id:
             raise ValueError("another node runs at its address")
         peer.vitals, peer.cursor = response.vitals, response.cursor

@@ -6,8 +6,6 @@ Then the name of the new file is written into CURRENT. A new state file never ge
 old state file. Otherwise, SQLite could apply the write-ahead log of the old file to the new file.
 """
 
-import errno
-import os
 import re
 import shutil
 from collections.abc import Iterator
@@ -15,6 +13,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from service.errors import StateDamaged, StateUnreadable
+from service.process.files import replace_file, sync
 
 CURRENT = "CURRENT"
 _STATE_FILE = re.compile(r"state-([1-9][0-9]{0,17})\.db")
@@ -83,11 +82,7 @@ def write_current(data_dir: Path, generation: int) -> None:
     ``CURRENT`` contains either the old or the new name. The change is durable when this function
     returns.
     """
-    new = data_dir / f"{CURRENT}.new"
-    new.write_text(state_path(data_dir, generation).name + "\n", encoding="ascii")
-    sync(new)
-    new.replace(data_dir / CURRENT)
-    sync(data_dir)
+    replace_file(data_dir / CURRENT, f"{state_path(data_dir, generation).name}\n".encode())
 
 
 def publish(new: Path, path: Path) -> None:
@@ -98,22 +93,6 @@ def publish(new: Path, path: Path) -> None:
     remove(path)
     new.rename(path)
     sync(path.parent)
-
-
-def sync(path: Path) -> None:
-    """Sync a file or a directory, so that its bytes or names survive a power loss.
-
-    :raises OSError: when the sync fails. The error number is always EIO, even if the disk is full.
-        With the error number for a full disk, the node would only wait for free space. But after a
-        failed sync, it is unknown which data are on the disk (docs/design/storage.md).
-    """
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    except OSError as error:
-        raise OSError(errno.EIO, f"the sync failed: {error.strerror}", str(path)) from error
-    finally:
-        os.close(descriptor)
 
 
 def remove(path: Path) -> None:

@@ -31,6 +31,7 @@ from struct import Struct
 from zlib import crc32
 
 from service.errors import StateDamaged, StateUnreadable
+from service.process.files import replace_file
 from service.store.disk import files, wal
 from service.store.disk.wal import PAGE_BYTES
 from service.store.file_format import APPLICATION_ID, check_version
@@ -265,12 +266,8 @@ def _store(path: Path, sums: "array[int]", index: int) -> None:
         ordered.byteswap()
     body = _HEADER.pack(_MAGIC, len(sums), index) + ordered.tobytes()
     file = files.sums_path(path)
-    new = file.with_name(file.name + ".new")
     with files.explained(f"{file} can't be written"):
-        new.write_bytes(body + _TOTAL.pack(crc32(body)))
-        files.sync(new)
-        new.replace(file)
-        files.sync(file.parent)
+        replace_file(file, body + _TOTAL.pack(crc32(body)))
 
 
 def _refuse_format_1(path: Path) -> None:

@@ -89,7 +89,7 @@ class World:
             return 404, b""
         if address not in self.at:
             raise ConnectionRefusedError(address)
-        return await self.at[address].answer_peer(body)
+        return self.at[address].answer_peer(body)
 
     async def _change(self, change: Relocate) -> None:
         voters = tuple(
@@ -209,7 +209,7 @@ def test_warning_quotes_the_reason_of_a_members_refusal(
 ) -> None:
     """The warning repeats the member's reason, without characters that could split a header."""
 
-    async def refuse(_body: bytes) -> tuple[int, bytes]:
+    def refuse(_body: bytes) -> tuple[int, bytes]:
         return 409, b"another\r\ncluster"
 
     monkeypatch.setattr(world.at["b:1"], "answer_peer", refuse)
@@ -247,7 +247,7 @@ def test_only_a_member_itself_can_announce_its_address(
 ) -> None:
     """Only a member itself can announce its address."""
     discovery, body = world.at["a:1"], msgspec.json.encode(announcement)
-    assert asyncio.run(discovery.answer_peer(body, Origin(names=(sender,))))[0] == status
+    assert discovery.answer_peer(body, Origin(names=(sender,)))[0] == status
     asyncio.run(discovery.poll())
     assert discovery.warnings == []
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import os
 import shutil
 import threading
 from contextlib import closing
@@ -341,6 +342,6 @@ def _take_images(
 
         return step
 
-    patched.setattr(files, "sync", watched(files.sync))
+    patched.setattr(os, "fsync", watched(os.fsync))
     for name in ("rename", "replace", "unlink"):
         patched.setattr(Path, name, watched(getattr(Path, name)))
