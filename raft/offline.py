@@ -11,6 +11,7 @@ old members may have terms, votes and entries that contradict those of the new c
 """
 
 from collections.abc import Callable, Collection
+from contextlib import closing
 from dataclasses import replace
 
 from raft.core.membership import encode_configuration
@@ -105,11 +106,8 @@ def recover_cluster(
     else:
         rest = [_as_applied(entry) for entry in entries if entry.index > found.applied]
         machine.apply([*rest, (start.index, start.term, None)], awaited=False)
-        capture = machine.capture()
-        try:
+        with closing(machine.capture()) as capture:
             _begin(log_store, snapshot_store, start, capture.write, records)
-        finally:
-            capture.close()
     return start
 
 

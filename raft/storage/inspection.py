@@ -9,7 +9,7 @@ import os
 import shutil
 import tempfile
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from struct import error as StructError  # noqa: N812 - the module names its exception in lower case
@@ -171,11 +171,8 @@ def still(path: Path) -> Iterator[Path]:
         copy = Path(aside) / path.name
         shutil.copyfile(path, copy)
         shutil.copyfile(log, copy.with_name(log.name))
-        connection = dbapi2.connect(str(copy), isolation_level=None)
-        try:
+        with closing(dbapi2.connect(str(copy), isolation_level=None)) as connection:
             connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
-        finally:
-            connection.close()
         yield copy
 
 
@@ -205,13 +202,9 @@ def inspect_log(directory: Path) -> LogReport:
                 check(file)
             except StorageError as error:
                 report.damages.append(Damage("log", 0, error.cause))
-        with still(path) as file:
-            connection = open_still(file)
-            try:
-                _inspect(connection, report)
-                _check_tail(connection, directory, report)
-            finally:
-                connection.close()
+        with still(path) as file, closing(open_still(file)) as connection:
+            _inspect(connection, report)
+            _check_tail(connection, directory, report)
     except OSError as error:
         raise from_os("reading the log", error, path) from error
     except dbapi2.Error as error:
@@ -227,14 +220,10 @@ def read_entries(directory: Path, first: int, last: int) -> Iterator[StoredEntry
     """
     path = directory / FILE_NAME
     try:
-        with still(path) as file:
-            connection = open_still(file)
-            try:
-                yield from map(
-                    _stored, connection.execute(_ROWS, (max(first, 1), min(last, _LAST_INDEX)))
-                )
-            finally:
-                connection.close()
+        with still(path) as file, closing(open_still(file)) as connection:
+            yield from map(
+                _stored, connection.execute(_ROWS, (max(first, 1), min(last, _LAST_INDEX)))
+            )
     except OSError as error:
         raise from_os("reading the log", error, path) from error
     except dbapi2.Error as error:

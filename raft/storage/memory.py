@@ -94,24 +94,10 @@ class MemorySnapshotSource:
     """A snapshot in memory, open for reading."""
 
     def __init__(self, boundary: Boundary, content: bytes) -> None:
-        self._boundary = boundary
+        self.boundary = boundary
         self._content = content
-        self._checksum = sha256(content).hexdigest()
-
-    @property
-    def boundary(self) -> Boundary:
-        """See :class:`raft.ports.SnapshotSource`."""
-        return self._boundary
-
-    @property
-    def size(self) -> int:
-        """See :class:`raft.ports.SnapshotSource`."""
-        return len(self._content)
-
-    @property
-    def checksum(self) -> str:
-        """See :class:`raft.ports.SnapshotSource`."""
-        return self._checksum
+        self.size = len(content)
+        self.checksum = sha256(content).hexdigest()
 
     def read_at(self, offset: int, length: int) -> bytes:
         """See :class:`raft.ports.SnapshotSource`."""
@@ -128,19 +114,14 @@ class MemorySnapshotSink:
         self._store = store
         self._boundary = boundary
         self._pieces: list[bytes] = []
-        self._size = 0
+        self.size = 0
         self._open = True
-
-    @property
-    def size(self) -> int:
-        """See :class:`raft.ports.SnapshotSink`."""
-        return self._size
 
     def write(self, piece: bytes) -> None:
         """See :class:`raft.ports.SnapshotSink`."""
         self._require_open("writing a snapshot")
         self._pieces.append(bytes(piece))
-        self._size += len(piece)
+        self.size += len(piece)
 
     def commit(self, checksum: str | None = None, check: SnapshotCheck | None = None) -> None:
         """See :class:`raft.ports.SnapshotSink`."""

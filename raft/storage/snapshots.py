@@ -9,7 +9,7 @@ State files without a manifest are removed when the store is opened.
 
 import json
 import os
-from contextlib import suppress
+from contextlib import closing, suppress
 from hashlib import sha256
 from pathlib import Path
 from threading import Lock
@@ -46,22 +46,7 @@ class FileSnapshotSource:
     def __init__(self, file: int, path: Path, manifest: _Manifest) -> None:
         self._file: int | None = file
         self._path = path
-        self._manifest = manifest
-
-    @property
-    def boundary(self) -> Boundary:
-        """See :class:`raft.ports.SnapshotSource`."""
-        return self._manifest.boundary
-
-    @property
-    def size(self) -> int:
-        """See :class:`raft.ports.SnapshotSource`."""
-        return self._manifest.size
-
-    @property
-    def checksum(self) -> str:
-        """See :class:`raft.ports.SnapshotSource`."""
-        return self._manifest.checksum
+        self.boundary, self.size, self.checksum = manifest
 
     def read_at(self, offset: int, length: int) -> bytes:
         """See :class:`raft.ports.SnapshotSource`.
@@ -93,18 +78,13 @@ class FileSnapshotSink:
         self._boundary = boundary
         self._path = store.directory / (name + _STATE + _PARTIAL)
         self._digest = sha256()
-        self._size = 0
+        self.size = 0
         try:
             self._file: int | None = os.open(
                 self._path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600
             )
         except OSError as error:
             raise from_os("beginning a snapshot", error, self._path) from error
-
-    @property
-    def size(self) -> int:
-        """See :class:`raft.ports.SnapshotSink`."""
-        return self._size
 
     def write(self, piece: bytes) -> None:
         """See :class:`raft.ports.SnapshotSink`.
@@ -120,7 +100,7 @@ class FileSnapshotSink:
             self.abort()
             raise from_os("writing a snapshot", error, self._path) from error
         self._digest.update(piece)
-        self._size += len(piece)
+        self.size += len(piece)
 
     def commit(self, checksum: str | None = None, check: SnapshotCheck | None = None) -> None:
         """See :class:`raft.ports.SnapshotSink`.
@@ -141,7 +121,7 @@ class FileSnapshotSink:
             sync(file)
             os.close(file)
             self._file = None
-            self._store.accept(self._name, self._path, _Manifest(self._boundary, self._size, found))
+            self._store.accept(self._name, self._path, _Manifest(self._boundary, self.size, found))
         except OSError as error:
             self.abort()
             with suppress(OSError):
@@ -194,7 +174,7 @@ class FileSnapshots:
             self._remove_older()
         except OSError as error:
             raise from_os("opening the snapshots", error, directory) from error
-        self._sequence = max((_sequence(name) for name in self._names()), default=0)
+        self._sequence = max((_sequence(name) for name in _names(self.directory)), default=0)
 
     def create(self, boundary: Boundary) -> FileSnapshotSink:
         """See :class:`raft.ports.SnapshotStore`.
@@ -213,7 +193,7 @@ class FileSnapshots:
         :raises StorageFailed: when the directory can't be read.
         """
         try:
-            for name in reversed(self._names()):
+            for name in reversed(_names(self.directory)):
                 source = self._open(name)
                 if source is not None:
                     return source
@@ -228,7 +208,7 @@ class FileSnapshots:
         """
         try:
             with self._lock:
-                for name in self._names():
+                for name in _names(self.directory):
                     self._remove(name)
                 sync_directory(self.directory)
         except OSError as error:
@@ -287,14 +267,8 @@ class FileSnapshots:
             sync(file.fileno())
         partial.replace(path)
 
-    def _names(self) -> list[str]:
-        """The names of all complete snapshots, the newest last."""
-        return sorted(
-            path.name.removesuffix(_MANIFEST) for path in self.directory.glob("*" + _MANIFEST)
-        )
-
     def _remove_unfinished(self) -> None:
-        committed = set(self._names())
+        committed = set(_names(self.directory))
         for path in self.directory.iterdir():
             if path.name.endswith(_PARTIAL) or (
                 path.suffix == _STATE and path.stem not in committed
@@ -305,7 +279,7 @@ class FileSnapshots:
         """Remove all snapshots that are older than the newest undamaged one. Newer snapshots that
         are damaged are kept for analysis until the next snapshot is complete.
         """
-        names = self._names()
+        names = _names(self.directory)
         if len(names) < 2:
             return
         newest = next(
@@ -351,11 +325,7 @@ def inspect_snapshots(directory: Path) -> list[SnapshotReport]:
     :raises StorageFailed: when the directory or a file can't be read.
     """
     try:
-        names = sorted(
-            (path.name.removesuffix(_MANIFEST) for path in directory.glob("*" + _MANIFEST)),
-            reverse=True,
-        )
-        return [_inspect(directory / (name + _STATE)) for name in names]
+        return [_inspect(directory / (name + _STATE)) for name in reversed(_names(directory))]
     except OSError as error:
         raise from_os("reading the snapshots", error, directory) from error
 
@@ -368,10 +338,8 @@ def _inspect(path: Path) -> SnapshotReport:
     problem: str | None = "the state file is missing"
     if path.exists():
         source = FileSnapshotSource(os.open(path, os.O_RDONLY | os.O_CLOEXEC), path, manifest)
-        try:
+        with closing(source):
             problem = _verify(source)
-        finally:
-            source.close()
     return SnapshotReport(
         path.stem, manifest.boundary, manifest.size, manifest.checksum, problem or ""
     )
@@ -379,6 +347,11 @@ def _inspect(path: Path) -> SnapshotReport:
 
 class _Damaged(Exception):
     """A manifest can't be used. The message contains the reason."""
+
+
+def _names(directory: Path) -> list[str]:
+    """The names of the committed snapshots, from the oldest to the newest."""
+    return sorted(path.stem for path in directory.glob("*" + _MANIFEST))
 
 
 def _sequence(name: str) -> int:

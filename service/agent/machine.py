@@ -61,24 +61,15 @@ def translate_errors(
         raise
 
 
-class _WatchedCapture(Capture):
+class _WatchedCapture:
     """A snapshot of the store. :func:`translate_errors` converts the errors that occur while the
     snapshot is written.
     """
 
     def __init__(self, capture: Capture, data_dir: Path) -> None:
+        self.index, self.term = capture.index, capture.term
         self._capture = capture
         self._data_dir = data_dir
-
-    @property
-    def index(self) -> int:
-        """See the base class."""
-        return self._capture.index
-
-    @property
-    def term(self) -> int:
-        """See the base class."""
-        return self._capture.term
 
     def write(self, sink: Callable[[bytes], object]) -> None:
         """See the base class."""

@@ -184,7 +184,7 @@ class WorkerRequests:
             case protocol.AskMembers(id_, operation):
                 self._keep(self._answer_members(worker, id_, operation))
             case protocol.AskCheck(id_, index):
-                self._check(worker, id_, index)
+                self._keep(self._check(worker, id_, index))
             case protocol.Monitor() | protocol.Logged():
                 self._monitor(worker, message)
             case protocol.Suspect():
@@ -344,14 +344,11 @@ class WorkerRequests:
         except RaftError as error:
             settle(error)
 
-    def _check(self, worker: WorkerLink, id_: int, index: int) -> None:
-        async def ask() -> None:
-            try:
-                worker.send(protocol.Status(id_, await self._gather_digests(index)))
-            except RaftError as error:
-                worker.send(protocol.Failed([id_], _kind(error), self._explain(str(error))))
-
-        self._keep(ask())
+    async def _check(self, worker: WorkerLink, id_: int, index: int) -> None:
+        try:
+            worker.send(protocol.Status(id_, await self._gather_digests(index)))
+        except RaftError as error:
+            self._respond(worker, [id_], error)
 
     async def _wait_for_cluster(
         self, worker: WorkerLink, message: protocol.Propose | protocol.Barrier

@@ -9,7 +9,6 @@ a certificate only together with the secret of the node that has used the ticket
 (:mod:`service.agent.membership.node_keys`).
 """
 
-import binascii
 import uuid
 import zlib
 from base64 import urlsafe_b64decode, urlsafe_b64encode
@@ -177,7 +176,4 @@ def _text(data: bytes) -> str:
 
 
 def _bytes(text: str) -> bytes:
-    try:
-        return urlsafe_b64decode(text + "=" * (-len(text) % 4))
-    except binascii.Error as error:
-        raise ValueError(str(error)) from error
+    return urlsafe_b64decode(text + "=" * (-len(text) % 4))

@@ -9,8 +9,7 @@ from kvorum.cli.commands import Command
 from kvorum.cli.console import node_options, output_option, print_result, say
 from service.certificates.authority import Authority
 from service.certificates.invitation import invite as create
-from service.cli.tls import directory_option, host_option
-from service.settings.addresses import NAME, NAME_RULE
+from service.cli.tls import check_name, directory_option, host_option
 
 
 @click.command(cls=Command, examples=["n4", "n4 --dir /etc/kvorum-tls --join 10.0.0.1:8300"])
@@ -44,8 +43,7 @@ def invite(
     The invitation can be used once, within an hour. With --first, there is no cluster yet that
     could enforce these limits.
     """
-    if not NAME.fullmatch(name):
-        raise click.UsageError(f"{name!r} is not a valid name; a name is {NAME_RULE}")
+    check_name(name)
     if first and join is not None:
         raise click.UsageError(
             f"--first can't be given with --join {join}; a node forms a cluster or joins one"

@@ -1,11 +1,10 @@
 """``kvorum tls``: creates, renews and shows the certificates of nodes and clients."""
 
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from datetime import timedelta
 from math import isfinite
 from pathlib import Path
-from typing import Any, TypeVar
 
 import click
 from cryptography import x509
@@ -28,8 +27,6 @@ from service.certificates.authority import (
 )
 from service.settings.addresses import NAME, NAME_RULE
 
-_Command = TypeVar("_Command", bound=Callable[..., Any])
-
 _DAY = timedelta(days=1)
 
 host_option = click.option(
@@ -40,17 +37,14 @@ host_option = click.option(
 )
 
 
-def directory_option(command: _Command) -> _Command:
-    """Add the option ``--dir`` to a command."""
-    option = click.option(
-        "--dir",
-        "directory",
-        type=click.Path(path_type=Path),
-        default=Path("kvorum-tls"),
-        show_default=True,
-        help="The directory with the authority and all certificates.",
-    )
-    return option(command)
+directory_option = click.option(
+    "--dir",
+    "directory",
+    type=click.Path(path_type=Path),
+    default=Path("kvorum-tls"),
+    show_default=True,
+    help="The directory with the authority and all certificates.",
+)
 
 
 def _days(lifetime: timedelta) -> click.Option:
@@ -109,7 +103,7 @@ def node(
     can run this command regularly, and then copy the directory of each node to the node.
     """
     for name in names:
-        _check_name(name)
+        check_name(name)
     authority = _signing(directory)
     results, lines = [], []
     for name in names:
@@ -134,7 +128,7 @@ def client(name: str, directory: Path, days: float, output: str) -> None:
 
     A client certificate can't be used by a node.
     """
-    _check_name(name)
+    check_name(name)
     issued = _signing(directory).for_client(name, _lifetime(days))
     place = directory / "clients" / name
     place.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -284,7 +278,7 @@ def _places(places: tuple[str, ...]) -> Iterator[tuple[str, Path]]:
         name, equals, place = text.partition("=")
         if not equals or not place:
             raise click.UsageError(f"{text!r} is not valid; expected NAME=DIR")
-        _check_name(name)
+        check_name(name)
         yield name, Path(place)
 
 
@@ -294,7 +288,8 @@ def _lifetime(days: float) -> timedelta:
     return days * _DAY
 
 
-def _check_name(name: str) -> None:
+def check_name(name: str) -> None:
+    """Raise a usage error if a text is not a valid name for a node or a client."""
     if not NAME.fullmatch(name):
         raise click.UsageError(f"{name!r} is not a valid name; a name is {NAME_RULE}")
 

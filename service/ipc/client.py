@@ -17,6 +17,7 @@ import logging
 import math
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from itertools import count
 from pathlib import Path
 from typing import Any, TypeVar
@@ -367,10 +368,8 @@ class AgentClient:
         except OSError as error:
             log.debug("writing to the agent failed: %s", error)
             # Shut the socket down, so that the greenlet that reads from it ends, too.
-            try:
+            with suppress(OSError):
                 sock.shutdown(gevent.socket.SHUT_RDWR)
-            except OSError:
-                return
 
     def _collect(self) -> list[bytes]:
         """Remove requests from the queue, and return their frames. If the waiting writes are larger

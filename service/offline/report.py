@@ -75,10 +75,7 @@ def as_json(found: Inspection) -> dict[str, Any]:
                 "sha256": state.digest.sha256 if state.digest is not None else None,
             }
         ),
-        "damages": [
-            {"part": damage.part, "index": damage.index, "problem": damage.problem}
-            for damage in found.damages
-        ],
+        "damages": [damage._asdict() for damage in found.damages],
         "notes": found.notes,
     }
 
@@ -196,14 +193,8 @@ def entries_as_json(
 def entries_as_text(entries: Iterable[StoredEntry], *, values: bool = False) -> str:
     """Describe log entries as a table. See :func:`entries_as_json` for the parameters."""
     rows = [
-        [
-            entry.index,
-            entry.term,
-            _kind(entry),
-            len(entry.data),
-            entry.problem or summary(entry, values=values),
-        ]
-        for entry in entries
+        [one["index"], one["term"], one["kind"], one["bytes"], one["problem"] or one["summary"]]
+        for one in entries_as_json(entries, values=values)
     ]
     return columns([["INDEX", "TERM", "KIND", "BYTES", "WHAT"], *rows])
 

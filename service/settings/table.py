@@ -7,14 +7,15 @@ declarations. The name of the environment variable is ``KVORUM_`` followed by th
 capitals. A secret can also be read from a file that ``KVORUM_…_FILE`` names.
 """
 
-from dataclasses import MISSING, dataclass, fields
+from dataclasses import dataclass, fields
 from pathlib import Path
+from typing import cast
 
 from kvorum.addresses import parse_address
 from raft.config import KIB, MIB
 from service.settings.addresses import Member, parse_members, parse_targets
 from service.settings.raft_table import RaftSettings
-from service.settings.values import Setting
+from service.settings.values import Setting, Value
 from service.settings.values import declare as _row
 
 
@@ -355,15 +356,7 @@ class Settings(RaftSettings):
         return values
 
 
-def _rows() -> tuple[Setting, ...]:
-    rows = []
-    for entry in sorted(fields(Settings), key=lambda one: one.name.startswith("raft_")):
-        if entry.default is MISSING or not isinstance(entry.type, type):
-            raise TypeError(f"{entry.name} is declared without a default or a plain type")
-        rows.append(
-            Setting(name=entry.name, kind=entry.type, default=entry.default, **entry.metadata)
-        )
-    return tuple(rows)
-
-
-SETTINGS: tuple[Setting, ...] = _rows()
+SETTINGS = tuple(
+    Setting(one.name, cast("type", one.type), cast("Value", one.default), **one.metadata)
+    for one in sorted(fields(Settings), key=lambda one: one.name.startswith("raft_"))
+)

@@ -363,11 +363,8 @@ class KvMachine(StateMachine):
         """Compute a digest of the whole replicated state. Two nodes with the same applied index
         must have the same digest.
         """
-        held = self.hold()
-        try:
+        with closing(self.hold()) as held:
             found = held.digest()
-        finally:
-            held.close()
         if found is None:
             raise RuntimeError("computing the digest of the state returned no result")
         return found

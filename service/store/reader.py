@@ -261,7 +261,7 @@ class Reader:
 
     def applied(self) -> int:
         """Return the index of the last applied log entry."""
-        return self._retry(self._connections, _applied)
+        return self.tables(lambda _connection: None)[1]
 
     def generation(self) -> int:
         """Return the generation of the open state file. If no state file is open, first open the
@@ -456,11 +456,6 @@ def _totals(opened: _Connections) -> Totals:
     return Totals(
         keys, sessions, opened.path.stat().st_size, log.stat().st_size if log.exists() else 0
     )
-
-
-def _applied(opened: _Connections) -> int:
-    with opened.borrow() as connection:
-        return _position(opened, connection)[0]
 
 
 def _position(opened: _Connections, connection: Connection) -> tuple[int, int]:

@@ -45,7 +45,7 @@ from typing import Any, NamedTuple
 
 from sqlalchemy import CheckConstraint, Column, Index, Integer, LargeBinary, MetaData, Table, Text
 from sqlalchemy.dialects import sqlite
-from sqlalchemy.schema import CreateIndex, CreateTable
+from sqlalchemy.schema import CreateIndex, CreateTable, SchemaItem
 
 
 class OnRestore(enum.Enum):
@@ -172,9 +172,13 @@ def creation(item: Table | Index) -> str:
     return str(statement.compile(dialect=sqlite.dialect()))
 
 
-kv = Table(
+def strict_table(name: str, *parts: SchemaItem, sqlite_with_rowid: bool = True) -> Table:
+    """Declare a table whose columns accept only values of their type."""
+    return Table(name, MetaData(), *parts, sqlite_strict=True, sqlite_with_rowid=sqlite_with_rowid)
+
+
+kv = strict_table(
     "kv",
-    MetaData(),
     Column("key", LargeBinary, nullable=False, unique=True),
     # An unsigned 64-bit number, stored as the signed number with the same bits.
     Column("flags", Integer, nullable=False),
@@ -185,12 +189,10 @@ kv = Table(
     # The value is the last column, so that SQLite can read the other columns without overflow
     # pages.
     Column("value", LargeBinary, nullable=False),
-    sqlite_strict=True,
 )
 
-meta = Table(
+meta = strict_table(
     "meta",
-    MetaData(),
     Column("id", Integer, CheckConstraint("id = 1"), primary_key=True),
     Column("applied_index", Integer, nullable=False),
     Column("applied_term", Integer, nullable=False),
@@ -198,7 +200,6 @@ meta = Table(
     Column("kv_index", Integer, nullable=False),
     # The generation of the file that has replaced this file; 0 if this file is in use.
     Column("superseded_by", Integer, nullable=False),
-    sqlite_strict=True,
 )
 
 kv_sessions = Index(
@@ -216,14 +217,12 @@ def _restore_tombstones(connection: Connection, now: Now, found: list[tuple[byte
 
 KV = StateTable(kv, level=1, on_restore=OnRestore.EMPTY, position=1)
 TOMBSTONES = StateTable(
-    Table(
+    strict_table(
         "tombstones",
-        MetaData(),
         Column("key", LargeBinary, primary_key=True),
         Column("modify_index", Integer, nullable=False),
         Column("deleted_at_ms", Integer, nullable=False),  # the leader's time, since 1970
         sqlite_with_rowid=False,
-        sqlite_strict=True,
     ),
     level=1,
     on_restore=OnRestore.EMPTY,
@@ -231,14 +230,12 @@ TOMBSTONES = StateTable(
     records=[RecordKind("tombstones", list[tuple[bytes, int]], _restore_tombstones)],
 )
 TABLE_INDEXES = StateTable(
-    Table(
+    strict_table(
         "table_indexes",
-        MetaData(),
         Column("name", Text, primary_key=True),
         # The index of the last change under this name, including deletions.
         Column("modify_index", Integer, nullable=False),
         sqlite_with_rowid=False,
-        sqlite_strict=True,
     ),
     level=1,
     on_restore=OnRestore.KEEP,

@@ -38,7 +38,7 @@ prepared statement.
 
 
 class Transaction:
-    """Applies one batch of entries. Implements :class:`service.store.apply.txn.View`.
+    """Applies one batch of entries.
 
     A feature changes keys with :meth:`put` and :meth:`delete`, and its own tables through
     :meth:`open`.
@@ -130,7 +130,13 @@ class Transaction:
         return self.acl_found
 
     def rows(self, wanted: Mapping[bytes, bytes | None]) -> dict[bytes, Row]:
-        """Read several keys; see :class:`service.store.apply.txn.View`."""
+        """Read several keys with as few SQL statements as possible. The result contains only keys
+        that exist.
+
+        :param wanted: maps each key to a value that is compared with the stored value. If both are
+            equal, the row in the result contains the value. Otherwise the row contains a
+            placeholder, which always differs from the value in ``wanted``.
+        """
         self._flush()
         return key_rows.compared(self._connection, wanted)
 
@@ -164,7 +170,9 @@ class Transaction:
         self.keys.append(row.key)
 
     def put(self, index: int, key: bytes, value: bytes, flags: int) -> None:
-        """Collect a put for the next upsert. SQLite skips puts that would change nothing."""
+        """Set a key with the next upsert. The ModifyIndex becomes ``index``, and the LockIndex 0.
+        The CreateIndex and the session stay. A put that would change nothing is skipped.
+        """
         if len(self._waiting) == ROWS_MAX:
             self._flush()
         if not self._waiting:
@@ -189,7 +197,7 @@ class Transaction:
         return self._requests
 
     def set_all(self, index: int, operations: Sequence[TxnOperation]) -> list[Row]:
-        """Set several different keys; see :class:`service.store.apply.txn.View`. The results are
+        """Set several different keys, as :meth:`put` does. The results are
         read with one statement after all keys were written.
         """
         for operation in operations:

@@ -30,7 +30,6 @@ import signal
 import sys
 import time
 from collections.abc import Callable, Sequence
-from typing import NamedTuple
 
 from service.process import open_files
 from service.settings import Settings, to_environ
@@ -67,12 +66,6 @@ WEB_ARGV = (
     "python:service.supervisor.gunicorn_conf",
     "service.wsgi:application",
 )
-
-
-class _End(NamedTuple):
-    """The reason why the node stops. ``code`` is the node's exit code after an orderly stop."""
-
-    code: int
 
 
 class Supervisor:
@@ -112,14 +105,16 @@ class Supervisor:
         previous = signal.pthread_sigmask(signal.SIG_BLOCK, SIGNALS)
         try:
             self._told.begin()
-            code = self._start() or self._watch()
+            code = self._start()
+            while code is None:
+                code = self._take_event(None)
             return self._stop(code)
         finally:
             self._kill_all()
             self._told.close()
             signal.pthread_sigmask(signal.SIG_SETMASK, previous)
 
-    def _start(self) -> _End | None:
+    def _start(self) -> int | None:
         agent_environ = (
             self._environ | self._sources.to_environ() | {REPORT_VARIABLE: str(self._told.inlet)}
         )
@@ -137,7 +132,7 @@ class Supervisor:
         _log.info("started the web server (pid %d)", self._web.pid)
         return None
 
-    def _wait_until(self, condition: Callable[[], bool]) -> _End | None:
+    def _wait_until(self, condition: Callable[[], bool]) -> int | None:
         """Wait until the agent accepts connections. There is no time limit, because recovering the
         state can take a long time. While the supervisor waits, it regularly logs a reminder.
         """
@@ -153,13 +148,7 @@ class Supervisor:
                 remind_at += _STILL_WAITING_SECONDS
         return None
 
-    def _watch(self) -> _End:
-        while True:
-            end = self._take_event(None)
-            if end is not None:
-                return end
-
-    def _take_event(self, seconds: float | None) -> _End | None:
+    def _take_event(self, seconds: float | None) -> int | None:
         """Wait for a signal and handle it.
 
         :returns: the reason why the node must stop; None if the node continues to run.
@@ -175,22 +164,15 @@ class Supervisor:
             self._ask_reload()
         if taken is not None and taken.si_signo in STOP_SIGNALS:
             _log.info("received %s; the node stops", signal.Signals(taken.si_signo).name)
-            return _End(CLEAN)
+            return CLEAN
         reap_strangers(self._children)
-        if self._agent is not None and (code := self._agent.ended()) is not None:
-            _log.error(
-                "the agent ended unexpectedly with %s; the node stops%s",
-                describe_end(code),
-                advice(code),
-            )
-            return _End(code if code in AGENT_OWN_CODES else AGENT_ENDED)
-        if self._web is not None and (code := self._web.ended()) is not None:
-            _log.error(
-                "the web server ended unexpectedly with %s; the node stops%s",
-                describe_end(code),
-                advice(code),
-            )
-            return _End(WEB_ENDED)
+        for child in self._children:
+            if (code := child.ended()) is not None:
+                text = "the %s ended unexpectedly with %s; the node stops%s"
+                _log.error(text, child.name, describe_end(code), advice(code))
+                if child is self._web:
+                    return WEB_ENDED
+                return code if code in AGENT_OWN_CODES else AGENT_ENDED
         return None
 
     def _ask_reload(self) -> None:
@@ -206,7 +188,7 @@ class Supervisor:
     def _children(self) -> list[Child]:
         return [child for child in (self._agent, self._web) if child is not None]
 
-    def _stop(self, end: _End) -> int:
+    def _stop(self, code: int) -> int:
         """Stop the web server, then the agent. Kill both at the deadline or at a second signal."""
         deadline = time.monotonic() + self._live.now.stop_deadline_ms / 1000
         if self._agent is not None and self._agent_ready and self._agent.ended() is None:
@@ -218,10 +200,10 @@ class Supervisor:
             forced = self._await_end(child, deadline)
             if forced:
                 _log.error("%s; killed %s and all remaining processes", forced, child.name)
-                return end.code or FAILED
+                return code or FAILED
             _log.info("%s has stopped (%s)", child.name, describe_end(child.ended() or 0))
         _log.info("the node has stopped")
-        return end.code
+        return code
 
     def _await_end(self, child: Child, deadline: float) -> str:
         """Wait until a child process ends.

@@ -6,6 +6,7 @@ import fcntl
 import json
 import os
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Any
 
 READ_BYTES = 65_536
@@ -34,14 +35,9 @@ class Told:
 
     def read(self) -> Iterator[dict[str, Any]]:
         """All messages that have arrived since the last call."""
-        while True:
-            try:
-                data = os.read(self._outlet, READ_BYTES)
-            except BlockingIOError:
-                break
-            if not data:
-                break
-            self._rest += data
+        with suppress(BlockingIOError):
+            while data := os.read(self._outlet, READ_BYTES):
+                self._rest += data
         *lines, self._rest = self._rest.split(b"\n")
         yield from (json.loads(line) for line in lines)
 

@@ -14,6 +14,7 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -209,11 +210,8 @@ def _can_rebuild(data_dir: Path) -> bool:
     with the first entry, an undamaged snapshot of the earlier entries is also required.
     """
     try:
-        store = SqliteLog(data_dir)
-        try:
+        with closing(SqliteLog(data_dir)) as store:
             boundary = store.load().boundary
-        finally:
-            store.close()
         if boundary.index == 0:
             return True
         source = FileSnapshots(data_dir / "snapshots").latest()

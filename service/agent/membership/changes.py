@@ -24,7 +24,7 @@ from raft.errors import (
 )
 from raft.runtime.server import RaftServer
 from raft.transport.security import Credential
-from service.agent.membership.bootstrap import Hello, ask_hello
+from service.agent.membership.bootstrap import Hello, ask_all, ask_hello
 from service.agent.membership.members import (
     Refused,
     addition,
@@ -214,11 +214,7 @@ class MemberChanges:
         """
         if self._server.node_id in voters:
             return
-        for successor in (one for one in self._live_successors() if one in voters):
-            with contextlib.suppress(Rejected, OutcomeUnknown):
-                await self._server.transfer(successor)
-            if not self._server.leads:
-                raise NotLeader(self._server.leader)
+        await self._hand_over([one for one in self._live_successors() if one in voters])
         raise Refused(ask.NO_LEADER, "none of the remaining voters has taken over the leadership")
 
     async def _until_settled(self) -> None:
@@ -242,9 +238,12 @@ class MemberChanges:
         :raises NotLeader: when another node leads now. The new leader must make the change.
         """
         own = self._server.node_id
-        if find(self._server.status().configuration, name).id != own:
-            return
-        for successor in self._live_successors():
+        if find(self._server.status().configuration, name).id == own:
+            await self._hand_over(self._live_successors())
+
+    async def _hand_over(self, successors: list[NodeId]) -> None:
+        """Offer the leadership to each node in turn. Raise NotLeader once this node has lost it."""
+        for successor in successors:
             with contextlib.suppress(Rejected, OutcomeUnknown):
                 await self._server.transfer(successor)
             if not self._server.leads:
@@ -409,9 +408,7 @@ class MemberChanges:
     async def _check_gone(self, old: Member, wanted: ask.Add) -> None:
         """Reject a new server if an existing member with the same name is still alive."""
         if old.address != wanted.address:
-            found: Hello | None = None
-            with contextlib.suppress(OSError, FormationFailed):
-                found = await ask_hello(self._call, old.address)
+            [found] = await ask_all(self._call, [old.address])
             if found is not None and found.incarnation == old.id:
                 raise Refused(
                     ask.SECOND_NODE,

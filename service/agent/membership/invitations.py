@@ -7,7 +7,7 @@ setting ``join_allowed``, released names and nodes with the shared certificate n
 """
 
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from fnmatch import fnmatchcase
 from functools import partial
 from ssl import PEM_cert_to_DER_cert
@@ -232,11 +232,8 @@ class Invitations(Admission):
         return self._user(name) or ""
 
     def _user(self, name: str) -> str | None:
-        state = Reader(self._settings.data_dir)
-        try:
+        with closing(Reader(self._settings.data_dir)) as state:
             found, _ = state.tables(partial(internal_values.find, name))
-        finally:
-            state.close()
         return None if found is None else found.decode()
 
     def _other_user(self, member: Member, record: Record | None) -> str:

@@ -19,13 +19,13 @@ from raft.core.status import Status
 from raft.errors import ProposalInvalid
 from raft.runtime.server import RaftServer
 from service.agent.machine import ObservedMachine
-from service.agent.membership.bootstrap import ask_hello
+from service.agent.membership.bootstrap import ask_all
 from service.agent.peer_calls import Call
 from service.agent.tasks.leader_loop import repeat_on_leader
 from service.domain.codec import admit, encode
 from service.domain.commands import RaiseLevel
 from service.domain.levels import FEATURE_LEVEL, FIRST
-from service.errors import FormationFailed, LevelTooLow
+from service.errors import LevelTooLow
 
 log = logging.getLogger(__name__)
 
@@ -127,9 +127,8 @@ class FeatureLevels:
         """
         if member.id == own:
             return FEATURE_LEVEL, f"{member.name} knows level {FEATURE_LEVEL}"
-        try:
-            hello = await ask_hello(self._call, member.address)
-        except (OSError, FormationFailed):
+        [hello] = await ask_all(self._call, [member.address])
+        if hello is None:
             return 0, f"{member.name} does not answer"
         if hello.incarnation != member.id:
             return (0, f"{member.name} does not answer: {member.address} is {hello.incarnation}")

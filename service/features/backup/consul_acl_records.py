@@ -5,7 +5,7 @@ records have the format of Consul 1.8.
 from collections.abc import Mapping, Sequence
 
 from kvorum.archive.errors import ArchiveInvalid, unreadable
-from kvorum.archive.msgpack import FALSE, NIL, TRUE, integer, mapping, sequence, text, told
+from kvorum.archive.msgpack import told
 from kvorum.archive.state_bin import ACL_POLICY, ACL_ROLE, ACL_TOKEN, Given, Record
 from service.domain.acl.records import (
     NodeIdentity,
@@ -17,6 +17,7 @@ from service.domain.acl.records import (
     secret_hash,
     type_of,
 )
+from service.features.backup.consul_records import pack_record
 
 TOKENS_INDEX, POLICIES_INDEX, ROLES_INDEX, BOOTSTRAP_INDEX = (
     b"acl-tokens",
@@ -36,58 +37,58 @@ _UTC = b"\0\0"
 
 def pack_token(token: Token, policies: Names, roles: Names) -> bytes:
     """Encode a token, including its secret."""
-    fields = [
-        (b"AccessorID", text(token.accessor.encode())),
-        (b"AuthMethod", text(b"")),
-        (b"CreateIndex", integer(token.create_index)),
-        (b"CreateTime", _pack_time(token.created_ns)),
-        (b"Description", text(token.description.encode())),
-        (b"ExpirationTTL", integer(0)),
-        (b"ExpirationTime", _pack_time(token.expires_ns) if token.expires_ns else NIL),
-        (b"Hash", text(token.hash)),
-        (b"Local", TRUE if token.local else FALSE),
-        (b"ModifyIndex", integer(token.modify_index)),
-        (b"NodeIdentities", _pack_nodes(token.node_identities)),
-        (b"Policies", _pack_links(token.policies, policies)),
-        (b"Roles", _pack_links(token.roles, roles)),
-        (b"Rules", text(b"")),
-        (b"SecretID", text(token.secret.encode())),
-        (b"ServiceIdentities", _pack_services(token.service_identities)),
-        (b"Type", text(type_of(token).encode())),
-    ]
-    return bytes((ACL_TOKEN,)) + mapping(fields)
+    return pack_record(
+        ACL_TOKEN,
+        AccessorID=token.accessor,
+        AuthMethod=b"",
+        CreateIndex=token.create_index,
+        CreateTime=_time_field(token.created_ns),
+        Description=token.description,
+        ExpirationTTL=0,
+        ExpirationTime=_time_field(token.expires_ns) if token.expires_ns else None,
+        Hash=token.hash,
+        Local=token.local,
+        ModifyIndex=token.modify_index,
+        NodeIdentities=_nodes_field(token.node_identities),
+        Policies=_links_field(token.policies, policies),
+        Roles=_links_field(token.roles, roles),
+        Rules=b"",
+        SecretID=token.secret,
+        ServiceIdentities=_services_field(token.service_identities),
+        Type=type_of(token),
+    )
 
 
 def pack_policy(policy: Policy) -> bytes:
     """Encode a policy."""
-    fields = [
-        (b"CreateIndex", integer(policy.create_index)),
-        (b"Datacenters", _pack_texts(policy.datacenters)),
-        (b"Description", text(policy.description.encode())),
-        (b"Hash", text(policy.hash)),
-        (b"ID", text(policy.id.encode())),
-        (b"ModifyIndex", integer(policy.modify_index)),
-        (b"Name", text(policy.name.encode())),
-        (b"Rules", text(policy.rules.encode())),
-        (b"Syntax", integer(0)),
-    ]
-    return bytes((ACL_POLICY,)) + mapping(fields)
+    return pack_record(
+        ACL_POLICY,
+        CreateIndex=policy.create_index,
+        Datacenters=policy.datacenters or None,
+        Description=policy.description,
+        Hash=policy.hash,
+        ID=policy.id,
+        ModifyIndex=policy.modify_index,
+        Name=policy.name,
+        Rules=policy.rules,
+        Syntax=0,
+    )
 
 
 def pack_role(role: Role, policies: Names) -> bytes:
     """Encode a role."""
-    fields = [
-        (b"CreateIndex", integer(role.create_index)),
-        (b"Description", text(role.description.encode())),
-        (b"Hash", text(role.hash)),
-        (b"ID", text(role.id.encode())),
-        (b"ModifyIndex", integer(role.modify_index)),
-        (b"Name", text(role.name.encode())),
-        (b"NodeIdentities", _pack_nodes(role.node_identities)),
-        (b"Policies", _pack_links(role.policies, policies)),
-        (b"ServiceIdentities", _pack_services(role.service_identities)),
-    ]
-    return bytes((ACL_ROLE,)) + mapping(fields)
+    return pack_record(
+        ACL_ROLE,
+        CreateIndex=role.create_index,
+        Description=role.description,
+        Hash=role.hash,
+        ID=role.id,
+        ModifyIndex=role.modify_index,
+        Name=role.name,
+        NodeIdentities=_nodes_field(role.node_identities),
+        Policies=_links_field(role.policies, policies),
+        ServiceIdentities=_services_field(role.service_identities),
+    )
 
 
 def token_of(record: Record) -> Token:
@@ -150,55 +151,32 @@ def role_of(record: Record) -> Role:
     )
 
 
-def _pack_links(ids: Sequence[str], names: Names) -> bytes:
+def _links_field(ids: Sequence[str], names: Names) -> object:
     """Encode links to policies or roles. Each link contains the id and the name of a policy or
     role. If this policy or role was deleted, the name is empty, and Consul ignores the link.
     """
-    links = [
-        mapping([(b"ID", text(id_.encode())), (b"Name", text(names.get(id_, "").encode()))])
-        for id_ in ids
-    ]
-    return sequence(links) if links else NIL
+    return [{"ID": id_, "Name": names.get(id_, "")} for id_ in ids] or None
 
 
-def _pack_services(identities: Sequence[ServiceIdentity]) -> bytes:
-    found = [
-        mapping(
-            [
-                (b"Datacenters", _pack_texts(one.datacenters)),
-                (b"ServiceName", text(one.service_name.encode())),
-            ]
-        )
+def _services_field(identities: Sequence[ServiceIdentity]) -> object:
+    return [
+        {"Datacenters": one.datacenters or None, "ServiceName": one.service_name}
         for one in identities
-    ]
-    return sequence(found) if found else NIL
+    ] or None
 
 
-def _pack_nodes(identities: Sequence[NodeIdentity]) -> bytes:
-    found = [
-        mapping(
-            [
-                (b"Datacenter", text(one.datacenter.encode())),
-                (b"NodeName", text(one.node_name.encode())),
-            ]
-        )
-        for one in identities
-    ]
-    return sequence(found) if found else NIL
+def _nodes_field(identities: Sequence[NodeIdentity]) -> object:
+    return [{"Datacenter": one.datacenter, "NodeName": one.node_name} for one in identities] or None
 
 
-def _pack_texts(texts: Sequence[str]) -> bytes:
-    return sequence([text(one.encode()) for one in texts]) if texts else NIL
-
-
-def _pack_time(nanoseconds: int) -> bytes:
+def _time_field(nanoseconds: int) -> bytes:
     """Encode a time as Go's ``MarshalBinary`` does: version, seconds since the year 1, nanoseconds,
     minutes east of Greenwich.
     """
     if not nanoseconds:
-        return text(_NO_TIME)
+        return _NO_TIME
     seconds, rest = divmod(nanoseconds, _NANOSECONDS)
-    return text(b"\1" + (seconds + _YEAR_1).to_bytes(8, "big") + rest.to_bytes(4, "big") + _UTC)
+    return b"\1" + (seconds + _YEAR_1).to_bytes(8, "big") + rest.to_bytes(4, "big") + _UTC
 
 
 def _time(given: Given, name: bytes, record: Record) -> int:

@@ -4,6 +4,8 @@
 order, as in Consul's own archives.
 """
 
+from typing import Any
+
 from kvorum.archive.msgpack import FALSE, NIL, TRUE, integer, mapping, sequence, text
 from kvorum.archive.state_bin import (
     AUTOPILOT,
@@ -27,6 +29,23 @@ from service.domain.entries import Row, ServiceCheck, Session
 KVS_INDEX, SESSIONS_INDEX, TOMBSTONES_INDEX = b"kvs", b"sessions", b"tombstones"
 
 
+def pack_record(number: int, **fields: object) -> bytes:
+    """Encode a record of the type ``number``. The fields keep their order."""
+    return bytes((number,)) + _pack(fields)
+
+
+def _pack(value: Any) -> bytes:
+    if value is None or isinstance(value, bool):
+        return {None: NIL, False: FALSE, True: TRUE}[value]
+    if isinstance(value, int):
+        return integer(value)
+    if isinstance(value, str):
+        return text(value.encode("utf-8", "surrogateescape"))
+    if isinstance(value, dict):
+        return mapping([(name.encode(), _pack(one)) for name, one in value.items()])
+    return text(value) if isinstance(value, bytes) else sequence([_pack(one) for one in value])
+
+
 def pack_header(last_index: int, left_out: str = "", level: int = 0, saved_ms: int = 0) -> bytes:
     """Encode a :class:`~kvorum.archive.state_bin.Header`."""
     told = [(LEFT_OUT, text(left_out.encode()))] if left_out else []
@@ -36,13 +55,9 @@ def pack_header(last_index: int, left_out: str = "", level: int = 0, saved_ms: i
 
 def pack_piece(piece: Piece) -> bytes:
     """Encode some rows of a table. Only kvorum's format has this record."""
-    fields = [
-        (b"Count", integer(piece.count)),
-        (b"Level", integer(piece.level)),
-        (b"Rows", text(piece.rows)),
-        (b"Table", text(piece.table.encode())),
-    ]
-    return bytes((TABLE,)) + mapping(fields)
+    return pack_record(
+        TABLE, Count=piece.count, Level=piece.level, Rows=piece.rows, Table=piece.table
+    )
 
 
 _CREATE, _FLAGS, _KEY = text(b"CreateIndex"), text(b"Flags"), text(b"Key")
@@ -86,58 +101,42 @@ def pack_tombstone(key: bytes, index: int) -> bytes:
 def pack_session(session: Session) -> bytes:
     """Encode a session."""
     checks = session.service_checks
-    fields = [
-        (b"Behavior", text(session.behavior.encode())),
-        (b"Checks", NIL),
-        (b"CreateIndex", integer(session.create_index)),
-        (b"ID", text(session.id.encode())),
-        (b"LockDelay", integer(session.lock_delay_ns)),
-        (b"ModifyIndex", integer(session.modify_index)),
-        (b"Name", text(session.name.encode("utf-8", "surrogateescape"))),
-        (b"Node", text(session.node.encode())),
-        (
-            b"NodeChecks",
-            (
-                NIL
-                if session.node_checks is None
-                else sequence([text(name.encode()) for name in session.node_checks])
-            ),
-        ),
-        (
-            b"ServiceChecks",
-            NIL if checks is None else sequence([_pack_check(check) for check in checks]),
-        ),
-        (b"TTL", text(session.ttl.encode())),
-    ]
-    return bytes((SESSION,)) + mapping(fields)
-
-
-def _pack_check(check: ServiceCheck) -> bytes:
-    return mapping(
-        [(b"ID", text(check.id.encode())), (b"Namespace", text(check.namespace.encode()))]
+    return pack_record(
+        SESSION,
+        Behavior=session.behavior,
+        Checks=None,
+        CreateIndex=session.create_index,
+        ID=session.id,
+        LockDelay=session.lock_delay_ns,
+        ModifyIndex=session.modify_index,
+        Name=session.name,
+        Node=session.node,
+        NodeChecks=session.node_checks,
+        ServiceChecks=checks and [{"ID": one.id, "Namespace": one.namespace} for one in checks],
+        TTL=session.ttl,
     )
 
 
 def pack_autopilot(found: AutopilotConfiguration, create_index: int, modify_index: int) -> bytes:
     """Encode the autopilot's configuration."""
-    fields = [
-        (b"CleanupDeadServers", TRUE if found.cleanup_dead_servers else FALSE),
-        (b"CreateIndex", integer(create_index)),
-        (b"DisableUpgradeMigration", TRUE if found.disable_upgrade_migration else FALSE),
-        (b"LastContactThreshold", integer(found.last_contact_threshold_ns)),
-        (b"MaxTrailingLogs", integer(found.max_trailing_logs)),
-        (b"MinQuorum", integer(found.min_quorum)),
-        (b"ModifyIndex", integer(modify_index)),
-        (b"RedundancyZoneTag", text(found.redundancy_zone_tag.encode())),
-        (b"ServerStabilizationTime", integer(found.server_stabilization_time_ns)),
-        (b"UpgradeVersionTag", text(found.upgrade_version_tag.encode())),
-    ]
-    return bytes((AUTOPILOT,)) + mapping(fields)
+    return pack_record(
+        AUTOPILOT,
+        CleanupDeadServers=found.cleanup_dead_servers,
+        CreateIndex=create_index,
+        DisableUpgradeMigration=found.disable_upgrade_migration,
+        LastContactThreshold=found.last_contact_threshold_ns,
+        MaxTrailingLogs=found.max_trailing_logs,
+        MinQuorum=found.min_quorum,
+        ModifyIndex=modify_index,
+        RedundancyZoneTag=found.redundancy_zone_tag,
+        ServerStabilizationTime=found.server_stabilization_time_ns,
+        UpgradeVersionTag=found.upgrade_version_tag,
+    )
 
 
 def pack_index(name: bytes, index: int) -> bytes:
     """Encode the record that says at which data index the table ``name`` last changed."""
-    return bytes((INDEX,)) + mapping([(b"Key", text(name)), (b"Value", integer(index))])
+    return pack_record(INDEX, Key=name, Value=index)
 
 
 def key_of(record: Record) -> Row:

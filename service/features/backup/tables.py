@@ -2,11 +2,11 @@
 
 from sqlite3 import Connection
 
-from sqlalchemy import CheckConstraint, Column, Integer, LargeBinary, MetaData, Table, Text
+from sqlalchemy import CheckConstraint, Column, Integer, LargeBinary, Text
 
 from service.features.backup import rows
 from service.features.backup.schedule import ledger
-from service.store.tables import OnRestore, StateTable, kv
+from service.store.tables import OnRestore, StateTable, kv, strict_table
 
 
 def _purge(connection: Connection, _name: bytes, _tree: bool) -> None:
@@ -16,15 +16,13 @@ def _purge(connection: Connection, _name: bytes, _tree: bool) -> None:
 
 
 PROGRESS = StateTable(
-    Table(
+    strict_table(
         "restoring",
-        MetaData(),
         Column("id", Integer, CheckConstraint("id = 1"), primary_key=True),
         Column("restore", Text, nullable=False),  # the restore in progress; empty if there is none
         Column("parts", Integer, nullable=False),
         Column("touched_at_ms", Integer, nullable=False),  # the leader's time, since 1970
         Column("committed", Text, nullable=False),  # the last completed restore
-        sqlite_strict=True,
     ),
     level=1,
     on_restore=OnRestore.KEEP,
@@ -32,16 +30,14 @@ PROGRESS = StateTable(
     purge=_purge,
 )
 STAGED_KEYS = StateTable(
-    Table(
+    strict_table(
         "restoring_kv",
-        MetaData(),
         Column("key", LargeBinary, primary_key=True),
         *(
             Column(column.name, column.type, nullable=column.nullable)
             for column in kv.columns
             if column is not kv.c.key
         ),
-        sqlite_strict=True,
     ),
     level=1,
     on_restore=OnRestore.KEEP,
@@ -49,13 +45,11 @@ STAGED_KEYS = StateTable(
 )
 """The keys of an archive during a restore. The table has the same columns as ``kv``."""
 STAGED_RECORDS = StateTable(
-    Table(
+    strict_table(
         "restoring_records",
-        MetaData(),
         Column("position", Integer, primary_key=True),
         Column("name", Text, nullable=False),
         Column("body", LargeBinary, nullable=False),
-        sqlite_strict=True,
     ),
     level=1,
     on_restore=OnRestore.KEEP,
@@ -64,16 +58,14 @@ STAGED_RECORDS = StateTable(
 
 
 LEDGER = StateTable(
-    Table(
+    strict_table(
         "backups",
-        MetaData(),
         Column("id", Integer, CheckConstraint("id = 1"), primary_key=True),
         Column("at_ms", Integer, nullable=False),
         Column("place", Text, nullable=False),
         Column("name", Text, nullable=False),
         Column("failure", Text, nullable=False),
         Column("failures", Integer, nullable=False),
-        sqlite_strict=True,
     ),
     level=ledger.LEVEL,
     on_restore=OnRestore.KEEP,  # it describes this cluster, not the archive's

@@ -2,16 +2,15 @@
 
 from sqlite3 import Connection
 
-from sqlalchemy import CheckConstraint, Column, Integer, LargeBinary, MetaData, Table, Text
+from sqlalchemy import CheckConstraint, Column, Integer, LargeBinary, Text
 
 from service.domain.autopilot import AutopilotConfiguration, Stored
 from service.features.catalog import rows
-from service.store.tables import Now, OnRestore, RecordKind, StateTable
+from service.store.tables import Now, OnRestore, RecordKind, StateTable, strict_table
 
 SERVERS = StateTable(
-    Table(
+    strict_table(
         rows.SERVERS,
-        MetaData(),
         Column("id", Text, primary_key=True),
         Column("name", Text, nullable=False),
         Column("address", Text, nullable=False),
@@ -21,7 +20,6 @@ SERVERS = StateTable(
         Column("modify_index", Integer, nullable=False),
         Column("check_index", Integer, nullable=False),
         sqlite_with_rowid=False,
-        sqlite_strict=True,
     ),
     level=1,
     on_restore=OnRestore.KEEP,  # the members belong to this cluster, not to an archive
@@ -39,15 +37,13 @@ def _restore_autopilot(
 
 
 AUTOPILOT = StateTable(
-    Table(
+    strict_table(
         rows.AUTOPILOT,
-        MetaData(),
         Column("id", Integer, CheckConstraint("id = 1"), primary_key=True),
         # An AutopilotConfiguration from service.domain.autopilot, in msgpack.
         Column("configuration", LargeBinary, nullable=False),
         Column("create_index", Integer, nullable=False),
         Column("modify_index", Integer, nullable=False),
-        sqlite_strict=True,
     ),
     level=1,
     on_restore=OnRestore.EMPTY,

@@ -1,14 +1,13 @@
 """Declares the table of user events."""
 
-from sqlalchemy import Column, Integer, LargeBinary, MetaData, Table, Text
+from sqlalchemy import Column, Integer, LargeBinary, Text
 
 from service.features.events import rows
-from service.store.tables import OnRestore, StateTable
+from service.store.tables import OnRestore, StateTable, strict_table
 
 EVENTS = StateTable(
-    Table(
+    strict_table(
         rows.TABLE,
-        MetaData(),
         Column("ltime", Integer, primary_key=True),
         Column("id", Text, nullable=False),
         Column("name", LargeBinary, nullable=False),
@@ -16,7 +15,6 @@ EVENTS = StateTable(
         Column("node_filter", LargeBinary, nullable=False),
         Column("service_filter", LargeBinary, nullable=False),
         Column("tag_filter", LargeBinary, nullable=False),
-        sqlite_strict=True,
     ),
     level=1,
     on_restore=OnRestore.KEEP,  # as in Consul, events are not part of an archive

@@ -18,7 +18,6 @@ from sqlalchemy import (
     Index,
     Integer,
     LargeBinary,
-    MetaData,
     Table,
     Text,
     text,
@@ -26,13 +25,10 @@ from sqlalchemy import (
 
 from service.features.history import restoring, shares
 from service.features.history.rows import KEYS, LEVEL, SHARES_LEVEL, STRIDE, Ledger
-from service.store.tables import Archived, OnRestore, StateTable
+from service.store.tables import Archived, OnRestore, StateTable, strict_table
 
-_tables = MetaData()
-
-changes = Table(
+changes = strict_table(
     "changes",
-    _tables,
     Column("at", Integer, primary_key=True),
     Column("stamp_ms", Integer, nullable=False),  # the leader's time, since 1970
     Column("kind", Text, nullable=False),
@@ -46,19 +42,15 @@ changes = Table(
     Column("prefix", LargeBinary),  # see service.store.changes.Notice
     Index("changes_of_actors", "actor", sqlite_where=text("actor IS NOT NULL")),
     Index("changes_of_other_kinds", "at", sqlite_where=text(f"kind != '{KEYS}'")),
-    sqlite_strict=True,
 )
-actors = Table(
+actors = strict_table(
     "actors",
-    _tables,
     Column("id", Integer, primary_key=True),  # a hash of the other two columns
     Column("accessor", Text, nullable=False),
     Column("description", Text, nullable=False),
-    sqlite_strict=True,
 )
-revisions = Table(
+revisions = strict_table(
     "revisions",
-    _tables,
     Column("id", Integer, primary_key=True),
     Column("at", Integer, nullable=False),
     Column("key", LargeBinary, nullable=False),
@@ -71,50 +63,41 @@ revisions = Table(
     Column("old", LargeBinary),  # also NULL if the value is not kept
     Index("revisions_of_changes", "at", "key", unique=True),
     Index("revisions_of_keys", "key", "at", sqlite_where=text(f"number % {STRIDE} = 0")),
-    sqlite_strict=True,
 )
-heads = Table(
+heads = strict_table(
     "heads",
-    _tables,
     Column("key", LargeBinary, primary_key=True),
     Column("at", Integer, nullable=False),
     Column("number", Integer, nullable=False),
     Column("trimmed", Integer, nullable=False),  # the index of its newest trimmed revision, or 0
     sqlite_with_rowid=False,
-    sqlite_strict=True,
 )
-value_rules = Table(
+value_rules = strict_table(
     "value_rules",
-    _tables,
     Column("prefix", LargeBinary, primary_key=True),
     Column("keep", Integer, nullable=False),  # the longest matching prefix counts
     sqlite_with_rowid=False,
-    sqlite_strict=True,
 )
-restores = Table(
+restores = strict_table(
     # The indexes between `saved` and `at`, and the times after `saved_ms` up to the restore, belong
     # to a history that the restore has replaced.
     "restores",
-    _tables,
     Column("at", Integer, primary_key=True),
     Column("saved", Integer, nullable=False),
     Column("saved_ms", Integer, nullable=False),
-    sqlite_strict=True,
 )
 
 
-ledger = Table(
+ledger = strict_table(
     "history",
-    _tables,
     Column("id", Integer, CheckConstraint("id = 1"), primary_key=True),
     *(Column(name, Integer, nullable=False) for name in Ledger._fields),
-    sqlite_strict=True,
 )
 
 
 def _numbers(name: str, key: str, *columns: str) -> Table:
     others = (Column(one, Integer, nullable=False, server_default=text("0")) for one in columns)
-    return Table(name, _tables, Column(key, Integer, primary_key=True), *others, sqlite_strict=True)
+    return strict_table(name, Column(key, Integer, primary_key=True), *others)
 
 
 writers = _numbers(

@@ -9,15 +9,13 @@ from sqlalchemy import (
     Index,
     Integer,
     LargeBinary,
-    MetaData,
-    Table,
     Text,
 )
 
 from service.features.history.rows import LEVEL, SHARES_LEVEL, has_shares
 from service.features.rollouts import rows
 from service.store.disk import engine
-from service.store.tables import Archived, OnRestore, Restore, StateTable
+from service.store.tables import Archived, OnRestore, Restore, StateTable, strict_table
 
 
 @contextmanager
@@ -57,11 +55,9 @@ _FOLLOW_HISTORY = {
 }
 
 
-_tables = MetaData()
 ROLLOUTS = StateTable(
-    Table(
+    strict_table(
         rows.TABLE,
-        _tables,
         Column("id", Integer, primary_key=True),
         Column("prefix", LargeBinary, nullable=False),
         Column("state", Text, nullable=False),
@@ -69,7 +65,6 @@ ROLLOUTS = StateTable(
         Column("ended_ms", Integer, nullable=False),
         Column("record", LargeBinary, nullable=False),  # a Rollout
         Index("rollouts_by_state", "state", "ended_ms"),
-        sqlite_strict=True,
     ),
     level=LEVEL,
     on_restore=OnRestore.KEEP,
@@ -77,12 +72,10 @@ ROLLOUTS = StateTable(
     archived=Archived(("id",), decodes=rows.is_rollout, level=SHARES_LEVEL),
 )
 CANDIDATES = StateTable(
-    Table(
+    strict_table(
         "candidates",
-        _tables,
         Column("id", Integer, primary_key=True),
         Column("keys", LargeBinary, nullable=False),  # a list of NewValue
-        sqlite_strict=True,
     ),
     level=LEVEL,
     on_restore=OnRestore.KEEP,
@@ -94,16 +87,14 @@ CANDIDATES = StateTable(
     ),
 )
 FLEETS = StateTable(
-    Table(
+    strict_table(
         "rollout_fleets",
-        _tables,
         Column("key", LargeBinary, primary_key=True),  # the ids of the rollout and of the record
         Column("rollout", Integer, nullable=False),
         Column("is_chosen", Integer, nullable=False),
         Column("record", LargeBinary, nullable=False),  # a FleetRecord
         Index("rollout_fleets_by_rollout", "rollout", "is_chosen"),
         sqlite_with_rowid=False,
-        sqlite_strict=True,
     ),
     level=rows.EVIDENCE_LEVEL,
     on_restore=OnRestore.EMPTY,

@@ -8,12 +8,10 @@ from sqlalchemy import (
     Column,
     Integer,
     LargeBinary,
-    MetaData,
-    Table,
 )
 
 from service.features.schemas.rows import LEVEL, SCHEMA_BYTES_MAX, SCHEMAS_MAX, store_version
-from service.store.tables import Archived, OnRestore, Restore, StateTable
+from service.store.tables import Archived, OnRestore, Restore, StateTable, strict_table
 
 
 @contextmanager
@@ -23,14 +21,12 @@ def _around_restore(connection: Connection, restore: Restore) -> Iterator[None]:
 
 
 SCHEMAS = StateTable(
-    Table(
+    strict_table(
         "schemas",
-        MetaData(),
         Column("prefix", LargeBinary, primary_key=True),
         Column("enforce", Integer, nullable=False),
         Column("at", Integer, nullable=False),
         Column("schema", LargeBinary, nullable=False),
-        sqlite_strict=True,
     ),
     level=LEVEL,
     on_restore=OnRestore.KEEP,

@@ -1,18 +1,16 @@
 """Declares the table of deadlines."""
 
-from sqlalchemy import Column, Integer, LargeBinary, MetaData, Table
+from sqlalchemy import Column, Integer, LargeBinary
 
 from service.features.ttl import rows
 from service.store.file_format import TIME_MS_MAX
-from service.store.tables import Archived, OnRestore, StateTable
+from service.store.tables import Archived, OnRestore, StateTable, strict_table
 
-deadlines = Table(
+deadlines = strict_table(
     rows.TABLE,
-    MetaData(),
     Column("key", LargeBinary, primary_key=True),
     Column("at_ms", Integer, nullable=False, index=True),
     sqlite_with_rowid=False,
-    sqlite_strict=True,
 )
 DEADLINES = StateTable(
     deadlines,

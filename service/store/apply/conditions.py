@@ -3,9 +3,10 @@
 from service.domain.commands import KvConditional, KvDelete, KvPut
 from service.domain.results import WriteResult
 from service.store.apply import kv, sessions
+from service.store.transaction import Transaction
 
 
-def execute(view: sessions.View, index: int, stamp_ms: int, command: KvConditional) -> WriteResult:
+def execute(view: Transaction, index: int, stamp_ms: int, command: KvConditional) -> WriteResult:
     """Apply the command if the condition holds. Otherwise the result contains the key's
     ModifyIndex, so that the client sees the current version of the key.
     """

@@ -6,31 +6,20 @@ the result of a put without a condition has no ModifyIndex, because each node wo
 """
 
 from collections.abc import Callable
-from typing import Protocol
 
 import msgspec
 
 from service.domain.commands import Command, KvPut, Once, origin_of
 from service.domain.effects import effects
 from service.domain.results import OnceResult, Result, Verdict, WriteResult, encode
-from service.store.apply import kv
 from service.store.rows import idempotency
+from service.store.transaction import Transaction
 
 OWNERS_LEVEL, BLIND_PUTS_LEVEL = 3, 4
 
 
-class View(kv.View, Protocol):
-    """The methods of the state that this module uses."""
-
-    level: int
-
-    def requests(self) -> idempotency.Requests:
-        """The stored requests."""
-        ...
-
-
 def execute(
-    view: View, index: int, command: Once, apply: Callable[[Command], Result]
+    view: Transaction, index: int, command: Once, apply: Callable[[Command], Result]
 ) -> OnceResult:
     """Return the stored result for the command's idempotency key. If there is no stored result,
     apply the command and store its result.
@@ -54,7 +43,7 @@ def execute(
     return OnceResult(index, Verdict.FIRST, result, command.memo, index)
 
 
-def _settled(view: View, index: int, command: Once, result: Result) -> Result:
+def _settled(view: Transaction, index: int, command: Once, result: Result) -> Result:
     """Correct the ModifyIndex in the result of a put. The result is stored in the replicated state,
     so it must be the same on every node. Without this correction, the result would depend on how a
     node has divided the log into batches.

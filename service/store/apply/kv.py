@@ -1,9 +1,6 @@
 """Applies commands on keys and prefixes. This module contains only rules: it reads and changes the
-state through the protocol :class:`View`, and uses neither SQL nor a clock.
+state through a transaction, and uses neither SQL nor a clock.
 """
-
-from sqlite3 import Connection
-from typing import Protocol
 
 from service.domain.commands import (
     KvDelete,
@@ -12,45 +9,10 @@ from service.domain.commands import (
     ReapTombstones,
 )
 from service.domain.results import WriteResult
+from service.store.transaction import Transaction
 
 
-class View(Protocol):
-    """The state to which a command is applied. It includes the effects of all earlier entries, even
-    of those in the same batch.
-    """
-
-    def modify_index(self, key: bytes) -> int:
-        """The key's ModifyIndex; 0 if the key does not exist."""
-        ...
-
-    def put(self, index: int, key: bytes, value: bytes, flags: int) -> None:
-        """Set a key. The ModifyIndex becomes ``index``, and the LockIndex becomes 0. The
-        CreateIndex and the session of an existing key stay unchanged. If the key already has this
-        value and these flags, and its LockIndex is 0, nothing changes, and the key keeps its
-        ModifyIndex.
-        """
-        ...
-
-    def delete(self, index: int, stamp_ms: int, key: bytes) -> None:
-        """Delete a key and create a tombstone. If the key does not exist, nothing changes."""
-        ...
-
-    def delete_prefix(self, index: int, stamp_ms: int, prefix: bytes) -> None:
-        """Delete all keys with the prefix, and create a tombstone for each key. If there are no
-        such keys, nothing changes.
-        """
-        ...
-
-    def open(self) -> Connection:
-        """Return the connection, for all tables except the table of keys."""
-        ...
-
-    def reap(self, up_to: int) -> None:
-        """Remove the tombstones up to and including the index ``up_to``."""
-        ...
-
-
-def put(view: View, index: int, _stamp_ms: int, command: KvPut) -> WriteResult:
+def put(view: Transaction, index: int, _stamp_ms: int, command: KvPut) -> WriteResult:
     """Set a key if the command's condition (cas) holds; see :class:`service.domain.commands.KvPut`.
 
     The result contains the index of the command as the key's new ModifyIndex. If the key already
@@ -62,7 +24,7 @@ def put(view: View, index: int, _stamp_ms: int, command: KvPut) -> WriteResult:
     return WriteResult(ok=True, index=index, modify_index=index)
 
 
-def delete(view: View, index: int, stamp_ms: int, command: KvDelete) -> WriteResult:
+def delete(view: Transaction, index: int, stamp_ms: int, command: KvDelete) -> WriteResult:
     """Delete a key if the command's condition (cas) holds; see
     :class:`service.domain.commands.KvDelete`.
     """
@@ -76,13 +38,15 @@ def delete(view: View, index: int, stamp_ms: int, command: KvDelete) -> WriteRes
     return WriteResult(ok=True, index=index)
 
 
-def delete_tree(view: View, index: int, stamp_ms: int, command: KvDeleteTree) -> bool:
+def delete_tree(view: Transaction, index: int, stamp_ms: int, command: KvDeleteTree) -> bool:
     """Delete every key with the prefix; the empty prefix means all keys."""
     view.delete_prefix(index, stamp_ms, command.prefix)
     return True
 
 
-def reap_tombstones(view: View, _index: int, _stamp_ms: int, command: ReapTombstones) -> bool:
+def reap_tombstones(
+    view: Transaction, _index: int, _stamp_ms: int, command: ReapTombstones
+) -> bool:
     """Remove old tombstones (records of deleted keys). Afterwards, a listing that finds neither
     keys nor tombstones returns the index at which any key was last changed.
     """

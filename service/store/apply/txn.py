@@ -2,17 +2,16 @@
 state. If all operations succeed, this module then writes their effects.
 """
 
-from collections.abc import Mapping, Sequence
-from typing import Protocol
+from collections.abc import Sequence
 
 from service.domain.commands import BoundedTxn, Txn, TxnOperation
-from service.domain.entries import Row, Session
+from service.domain.entries import Row
 from service.domain.levels import FIRST
 from service.domain.results import TxnResult
 from service.domain.sessions import SessionIdRefused, canonical_id, unknown
 from service.domain.txn import Delete, DeleteTree, OperationFailed, Put, PutLock, Rewrite, evaluate
-from service.store.apply import kv
 from service.store.rows.txn_reads import Moment
+from service.store.transaction import Transaction
 
 ANSWER_BYTES_MAX = 16 * 1024 * 1024
 """The maximum size of all keys and values that a :class:`Txn` can return. From feature level 3 on,
@@ -27,63 +26,12 @@ _STORING = frozenset({"set", "cas", "lock", "unlock"})
 _TREES = frozenset({"get-tree", "delete-tree"})
 
 
-class View(kv.View, Protocol):
-    """The state to which a command is applied. It includes the effects of all earlier entries, even
-    of those in the same batch.
-    """
-
-    def rows(self, wanted: Mapping[bytes, bytes | None]) -> dict[bytes, Row]:
-        """Read several keys with as few SQL statements as possible. The result contains only keys
-        that exist.
-
-        :param wanted: maps each key to a value that is compared with the stored value. If both are
-            equal, the row in the result contains the value. Otherwise the row contains a
-            placeholder, which always differs from the value in ``wanted``.
-        """
-        ...
-
-    def value(self, key: bytes) -> bytes:
-        """The value of an existing key."""
-        ...
-
-    def tree(self, prefix: bytes, bytes_max: int) -> list[Row] | None:
-        """Read all keys with the prefix, in byte order; None if the total size of keys and values
-        exceeds ``bytes_max``.
-        """
-        ...
-
-    def session(self, id_: str) -> Session | None:
-        """Read a session."""
-        ...
-
-    def is_delayed(self, key: bytes) -> bool:
-        """Whether a key has a lock delay."""
-        ...
-
-    def put_lock(self, index: int, row: Row) -> None:
-        """Write all columns of a key, including session and LockIndex. The ModifyIndex becomes
-        ``index``.
-        """
-        ...
-
-    def rewrite(self, key: bytes) -> None:
-        """Record a successful write that leaves a key unchanged."""
-        ...
-
-    def set_all(self, index: int, operations: Sequence[TxnOperation]) -> list[Row]:
-        """Set several different keys; see :meth:`service.store.apply.kv.View.put`.
-
-        :returns: the keys after this change, without their values.
-        """
-        ...
-
-
 class Found:
     """The state on which the operations of a transaction are evaluated. Implements
     :class:`service.domain.txn.Base`.
     """
 
-    def __init__(self, view: View, operations: Sequence[TxnOperation]) -> None:
+    def __init__(self, view: Transaction, operations: Sequence[TxnOperation]) -> None:
         self._view = view
         self._rows = view.rows(_wanted(operations))
         self._bytes_left = ANSWER_BYTES_MAX
@@ -130,7 +78,7 @@ class Found:
 class Bounded(Found):
     """Like :class:`Found`, but reads only permitted keys, and counts every row of the result."""
 
-    def __init__(self, view: View, command: BoundedTxn) -> None:
+    def __init__(self, view: Transaction, command: BoundedTxn) -> None:
         super().__init__(view, command.operations)
         self._reads = Moment(view.open(), command.readable, writes=True)
 
@@ -147,7 +95,7 @@ class Bounded(Found):
         self._reads.count(key, value)
 
 
-def execute(view: View, index: int, stamp_ms: int, command: Txn) -> TxnResult:
+def execute(view: Transaction, index: int, stamp_ms: int, command: Txn) -> TxnResult:
     """Apply either all operations of a transaction or none of them."""
     if _only_sets(command.operations):
         return TxnResult(index, [], view.set_all(index, command.operations))

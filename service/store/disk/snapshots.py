@@ -4,9 +4,9 @@ sends a snapshot to a follower that is far behind.
 
 import tempfile
 from collections.abc import Callable, Sequence
+from contextlib import closing
 from pathlib import Path
 from sqlite3 import Connection
-from typing import cast
 
 from service.errors import StateUnreadable
 from service.store import index_offset, statements
@@ -36,18 +36,8 @@ class FileCapture:
         self._copy: Path | None = None
         self._connection.execute("BEGIN")
         found = self._connection.execute(statements.META).fetchone()
-        self._index: int = found[0]
-        self._term: int = found[1]
-
-    @property
-    def index(self) -> int:
-        """The index of the last log entry in the snapshot."""
-        return self._index
-
-    @property
-    def term(self) -> int:
-        """The term of the last log entry in the snapshot."""
-        return self._term
+        self.index: int = found[0]
+        self.term: int = found[1]
 
     def write(self, sink: Callable[[bytes], object]) -> None:
         """Copy the state to a temporary file, verify the copy, and pass its bytes to ``sink`` in
@@ -81,24 +71,18 @@ class FileCapture:
         ) as file:
             copy = Path(file.name)
         try:
-            target = cast(
-                "Connection",
-                dbapi2.connect(str(copy), isolation_level=None, check_same_thread=False),
-            )
-            try:
+            with closing(dbapi2.connect(str(copy), isolation_level=None)) as target:
                 target.execute("PRAGMA journal_mode = off").fetchall()
                 target.execute("PRAGMA synchronous = off")
                 self._connection.backup(target)
                 found = tuple(target.execute(statements.META).fetchone()[:2])
-            finally:
-                target.close()
         except engine.DATABASE_ERRORS as error:
             files.remove(copy)
             raise engine.failure(f"the state can't be copied to {copy}", error) from error
-        if found != (self._index, self._term):
+        if found != (self.index, self.term):
             files.remove(copy)
             raise StateUnreadable(
-                f"the copy has index and term {found}, but must have {(self._index, self._term)}"
+                f"the copy has index and term {found}, but must have {(self.index, self.term)}"
             )
         self._connection.execute("COMMIT")
         return copy
@@ -127,8 +111,7 @@ def verify(path: Path, tables: Sequence[StateTable], index: int, term: int) -> N
     :raises StateUnreadable: when the verification fails. The message describes the problem.
     """
     try:
-        connection = engine.open_writer(path)
-        try:
+        with closing(engine.open_writer(path)) as connection:
             problems = [row[0] for row in connection.execute("PRAGMA quick_check(3)").fetchall()]
             if problems != ["ok"]:
                 raise StateUnreadable(f"the snapshot is damaged: {'; '.join(problems)}")
@@ -138,8 +121,6 @@ def verify(path: Path, tables: Sequence[StateTable], index: int, term: int) -> N
                     f"the tables of the snapshot differ from those of feature level {level}"
                 )
             found = connection.execute(statements.META).fetchone()
-        finally:
-            connection.close()
     except engine.DATABASE_ERRORS as error:
         raise StateUnreadable(f"the snapshot is damaged: {error}") from error
     if found is None or tuple(found[:2]) != (index, term):

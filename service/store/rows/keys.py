@@ -21,7 +21,7 @@ _columns = msgspec.json.Decoder(list[tuple[int, int, int, str | None, int, int]]
 
 
 def compared(connection: Connection, wanted: Mapping[bytes, bytes | None]) -> dict[bytes, Row]:
-    """Read several keys; see :meth:`service.store.apply.txn.View.rows`."""
+    """Read several keys; see :meth:`service.store.transaction.Transaction.rows`."""
     found: dict[bytes, Row] = {}
     keys = list(wanted)
     for start in range(0, len(keys), LOOKUPS_MAX):

@@ -3,12 +3,12 @@
 from sqlite3 import Connection
 
 import msgspec
-from sqlalchemy import Column, Integer, LargeBinary, MetaData, Table, Text, UniqueConstraint
+from sqlalchemy import Column, Integer, LargeBinary, Text, UniqueConstraint
 
 from service.domain.acl.records import Record
 from service.domain.entries import Session
 from service.store.rows import acl, idempotency, internal_values, sessions
-from service.store.tables import Now, OnRestore, RecordKind, StateTable
+from service.store.tables import Now, OnRestore, RecordKind, StateTable, strict_table
 
 _CLEAR_ACL_INDEXES = "DELETE FROM table_indexes WHERE name = 'acl' OR name LIKE 'acl-%'"
 
@@ -20,9 +20,8 @@ def _restore_session(connection: Connection, now: Now, session: Session) -> None
 
 
 SESSIONS = StateTable(
-    Table(
+    strict_table(
         "sessions",
-        MetaData(),
         Column("id", Text, primary_key=True),
         Column("name", LargeBinary, nullable=False),  # any text from the client, in UTF-8
         Column("node", Text, nullable=False),
@@ -35,7 +34,6 @@ SESSIONS = StateTable(
         # The index of the last renewal, or of the creation.
         Column("renewed_index", Integer, nullable=False),
         sqlite_with_rowid=False,
-        sqlite_strict=True,
     ),
     level=1,
     on_restore=OnRestore.EMPTY,
@@ -43,14 +41,12 @@ SESSIONS = StateTable(
     records=[RecordKind("session", Session, _restore_session)],
 )
 LOCK_DELAYS = StateTable(
-    Table(
+    strict_table(
         "lock_delays",
-        MetaData(),
         Column("key", LargeBinary, primary_key=True),
         Column("since_index", Integer, nullable=False),  # the index at which the lock was lost
         Column("duration_ns", Integer, nullable=False),
         sqlite_with_rowid=False,
-        sqlite_strict=True,
     ),
     level=1,
     on_restore=OnRestore.EMPTY,
@@ -74,9 +70,8 @@ def _restore_acl_indexes(connection: Connection, now: Now, indexes: dict[str, in
 
 
 ACL_RECORDS = StateTable(
-    Table(
+    strict_table(
         "acl_records",
-        MetaData(),
         Column("id", Text, primary_key=True),  # begins with the kind
         Column("kind", Text, nullable=False),
         # A second unique key: the name of a policy or role, or the hash of a token's secret.
@@ -85,7 +80,6 @@ ACL_RECORDS = StateTable(
         Column("record", LargeBinary, nullable=False),  # service.domain.acl.records in msgpack
         UniqueConstraint("kind", "name"),
         sqlite_with_rowid=False,
-        sqlite_strict=True,
     ),
     level=1,
     # If an archive without an ACL removed the tokens, no client would have a valid token.
@@ -98,16 +92,14 @@ ACL_RECORDS = StateTable(
 )
 
 REQUESTS = StateTable(
-    Table(
+    strict_table(
         "requests",
-        MetaData(),
         Column("first_index", Integer, primary_key=True),  # the index of the entry that was applied
         Column("id", Text, nullable=False, unique=True),  # the client's idempotency key
         Column("digest", LargeBinary, nullable=False),  # the digest of the request
         Column("result", LargeBinary, nullable=False),  # encoded by service.domain.results
         Column("memo", LargeBinary, nullable=False),
         Column("end_bytes", Integer, nullable=False),  # the total size of all rows up to this one
-        sqlite_strict=True,
     ),
     level=1,
     on_restore=OnRestore.KEEP,
@@ -116,13 +108,11 @@ REQUESTS = StateTable(
 )
 
 INTERNAL_VALUES = StateTable(
-    Table(
+    strict_table(
         "notes",
-        MetaData(),
         Column("name", Text, primary_key=True),
         Column("value", LargeBinary, nullable=False),
         sqlite_with_rowid=False,
-        sqlite_strict=True,
     ),
     level=internal_values.LEVEL,
     on_restore=OnRestore.KEEP,
