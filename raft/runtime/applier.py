@@ -130,7 +130,7 @@ class Applier:
             self._thread.join()
 
     def _run(self) -> None:
-        while (work := self._inbox.take(BATCHES_MAX)) is not None:
+        while (work := self._inbox.pop(BATCHES_MAX)) is not None:
             if isinstance(work, Task):
                 self._perform(work)
                 continue

@@ -98,7 +98,7 @@ class Disk:
 
     def _run(self) -> None:
         try:
-            while (work := self._inbox.take(READIES_MAX)) is not None:
+            while (work := self._inbox.pop(READIES_MAX)) is not None:
                 if isinstance(work, Task):
                     self._report(self._task_done, work, work.run())
                 else:

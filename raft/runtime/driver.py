@@ -218,7 +218,7 @@ class Driver:
         self._notice_pause()
         for message in messages:
             try:
-                self._take(message)
+                self._handle(message)
             except ImplausibleJump as error:
                 logger.warning("refused a message from another node: %s", error)
             except MessageRefused:
@@ -242,7 +242,7 @@ class Driver:
         self.proposals.unreachable(peer)
         self.schedule()
 
-    def _take(self, message: Message) -> None:
+    def _handle(self, message: Message) -> None:
         if isinstance(message, ProposeResponse):
             batch = self.proposals.answered(message)
             if batch is not None:
@@ -250,14 +250,14 @@ class Driver:
             elif self.proposals.holds_any:
                 self.requests.submit_held()
         elif isinstance(message, ProposeRequest) and self.node.role is Role.LEADER:
-            self._forwarded.take(message, None if self._retiring else self.requests.stamp)
+            self._forwarded.handle(message, None if self._retiring else self.requests.stamp)
         elif isinstance(message, InstallSnapshot):
-            self.snapshotter.take(message)
+            self.snapshotter.handle(message)
         elif isinstance(message, TimeoutNow) and self._retiring:
             return  # the leader will choose another node
         elif isinstance(message, AppendRequest) and message.entries and self.applier.is_behind:
             return  # more entries would fill the memory; the leader sends them again
-        elif not self._lease_answers.take(message):
+        elif not self._lease_answers.handle(message):
             self.node.step(message)
             if isinstance(message, AppendRequest):
                 self._links.appended(message)
@@ -356,7 +356,7 @@ class Driver:
 
     def _carry_out(self, ready: Ready, *, leads: bool) -> None:
         """Do the work of a Ready whose messages were sent; see :meth:`_turn`."""
-        self._persisting.take(ready)
+        self._persisting.handle(ready)
         for appended in ready.appended:
             self.proposals.appended(appended, self._origin(appended))
         self.proposals.tell_foreseen()

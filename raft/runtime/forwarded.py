@@ -26,7 +26,7 @@ class Forwarded:
         self._transport = transport
         self._loop = asyncio.get_running_loop()
 
-    def take(self, message: ProposeRequest, stamp: Callable[[bytes], bytes] | None) -> None:
+    def handle(self, message: ProposeRequest, stamp: Callable[[bytes], bytes] | None) -> None:
         """Pass a follower's batch to the core. If the core refuses the batch, the follower gets the
         error. A server that is not a member may change nothing.
 
@@ -35,10 +35,10 @@ class Forwarded:
             may forward it to the next leader.
         """
         if message.sender not in self._node.configuration:
-            self._answer(message.sender, message.context, error="the sender is not a member")
+            self._respond(message.sender, message.context, error="the sender is not a member")
             return
         if stamp is None:
-            self._answer(
+            self._respond(
                 message.sender, message.context, error="the leader is stopping", retry=True
             )
             return
@@ -46,7 +46,7 @@ class Forwarded:
             commands = tuple(prepared(self._node, message.commands, stamp, self._precede))
         except Rejected as error:
             retry = isinstance(error, TransferInProgress)
-            self._answer(message.sender, message.context, error=str(error), retry=retry)
+            self._respond(message.sender, message.context, error=str(error), retry=retry)
             return
         self._node.step(
             ProposeRequest(message.sender, message.to, message.term, message.context, commands)
@@ -59,7 +59,7 @@ class Forwarded:
 
         def settle(outcome: Sequence[bytes] | RaftError) -> None:
             if isinstance(outcome, RaftError):
-                self._answer(
+                self._respond(
                     origin, context, error=str(outcome), unknown=outcome.outcome is Outcome.UNKNOWN
                 )
             elif (size := carried_bytes(outcome)) > (limit := self._transport.message_bytes_max):
@@ -67,14 +67,14 @@ class Forwarded:
                     f"it took effect, but its results of {size} bytes are over the limit of {limit}"
                     " bytes for one message"
                 )
-                self._answer(origin, context, error=text, unknown=True)
+                self._respond(origin, context, error=text, unknown=True)
             else:
-                self._answer(origin, context, tuple(outcome))
+                self._respond(origin, context, tuple(outcome))
 
         now = self._loop.time()
         return Batch(context, (), settle, now + seconds, now)
 
-    def _answer(
+    def _respond(
         self,
         to: NodeId,
         context: int,

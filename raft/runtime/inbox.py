@@ -38,7 +38,7 @@ class Inbox(Generic[Work]):
         """Close the queue. The thread still gets all items that were added before."""
         self._queue.put(None)
 
-    def take(self, limit: int) -> list[Work] | Task | None:
+    def pop(self, limit: int) -> list[Work] | Task | None:
         """Wait for the next item.
 
         :param limit: the largest number of work items in one batch.

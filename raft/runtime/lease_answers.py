@@ -27,7 +27,7 @@ class LeaseAnswers:
         self._holds_lease = holds_lease
         self._asked: list[ReadIndexRequest] = []
 
-    def take(self, message: Message) -> bool:
+    def handle(self, message: Message) -> bool:
         """Keep a read request until the driver's next turn, if the leader may answer the request
         under its lease. The response must wait, because it contains the commit index, and this
         index must be published first.
@@ -47,7 +47,7 @@ class LeaseAnswers:
             return ()
         asked, self._asked = self._asked, []
         node = self._node
-        answers: list[Message] = []
+        responses: list[Message] = []
         for question in asked:
             match = node.match_index(question.sender)
             if match is None or question.term != node.term or not self._holds_lease():
@@ -55,7 +55,7 @@ class LeaseAnswers:
                     node.step(question)
                 continue
             peer, commit = question.sender, node.commit_index
-            answers.append(
+            responses.append(
                 ReadIndexResponse(node.node_id, peer, node.term, question.context, commit)
             )
-        return tuple(answers)
+        return tuple(responses)

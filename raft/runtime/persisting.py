@@ -59,7 +59,7 @@ class Persisting:
         after the installation. None when no snapshot is being installed.
         """
 
-    def take(self, ready: Ready) -> None:
+    def handle(self, ready: Ready) -> None:
         """Persist a Ready, after all earlier Readies."""
         if ready.positions is not None:
             self._keep(ready.positions)
@@ -90,7 +90,7 @@ class Persisting:
             self._installed(ready.snapshot.index)
         self._durable([ready])
         for later in waiting:
-            self.take(later)
+            self.handle(later)
 
     def _durable(self, readies: list[Ready]) -> None:
         campaigns = self._node.role is Role.CANDIDATE

@@ -159,7 +159,7 @@ class Snapshotter:
         """Create the sink that stores the bytes of an arriving snapshot."""
         return self._arrivals.begin(message)
 
-    def take(self, message: InstallSnapshot) -> None:
+    def handle(self, message: InstallSnapshot) -> None:
         """Tell the core that a snapshot has arrived. The core decides whether to install the
         snapshot. If the core rejects it, this node can accept another snapshot.
 

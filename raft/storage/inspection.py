@@ -247,7 +247,7 @@ def _read_hard_state(connection: Any, report: LogReport) -> None:
         "SELECT term, kind, data, checksum FROM entries WHERE log_index = ?",
         (schema.HARD_STATE_ROW,),
     ).fetchone()
-    with _noted(report, "hard state"):
+    with _recording_damage(report, "hard state"):
         if row is None:
             raise ValueError("its row in the database is missing")
         term, kind, data, checksum = row
@@ -260,7 +260,7 @@ def _read_boundary(connection: Any, report: LogReport) -> None:
     row = connection.execute(
         "SELECT log_index, term, configuration, checksum FROM boundary WHERE id = 1"
     ).fetchone()
-    with _noted(report, "boundary"):
+    with _recording_damage(report, "boundary"):
         if row is None:
             raise ValueError("its row in the database is missing")
         index, term, configuration, checksum = row
@@ -276,7 +276,7 @@ def _read_records(connection: Any, report: LogReport) -> None:
     for name, value, checksum in connection.execute(
         "SELECT name, value, checksum FROM records ORDER BY name"
     ):
-        with _noted(report, f"record {name!r}"):
+        with _recording_damage(report, f"record {name!r}"):
             if record_checksum(name, value) != checksum:
                 raise ValueError("its checksum is wrong")
             report.records[name] = value
@@ -296,7 +296,7 @@ def _read_log(rows: Iterable[StoredEntry], report: LogReport) -> None:
                 else f"all entries from here to {row.index - 1} are missing"
             )
             report.damages.append(Damage("entry", due, missing))
-        _note_entry(row, report)
+        _record_entry(row, report)
     ends = report.last_term
     if report.hard_state is not None and ends > report.hard_state.term:
         problem = f"its term is {report.hard_state.term}, but the log ends with term {ends}"
@@ -312,7 +312,7 @@ def _check_tail(connection: Any, directory: Path, report: LogReport) -> None:
         "SELECT term, kind, data, checksum FROM entries WHERE log_index = ?", (schema.TAIL_ROW,)
     ).fetchone()
     acknowledged = read_number(directory)
-    with _noted(report, "tail"):
+    with _recording_damage(report, "tail"):
         if row is None:
             number, due = 0, report.last_index
         elif row_checksum(schema.TAIL_ROW, row[0], row[1], row[2]) != row[3]:
@@ -332,7 +332,7 @@ def _check_tail(connection: Any, directory: Path, report: LogReport) -> None:
             )
 
 
-def _note_entry(row: StoredEntry, report: LogReport) -> None:
+def _record_entry(row: StoredEntry, report: LogReport) -> None:
     report.entry_count += 1
     report.entry_bytes += len(row.data)
     report.first_index = report.first_index or row.index
@@ -352,7 +352,7 @@ def _note_entry(row: StoredEntry, report: LogReport) -> None:
         report.terms.append((row.index, row.term))
     report.last_term = max(report.last_term, row.term)
     if row.kind is EntryKind.CONFIGURATION:
-        with _noted(report, "entry", row.index):
+        with _recording_damage(report, "entry", row.index):
             report.configurations.append((row.index, decode_configuration(row.data)))
 
 
@@ -369,7 +369,7 @@ def _stored(row: tuple[Any, ...]) -> StoredEntry:
 
 
 @contextmanager
-def _noted(report: LogReport, part: str, index: int = 0) -> Iterator[None]:
+def _recording_damage(report: LogReport, part: str, index: int = 0) -> Iterator[None]:
     """If the enclosed code finds invalid data, add a :class:`Damage` to the report instead of
     raising an exception.
     """

@@ -212,13 +212,13 @@ class _Search:
         event = self._head.after
         while self._unanswered:
             if event is None or not event.is_call:
-                self._note()
+                self._record()
                 event = self._go_back()
                 if event is None:
                     fitted, value, stuck = self._best
                     return Anomaly(key, fitted, value, stuck)
                 event = event.after
-            elif self._take(event):
+            elif self._try_call(event):
                 event = self._head.after
             else:
                 event = event.after
@@ -239,7 +239,7 @@ class _Search:
         for *_, event in sorted(events, key=lambda one: one[:3]):
             last.after, event.before, last = event, last, event
 
-    def _take(self, call: _Event) -> bool:
+    def _try_call(self, call: _Event) -> bool:
         """Append an operation to the order, if it fits and this combination is new."""
         operation = self._operations[call.number]
         is_read = operation.kind is Kind.READ
@@ -270,7 +270,7 @@ class _Search:
                 return call
         return None
 
-    def _note(self) -> None:
+    def _record(self) -> None:
         """Remember the longest order so far, for the report of an anomaly."""
         if len(self._trail) <= self._best[0]:
             return

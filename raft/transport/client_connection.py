@@ -12,7 +12,7 @@ from typing import cast
 import httptools
 
 from raft.core.model import NodeId
-from raft.transport.http_answer import OK
+from raft.transport.http_response import OK
 from raft.transport.security import (
     PROOF_PATH,
     Credential,
@@ -181,19 +181,19 @@ class ClientConnection(asyncio.Protocol):
         :returns: status and body.
         :raises ConnectionError: when the connection ends before the response.
         """
-        answer: asyncio.Future[tuple[int, bytes]] = self._loop.create_future()
+        response: asyncio.Future[tuple[int, bytes]] = self._loop.create_future()
         usual, self._answered = (
             self._answered,
-            lambda status, body: answer.set_result((status, body)),
+            lambda status, body: response.set_result((status, body)),
         )
         self.post(request)
-        await asyncio.wait((answer, self._ended), return_when=asyncio.FIRST_COMPLETED)
+        await asyncio.wait((response, self._ended), return_when=asyncio.FIRST_COMPLETED)
         self._answered = usual
-        if not answer.done():
+        if not response.done():
             raise ConnectionResetError(
                 f"the connection ended: {self._fault or 'closed by the peer'}"
             )
-        return answer.result()
+        return response.result()
 
     async def exchange_proofs(self, address: str, guard: Guard) -> None:
         """Send this node's proof, and add the server's proof to :attr:`credential`. This costs a

@@ -38,7 +38,7 @@ class Gate:
 
     def open(self) -> asyncio.Protocol:
         """The protocol for a new connection."""
-        return _Newcomer(self._take)
+        return _Newcomer(self._adopt)
 
     async def stop(self) -> None:
         """Close all connections that are not authenticated yet."""
@@ -47,7 +47,7 @@ class Gate:
             newcomer.cancel()
         await asyncio.gather(*newcomers, return_exceptions=True)
 
-    def _take(self, sock: socket.socket) -> None:
+    def _adopt(self, sock: socket.socket) -> None:
         if len(self._newcomers) >= self._limits.connections_max:
             oldest = next(iter(self._newcomers))
             del self._newcomers[oldest]
@@ -85,8 +85,8 @@ class _Newcomer(asyncio.Protocol):
     yet whether the client uses TLS.
     """
 
-    def __init__(self, take: Callable[[socket.socket], None]) -> None:
-        self._take = take
+    def __init__(self, adopt: Callable[[socket.socket], None]) -> None:
+        self._adopt = adopt
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Take the socket."""
@@ -97,7 +97,7 @@ class _Newcomer(asyncio.Protocol):
         cast("asyncio.Transport", transport).abort()  # the copy of the socket stays open
         if sock is not None:
             sock.setblocking(False)
-            self._take(sock)
+            self._adopt(sock)
 
 
 async def _first_byte(sock: socket.socket) -> bytes:

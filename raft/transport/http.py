@@ -27,8 +27,8 @@ from raft.ports.storage import SnapshotSource
 from raft.ports.transport import TransportHandler
 from raft.transport.codec import decode_batch, encode_message
 from raft.transport.dialer import Dialer
-from raft.transport.http_answer import NO_CONTENT, Answer, Origin, Pending
 from raft.transport.http_lane import Peer, Route
+from raft.transport.http_response import NO_CONTENT, Origin, Pending, ResponseTuple
 from raft.transport.http_server import MESSAGES_PATH, SNAPSHOT_PATH, HttpServer, not_attached
 from raft.transport.http_snapshot import SnapshotReceiver, SnapshotSender
 
@@ -51,7 +51,7 @@ problem.
 """
 
 
-def refusal(error: MessageRefused) -> Answer:
+def refusal(error: MessageRefused) -> ResponseTuple:
     """The response to a refused message."""
     return REFUSALS[type(error)], str(error).encode()
 
@@ -182,7 +182,7 @@ class HttpTransport:
             await self._receiver.stop()
         self._handler = None
 
-    def _receive(self, body: bytes, origin: Origin) -> Answer | Pending:
+    def _receive(self, body: bytes, origin: Origin) -> ResponseTuple | Pending:
         handler = self._handler
         if handler is None:
             return not_attached(body)
@@ -192,11 +192,11 @@ class HttpTransport:
         except MessageRefused as error:
             return self._refuse(error)
         peer = self._peers.get(messages[0].sender) if origin.takes_messages else None
-        answer = NO_CONTENT if peer is None else peer.hold(version, messages)
+        response = NO_CONTENT if peer is None else peer.hold(version, messages)
         handler.receive(messages)
-        return answer
+        return response
 
-    def _refuse(self, error: MessageRefused) -> Answer:
+    def _refuse(self, error: MessageRefused) -> ResponseTuple:
         """Create the response, and log a malformed message, such as one with an impossible term.
         Other refusals are normal while members change.
         """
@@ -224,7 +224,7 @@ class HttpTransport:
     def _decode(self, body: bytes) -> tuple[int, tuple[Message, ...]]:
         return decode_batch(body, self._cluster_id, self._node_id, self._limits.body_bytes_max)
 
-    async def _receive_piece(self, body: bytes, origin: Origin) -> Answer:
+    async def _receive_piece(self, body: bytes, origin: Origin) -> ResponseTuple:
         if self._receiver is None:
             return not_attached(body)
         try:

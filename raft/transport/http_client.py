@@ -35,7 +35,7 @@ class Caller:
         self._peer = peer
         self._connect_seconds = connect_seconds
         self._connection: ClientConnection | None = None
-        self._answer: asyncio.Future[tuple[int, bytes]] | None = None
+        self._response: asyncio.Future[tuple[int, bytes]] | None = None
         self._last: ClientConnection | None = None
         self._closed = False
 
@@ -49,11 +49,11 @@ class Caller:
         try:
             async with asyncio.timeout(seconds):
                 connection = self._connection or await self._dial()
-                self._answer = asyncio.get_running_loop().create_future()
+                self._response = asyncio.get_running_loop().create_future()
                 connection.post(
                     frame_request(request_head(self._address, path, self._sender), body)
                 )
-                return await self._answer
+                return await self._response
         except TimeoutError as error:
             self._break()
             raise TimeoutError(f"{self._address} did not answer within {seconds:g} s") from error
@@ -61,7 +61,7 @@ class Caller:
             self._break()
             raise
         finally:
-            self._answer = None
+            self._response = None
 
     def abort(self) -> None:
         """Close the connection. A waiting call fails, and no more calls are possible."""
@@ -94,8 +94,8 @@ class Caller:
             raise ConnectionAbortedError(f"the connection to {self._address} was closed")
 
     def _answered(self, status: int, body: bytes) -> None:
-        if self._answer is not None and not self._answer.done():
-            self._answer.set_result((status, body))
+        if self._response is not None and not self._response.done():
+            self._response.set_result((status, body))
 
     def _lost(self, connection: ClientConnection, error: Exception | None) -> None:
         current = connection is self._connection
@@ -103,15 +103,15 @@ class Caller:
             self._connection = None
         if (
             (current or self._connection is None)
-            and self._answer is not None
-            and not self._answer.done()
+            and self._response is not None
+            and not self._response.done()
         ):
             reason = (
                 error
                 if isinstance(error, OSError)
                 else ConnectionResetError(f"{self._address} closed the connection")
             )
-            self._answer.set_exception(reason)
+            self._response.set_exception(reason)
 
 
 async def call(

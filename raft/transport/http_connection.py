@@ -21,7 +21,15 @@ from typing import Protocol, cast
 import httptools
 
 from raft.core.model import NodeId
-from raft.transport.http_answer import NO_CONTENT, OK, Answer, Origin, Pending, Route, SyncRoute
+from raft.transport.http_response import (
+    NO_CONTENT,
+    OK,
+    Origin,
+    Pending,
+    ResponseTuple,
+    Route,
+    SyncRoute,
+)
 from raft.transport.limits import HttpLimits
 from raft.transport.security import (
     PROOF_PATH,
@@ -80,13 +88,15 @@ class Host(Protocol):
         """Remove a connection that has ended."""
         ...
 
-    async def answer(self, route: Route, path: str, body: bytes, origin: Origin) -> Answer:
+    async def run_route(
+        self, route: Route, path: str, body: bytes, origin: Origin
+    ) -> ResponseTuple:
         """Run an asynchronous route."""
         ...
 
-    def answer_at_once(
+    def run_sync_route(
         self, route: SyncRoute, path: str, body: bytes, origin: Origin
-    ) -> Answer | Pending:
+    ) -> ResponseTuple | Pending:
         """Run a synchronous route."""
         ...
 
@@ -167,7 +177,7 @@ class ServerConnection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         """Parse requests, handle them and respond."""
         self._received_bytes += len(data)
-        if self._received_bytes > self._limits.stranger_bytes_max and self._refuse_stranger():
+        if self._received_bytes > self._limits.stranger_bytes_max and self._refuse_non_member():
             self._write_answers()
         if self._ended:
             return
@@ -220,7 +230,7 @@ class ServerConnection(asyncio.Protocol):
             if int(value) > self._limits.body_bytes_max:
                 self._refuse_body(int(value))
             elif int(value) > self._limits.stranger_bytes_max:
-                self._refuse_stranger()
+                self._refuse_non_member()
         elif lower == b"raft-node":
             self._check_sender(value.decode("latin-1"))
         elif lower == b"expect" and value.lower() == b"100-continue":
@@ -229,13 +239,13 @@ class ServerConnection(asyncio.Protocol):
             self._takes_messages = True
 
     def _check_sender(self, node: NodeId) -> None:
-        """Refuse a request whose sender uses the id of another node, or is a stranger."""
+        """Refuse a request whose sender uses the id of another node, or is a non-member."""
         security, peer = self._server.security, self._peer
         if security is not None and peer is not None and (why := security.objection(peer, node)):
             self._refuse(HTTPStatus.FORBIDDEN, why)
 
-    def _refuse_stranger(self) -> bool:
-        """End the connection if the client is a stranger. Returns whether it is one."""
+    def _refuse_non_member(self) -> bool:
+        """End the connection if the client is a non-member. Returns whether it is one."""
         if self._peer is None or self._guard.accepted(self._peer):
             return False
         self._refuse(HTTPStatus.FORBIDDEN, self._guard.refuse(self._peer))
@@ -282,7 +292,7 @@ class ServerConnection(asyncio.Protocol):
     def waits(self) -> tuple[int, float] | None:
         """What the server is waiting for, and since when, as (phase, time). In phase 0, the server
         waits for the next request. In phase 1, it waits for the rest of a request. The time is from
-        the clock of the event loop, in seconds. A stranger is always in phase -1.
+        the clock of the event loop, in seconds. A non-member is always in phase -1.
 
         None while the client waits for a response, or when the connection is about to end.
         """
@@ -350,8 +360,8 @@ class ServerConnection(asyncio.Protocol):
         elif peer is not None and not names and path not in self._server.open_paths:
             self._respond(HTTPStatus.FORBIDDEN, self._guard.refuse(peer).encode(), keep_alive=False)
         elif (at_once := self._server.sync_routes.get(path)) is not None:
-            self._take(
-                self._server.answer_at_once(at_once, path, body, origin),
+            self._queue_response(
+                self._server.run_sync_route(at_once, path, body, origin),
                 keep_alive,
             )
         elif (route := self._server.routes.get(path)) is not None:
@@ -372,24 +382,24 @@ class ServerConnection(asyncio.Protocol):
         self._peer = peer._replace(proven=self._guard.verify(proof, theirs))
         return self._guard.prove(ours)
 
-    def _take(self, answer: Answer | Pending, keep_alive: bool) -> None:
+    def _queue_response(self, response: ResponseTuple | Pending, keep_alive: bool) -> None:
         """Queue the response of a synchronous route, or the :class:`Pending` for a delayed
         response.
         """
-        if isinstance(answer, tuple):
-            self._respond(*answer, keep_alive)
+        if isinstance(response, tuple):
+            self._respond(*response, keep_alive)
             return
-        self._pending.append(answer)
-        answer.attach(self.give_settled)
+        self._pending.append(response)
+        response.attach(self.give_settled)
         self._collect()
 
     def _collect(self) -> None:
         """Take the responses that are now available from the front of ``_pending``, and prepare
         them for the next write.
         """
-        while self._pending and (answer := self._pending[0].answer) is not None:
+        while self._pending and (response := self._pending[0].response) is not None:
             self._pending.popleft()
-            self._answers.append(_response(*answer, keep_alive=True))
+            self._answers.append(_response(*response, keep_alive=True))
             self._idle_since = self._loop.time()
 
     def _give_pending(self) -> None:
@@ -403,11 +413,11 @@ class ServerConnection(asyncio.Protocol):
     async def _run(
         self, route: Route, path: str, body: bytes, keep_alive: bool, origin: Origin
     ) -> None:
-        status, answer = await self._server.answer(route, path, body, origin)
+        status, response = await self._server.run_route(route, path, body, origin)
         self._busy = False
         if self._transport is None:
             return
-        self._respond(status, answer, keep_alive)
+        self._respond(status, response, keep_alive)
         while self._waiting and not self._busy and not self._transport.is_closing():
             self._waiting.popleft()()
         self._write_answers()

@@ -34,9 +34,9 @@ from raft.transport.codec import (
     kind_of,
 )
 from raft.transport.dialer import Dialer
-from raft.transport.http_answer import OK, Pending
 from raft.transport.http_connection import MESSAGES_TYPE
 from raft.transport.http_replies import REPLIES, Replies
+from raft.transport.http_response import OK, Pending
 from raft.transport.http_server import MESSAGES_PATH
 from raft.transport.limits import HttpLimits, LaneLimits
 from raft.transport.versions import PROTOCOL_VERSION, VERSIONS_PATH, common_version, knows
@@ -264,8 +264,8 @@ class Lane:
         if body := self._route.body(self._version, batch):
             connection.post(self._route.request(body))
             self._used = self._loop.time()
-        if not knows(self._version, PositionRequest) and (answer := self._route.stand_in(batch)):
-            self._loop.call_soon(self._take, answer)
+        if not knows(self._version, PositionRequest) and (response := self._route.stand_in(batch)):
+            self._loop.call_soon(self._receive_messages, response)
 
     def _next_batch(self) -> list[bytes]:
         """Take the messages for the next request from the queue: at least one message, and at most
@@ -317,7 +317,7 @@ class Lane:
     def _answered(self, status: int, body: bytes) -> None:
         self._answered_at = self._loop.time()
         if status != OK and status >= HTTPStatus.MULTIPLE_CHOICES:
-            self._note_trouble(
+            self._record_trouble(
                 f"refused with status {status}: {body[:200].decode('utf-8', 'replace')}"
             )
             self._report_drop()
@@ -330,17 +330,17 @@ class Lane:
             )
             self._trouble = ""
         if status == OK:
-            self._take(body)
+            self._receive_messages(body)
         if self._queue:
             self._flush()
 
-    def _take(self, body: bytes) -> None:
+    def _receive_messages(self, body: bytes) -> None:
         if self._closed:
             return
         try:
             self._received(body)
         except MessageRefused as error:
-            self._note_trouble(f"this node refused the messages in the response: {error}")
+            self._record_trouble(f"this node refused the messages in the response: {error}")
 
     def _lost(self, connection: ClientConnection, error: Exception | None) -> None:
         if connection is not self._connection:
@@ -360,10 +360,10 @@ class Lane:
     def _fail(self, trouble: str) -> None:
         self._clear()
         if not self._closed:
-            self._note_trouble(trouble)
+            self._record_trouble(trouble)
             self._report_drop()
 
-    def _note_trouble(self, trouble: str) -> None:
+    def _record_trouble(self, trouble: str) -> None:
         """Log a problem, unless the previous problem had the same description."""
         if trouble != self._trouble:
             level = logging.DEBUG if self._trouble else logging.WARNING

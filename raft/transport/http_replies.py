@@ -32,7 +32,7 @@ from raft.core.messages import (
     VoteResponse,
 )
 from raft.transport.codec import BATCH_MESSAGES_MAX
-from raft.transport.http_answer import NO_CONTENT, OK, Pending
+from raft.transport.http_response import NO_CONTENT, OK, Pending
 
 QUESTIONS = frozenset(
     (

@@ -14,8 +14,8 @@ from http import HTTPStatus
 
 from raft.transport.address import parse_address
 from raft.transport.gate import Gate
-from raft.transport.http_answer import Answer, Origin, Pending, Route, SyncRoute
 from raft.transport.http_connection import ServerConnection
+from raft.transport.http_response import Origin, Pending, ResponseTuple, Route, SyncRoute
 from raft.transport.limits import HttpLimits
 from raft.transport.security import Security
 from raft.transport.versions import VERSIONS_PATH, answer_versions
@@ -27,16 +27,16 @@ SNAPSHOT_PATH = "/raft/v1/snapshot"
 _UNREADABLE = (RecursionError, UnicodeDecodeError)
 
 
-def _tell_versions(_body: bytes, _origin: Origin) -> Answer:
+def _tell_versions(_body: bytes, _origin: Origin) -> ResponseTuple:
     return HTTPStatus.OK, answer_versions()
 
 
-def not_attached(_body: bytes, _origin: Origin | None = None) -> Answer:
+def not_attached(_body: bytes, _origin: Origin | None = None) -> ResponseTuple:
     """The response to Raft messages and snapshots while the node does not belong to a cluster."""
     return HTTPStatus.SERVICE_UNAVAILABLE, b"this node does not belong to a cluster yet"
 
 
-def _unreadable(error: Exception) -> Answer:
+def _unreadable(error: Exception) -> ResponseTuple:
     return HTTPStatus.BAD_REQUEST, f"the body can't be decoded: {error}".encode()
 
 
@@ -47,7 +47,7 @@ class HttpServer:
         then contains the number of this port.
     :param routes: asynchronous routes by path. :meth:`add_route` adds more.
     :param security: the TLS settings; None for a cluster without TLS.
-    :ivar open_paths: the paths that strangers may use; see :class:`raft.transport.security.Guard`.
+    :ivar open_paths: paths that non-members may use; see :class:`raft.transport.security.Guard`.
     :raises ValueError: when ``bind`` is not an address.
     """
 
@@ -148,7 +148,7 @@ class HttpServer:
         await server.wait_closed()
 
     def make_room(self, newcomer: ServerConnection) -> bool:
-        """Make room for a new connection: close a connection of a stranger, or else the connection
+        """Make room for a new connection: close a non-member's connection, or else the connection
         that has waited longest for its client. Connections that are in the middle of a request are
         closed only if there are no others.
 
@@ -170,7 +170,9 @@ class HttpServer:
         if not self.connections:
             self._all_gone.set()
 
-    async def answer(self, route: Route, path: str, body: bytes, origin: Origin) -> Answer:
+    async def run_route(
+        self, route: Route, path: str, body: bytes, origin: Origin
+    ) -> ResponseTuple:
         """Run an asynchronous route. If the body can't be decoded, the response has status 400. Any
         other exception is logged, and the response has status 500.
         """
@@ -182,10 +184,10 @@ class HttpServer:
             logger.exception("the HTTP route %s raised an exception", path)
             return HTTPStatus.INTERNAL_SERVER_ERROR, b"internal error"
 
-    def answer_at_once(
+    def run_sync_route(
         self, route: SyncRoute, path: str, body: bytes, origin: Origin
-    ) -> Answer | Pending:
-        """Run a synchronous route. Exceptions are handled as in :meth:`answer`."""
+    ) -> ResponseTuple | Pending:
+        """Run a synchronous route. Exceptions are handled as in :meth:`run_route`."""
         try:
             return route(body, origin)
         except _UNREADABLE as error:

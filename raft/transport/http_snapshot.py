@@ -22,8 +22,8 @@ from raft.ports.storage import SnapshotSink, SnapshotSource
 from raft.ports.transport import TransportHandler
 from raft.transport.codec import SnapshotPiece, decode_piece, encode_piece
 from raft.transport.dialer import Dialer
-from raft.transport.http_answer import Answer
 from raft.transport.http_client import Caller
+from raft.transport.http_response import ResponseTuple
 from raft.transport.http_server import SNAPSHOT_PATH
 from raft.transport.limits import HttpLimits
 from raft.transport.versions import VERSIONS_PATH, common_version
@@ -138,7 +138,7 @@ class SnapshotSender:
         :returns: the offset that the receiver needs next, and whether the snapshot is complete.
         """
         body, to = encode_piece(self._cluster_id, piece, version), piece.message.to
-        status, answer = await caller.call(
+        status, response = await caller.call(
             SNAPSHOT_PATH, body, self._limits.snapshot_request_seconds
         )
         if status == HTTPStatus.CREATED:
@@ -146,14 +146,14 @@ class SnapshotSender:
         if status != HTTPStatus.OK:
             raise SnapshotRefused(
                 f"{to} refused the snapshot with status {status}:"
-                f" {answer[:200].decode('utf-8', 'replace')}"
+                f" {response[:200].decode('utf-8', 'replace')}"
             )
-        if not answer.isdigit() or len(answer) > 19 or int(answer) > piece.size:
+        if not response.isdigit() or len(response) > 19 or int(response) > piece.size:
             raise SnapshotRefused(
-                f"{to} asks for the snapshot from byte {answer[:200]!r}, but it has only"
+                f"{to} asks for the snapshot from byte {response[:200]!r}, but it has only"
                 f" {piece.size} bytes"
             )
-        return int(answer), False
+        return int(response), False
 
 
 class SnapshotRefused(OSError):
@@ -193,7 +193,7 @@ class SnapshotReceiver:
         self._incoming: _Incoming | None = None
         self._last_done: tuple[InstallSnapshot, int, str] | None = None
 
-    async def receive(self, body: bytes, check_sender: Callable[[NodeId], None]) -> Answer:
+    async def receive(self, body: bytes, check_sender: Callable[[NodeId], None]) -> ResponseTuple:
         """Store a piece.
 
         :param check_sender: raises :class:`MessageRefused` if the client may not use this id.
@@ -203,7 +203,7 @@ class SnapshotReceiver:
         check_sender(piece.message.sender)
         async with self._lock:
             try:
-                return await self._take(piece)
+                return await self._receive_piece(piece)
             except (RaftError, OSError) as error:
                 logger.warning(
                     "the transfer of a snapshot from %s failed: %s", piece.message.sender, error
@@ -228,7 +228,7 @@ class SnapshotReceiver:
             await self._abandon()
         self._executor.shutdown()
 
-    async def _take(self, piece: SnapshotPiece) -> Answer:
+    async def _receive_piece(self, piece: SnapshotPiece) -> ResponseTuple:
         key = (piece.message, piece.size, piece.checksum)
         if key == self._last_done:
             # The snapshot is already complete, but the sender has not received the last response.
@@ -254,7 +254,7 @@ class SnapshotReceiver:
             return HTTPStatus.OK, str(incoming.sink.size).encode()
         return await self._write(incoming, piece)
 
-    async def _write(self, incoming: _Incoming, piece: SnapshotPiece) -> Answer:
+    async def _write(self, incoming: _Incoming, piece: SnapshotPiece) -> ResponseTuple:
         await self._in_thread(incoming.sink.write, piece.data)
         if not piece.is_last:
             return HTTPStatus.OK, str(piece.offset + len(piece.data)).encode()

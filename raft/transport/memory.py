@@ -144,7 +144,7 @@ class MemoryNetwork:
     def _deliver(self, sender: NodeId, address: str, messages: tuple[Message, ...]) -> None:
         transport = self.peer(sender, messages[0].to, address)
         if transport is not None:
-            transport.take(
+            transport.receive(
                 tuple(message for message in messages if message.to == transport.node_id)
             )
 
@@ -242,7 +242,7 @@ class MemoryTransport:
     def arrived(self, message: InstallSnapshot) -> None:
         """Called by a peer when a snapshot for this node is complete."""
         self._incoming = None
-        self.take((message,))
+        self.receive((message,))
 
     async def stop(self) -> None:
         """Stop listening. Messages in transit to this node are lost. Idempotent."""
@@ -252,7 +252,7 @@ class MemoryTransport:
             self._executor.shutdown(wait=False)
         self._handler, self._loop, self._executor = None, None, None
 
-    def take(self, messages: tuple[Message, ...]) -> None:
+    def receive(self, messages: tuple[Message, ...]) -> None:
         """Called by the network when messages have arrived."""
         if self._handler is not None and messages:
             self._handler.receive(messages)

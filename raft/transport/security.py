@@ -52,18 +52,18 @@ class Credential(NamedTuple):
 class Guard:
     """Decides which nodes are members. This base class accepts every valid certificate.
 
-    A node that is not a member is a *stranger*. It can use only the open routes of the server, and
+    A node that is not a member can use only the open routes of the server, and
     can send only a few kilobytes (``stranger_bytes_max``).
     """
 
     def accepted(self, peer: Credential) -> tuple[str, ...]:
-        """The names under which a node counts as a member; empty for a stranger. This method must
+        """The names under which a node counts as a member; empty for a non-member. This method must
         be fast, because it is called for each request.
         """
         return peer.names
 
     def refuse(self, peer: Credential) -> str:
-        """Note that a stranger has tried what only members may do, and return the reason for the
+        """Note that a non-member has tried what only members may do, and return the reason for the
         refusal.
         """
         return f"{', '.join(peer.names)} is not a member"

@@ -60,15 +60,15 @@ def answer_versions() -> bytes:
     return b" ".join(b"%d" % version for version in VERSIONS)
 
 
-def common_version(status: int, answer: bytes) -> int:
+def common_version(status: int, response: bytes) -> int:
     """The version to use with a peer.
 
     :param status: the status of the peer's response at :data:`VERSIONS_PATH`.
-    :param answer: the body of this response.
+    :param response: the body of this response.
     :raises ConnectionError: when the nodes have no version in common, or when the peer did not
         report its versions.
     """
-    theirs = b"1" if status == HTTPStatus.NOT_FOUND else answer[:200]
+    theirs = b"1" if status == HTTPStatus.NOT_FOUND else response[:200]
     text = theirs.decode("utf-8", "replace")
     if status not in {HTTPStatus.OK, HTTPStatus.NOT_FOUND}:
         raise ConnectionError(

@@ -39,7 +39,7 @@ class _Watched:
     keys: set[bytes] = field(default_factory=set)
     ranges: set[Range] = field(default_factory=set)
 
-    def note(self, message: Interest) -> None:
+    def record(self, message: Interest) -> None:
         part = Range(message.first, message.end)
         if part == Range.only(part.first):
             (self.keys.add if message.on else self.keys.discard)(part.first)
@@ -81,12 +81,12 @@ class ApplyBatching:
         """How long the oldest gathered entry has waited; 0 if there is none."""
         return 0.0 if self._backlog is None else self._backlog.age_seconds
 
-    def note(self, worker: Hashable, message: Subscribe | Interest) -> None:
+    def record(self, worker: Hashable, message: Subscribe | Interest) -> None:
         """Record that a worker's blocking queries begin or cease to wait for something."""
         if isinstance(message, Subscribe):
             (self._subscribed.add if message.on else self._subscribed.discard)(worker)
         else:
-            self._watched.setdefault(worker, _Watched()).note(message)
+            self._watched.setdefault(worker, _Watched()).record(message)
         if message.on and self._backlog is not None:
             self._backlog.flush()  # the new query may wait for an entry that is already gathered
 

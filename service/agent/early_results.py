@@ -71,7 +71,7 @@ class EarlyResults:
             if command is None:
                 if kind is EntryKind.COMMAND:
                     self._acl_unknown_until = self._unknown_until = index
-                self._page.note(index, None)
+                self._page.record(index, None)
                 results.append(None)
                 continue
             found = effects(command.command if type(command) is Permitted else command)
@@ -80,7 +80,7 @@ class EarlyResults:
             if found.changes_checks:
                 self._unknown_until = index
             keys = found.keys or ()
-            self._page.note(index, keys[0] if len(keys) == 1 else None)
+            self._page.record(index, keys[0] if len(keys) == 1 else None)
             permitted = type(command) is not Permitted or (
                 acl_as_of >= self._acl_unknown_until and acl_index == command.seen_index
             )

@@ -17,7 +17,7 @@ import msgspec
 
 from raft.errors import NodeStopped
 from raft.runtime.server import RaftServer
-from raft.transport.http_answer import SyncRoute
+from raft.transport.http_response import SyncRoute
 from service.agent.node_context import NodeContext
 from service.agent.reloading import Reloading
 from service.agent.tasks.leader_loop import Step, repeat_on_leader

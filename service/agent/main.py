@@ -49,8 +49,8 @@ from service.agent.membership import (
     member_requests,
     returning,
 )
-from service.agent.membership.removal import View, check_disk
-from service.agent.membership.returning import Released, WayBack
+from service.agent.membership.removal import MembershipView, check_disk
+from service.agent.membership.returning import RejoinInfo, Released
 from service.agent.membership.shared_names import call_any
 from service.agent.membership.trust import Trust
 from service.agent.node_context import NodeContext
@@ -208,7 +208,7 @@ class Agent:
         settings, registered, trust = self._settings, self._registrations, self._trust
         node = self._node = NodeContext(
             stores.identity,
-            ObservedMachine(stores.state, settings.data_dir, self._failures.note),
+            ObservedMachine(stores.state, settings.data_dir, self._failures.record),
             self._bootstrap(stores),
             self._certificates,
             self._config.tick_ms,
@@ -261,7 +261,7 @@ class Agent:
         """
         data_dir = self._settings.data_dir
         quarantine.finish(data_dir)
-        self._trust.recall(lambda: bool(quarantine.files_of(data_dir)))
+        self._trust.load(lambda: bool(quarantine.files_of(data_dir)))
         while True:
             try:
                 return open_stores(data_dir, self._settings.name, REGISTRY)
@@ -313,7 +313,7 @@ class Agent:
                 way_out = self._repair.heal(trouble, self._node.wait_for)
             elif isinstance(trouble, Released):
                 self._node.wait_for(str(trouble))
-                way_out = asyncio.to_thread(prepare_return, self._settings.data_dir, trouble.way)
+                way_out = asyncio.to_thread(prepare_return, self._settings.data_dir, trouble.rejoin)
             else:
                 self._node.wait_for(
                     f"disk full: {trouble}; the node continues as soon as {ROOM_BYTES // MIB} MiB"
@@ -352,9 +352,9 @@ class Agent:
 
     async def _join_and_run(self, store: SqliteLog) -> int:
         """Join or form a cluster if necessary. Then run the Raft server until it stops."""
-        self._http.add_route(bootstrap.PATH, self._node.bootstrap.answer)
+        self._http.add_route(bootstrap.PATH, self._node.bootstrap.handle_peer)
         if self._node.bootstrap.cluster is None:
-            self._http.add_route(discovery.PATH, discovery.answer_without_data)
+            self._http.add_route(discovery.PATH, discovery.refuse_without_data)
         if not await self._join(store, self._node.bootstrap):
             return 0
         returning.forget(self._settings.data_dir)
@@ -401,7 +401,7 @@ class Agent:
         await self._stop.wait()
         return 0
 
-    async def _leave(self, view: View) -> int:
+    async def _leave(self, view: MembershipView) -> int:
         """Handle the removal of this node. From now on, it serves only stale reads.
 
         :raises StorageCorrupt: when the cluster has not removed this node, but the node's disk
@@ -416,7 +416,7 @@ class Agent:
                 identity.keep_removal(store)
             return await self._stay_outside(node.bootstrap)
         if node.leader_since_ms is None:  # it has not taken part since its start
-            raise Released(WayBack(view.cluster_id, [one.address for one in view.members]))
+            raise Released(RejoinInfo(view.cluster_id, [one.address for one in view.members]))
         # Nothing is stored, so the next start asks the cluster again.
         return await self._stay_outside(
             node.bootstrap, "it joins as a new member at its next start"

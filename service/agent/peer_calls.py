@@ -8,16 +8,16 @@ from typing import Any, Generic, TypeVar, cast
 
 import msgspec
 
-from raft.transport.http_answer import PLAIN, Answer, Origin
+from raft.transport.http_response import PLAIN, Origin, ResponseTuple
 
 Request = TypeVar("Request")
 Response = TypeVar("Response")
 
-Call = Callable[[str, str, bytes, float], Awaitable[Answer]]
+Call = Callable[[str, str, bytes, float], Awaitable[ResponseTuple]]
 """Sends one request to a peer. It takes the address, the path, the body and the timeout in seconds.
 It returns the status and the body of the response, and raises OSError if there is no response.
 """
-Send = Callable[[str, bytes, float], Awaitable[Answer]]
+Send = Callable[[str, bytes, float], Awaitable[ResponseTuple]]
 """Like :data:`Call`, for one address."""
 
 
@@ -66,12 +66,14 @@ class PeerRoute(Generic[Request, Response]):
         """Decode a response, or raise ValueError."""
         return _decode(self.codec, body, self.response, self.response_bytes_max)
 
-    def handler(self, method: Callable[[Any, Request, Origin], Response]) -> Callable[..., Answer]:
+    def handler(
+        self, method: Callable[[Any, Request, Origin], Response]
+    ) -> Callable[..., ResponseTuple]:
         """Turn a method into a route of the port for nodes. A request that is invalid or too long
         gets status 400. The method may raise :class:`ErrorResponse`.
         """
 
-        def route(owner: object, body: bytes, origin: Origin = PLAIN) -> Answer:
+        def route(owner: object, body: bytes, origin: Origin = PLAIN) -> ResponseTuple:
             try:
                 request = _decode(msgspec.json, body, self.request, self.request_bytes_max)
             except ValueError as error:

@@ -17,7 +17,7 @@ from raft.runtime.server import Ports, RaftServer
 from raft.storage.snapshots import FileSnapshots
 from raft.storage.sqlite import SqliteLog
 from raft.transport.http import HttpTransport
-from raft.transport.http_answer import Origin
+from raft.transport.http_response import Origin
 from raft.transport.http_server import HttpServer
 from service.agent.early_results import EarlyResults
 from service.agent.feature_context import Registrations, start_tasks
@@ -30,7 +30,7 @@ from service.agent.membership.changes import MemberChanges
 from service.agent.membership.discovery import Discovery
 from service.agent.membership.invitations import Invitations
 from service.agent.membership.other_cluster import OtherCluster
-from service.agent.membership.removal import View, until_removed
+from service.agent.membership.removal import MembershipView, until_removed
 from service.agent.membership.shared_names import call_any
 from service.agent.membership.trust import Trust
 from service.agent.node_context import NodeContext
@@ -62,7 +62,7 @@ class Ended(NamedTuple):
     """
 
     code: int
-    others: View | None
+    others: MembershipView | None
 
 
 class RaftLifecycle:
@@ -173,7 +173,7 @@ class RaftLifecycle:
             on_unknown=partial(_await_upgrade, node, workers),
         )
         server.observe(node.observe)
-        server.observe(lambda seen: node.raft_log.note(seen, server.status().configuration))
+        server.observe(lambda seen: node.raft_log.record(seen, server.status().configuration))
         server.observe(lambda _: return_free_memory())  # above all after a compaction of the log
         return server
 
@@ -197,11 +197,11 @@ class RaftLifecycle:
             tick_ms=config.tick_ms,
             health=self._health,
         )
-        self._http.add_route(member_requests.PATH, members.answer_peer)
-        self._http.add_sync_route(state_comparison.PATH, self._comparison.answer_peer)
+        self._http.add_route(member_requests.PATH, members.handle_peer)
+        self._http.add_sync_route(state_comparison.PATH, self._comparison.handle_peer)
         self._workers.batching.attach(server.driver.backlog)
         if not self._node.upgrade:  # the state machine may already have found an unknown entry
-            self._workers.serve(server, members.answer, self._scrubber.suspect)
+            self._workers.serve(server, members.handle, self._scrubber.suspect)
 
     async def _health(self) -> dict[str, Any]:
         """The health of the servers; empty if no feature provides it."""
@@ -270,7 +270,7 @@ class RaftLifecycle:
             call=self._call,
             on_other_cluster=hear,
         )
-        self._http.add_sync_route(discovery.PATH, made.answer_peer)
+        self._http.add_sync_route(discovery.PATH, made.handle_peer)
         return made
 
     async def _until_stopped(

@@ -56,7 +56,7 @@ class RaftEventLog:
         self._latest: dict[type, tuple[float, str]] = {}
         self._names: dict[str, str] = {}
 
-    def note(self, observation: Observation, configuration: Configuration) -> None:
+    def record(self, observation: Observation, configuration: Configuration) -> None:
         """Log an event; see :func:`describe`."""
         self.learn_names(configuration)
         text = self.with_names(describe(observation, configuration))

@@ -108,7 +108,7 @@ class Reloading:
         async with self._one_at_a_time:
             try:
                 # Read the settings in a thread, because reading the file can block.
-                changed = self._take(await asyncio.to_thread(self._sources.read))
+                changed = self._apply(await asyncio.to_thread(self._sources.read))
             except SettingsInvalid as error:
                 self._refused += 1
                 self._last_refused = True
@@ -123,7 +123,7 @@ class Reloading:
             log.info("reloaded the settings: %s", "; ".join(changed) or "no changes")
             return ()
 
-    def _take(self, new: Settings) -> tuple[str, ...]:
+    def _apply(self, new: Settings) -> tuple[str, ...]:
         """Check new settings, and replace the old settings in all components.
 
         :returns: a description of each change.

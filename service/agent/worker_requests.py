@@ -182,7 +182,7 @@ class WorkerRequests:
             case protocol.AskStatus(id_):
                 worker.send(protocol.Status(id_, self._describe()))
             case protocol.AskMembers(id_, operation):
-                self._keep(self._answer_members(worker, id_, operation))
+                self._keep(self._handle_members(worker, id_, operation))
             case protocol.AskCheck(id_, index):
                 self._keep(self._check(worker, id_, index))
             case protocol.Monitor() | protocol.Logged():
@@ -194,19 +194,19 @@ class WorkerRequests:
             case protocol.Subscribe() | protocol.Interest():
                 self._watch(worker, message)
             case protocol.AskFeature():
-                self._keep(self._answer_feature(worker, message))
+                self._keep(self._handle_feature(worker, message))
 
     def _watch(self, worker: WorkerLink, message: protocol.Subscribe | protocol.Interest) -> None:
-        self.batching.note(worker, message)
+        self.batching.record(worker, message)
         if isinstance(message, protocol.Subscribe):
             worker.watching = message.on
             store = self._machine.store
             worker.send(protocol.BarrierPassed(message.id, store.applied_index, store.generation))
 
-    async def _answer_feature(self, worker: WorkerLink, message: protocol.AskFeature) -> None:
+    async def _handle_feature(self, worker: WorkerLink, message: protocol.AskFeature) -> None:
         response: protocol.FromAgent
         try:
-            response = protocol.FeatureResponse(message.id, await self._handlers.answer(message))
+            response = protocol.FeatureResponse(message.id, await self._handlers.handle(message))
         except RaftError as error:
             response = protocol.Failed([message.id], _kind(error), self._explain(str(error)))
         except Exception:
@@ -385,11 +385,13 @@ class WorkerRequests:
         self.send_state()
         self.handle(worker, message)
 
-    async def _answer_members(self, worker: WorkerLink, id_: int, operation: bytes) -> None:
-        status, answer = await self._ask_members(operation)
+    async def _handle_members(self, worker: WorkerLink, id_: int, operation: bytes) -> None:
+        status, response = await self._ask_members(operation)
         if status == NOT_HERE:
-            answer = answer | {"detail": self._explain(self._node.waits_for or answer["detail"])}
-        worker.send(protocol.Members(id_, status, membership.encode(answer)))
+            response = response | {
+                "detail": self._explain(self._node.waits_for or response["detail"])
+            }
+        worker.send(protocol.Members(id_, status, membership.encode(response)))
 
     async def _reload(self, worker: WorkerLink, id_: int) -> None:
         worker.send(protocol.Reloaded(id_, list(await self._reload_settings())))

@@ -93,7 +93,7 @@ class Services:
 
     def _configure(self, configured: Configured) -> None:
         """Use the settings that the agent has sent."""
-        self.live.take(configured.values)
+        self.live.update(configured.values)
         was_open = not self.permissions.enabled
         epoch = self.permissions.epoch
         self.permissions.configure(self.live.now)

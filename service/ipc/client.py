@@ -35,7 +35,7 @@ from service.errors import (
     RequestRejected,
 )
 from service.ipc import feature_requests, protocol
-from service.ipc.connecting import connect, receive, take_frame
+from service.ipc.connecting import connect, pop_frame, receive
 from service.ipc.listeners import notify
 from service.ipc.shared_memory import LeaseView
 from service.ipc.waiting import BROKEN, LATE, Barriers, Done, Proposal, Proposals, Question, Waiter
@@ -216,8 +216,8 @@ class AgentClient:
 
     def status(self, timeout: float = 2.0) -> dict[str, Any]:
         """The agent's report on the node and its peers (see :mod:`service.agent.report`)."""
-        answer: protocol.Status = self.ask(protocol.AskStatus, timeout)
-        return answer.fields
+        response: protocol.Status = self.ask(protocol.AskStatus, timeout)
+        return response.fields
 
     def members(self, operation: bytes, timeout: float = REQUEST_SECONDS_MAX) -> tuple[int, bytes]:
         """List or change the members of the cluster (see :mod:`service.ipc.membership`).
@@ -229,19 +229,21 @@ class AgentClient:
         if not self.connected:
             raise NoLeader
         try:
-            answer: protocol.Members = self.ask(
+            response: protocol.Members = self.ask(
                 lambda number: protocol.AskMembers(number, operation), timeout
             )
         except NoLeader as error:
             raise OutcomeUnknown(BROKEN) from error
-        return answer.status, answer.body
+        return response.status, response.body
 
     def check(self, index: int, timeout: float = REQUEST_SECONDS_MAX) -> dict[str, Any]:
         """Return the digest of each member's state at a log index. If a member has no digest, the
         result contains the reason (see :mod:`service.agent.integrity.state_comparison`).
         """
-        answer: protocol.Status = self.ask(lambda number: protocol.AskCheck(number, index), timeout)
-        return answer.fields
+        response: protocol.Status = self.ask(
+            lambda number: protocol.AskCheck(number, index), timeout
+        )
+        return response.fields
 
     def reload(self, timeout: float = REQUEST_SECONDS_MAX) -> list[str]:
         """Reload the settings of the node.
@@ -254,10 +256,10 @@ class AgentClient:
         if not self.connected:
             raise RequestRejected(UNREACHABLE.reason)
         try:
-            answer: protocol.Reloaded = self.ask(protocol.AskReload, timeout)
+            response: protocol.Reloaded = self.ask(protocol.AskReload, timeout)
         except NoLeader as error:
             raise OutcomeUnknown(BROKEN) from error
-        return answer.problems
+        return response.problems
 
     def ask_feature(self, request: msgspec.Struct, response: type[Response]) -> Response:
         """Send a request to a feature in the agent, and wait for a result of the type ``response``.
@@ -278,10 +280,10 @@ class AgentClient:
         :returns: a log index. The agent announces every change with a higher index.
         """
         self._subscribed = on
-        answer: protocol.BarrierPassed = self.ask(
+        response: protocol.BarrierPassed = self.ask(
             lambda number: protocol.Subscribe(number, on), timeout
         )
-        return answer.index
+        return response.index
 
     def _check_open(self) -> None:
         """Raise an error after :meth:`close`, because a new request would never get a response."""
@@ -380,7 +382,7 @@ class AgentClient:
             number = next(self._numbers)
             parts.append(protocol.frame(protocol.Barrier(number, self._barriers.begin(number))))
         if self._proposals.unsent:
-            numbers, commands = self._proposals.take_unsent(time.monotonic())
+            numbers, commands = self._proposals.pop_unsent(time.monotonic())
             if numbers:
                 parts.append(protocol.frame(protocol.Propose(numbers, commands)))
         return parts
@@ -389,7 +391,7 @@ class AgentClient:
 
     def _read(self, sock: Any, buffer: bytearray) -> None:
         while True:
-            while (body := take_frame(buffer)) is not None:
+            while (body := pop_frame(buffer)) is not None:
                 self._handle(protocol.from_agent.decode(body))
             receive(sock, buffer)
 

@@ -30,7 +30,7 @@ def connect(path: str) -> tuple[Any, bytearray]:
         sock.settimeout(HANDSHAKE_SECONDS)
         sock.sendall(protocol.frame(protocol.Hello(protocol.VERSION, os.getpid())))
         buffer = bytearray()
-        while (body := take_frame(buffer)) is None:
+        while (body := pop_frame(buffer)) is None:
             receive(sock, buffer)
         hello = protocol.from_agent.decode(body)
         if not isinstance(hello, protocol.Hello) or hello.version != protocol.VERSION:
@@ -48,7 +48,7 @@ def connect(path: str) -> tuple[Any, bytearray]:
     return sock, buffer
 
 
-def take_frame(buffer: bytearray) -> bytes | None:
+def pop_frame(buffer: bytearray) -> bytes | None:
     """Remove the first frame from the buffer and return its body. Return None if the frame is
     incomplete.
 

@@ -37,7 +37,7 @@ class Handlers:
         found = self._known.get(_name(kind))
         return None if found is None else found[1]
 
-    async def answer(self, message: AskFeature) -> bytes:
+    async def handle(self, message: AskFeature) -> bytes:
         """Call the handler of a request, and return its encoded result.
 
         :raises LookupError: when no feature handles the request.

@@ -81,7 +81,7 @@ class LeasePage:
         """The path at which workers can open the memory while this process runs."""
         return Path(f"/proc/{os.getpid()}/fd/{self._fd}")
 
-    def note(self, index: int, key: bytes | None) -> None:
+    def record(self, index: int, key: bytes | None) -> None:
         """Record the index of a committed entry. The agent calls this method for each entry, in
         order, before it acknowledges the entry or publishes the new commit index. An entry that was
         skipped counts as a change of all keys.

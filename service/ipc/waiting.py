@@ -100,7 +100,7 @@ class Proposals:
         self._by_number[number] = proposal
         self.unsent.append(number)
 
-    def take_unsent(self, now: float) -> tuple[list[int], list[bytes]]:
+    def pop_unsent(self, now: float) -> tuple[list[int], list[bytes]]:
         """Mark the writes for one frame as sent, and return their numbers and commands."""
         numbers, commands = [], []
         size = taken = 0

@@ -82,7 +82,7 @@ class WorkerLink(asyncio.Protocol):
             end = offset + protocol.HEADER_BYTES + length
             if end > len(buffer):
                 break
-            self._take(bytes(buffer[offset + protocol.HEADER_BYTES : end]))
+            self._handle(bytes(buffer[offset + protocol.HEADER_BYTES : end]))
             if self._transport is None or self._transport.is_closing():
                 return
             offset = end
@@ -106,7 +106,7 @@ class WorkerLink(asyncio.Protocol):
         if self._transport.get_write_buffer_size() > WRITE_BUFFER_BYTES_MAX:
             self._cut_off("it does not read its responses")
 
-    def _take(self, body: bytes) -> None:
+    def _handle(self, body: bytes) -> None:
         try:
             message = protocol.from_worker.decode(body)
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:

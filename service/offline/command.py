@@ -228,13 +228,13 @@ def _check_best(inspections: list[Inspection]) -> None:
         raise DataUnusable(f"recover {best.path} instead of {found.path}: {why}")
 
 
-def _check_lost(plan: recovery.Plan, more: list[str]) -> None:
+def _check_lost(plan: recovery.RecoveryPlan, more: list[str]) -> None:
     known = [member.address for member in plan.old.members if member.id != plan.member.id]
-    answers = peers.ask(list(dict.fromkeys([*known, *more])), peers.certificate(os.environ))
-    for answer in answers:
-        say(f"asked      {answer.address} {answer.text}")
+    responses = peers.ask(list(dict.fromkeys([*known, *more])), peers.certificate(os.environ))
+    for response in responses:
+        say(f"asked      {response.address} {response.text}")
     me, old_cluster = plan.member.id, plan.mark.from_cluster
-    peers.check_lost(plan.old, me, old_cluster, answers, broken=plan.repairs)
+    peers.check_lost(plan.old, me, old_cluster, responses, broken=plan.repairs)
 
 
 def _confirm(yes: bool) -> None:

@@ -4,14 +4,14 @@ import textwrap
 from collections.abc import Iterator
 
 from raft.offline import TERM_MAX
-from service.offline.leaving_out import described
-from service.offline.recovery import Plan
+from service.offline.recovery import RecoveryPlan
+from service.offline.skipped_entries import described
 
 _COLUMNS = 100
 _TITLE_COLUMNS = 11
 
 
-def explained(plan: Plan) -> str:
+def explained(plan: RecoveryPlan) -> str:
     """Describe which data are kept, which data are lost, and which data may be lost."""
     return "\n".join(
         textwrap.fill(
@@ -26,7 +26,7 @@ def explained(plan: Plan) -> str:
     )
 
 
-def _lines(plan: Plan) -> Iterator[tuple[str, str]]:
+def _lines(plan: RecoveryPlan) -> Iterator[tuple[str, str]]:
     (committed, _), (last, last_term) = plan.inspection.known_commit, plan.inspection.end
     member = plan.member
     yield "node", f"{member.name}, id {member.id}, {member.address}. It will be the only voter."

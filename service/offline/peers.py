@@ -21,7 +21,7 @@ from service.offline.directory import DataUnusable
 ASK_SECONDS = 3.0
 
 
-class Answer(NamedTuple):
+class PeerResponse(NamedTuple):
     """The response from one address.
 
     :param text: a description of the response.
@@ -53,10 +53,10 @@ def certificate(environ: Mapping[str, str]) -> Security | None:
         raise DataUnusable(f"the certificate {paths[0]} can't be used: {error}") from error
 
 
-def ask(addresses: Sequence[str], security: Security | None = None) -> list[Answer]:
+def ask(addresses: Sequence[str], security: Security | None = None) -> list[PeerResponse]:
     """Send one request to each address. All requests run at the same time."""
 
-    async def everybody() -> list[Answer]:
+    async def everybody() -> list[PeerResponse]:
         return await asyncio.gather(*(_ask(address, security) for address in addresses))
 
     return asyncio.run(everybody())
@@ -66,7 +66,7 @@ def check_lost(
     configuration: Configuration,
     me: NodeId,
     cluster_id: str,
-    answers: Sequence[Answer],
+    responses: Sequence[PeerResponse],
     *,
     broken: bool = False,
 ) -> None:
@@ -80,23 +80,23 @@ def check_lost(
     :raises DataUnusable: when the quorum is not lost, or when this node's configuration is
         certainly outdated. The error message names the nodes that responded.
     """
-    if refused := [answer.address for answer in answers if answer.refused]:
+    if refused := [response.address for response in responses if response.refused]:
         raise DataUnusable(
             f"a program at {', '.join(refused)} has refused the connection. If this is a node, set"
             " KVORUM_PEER_TLS_CERT, KVORUM_PEER_TLS_KEY and KVORUM_PEER_TLS_CA as for this node, so"
             " that it responds. Otherwise, stop the program"
         )
-    present = [answer for answer in answers if answer.cluster_id == cluster_id]
-    told = "; ".join(f"{answer.address} {answer.text}" for answer in present)
-    if any(answer.node == me for answer in present):
+    present = [response for response in responses if response.cluster_id == cluster_id]
+    told = "; ".join(f"{response.address} {response.text}" for response in present)
+    if any(response.node == me for response in present):
         raise DataUnusable(f"this node is already running with another copy of its data: {told}")
-    if strangers := [answer for answer in present if answer.node not in configuration]:
+    if unknown := [response for response in present if response.node not in configuration]:
         raise DataUnusable(
-            f"the membership has changed since this directory was last used: {strangers[0].address}"
-            f" {strangers[0].text}, but is not a member according to these data"
+            f"the membership has changed since this directory was last used: {unknown[0].address}"
+            f" {unknown[0].text}, but is not a member according to these data"
         )
     outgoing = tuple(member.id for member in configuration.outgoing)
-    if is_quorum(configuration.voter_ids, outgoing, [me, *(answer.node for answer in present)]):
+    if is_quorum(configuration.voter_ids, outgoing, [me, *(response.node for response in present)]):
         if broken and not present:
             return
         if broken:
@@ -111,23 +111,23 @@ def check_lost(
         raise DataUnusable(f"the quorum is not lost: {who}; start this node normally")
 
 
-async def _ask(address: str, security: Security | None) -> Answer:
+async def _ask(address: str, security: Security | None) -> PeerResponse:
     send = partial(call, address, security=security)
     try:
         hello = await replace(ROUTE, seconds=ASK_SECONDS).ask(send, None)
     except ErrorResponse as error:
-        return Answer(address, f"answers {error.status}", refused=error.status == 403)
+        return PeerResponse(address, f"answers {error.status}", refused=error.status == 403)
     except (ConnectionResetError, ConnectionAbortedError) as error:
-        return Answer(address, f"refuses the connection ({error})", refused=True)
+        return PeerResponse(address, f"refuses the connection ({error})", refused=True)
     except OSError as error:
-        return Answer(address, f"does not answer ({error})")
+        return PeerResponse(address, f"does not answer ({error})")
     except ValueError:
-        return Answer(address, "answers like another program or version")
+        return PeerResponse(address, "answers like another program or version")
     if hello.cluster is None:
-        return Answer(
+        return PeerResponse(
             address, f"answers as {hello.name}, empty and without a cluster", "", hello.incarnation
         )
-    return Answer(
+    return PeerResponse(
         address,
         f"answers as {hello.name} of cluster {hello.cluster.cluster_id}",
         hello.cluster.cluster_id,

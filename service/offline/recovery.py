@@ -34,7 +34,7 @@ from service.agent.membership.identity import (
 )
 from service.features.state import REGISTRY
 from service.offline.directory import DataUnusable, Inspection, Mark
-from service.offline.leaving_out import entries_left_out
+from service.offline.skipped_entries import entries_left_out
 from service.process.files import sync
 from service.store.machine import KvMachine
 
@@ -44,7 +44,7 @@ _COPY = "before-recovery-"
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class RecoveryPlan:
     """The plan of a recovery.
 
     :ivar old: the last configuration in the log. ``new`` is the first configuration of the new
@@ -88,7 +88,7 @@ def plan(
     skipped: Collection[int],
     cluster_id: str,
     at: str,
-) -> Plan:
+) -> RecoveryPlan:
     """Plan the recovery of an undamaged directory. Nothing is changed.
 
     :param others: the other directories that were compared.
@@ -119,7 +119,7 @@ def plan(
     member = Member(me.incarnation, me.name, address or (known.address if known else ""))
     outgoing = tuple(one.id for one in old.outgoing)
     compared = [one.identity.incarnation for one in (found, *others) if one.identity is not None]
-    return Plan(
+    return RecoveryPlan(
         inspection=found,
         old=old,
         new=_new_members(old, member),
@@ -139,7 +139,7 @@ def plan(
     )
 
 
-def execute(plan: Plan) -> None:
+def execute(plan: RecoveryPlan) -> None:
     """Copy all files of the node, and then carry out the recovery. The caller must hold the lock of
     the directory.
 

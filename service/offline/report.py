@@ -123,7 +123,7 @@ def _log_lines(found: Inspection) -> Iterator[tuple[str, str]]:
     yield "  entries", told if log.entry_count else "none"
     yield "  committed", f"at least up to index {found.known_commit[0]}, according to these files"
     for index, configuration in log.configurations:
-        yield f"  members {index}", told_configuration(configuration)
+        yield f"  members {index}", describe_configuration(configuration)
     for one in found.snapshots:
         told = UNREAD
         if one.boundary is not None:
@@ -144,7 +144,7 @@ def _state_lines(found: Inspection) -> Iterator[tuple[str, str]]:
         yield "  digest", state.digest.sha256
 
 
-def told_configuration(configuration: Configuration) -> str:
+def describe_configuration(configuration: Configuration) -> str:
     """Describe the members of a configuration on one line."""
     groups = (
         ("voters", configuration.voters),

@@ -106,7 +106,7 @@ class ReloadableSettings:
         if previous.log_level != settings.log_level:
             logs.set_level(settings.log_level)
 
-    def take(self, values: Mapping[str, Plain]) -> None:
+    def update(self, values: Mapping[str, Plain]) -> None:
         """Use the values that the agent has sent after a reload (see :func:`reloadable_values`)."""
         self.swap(replace(self.now, **values))  # type: ignore[arg-type]  # each came from a field of that name
 

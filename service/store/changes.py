@@ -87,7 +87,7 @@ class Changes(NamedTuple):
 
 
 class ChangeLog:
-    """Collects changes until :meth:`take` returns them."""
+    """Collects changes until :meth:`pop` returns them."""
 
     def __init__(self) -> None:
         self._keys: dict[bytes, None] = {}
@@ -126,7 +126,7 @@ class ChangeLog:
         self._sessions.clear()
         self._everything = True
 
-    def take(self, index: int) -> Changes:
+    def pop(self, index: int) -> Changes:
         """Return all changes since the last call.
 
         :param index: the index of the last applied entry.

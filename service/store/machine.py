@@ -227,7 +227,7 @@ class KvMachine(StateMachine):
 
         This method must not run at the same time as :meth:`apply` or :meth:`restore`.
         """
-        return self._changes.take(self._index)
+        return self._changes.pop(self._index)
 
     def checkpoint_due(self) -> bool:
         """Whether the write-ahead log is long enough for a checkpoint. Any thread may call this

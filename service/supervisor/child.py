@@ -78,7 +78,7 @@ class Child:
             self._process.wait()
 
 
-def reap_strangers(children: Sequence[Child]) -> None:
+def reap_orphans(children: Sequence[Child]) -> None:
     """Collect the exit status of ended processes that this process has not started itself. This is
     necessary in a container, where PID 1 becomes the parent of every orphaned process.
 

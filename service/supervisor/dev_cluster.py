@@ -71,7 +71,7 @@ class ClusterFailed(KvorumError):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Plan:
+class ClusterPlan:
     """A cluster to run.
 
     :param settings: the settings of each node, in order.
@@ -94,7 +94,7 @@ def plan_cluster(
     argv: Sequence[str] = NODE_ARGV,
     *,
     https_port: int | None = None,
-) -> Plan:
+) -> ClusterPlan:
     """Plan a cluster and check that it can be started.
 
     :param nodes: the number of nodes, 1 to 9.
@@ -148,7 +148,7 @@ def plan_cluster(
         require_free(Address(_HOST, port - PEER_PORT_DISTANCE + i), f"peers of n{i + 1}")
         if https_port is not None:
             require_free(Address(_HOST, https_port + i), f"HTTPS clients of n{i + 1}")
-    return Plan(settings=settings, data_dir=root, argv=argv, secure=secure)
+    return ClusterPlan(settings=settings, data_dir=root, argv=argv, secure=secure)
 
 
 def _check_shape(root: Path, nodes: int, port: int) -> None:
@@ -178,13 +178,16 @@ class LoopbackCluster:
     """
 
     def __init__(
-        self, plan: Plan, ready: Callable[[Settings], tuple[bool, str]], tell: Callable[[str], None]
+        self,
+        plan: ClusterPlan,
+        ready: Callable[[Settings], tuple[bool, str]],
+        tell: Callable[[str], None],
     ) -> None:
         self._plan = plan
         self._ready = ready
         self._tell = tell
         self._nodes: dict[str, Child] = {}
-        self._told_dead: set[str] = set()
+        self._reported_dead: set[str] = set()
         self._restart_asked = False
 
     def run(self, when_ready: Callable[[Sequence[dict[str, Any]]], None]) -> int:
@@ -238,13 +241,13 @@ class LoopbackCluster:
 
     def _restart_ended(self) -> None:
         self._restart_asked = False
-        if not self._told_dead:
+        if not self._reported_dead:
             self._tell("all nodes are running, so none is restarted")
         for settings in self._plan.settings:
-            if settings.name in self._told_dead:
+            if settings.name in self._reported_dead:
                 self._start_node(settings)
                 self._tell(f"restarted {settings.name} with pid {self._nodes[settings.name].pid}")
-        self._told_dead.clear()
+        self._reported_dead.clear()
 
     def _provide_certificates(self) -> None:
         """Create or renew the certificates of the nodes if necessary. The authority is in the
@@ -307,20 +310,20 @@ class LoopbackCluster:
             stopping = self._stop_asked(RENEW_SECONDS)
             with suppress(AuthorityUnusable):  # the nodes continue, and warn before the expiry
                 self._provide_certificates()
-            known = set(self._told_dead)
+            known = set(self._reported_dead)
             for name, child in self._nodes.items():
                 code = child.ended()
-                if code is not None and name not in self._told_dead:
-                    self._told_dead.add(name)
+                if code is not None and name not in self._reported_dead:
+                    self._reported_dead.add(name)
                     self._tell(f"{name} ended with {describe_end(code)}; it is not restarted")
             if stopping:
                 return 0
             if self._restart_asked:
                 self._restart_ended()
-            if len(self._told_dead) == len(self._nodes):
+            if len(self._reported_dead) == len(self._nodes):
                 self._tell("all nodes have ended")
                 return 1
-            if self._told_dead - known:
+            if self._reported_dead - known:
                 self._tell(f"to restart the ended nodes, run: {restart_command()}")
 
     def _stop_asked(self, seconds: float) -> bool:

@@ -35,9 +35,9 @@ from service.process import open_files
 from service.settings import Settings, to_environ
 from service.settings.reloadable import REPORT_VARIABLE, ReloadableSettings, Sources
 from service.settings.sources import PREFIX
-from service.supervisor.child import Child, advice, describe_end, reap_strangers
+from service.supervisor.child import Child, advice, describe_end, reap_orphans
 from service.supervisor.listening import accepts
-from service.supervisor.settings_pipe import Told
+from service.supervisor.settings_pipe import SettingsPipe
 
 CLEAN = 0
 FAILED = 1
@@ -87,7 +87,7 @@ class Supervisor:
     ) -> None:
         self._live = ReloadableSettings(settings)
         self._sources = sources
-        self._told = Told()
+        self._pipe = SettingsPipe()
         self._reload_asked = False
         self._agent_argv = agent_argv
         self._web_argv = web_argv
@@ -104,21 +104,21 @@ class Supervisor:
         open_files.raise_limit()
         previous = signal.pthread_sigmask(signal.SIG_BLOCK, SIGNALS)
         try:
-            self._told.begin()
+            self._pipe.begin()
             code = self._start()
             while code is None:
-                code = self._take_event(None)
+                code = self._handle_signal(None)
             return self._stop(code)
         finally:
             self._kill_all()
-            self._told.close()
+            self._pipe.close()
             signal.pthread_sigmask(signal.SIG_SETMASK, previous)
 
     def _start(self) -> int | None:
         agent_environ = (
-            self._environ | self._sources.to_environ() | {REPORT_VARIABLE: str(self._told.inlet)}
+            self._environ | self._sources.to_environ() | {REPORT_VARIABLE: str(self._pipe.inlet)}
         )
-        self._agent = Child("agent", self._agent_argv, agent_environ, keeps=(self._told.inlet,))
+        self._agent = Child("agent", self._agent_argv, agent_environ, keeps=(self._pipe.inlet,))
         _log.info(
             "started the agent (pid %d); waiting until it accepts connections", self._agent.pid
         )
@@ -138,7 +138,7 @@ class Supervisor:
         """
         remind_at = time.monotonic() + _STILL_WAITING_SECONDS
         while not condition():
-            end = self._take_event(_POLL_SECONDS)
+            end = self._handle_signal(_POLL_SECONDS)
             if end is not None:
                 return end
             if time.monotonic() >= remind_at:
@@ -148,7 +148,7 @@ class Supervisor:
                 remind_at += _STILL_WAITING_SECONDS
         return None
 
-    def _take_event(self, seconds: float | None) -> int | None:
+    def _handle_signal(self, seconds: float | None) -> int | None:
         """Wait for a signal and handle it.
 
         :returns: the reason why the node must stop; None if the node continues to run.
@@ -158,14 +158,14 @@ class Supervisor:
             if seconds is None
             else signal.sigtimedwait(SIGNALS, seconds)
         )
-        for values in self._told.read():
-            self._live.take(values)
+        for values in self._pipe.read():
+            self._live.update(values)
         if taken is not None and taken.si_signo == signal.SIGHUP:
             self._ask_reload()
         if taken is not None and taken.si_signo in STOP_SIGNALS:
             _log.info("received %s; the node stops", signal.Signals(taken.si_signo).name)
             return CLEAN
-        reap_strangers(self._children)
+        reap_orphans(self._children)
         for child in self._children:
             if (code := child.ended()) is not None:
                 text = "the %s ended unexpectedly with %s; the node stops%s"
@@ -219,13 +219,13 @@ class Supervisor:
                 return "received a second signal"
             if taken is not None and taken.si_signo == signal.SIGHUP:
                 _log.warning("ignored SIGHUP, because the node is stopping")
-            reap_strangers(self._children)
+            reap_orphans(self._children)
         return ""
 
     def _kill_all(self) -> None:
         for child in self._children:
             child.kill()
-        reap_strangers(())
+        reap_orphans(())
 
 
 def environ_with(settings: Settings) -> dict[str, str]:

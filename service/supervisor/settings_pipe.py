@@ -12,7 +12,7 @@ from typing import Any
 READ_BYTES = 65_536
 
 
-class Told:
+class SettingsPipe:
     """The supervisor's side of the pipe. The kernel sends SIGIO to the supervisor when the pipe has
     data to read. So the supervisor only needs to wait for signals, and not for the pipe.
 

@@ -146,7 +146,7 @@ def test_hanging_backup_store_does_not_block_the_node(tmp_path: Path) -> None:
         }
         with running(tmp_path, 1, settings) as cluster, silent.accept()[0]:
             [node] = cluster.nodes
-            [child] = [pid for pid in node.pids() if "schedule.making" in command_line(pid)]
+            [child] = [pid for pid in node.pids() if "schedule.worker" in command_line(pid)]
             node.store("key", b"value")
             assert node.terminate() == 0
             wait_until(lambda: not alive(child), "the child ends")

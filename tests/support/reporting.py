@@ -64,7 +64,7 @@ class Agent:
 
     async def call(self, _path: str, body: bytes, _seconds: float) -> tuple[int, bytes]:
         """Receive a request of a member."""
-        status, response = self.clients.peers.answer(body)
+        status, response = self.clients.peers.handle_peer(body)
         assert len(response) <= 1024 * 1024, "the transport would refuse this response"
         return status, response
 

@@ -349,7 +349,7 @@ def own_restore(reader: Reader, saved_ms: int) -> list[Command]:
     heads = written.heads
     archive = b"".join(written.writer.finish(heads.index, heads.term, saved_ms, written.version))
     parts = Parts(io.BytesIO(), "own", 2**20, keep_secrets=True)
-    container.Reader(io.BytesIO(archive).read).read_all(parts.take)
+    container.Reader(io.BytesIO(archive).read).read_all(parts.read_state)
     commit = RestoreCommit(
         *(parts.id, parts.count, parts.kv_index, parts.sessions_index, NOBODY, parts.last_index),
         tables=list(parts.tables),

@@ -11,7 +11,7 @@ from raft.core.messages import Message
 from raft.core.node import RaftNode
 from raft.core.roles import Role
 from raft.testing.sim.disk import Disk
-from raft.testing.sim.faults import Plan, draw_plan
+from raft.testing.sim.faults import FaultPlan, draw_plan
 from raft.testing.sim.machine import Machine, State
 from raft.testing.sim.trace import Trace
 
@@ -112,7 +112,7 @@ class Cluster:
     def __init__(self, seed: int, trace: Trace | None) -> None:
         self.seed = seed
         self.rng = random.Random(seed)  # noqa: S311  # repeatable on purpose, no secret depends on it
-        self.plan: Plan = draw_plan(self.rng)
+        self.plan: FaultPlan = draw_plan(self.rng)
         self.trace = trace if trace is not None else Trace()
         self.now = 0
         self.counts: Counter[str] = Counter()

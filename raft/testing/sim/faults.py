@@ -11,7 +11,7 @@ from raft.config import RaftConfig
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Plan:
+class FaultPlan:
     """The settings of one schedule. Zero switches a fault off. Durations are milliseconds of
     virtual time.
     """
@@ -78,7 +78,7 @@ class Plan:
     change_every_ms: int
 
 
-def draw_plan(rng: random.Random) -> Plan:
+def draw_plan(rng: random.Random) -> FaultPlan:
     """Draw a schedule's plan."""
     nodes = rng.choice((3, 3, 3, 4, 5, 5, 5, 6, 7))
     majority = nodes // 2 + 1
@@ -94,7 +94,7 @@ def draw_plan(rng: random.Random) -> Plan:
     churn = rng.random() < 0.35
     spares = rng.randint(1, 3) if churn else 0
     slow_clocks = rng.sample(range(nodes), rng.randint(1, nodes - majority)) if attacked else ()
-    plan = Plan(
+    plan = FaultPlan(
         nodes=nodes,
         spares=spares,
         # After changes of the membership, any node may be needed for a quorum. So all survive.
@@ -154,7 +154,7 @@ def _draw_rate(rng: random.Random, slowest: float, *, attacked: bool, skewed: bo
     return rng.choice((slowest, 1.0))
 
 
-def _with_fewer_faults(plan: Plan) -> Plan:
+def _with_fewer_faults(plan: FaultPlan) -> FaultPlan:
     """Return the plan with fewer faults. Attacks on a lease need a stable leader before them, and a
     quick election after them.
     """

@@ -251,11 +251,11 @@ class SimulatedNode(Node):
             ready = self.core.ready()
             if ready is None:
                 return
-            self._take(ready)
+            self._handle(ready)
             if not ready.committed:  # otherwise there may be another page
                 return
 
-    def _take(self, ready: Ready) -> None:
+    def _handle(self, ready: Ready) -> None:
         cluster = self._cluster
         cluster.trace.record(cluster.now, self.id, "ready", ready)
         self._checkers.taken(self, ready)
@@ -283,7 +283,7 @@ class SimulatedNode(Node):
         if ready.reads:
             self._serve_reads()
         for observation in ready.observations:
-            self._note(observation)
+            self._record(observation)
         if ready.positions is not None:
             self.disk.positions = ready.positions
 
@@ -361,7 +361,7 @@ class SimulatedNode(Node):
             self._checkers.applying(self, entry)
             result = self.machine.apply(entry)
             self._checkers.applied(self)
-            self._answer(entry, result)
+            self._respond(entry, result)
         core.applied_to(self.machine.state.applied)
         self._serve_reads()
         if self._to_apply:
@@ -369,7 +369,7 @@ class SimulatedNode(Node):
         self._maybe_compact()
         self._step_done()
 
-    def _answer(self, entry: Entry, result: bytes) -> None:
+    def _respond(self, entry: Entry, result: bytes) -> None:
         """Answer a batch when its last entry is applied. A batch whose entries were replaced gets
         no answer.
         """
@@ -470,7 +470,7 @@ class SimulatedNode(Node):
     def _jitter(self, below: int) -> int:
         return int(self._cluster.rng.random() * below)
 
-    def _note(self, observation: object) -> None:
+    def _record(self, observation: object) -> None:
         """Count the rare branches that a schedule reached."""
         if self.core is not None:
             markers.noted(self._cluster.counts, self.core.state, observation)

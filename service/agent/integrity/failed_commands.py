@@ -49,7 +49,7 @@ class FailedCommands:
             "state_differences_total": float(self._differences),
         }
 
-    def note(self, failed: CommandFailed) -> None:
+    def record(self, failed: CommandFailed) -> None:
         """Record a command that failed and was rolled back. Called by the thread that applies
         entries.
         """
@@ -90,19 +90,19 @@ class FailedCommands:
         (result,) = await server.propose([encode(CheckState())])
         index = decode(result).index
         deadline = time.monotonic() + COMPARISON_SECONDS_MAX
-        answer = await gather(index)
-        while answer["verdict"] == "computing" and time.monotonic() < deadline:
+        response = await gather(index)
+        while response["verdict"] == "computing" and time.monotonic() < deadline:
             await asyncio.sleep(POLL_SECONDS)
-            answer = await gather(index)
-        if answer["verdict"] == "equal":
+            response = await gather(index)
+        if response["verdict"] == "equal":
             log.info(
                 "check after a failed command: all nodes still have the same state at index %d",
                 index,
             )
             return
-        digests = {node["name"]: node["sha256"] or node["stage"] for node in answer["nodes"]}
+        digests = {node["name"]: node["sha256"] or node["stage"] for node in response["nodes"]}
         found = ", ".join(f"{name}: {digest}" for name, digest in digests.items())
-        if answer["verdict"] == "different":
+        if response["verdict"] == "different":
             self._differences += 1
             log.error(
                 "check after a failed command: the nodes now have different states at index %d: %s",

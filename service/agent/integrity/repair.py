@@ -35,7 +35,7 @@ from service.agent.membership.identity import (
     Cluster,
     Identity,
 )
-from service.agent.membership.joining import way_to
+from service.agent.membership.joining import sender_for
 from service.agent.peer_calls import Call
 from service.ipc import membership as asking
 from service.settings import Settings
@@ -78,7 +78,7 @@ class Repair:
         self._settings = settings
         self._data_dir = settings.data_dir
         self._times: deque[float] = deque(maxlen=REPAIRS_MAX)
-        self._ways = [(target, way_to(target, call)) for target in seeds(settings)]
+        self._senders = [(target, sender_for(target, call)) for target in seeds(settings)]
 
     async def heal(
         self, damage: StorageCorrupt, report: Callable[[str], None] = lambda _reason: None
@@ -112,21 +112,21 @@ class Repair:
             )
             return
         known = await asyncio.to_thread(_read_known, self._data_dir)
-        way = await self._ask(damage, known, report)
+        rejoin = await self._ask(damage, known, report)
         if self._settings.discover:  # otherwise the empty node could form a second cluster
-            await asyncio.to_thread(returning.store, self._data_dir, way)
+            await asyncio.to_thread(returning.store, self._data_dir, rejoin)
         place = await asyncio.to_thread(set_aside, self._data_dir, Kind.DAMAGED)
         log.error("%s", damage)
         log.warning(
             "the damaged data were moved to %s; this node joins cluster %s again and copies the"
             " data from the other nodes",
             place,
-            way.cluster_id,
+            rejoin.cluster_id,
         )
 
     async def _ask(
         self, damage: StorageCorrupt, known: _Known, report: Callable[[str], None]
-    ) -> returning.WayBack:
+    ) -> returning.RejoinInfo:
         """Wait until a leader confirms that the cluster works without this node's data."""
         name = self._settings.name
         if known.identity is not None and known.identity.name != name:
@@ -137,7 +137,7 @@ class Repair:
             )
         if known.removed:
             raise _refused(damage, "the cluster has removed this node")
-        if not self._ways:
+        if not self._senders:
             raise _refused(
                 damage,
                 "the settings discover, initial_cluster and join name no other node, so this may be"
@@ -150,12 +150,12 @@ class Repair:
         reported = ""
         while True:
             problems = []
-            for target, ask in self._ways:
-                status, answer = await ask(asking.Members())
-                problem = self._judge(damage, known, status, answer)
+            for target, ask in self._senders:
+                status, response = await ask(asking.Members())
+                problem = self._objection(damage, known, status, response)
                 if not problem:
-                    addresses = [str(one["address"]) for one in answer["members"]]
-                    return returning.WayBack(str(answer["cluster_id"]), addresses)
+                    addresses = [str(one["address"]) for one in response["members"]]
+                    return returning.RejoinInfo(str(response["cluster_id"]), addresses)
                 problems.append(f"{target}: {problem}")
             reason = (
                 f"waiting for a repair: {damage.operation}: {damage.cause}; the other nodes have no"
@@ -168,8 +168,8 @@ class Repair:
                 report(reason)
             await asyncio.sleep(PAUSE_SECONDS)
 
-    def _judge(
-        self, damage: StorageCorrupt, known: _Known, status: int, answer: dict[str, Any]
+    def _objection(
+        self, damage: StorageCorrupt, known: _Known, status: int, response: dict[str, Any]
     ) -> str:
         """The reason why a response does not allow the repair; empty if the response allows it.
 
@@ -177,27 +177,27 @@ class Repair:
         confirmed this leader.
         """
         if status != 200:
-            return str(answer.get("detail", f"status {status}"))
-        cluster_id = str(answer.get("cluster_id"))
+            return str(response.get("detail", f"status {status}"))
+        cluster_id = str(response.get("cluster_id"))
         if known.cluster is not None and known.cluster.cluster_id != cluster_id:
             raise _refused(
                 damage,
                 f"this node belongs to cluster {known.cluster.cluster_id}, its peers belong to"
                 f" {cluster_id}",
             )
-        if not answer.get("committed"):
+        if not response.get("committed"):
             return "a change of its members is in progress"
-        if not any(member["name"] == self._settings.name for member in answer.get("members", [])):
+        if not any(member["name"] == self._settings.name for member in response.get("members", [])):
             raise _refused(damage, f"cluster {cluster_id} has no member {self._settings.name}")
         return ""
 
 
-def prepare_return(data_dir: Path, way: returning.WayBack) -> None:
+def prepare_return(data_dir: Path, rejoin: returning.RejoinInfo) -> None:
     """Quarantine the closed files of a node that returns after ``kvorum member keep``.
 
     :raises StorageError: when a disk operation fails.
     """
-    returning.store(data_dir, way)
+    returning.store(data_dir, rejoin)
     log.warning(
         "the old data of this node were moved to %s; the cluster does not need them, and no purge"
         " reaches them, so delete this directory",

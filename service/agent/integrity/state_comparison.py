@@ -15,7 +15,7 @@ import msgspec
 
 from raft.core.model import Member
 from raft.errors import NotLeader
-from raft.transport.http_answer import Origin
+from raft.transport.http_response import Origin
 from service.agent.node_context import NodeContext
 from service.agent.peer_calls import Call, ErrorResponse, PeerRoute
 from service.store.digests import Stage, StateDigest
@@ -44,7 +44,7 @@ class StateComparison:
         self._call = call
 
     @ROUTE.handler
-    def answer_peer(self, question: Question, _origin: Origin) -> StateDigest:
+    def handle_peer(self, question: Question, _origin: Origin) -> StateDigest:
         """Handle a peer's request for this node's digest."""
         if question.cluster_id != self._node.cluster_id:
             raise ErrorResponse(409, f"this node belongs to cluster {self._node.cluster_id}")
@@ -60,15 +60,15 @@ class StateComparison:
         if server is None:
             raise NotLeader
         configuration = server.status().configuration
-        answers = await asyncio.gather(
+        responses = await asyncio.gather(
             *(self._ask(member, index) for member in configuration.members)
         )
         nodes = [
             {"name": member.name, "id": member.id, "address": member.address}
-            | {"voter": configuration.is_voter(member.id), **msgspec.to_builtins(answer)}
-            for member, answer in zip(configuration.members, answers, strict=True)
+            | {"voter": configuration.is_voter(member.id), **msgspec.to_builtins(response)}
+            for member, response in zip(configuration.members, responses, strict=True)
         ]
-        return {"index": index, "verdict": verdict(answers), "nodes": nodes}
+        return {"index": index, "verdict": verdict(responses), "nodes": nodes}
 
     def _own_digest(self, index: int) -> StateDigest:
         machine = self._node.machine
@@ -84,14 +84,14 @@ class StateComparison:
             return StateDigest(Stage.UNREACHABLE, problem=str(error))
 
 
-def verdict(answers: Iterable[StateDigest]) -> str:
+def verdict(responses: Iterable[StateDigest]) -> str:
     """Compare the digests of all nodes. Return ``different`` if two digests differ, and ``equal``
     if all nodes have the same digest. If digests are missing and the others are equal, return
     ``computing`` if a node has not finished its digest yet, and ``incomplete`` in all other cases.
     """
-    found = list(answers)
-    stages = {answer.stage for answer in found}
-    if len({answer.sha256 for answer in found if answer.stage is Stage.DONE}) > 1:
+    found = list(responses)
+    stages = {response.stage for response in found}
+    if len({response.sha256 for response in found if response.stage is Stage.DONE}) > 1:
         return "different"
     if stages == {Stage.DONE}:
         return "equal"

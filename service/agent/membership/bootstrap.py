@@ -6,7 +6,7 @@ Until a node belongs to a cluster, it repeatedly asks the other nodes to describ
 
 1. If a node responds as a member, no cluster forms. If the record of its cluster contains this
    node's incarnation (the id of its data directory), this node copies the record. Otherwise this
-   node is :class:`Outside`, and must ask to join (:mod:`service.agent.membership.joining`).
+   node is :class:`NotAMember`, and must ask to join (:mod:`service.agent.membership.joining`).
 2. If all addresses respond, and enough nodes are empty, this node proposes them as the founders.
    It never leaves out a name that it has proposed before, even after a restart.
 3. If all founders propose the same, the one with the first name creates the record of the cluster.
@@ -24,7 +24,7 @@ from uuid import uuid4
 
 import msgspec
 
-from raft.transport.http_answer import PLAIN, Origin
+from raft.transport.http_response import PLAIN, Origin
 from service.agent.membership import diagnosis
 from service.agent.membership.identity import Cluster, FormedMember, Identity
 from service.agent.peer_calls import Call, ErrorResponse, PeerRoute
@@ -102,7 +102,7 @@ class Search(NamedTuple):
     votes: bool = True
 
 
-class Outside(NamedTuple):
+class NotAMember(NamedTuple):
     """The result of :meth:`Bootstrap.find` when a cluster exists but does not contain this node.
 
     :param addresses: the addresses at which members of the cluster have responded.
@@ -168,11 +168,11 @@ class Bootstrap:
             found=self._found,
         )
 
-    async def answer(self, _body: bytes, _origin: Origin = PLAIN) -> tuple[int, bytes]:
+    async def handle_peer(self, _body: bytes, _origin: Origin = PLAIN) -> tuple[int, bytes]:
         """Handle a peer's request for this node's description."""
         return 200, msgspec.json.encode(self.hello())
 
-    async def find(self) -> Cluster | Outside:
+    async def find(self) -> Cluster | NotAMember:
         """Wait until a cluster exists, even if this node is not a member of the cluster.
 
         :returns: the record of the cluster if this node is a member; the caller must store this
@@ -190,7 +190,7 @@ class Bootstrap:
             rounds += 1
             await asyncio.sleep(PAUSE_SECONDS * (1 if rounds < QUICK_ROUNDS else 5))
 
-    async def _round(self) -> Cluster | Outside:
+    async def _round(self) -> Cluster | NotAMember:
         """Ask all nodes once, and take the next step. Rounds never overlap, so a node that proposes
         a founder has handled every response of this founder's earlier incarnations.
         """
@@ -198,9 +198,9 @@ class Bootstrap:
         try:
             addresses = await self._addresses()
             self._causes.clear()
-            answers = await asyncio.gather(*map(self._ask, addresses))
-            hellos = {at: one for at, one in zip(addresses, answers, strict=True) if one}
-            if found := self._take_over(hellos):
+            responses = await asyncio.gather(*map(self._ask, addresses))
+            hellos = {at: one for at, one in zip(addresses, responses, strict=True) if one}
+            if found := self._existing_cluster(hellos):
                 return found
             self._found = ""
             founders = (
@@ -247,7 +247,7 @@ class Bootstrap:
             self._warned[address] = text
             log.warning("%s; this node asks again", text)
 
-    def _take_over(self, hellos: dict[str, Hello]) -> Cluster | Outside | None:
+    def _existing_cluster(self, hellos: dict[str, Hello]) -> Cluster | NotAMember | None:
         """Look for the record of an existing cluster in the responses.
 
         :returns: the record of the cluster if this node is a member, or the addresses where the
@@ -280,7 +280,7 @@ class Bootstrap:
                 me.incarnation,
             )
         self._found = cluster_id
-        return Outside(cluster_id, tuple(addresses))
+        return NotAMember(cluster_id, tuple(addresses))
 
     def _listed(self, hellos: dict[str, Hello]) -> list[FormedMember]:
         """The founders from ``initial_cluster``, if all of them have responded.

@@ -58,7 +58,7 @@ class Admission:
         return await ask_hello(call, address), None
 
     async def check(self, _wanted: ask.Add, _peer: Credential) -> None:
-        """Check whether a stranger may add itself, and raise :class:`Refused` if it may not."""
+        """Check whether a non-member may add itself, and raise :class:`Refused` if it may not."""
 
     async def admit(self, member: Member, peer: Credential, ticket: str, *, is_new: bool) -> str:  # noqa: ARG002 - for subclasses
         """Accept the key of a server from now on. The leader calls this before it adds the server.

@@ -69,7 +69,7 @@ class Clocks:
         self._ahead_seconds: dict[NodeId, float] = {}
         self._at_boot: dict[NodeId, float] = {}  # each member's time when this machine started
 
-    def note(self, node: NodeId, reported: float, *, sent: float, received: float) -> None:
+    def record(self, node: NodeId, reported: float, *, sent: float, received: float) -> None:
         """Compare the time in a response with this node's clock. All times are seconds since 1970.
 
         The member has read its clock between ``sent`` and ``received``. Only the distance from this

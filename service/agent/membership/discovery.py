@@ -26,7 +26,7 @@ from raft.core.membership import Relocate
 from raft.core.model import Member, NodeId
 from raft.errors import RaftError
 from raft.runtime.server import RaftServer
-from raft.transport.http_answer import PLAIN, Origin
+from raft.transport.http_response import PLAIN, Origin
 from raft.transport.resolver import Resolver
 from service.agent.membership import diagnosis
 from service.agent.membership.bootstrap import ASK_SECONDS
@@ -129,7 +129,7 @@ class Discovery:
         self._member_moved = asyncio.Event()
 
     @ROUTE.handler
-    def answer_peer(self, received: Announcement, origin: Origin) -> Announcement:
+    def handle_peer(self, received: Announcement, origin: Origin) -> Announcement:
         """Store the announcement of another member, and respond with this node's announcement."""
         try:
             parse_address(received.address)
@@ -141,7 +141,7 @@ class Discovery:
         if received.cluster_id != self._own.cluster_id:
             self._on_other_cluster(received, origin)
             raise ErrorResponse(409, "this node belongs to another cluster")
-        if origin.is_stranger:
+        if origin.is_non_member:
             raise ErrorResponse(403, "it does not know this node as a member, or refuses its key")
         if member is not None:
             if origin.names is not None and {member.name, ANY_NODE}.isdisjoint(origin.names):
@@ -278,7 +278,7 @@ class Discovery:
             self._duplicates |= set(processes.values()) - {processes[present]}
         usable = [address for address, one in processes.items() if one not in self._duplicates]
         if not usable and responses.get(present, self._own) is not None:
-            return self._note_silence(member, present)
+            return self._record_silence(member, present)
         self._silent_since.pop(member.id, None)
         if usable:
             self._reached[member.id] = usable[0]
@@ -296,7 +296,7 @@ class Discovery:
             " correct its setting peer_advertise"
         )
 
-    def _note_silence(self, member: Member, address: str) -> str:
+    def _record_silence(self, member: Member, address: str) -> str:
         """Record that a member did not respond. Return a warning after :data:`SILENT_SECONDS`."""
         since = self._silent_since.setdefault(member.id, self._clock())
         if not self._is_unreachable(member):
@@ -370,7 +370,7 @@ class Discovery:
             except (OSError, ValueError) as error:
                 self._failures[address] = diagnosis.of_error(error)
             if (one := responses.get(address)) and one.clock_seconds is not None:
-                self._clocks.note(one.id, one.clock_seconds, sent=sent, received=self._clock())
+                self._clocks.record(one.id, one.clock_seconds, sent=sent, received=self._clock())
 
         await asyncio.gather(*map(send, addresses))
         return responses
@@ -396,7 +396,7 @@ class Discovery:
                 await self._server.change(Relocate(member.id, confirmed[member.id]))
 
 
-async def answer_without_data(_body: bytes, _origin: Origin = PLAIN) -> tuple[int, bytes]:
+async def refuse_without_data(_body: bytes, _origin: Origin = PLAIN) -> tuple[int, bytes]:
     """Refuse an announcement before this node has joined a cluster. After status 404, the sender
     would mistake this node for a healthy member with an earlier version.
     """

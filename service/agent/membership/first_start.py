@@ -57,19 +57,19 @@ async def become_member(
     :param begin: see :meth:`Joining.run`.
     :raises FormationFailed: when the settings can't lead to a cluster.
     """
-    me, way = bootstrap.hello(), returning.load(settings.data_dir)
+    me, rejoin = bootstrap.hello(), returning.load(settings.data_dir)
     joining = Joining(
         Identity(identity.FORMAT, me.name, me.incarnation),
         settings.peer_advertise,
         settings.join_targets,
         settings.join_as,
         partial(call_any, call),
-        returning=not (settings.join or settings.discover or way),
+        returning=not (settings.join or settings.discover or rejoin),
         ticket=settings.join_ticket,
     )
     notify = partial(setattr, bootstrap, "waiting_for")
-    if way is not None:
-        joined = await _return(way, seeds(settings), joining, call, notify=notify, begin=begin)
+    if rejoin is not None:
+        joined = await _return(rejoin, seeds(settings), joining, call, notify=notify, begin=begin)
     else:
         joined = await joining.run(notify, begin) if settings.join else None
     while joined is None:  # the members may move between two attempts
@@ -89,7 +89,7 @@ async def become_member(
 
 
 async def _return(
-    way: returning.WayBack,
+    rejoin: returning.RejoinInfo,
     places: Sequence[str],
     joining: Joining,
     call: Call,
@@ -102,11 +102,11 @@ async def _return(
     :param places: where the settings suggest other nodes.
     """
     while True:
-        addresses = await all_addresses((*way.addresses, *places))
-        joining.targets = await returning.members_among(addresses, way.cluster_id, call)
+        addresses = await all_addresses((*rejoin.addresses, *places))
+        joining.targets = await returning.members_among(addresses, rejoin.cluster_id, call)
         if not joining.targets:
             notify(
-                f"waiting for a member of cluster {way.cluster_id}, to return to it; if this"
+                f"waiting for a member of cluster {rejoin.cluster_id}, to return to it; if this"
                 f" cluster is gone for good, restart this node with an empty data directory"
             )
         if joined := await joining.attempt(notify, begin):

@@ -61,11 +61,11 @@ class Invitations(Admission):
         """See the base class."""
         found: list[Credential] = []
 
-        def note(peer: Credential) -> str:
+        def record(peer: Credential) -> str:
             found.append(peer)
             return ""
 
-        return await ask_hello(self._trust.calling(note), address), next(iter(found), None)
+        return await ask_hello(self._trust.calling(record), address), next(iter(found), None)
 
     async def check(self, wanted: Add, peer: Credential) -> None:
         """See the base class."""

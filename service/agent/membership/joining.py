@@ -106,10 +106,10 @@ class Joining:
     async def attempt(self, notify: Callable[[str], None], begin: Begin | None) -> Joined | None:
         """Like :meth:`run`, but ask each target once. After a failure, pause and return None."""
         for target in self.targets:
-            ask = way_to(target, self._call)
-            status, answer = await ask(asking.Members() if self._by_hand else self._wanted)
-            joined = self._judge(target, status, answer)
-            if joined and (begin is None or await self._meet_leader(answer, begin)):
+            ask = sender_for(target, self._call)
+            status, response = await ask(asking.Members() if self._by_hand else self._wanted)
+            joined = self._evaluate(target, status, response)
+            if joined and (begin is None or await self._meet_leader(response, begin)):
                 return joined
             notify(self.waiting_for)
             if self._news.is_new(self.waiting_for):
@@ -117,16 +117,18 @@ class Joining:
         await asyncio.sleep(PAUSE_SECONDS)
         return None
 
-    async def _meet_leader(self, answer: dict[str, Any], begin: Begin) -> bool:
+    async def _meet_leader(self, response: dict[str, Any], begin: Begin) -> bool:
         """Call ``begin`` for the leader that a response names, and return its result."""
         self.waiting_for = "this node was added, and waits for the leader's list of members"
-        for one in answer["members"]:
+        for one in response["members"]:
             if one.get("leader"):
                 self.waiting_for += f" from {one['name']} at {one['address']}"
-                return await begin(str(answer["cluster_id"]), str(one["name"]), str(one["address"]))
+                return await begin(
+                    str(response["cluster_id"]), str(one["name"]), str(one["address"])
+                )
         return False
 
-    def _judge(self, target: str, status: int, answer: dict[str, Any]) -> Joined | None:
+    def _evaluate(self, target: str, status: int, response: dict[str, Any]) -> Joined | None:
         """Evaluate a response to the request to join, and prepare the next request.
 
         :returns: the data of the cluster if this node is a member now; otherwise None.
@@ -134,18 +136,18 @@ class Joining:
         me = self._identity
         if status == 200:
             addresses = {
-                str(member["id"]): str(member["address"]) for member in answer.get("members", [])
+                str(member["id"]): str(member["address"]) for member in response.get("members", [])
             }
-            if me.incarnation in addresses and answer.get("committed"):
-                return Joined(str(answer["cluster_id"]), addresses)
-            known = any(member["name"] == me.name for member in answer.get("members", []))
+            if me.incarnation in addresses and response.get("committed"):
+                return Joined(str(response["cluster_id"]), addresses)
+            known = any(member["name"] == me.name for member in response.get("members", []))
             command = f"replace {me.name}" if known else "add"
             self.waiting_for = (
-                f"waiting to be added to cluster {answer.get('cluster_id')}: kvorum member"
+                f"waiting to be added to cluster {response.get('cluster_id')}: kvorum member"
                 f" {command} {me.name} {self._wanted.address}"
             )
             return None
-        kind, detail = asking.kind_of(answer), answer.get("detail", f"status {status}")
+        kind, detail = asking.kind_of(response), response.get("detail", f"status {status}")
         if kind == asking.INVITATION_REFUSED:
             raise FormationFailed(
                 f"{target} refuses this node: {detail}; to join, this node needs a new invitation"
@@ -167,7 +169,7 @@ class Joining:
         return None
 
 
-def way_to(target: str, call: Call) -> Ask:
+def sender_for(target: str, call: Call) -> Ask:
     """Return the function that sends a request to a target. A target is a peer address
     ``host:port`` or a URL of the HTTP API.
     """

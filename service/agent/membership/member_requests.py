@@ -22,13 +22,13 @@ from raft.errors import (
     RaftError,
 )
 from raft.runtime.server import RaftServer
-from raft.transport.http_answer import PLAIN, Origin
+from raft.transport.http_response import PLAIN, Origin
 from raft.transport.security import Credential
 from service.agent.membership.changes import MemberChanges
 from service.agent.membership.members import (
     Refused,
     document,
-    for_stranger,
+    for_non_member,
 )
 from service.agent.membership.shared_response import SharedReply
 from service.agent.peer_calls import Call, ErrorResponse, PeerRoute
@@ -101,11 +101,11 @@ class MemberRequests:
         self._admission = changes.admission
         self._tick_ms = tick_ms
         self._health = health
-        self._for_strangers = SharedReply(
-            lambda: self.answer(ask.encode(ask.Members(released=True)))
+        self._for_non_members = SharedReply(
+            lambda: self.handle(ask.encode(ask.Members(released=True)))
         )
 
-    async def answer_peer(self, body: bytes, origin: Origin = PLAIN) -> tuple[int, bytes]:
+    async def handle_peer(self, body: bytes, origin: Origin = PLAIN) -> tuple[int, bytes]:
         """Handle a request from another node, or from a server that wants to join. A server that is
         not a member can only list the members, and add itself under the name in its certificate.
         """
@@ -113,32 +113,34 @@ class MemberRequests:
             envelope = msgspec.json.decode(body, type=Envelope)
             operation = ask.decode(bytes(envelope.operation))
         except (ValueError, RecursionError) as error:
-            status, answer = problem(ask.MALFORMED, str(error))
-            return status, ask.encode(answer)
+            status, response = problem(ask.MALFORMED, str(error))
+            return status, ask.encode(response)
         applicant = envelope.applicant if origin.names else None
         if isinstance(operation, ask.Add) and origin.credential and not envelope.forwarded:
             applicant = origin.credential
         try:
-            if origin.is_stranger and origin.credential:
+            if origin.is_non_member and origin.credential:
                 applicant = origin.credential
-                await self._check_stranger(operation, applicant)
+                await self._check_non_member(operation, applicant)
         except Refused as refused:
-            status, answer = refused.reply
+            status, response = refused.reply
         except NodeStopped as error:
-            status, answer = problem(ask.NO_LEADER, str(error))
+            status, response = problem(ask.NO_LEADER, str(error))
         else:
             asked, forwarded = bytes(envelope.operation), envelope.forwarded
-            if origin.is_stranger and isinstance(operation, ask.Members) and not operation.stale:
-                status, answer = await self._for_strangers.get()
+            if origin.is_non_member and isinstance(operation, ask.Members) and not operation.stale:
+                status, response = await self._for_non_members.get()
             else:
-                status, answer = await self.answer(asked, forwarded=forwarded, applicant=applicant)
-        if status == 200 and origin.is_stranger:
-            answer = for_stranger(answer)
+                status, response = await self.handle(
+                    asked, forwarded=forwarded, applicant=applicant
+                )
+        if status == 200 and origin.is_non_member:
+            response = for_non_member(response)
         elif status == 200 and operation == ask.Members(stale=True):
-            answer |= self._admission.describe()
-        return status, ask.encode(answer)
+            response |= self._admission.describe()
+        return status, ask.encode(response)
 
-    async def _check_stranger(self, operation: ask.Operation, peer: Credential) -> None:
+    async def _check_non_member(self, operation: ask.Operation, peer: Credential) -> None:
         """Check whether a node that is not a member may request an operation.
 
         :raises Refused: when it may not.
@@ -157,7 +159,7 @@ class MemberRequests:
             f"{', '.join(peer.names)} is not a member, and can only add itself",
         )
 
-    async def answer(
+    async def handle(
         self, body: bytes, *, forwarded: bool = False, applicant: Credential | None = None
     ) -> Reply:
         """Execute a request if this node leads. Otherwise forward the request to the leader.

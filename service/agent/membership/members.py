@@ -166,13 +166,13 @@ def document(status: Status, cluster_id: str, tick_ms: int) -> dict[str, Any]:
     }
 
 
-def for_stranger(answer: dict[str, Any]) -> dict[str, Any]:
+def for_non_member(response: dict[str, Any]) -> dict[str, Any]:
     """Remove all facts about the log from a :func:`document`. The rest lets a server join, or find
     out that it was removed.
     """
     fields = ("id", "name", "address", "suffrage", "leader")
-    members = [{field: one.get(field) for field in fields} for one in answer.get("members", [])]
+    members = [{field: one.get(field) for field in fields} for one in response.get("members", [])]
     kept = {
-        name: answer[name] for name in ("cluster_id", "committed", "released") if name in answer
+        name: response[name] for name in ("cluster_id", "committed", "released") if name in response
     }
     return kept | {"members": members}

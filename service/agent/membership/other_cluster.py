@@ -11,7 +11,7 @@ import logging
 import time
 from collections.abc import Callable, Sequence
 
-from service.agent.membership.joining import way_to
+from service.agent.membership.joining import sender_for
 from service.agent.peer_calls import Call
 from service.ipc import membership as asking
 
@@ -89,9 +89,9 @@ class OtherCluster:
         while targets:
             clusters = {}
             for target in targets:
-                status, answer = await way_to(target, call)(asking.Members(stale=True))
+                status, response = await sender_for(target, call)(asking.Members(stale=True))
                 if status == 200:
-                    clusters[target] = str(answer.get("cluster_id"))
+                    clusters[target] = str(response.get("cluster_id"))
             wrong = next((one for one in clusters if clusters[one] != self._cluster_id), None)
             if wrong is not None:
                 text = (

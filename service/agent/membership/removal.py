@@ -36,7 +36,7 @@ class MemberView(msgspec.Struct, frozen=True):
     address: str
 
 
-class View(msgspec.Struct, frozen=True):
+class MembershipView(msgspec.Struct, frozen=True):
     """The list of members, with only the fields that this module needs. See
     :func:`service.agent.membership.members.document`.
     """
@@ -47,7 +47,7 @@ class View(msgspec.Struct, frozen=True):
     released: list[str] = []
 
 
-_ROUTE = PeerRoute(PATH, Envelope, View, seconds=10.0)
+_ROUTE = PeerRoute(PATH, Envelope, MembershipView, seconds=10.0)
 
 
 async def until_removed(
@@ -56,7 +56,7 @@ async def until_removed(
     addresses: Mapping[str, str],
     call: Call,
     seeds: Sequence[str] = (),
-) -> View:
+) -> MembershipView:
     """Wait until the cluster has removed this node. While this node knows no leader, or only a
     leader that its configuration lacks, this function asks the other members whether the node is
     still a member. It also passes the members' current addresses to the Raft server.
@@ -109,7 +109,7 @@ def check_disk(me: Identity, address: str, members: Sequence[MemberView]) -> Non
 
 async def _first_view(
     addresses: Collection[str], seeds: Sequence[str], cluster_id: str, call: Call
-) -> View | None:
+) -> MembershipView | None:
     """The first committed list of this cluster. All nodes are asked at once, because a dead node
     and another removed node take seconds to fail.
     """
@@ -126,7 +126,7 @@ async def _first_view(
             task.cancel()
 
 
-async def _view(address: str, call: Call) -> View | None:
+async def _view(address: str, call: Call) -> MembershipView | None:
     """Ask a node for the leader's list of members; None without a response or without a leader."""
     try:
         return await _ROUTE.ask(partial(call, address), wrap(asking.Members(released=True)))

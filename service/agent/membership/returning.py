@@ -30,7 +30,7 @@ LEAVING = (
 )
 
 
-class WayBack(msgspec.Struct, frozen=True):
+class RejoinInfo(msgspec.Struct, frozen=True):
     """The content of :data:`FILE`.
 
     :param addresses: the addresses of the members when the node set its data aside.
@@ -43,9 +43,9 @@ class WayBack(msgspec.Struct, frozen=True):
 class Released(Exception):
     """The leader has confirmed that this node was removed and may return."""
 
-    def __init__(self, way: WayBack) -> None:
-        super().__init__(f"this node was removed from cluster {way.cluster_id}, and now returns")
-        self.way = way
+    def __init__(self, rejoin: RejoinInfo) -> None:
+        super().__init__(f"this node was removed from cluster {rejoin.cluster_id}, and now returns")
+        self.rejoin = rejoin
 
 
 async def report_leaving(is_released: Callable[[], bool], report: Callable[[str], None]) -> None:
@@ -57,24 +57,24 @@ async def report_leaving(is_released: Callable[[], bool], report: Callable[[str]
         await asyncio.sleep(PAUSE_SECONDS)
 
 
-def store(data_dir: Path, way: WayBack) -> None:
-    """Record the way back. The node does this before it sets its data aside.
+def store(data_dir: Path, rejoin: RejoinInfo) -> None:
+    """Record the cluster. The node does this before it sets its data aside.
 
     :raises StorageError: when a disk operation fails.
     """
     try:
-        replace_file(data_dir / FILE, msgspec.json.encode(way))
+        replace_file(data_dir / FILE, msgspec.json.encode(rejoin))
     except OSError as error:
         raise from_os("recording the cluster of this node", error, data_dir / FILE) from error
 
 
-def load(data_dir: Path) -> WayBack | None:
+def load(data_dir: Path) -> RejoinInfo | None:
     """The cluster to which this node returns; None if it is not returning.
 
     :raises FormationFailed: when the file can't be used.
     """
     try:
-        return msgspec.json.decode((data_dir / FILE).read_bytes(), type=WayBack)
+        return msgspec.json.decode((data_dir / FILE).read_bytes(), type=RejoinInfo)
     except FileNotFoundError:
         return None
     except (OSError, ValueError, RecursionError) as error:

@@ -1,11 +1,11 @@
 """Decides which nodes with a valid certificate are members (docs/design/members.md).
 
 A node counts as a member if the configuration has its name, and if it fits the record of this name
-(:mod:`service.agent.membership.node_keys`). All other nodes are strangers. If all nodes share one
+(:mod:`service.agent.membership.node_keys`). All other nodes are non-members. If all nodes share one
 certificate, every node that has it counts as a member.
 
-The configuration of this node may be outdated, so a stranger may be the new leader. A node that has
-refused a stranger and hears from no leader therefore asks the members that it knows. It uses the
+This node's configuration may be outdated, so a non-member may be the new leader. A node that has
+refused a non-member and hears from no leader therefore asks the members that it knows. It uses the
 newest of their views until its own log has caught up.
 
 A node keeps its view in a file of its own. So it also knows the members and their keys while its
@@ -50,7 +50,7 @@ _VERDICTS_MAX = 1_024
 _QUESTION = member_requests.wrap(asking.Members(stale=True))
 
 
-class View(msgspec.Struct, frozen=True):
+class TrustView(msgspec.Struct, frozen=True):
     """What one node knows about the members.
 
     :param members: maps the id of each member to its name.
@@ -73,12 +73,14 @@ class View(msgspec.Struct, frozen=True):
             (record.removed and record.id not in self.members) or not record.fits(peer)
         )
 
-    def merged(self, other: "View") -> "View":
+    def merged(self, other: "TrustView") -> "TrustView":
         """The newer members and the newer records of two views."""
         members = other if other.position > self.position else self
         records = other if other.number > self.number else self
         is_kept = self.is_kept or other.is_kept
-        return View(members.members, members.position, records.records, records.number, is_kept)
+        return TrustView(
+            members.members, members.position, records.records, records.number, is_kept
+        )
 
 
 _Text = Annotated[str, msgspec.Meta(min_length=1)]
@@ -91,11 +93,11 @@ class _Listed(msgspec.Struct):
 
 
 class _Response(msgspec.Struct):
-    """A list of members. Earlier versions send no ``view``, and strangers get no ``index``."""
+    """A list of members. Earlier versions send no ``view``, and non-members get no ``index``."""
 
     members: list[_Listed]
     index: int = 0
-    view: View | None = None
+    view: TrustView | None = None
 
 
 _ROUTE = PeerRoute(member_requests.PATH, member_requests.Envelope, _Response, ASK_SECONDS)
@@ -105,7 +107,7 @@ class _Stored(msgspec.Struct, frozen=True):
     """The content of the file with the view."""
 
     cluster_id: str
-    view: View
+    view: TrustView
 
 
 class Trust(Guard):
@@ -134,9 +136,9 @@ class Trust(Guard):
         self._stored: _Stored | None = None
         self._is_new = True  # until the configuration of this node contains the node
         self._first_addresses: list[str] = []
-        self._own: View | None = None
-        self._heard: tuple[Credential, View] | None = None
-        self._view: View | None = None
+        self._own: TrustView | None = None
+        self._heard: tuple[Credential, TrustView] | None = None
+        self._view: TrustView | None = None
         self._verdicts: dict[Credential, tuple[str, ...]] = {}
         self._early: set[Credential] = set()
         self._has_doubt = False
@@ -154,7 +156,7 @@ class Trust(Guard):
         if names is None:
             if len(self._verdicts) >= _VERDICTS_MAX:
                 self._verdicts.clear()
-            names = peer.names if self._view is None else self._judge(self._view, peer)
+            names = peer.names if self._view is None else self._accepted_names(self._view, peer)
             self._verdicts[peer] = names
             self.seen |= dict.fromkeys(names, peer)
         return names
@@ -209,7 +211,7 @@ class Trust(Guard):
         self.refresh()
         return {"view": self._own}
 
-    def recall(self, has_data: Callable[[], bool]) -> None:
+    def load(self, has_data: Callable[[], bool]) -> None:
         """Use the stored view. Call this method before the log and the state are opened.
 
         :param has_data: returns whether the data directory contains a log or a state.
@@ -230,14 +232,16 @@ class Trust(Guard):
         """
         if self._security is None:
             return True
-        answer = await self._ask(address, View(), lambda peer: peer.names in {(name,), (ANY_NODE,)})
-        if answer is None or answer[1].position == (0, 0):  # strangers get no records
+        response = await self._ask(
+            address, TrustView(), lambda peer: peer.names in {(name,), (ANY_NODE,)}
+        )
+        if response is None or response[1].position == (0, 0):  # non-members get no records
             return False
         try:
-            await asyncio.to_thread(self._store, _Stored(cluster_id, answer[1]), sync=True)
+            await asyncio.to_thread(self._store, _Stored(cluster_id, response[1]), sync=True)
         except OSError as error:
             raise from_os("storing the list of members", error, self._path) from error
-        self._use(answer[1])
+        self._use(response[1])
         return True
 
     def attach(self, server: RaftServer, cluster_id: str, addresses: Mapping[NodeId, str]) -> None:
@@ -275,12 +279,12 @@ class Trust(Guard):
         history, position = self._history, (status.last_term, status.configuration_index)
         self._is_new = self._is_new and node.node_id not in members
         own = self._own = self._with_stored(
-            View(members, position, history.newest(), history.number, history.is_kept)
+            TrustView(members, position, history.newest(), history.number, history.is_kept)
         )
         self._keep(own)
         # What another node has said counts only as long as that node is a member.
         heard = self._heard
-        self._use(own.merged(heard[1]) if heard and self._judge(own, heard[0]) else own)
+        self._use(own.merged(heard[1]) if heard and self._accepted_names(own, heard[0]) else own)
 
     def history(self) -> History:
         """Read the records in the state of this node.
@@ -327,12 +331,12 @@ class Trust(Guard):
 
     # --- details
 
-    def _use(self, view: View) -> None:
+    def _use(self, view: TrustView) -> None:
         if view != self._view:
             self._view = view
             self._verdicts.clear()
 
-    def _with_stored(self, own: View) -> View:
+    def _with_stored(self, own: TrustView) -> TrustView:
         """Add the stored records, because a state that is being rebuilt lacks them. A node that
         joins receives old configurations first, so it also uses the stored members.
         """
@@ -344,7 +348,7 @@ class Trust(Guard):
             own.merged(stored), members=members.members, position=members.position
         )
 
-    def _keep(self, own: View) -> None:
+    def _keep(self, own: TrustView) -> None:
         """Store a view if more than its position has changed. The file is not synced, because the
         event loop must not wait for the disk. The next start replaces an outdated file.
         """
@@ -357,7 +361,7 @@ class Trust(Guard):
         replace_file(self._path, msgspec.json.encode(stored), durable=sync)
         self._stored = stored
 
-    def _judge(self, view: View, peer: Credential) -> tuple[str, ...]:
+    def _accepted_names(self, view: TrustView, peer: Credential) -> tuple[str, ...]:
         """The names under which a view accepts a node."""
         if ANY_NODE in peer.names:
             return peer.names
@@ -394,16 +398,19 @@ class Trust(Guard):
         return msgspec.structs.replace(record, secret=self._secret.public, ticket=ticket)
 
     async def _ask_all(self, server: RaftServer, others: Iterable[Member]) -> None:
-        own = self._own or View()
+        own = self._own or TrustView()
         addresses = {one.address for one in others}
         addresses.update(self._first_addresses if self._is_new else ())
         found = await asyncio.gather(
-            *(self._ask(one, own, lambda peer: bool(self._judge(own, peer))) for one in addresses)
+            *(
+                self._ask(one, own, lambda peer: bool(self._accepted_names(own, peer)))
+                for one in addresses
+            )
         )
-        answers = [(one[0], one[1], one[2]) for one in found if one and one[0]]
-        if not answers:
+        responses = [(one[0], one[1], one[2]) for one in found if one and one[0]]
+        if not responses:
             return
-        peer, view, listed = max(answers, key=lambda one: (one[1].position, one[1].number))
+        peer, view, listed = max(responses, key=lambda one: (one[1].position, one[1].number))
         self._heard = peer, view
         self.refresh()
         # Without these addresses, this node could not respond to the new members.
@@ -411,8 +418,8 @@ class Trust(Guard):
         server.know({one.id: one.address for one in listed if one.id not in known})
 
     async def _ask(
-        self, address: str, own: View, is_trusted: Callable[[Credential], bool]
-    ) -> tuple[Credential | None, View, list[_Listed]] | None:
+        self, address: str, own: TrustView, is_trusted: Callable[[Credential], bool]
+    ) -> tuple[Credential | None, TrustView, list[_Listed]] | None:
         """Ask the node at an address for its view; None if no trusted node responds there. The
         credential is None without TLS.
         """
@@ -428,7 +435,11 @@ class Trust(Guard):
             return None
         members = {one.id: one.name for one in response.members}
         position = (own.position[0], response.index) if response.index else (0, 0)
-        return next(iter(found), None), response.view or View(members, position), response.members
+        return (
+            next(iter(found), None),
+            response.view or TrustView(members, position),
+            response.members,
+        )
 
 
 def _load_secret(settings: Settings) -> Secret | None:

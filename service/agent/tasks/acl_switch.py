@@ -119,10 +119,11 @@ class AclSwitch:
         if self._found is None:
             # The first value of the cluster: what any member wants for its protection.
             self._heard = Switch(
-                any(answer.enabled for answer in known), any(answer.denies for answer in known)
+                any(response.enabled for response in known),
+                any(response.denies for response in known),
             )
         else:
-            self._heard = next((answer for answer in known if answer.enabled), None)
+            self._heard = next((response for response in known if response.enabled), None)
         self._may_decide = self.now.enabled or len(known) == len(others)
         self._update()
         return self.now != self.own

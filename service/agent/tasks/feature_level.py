@@ -107,9 +107,9 @@ class FeatureLevels:
         """
         asked = server.status().configuration
         asking = (self._ask(member, server.node_id) for member in asked.members)
-        answers = await asyncio.gather(*asking)
-        self._note([text for level, text in answers if level < FEATURE_LEVEL])
-        lowest = min(level for level, _ in answers)
+        responses = await asyncio.gather(*asking)
+        self._record([text for level, text in responses if level < FEATURE_LEVEL])
+        lowest = min(level for level, _ in responses)
         now = server.status()
         # There is no await between this check and the append of the command. So no server with a
         # lower level can join in between.
@@ -134,7 +134,7 @@ class FeatureLevels:
             return (0, f"{member.name} does not answer: {member.address} is {hello.incarnation}")
         return hello.level, f"{member.name} knows level {hello.level}"
 
-    def _note(self, held_by: list[str]) -> None:
+    def _record(self, held_by: list[str]) -> None:
         if held_by and held_by != self.held_by:
             level = self._machine.store.level
             log.info(

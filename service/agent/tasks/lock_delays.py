@@ -79,14 +79,14 @@ class LockDelays:
 
         :param commands: the proposed commands, without the leader's timestamp.
         """
-        self._take_news()
+        self._update_delays()
         if not self._delays:
             return []
         return self._ends(dict.fromkeys(key for data in commands for key in _locked_keys(data)))
 
     def over(self) -> list[bytes]:
         """The commands that remove all expired lock delays from the state."""
-        self._take_news()
+        self._update_delays()
         return self._ends(self._delays)
 
     async def run(self, server: RaftServer) -> None:
@@ -98,7 +98,7 @@ class LockDelays:
             partial(self._sweep, server),
             purpose="remove expired lock delays",
             pause_seconds=SWEEP_SECONDS,
-            prepare=self._take_news,  # otherwise the queue of a follower would grow forever
+            prepare=self._update_delays,  # otherwise the queue of a follower would grow forever
         )
 
     async def _sweep(self, server: RaftServer) -> None:
@@ -113,7 +113,7 @@ class LockDelays:
         over = ((key, delay) for key, delay in found if delay and delay.end_ns <= now_ns)
         return [encode(EndLockDelay(key, delay.since_index)) for key, delay in over]
 
-    def _take_news(self) -> None:
+    def _update_delays(self) -> None:
         while self._news:
             applied_ns, complete, timers = self._news.popleft()
             known = self._delays

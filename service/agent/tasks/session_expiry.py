@@ -57,7 +57,7 @@ class Deadlines:
         self._heap: list[tuple[float, int, Timer]] = []
         self._numbers = count()
 
-    def note(self, timer: Timer, now: float) -> None:
+    def record(self, timer: Timer, now: float) -> None:
         """Record a timer from an applied change. If the timer is new or was renewed, it starts at
         ``now``. Otherwise its deadline does not change. A duration of 0 removes the timer.
         """
@@ -69,14 +69,14 @@ class Deadlines:
 
     def replace(self, timers: Iterable[Timer], now: float) -> None:
         """Remove all timers that the current state does not contain, and record the timers of the
-        current state as in :meth:`note`.
+        current state as in :meth:`record`.
         """
         found = list(timers)
         names = {timer.name for timer in found}
         for name in [name for name in self._current if name not in names]:
             del self._current[name]
         for timer in found:
-            self.note(timer, now)
+            self.record(timer, now)
 
     def put_back(self, timer: Timer, deadline: float) -> None:
         """Set the deadline of a timer."""
@@ -165,7 +165,7 @@ class SessionExpiry:
                 self._deadlines.replace(sessions, start)
             else:
                 for timer in sessions:
-                    self._deadlines.note(timer, start)
+                    self._deadlines.record(timer, start)
 
     def due(self) -> list[Timer]:
         """Remove and return the timers of expired sessions."""

@@ -99,7 +99,7 @@ class AclOfArchive:
             raise unreadable(
                 f"{what} has the accessor or the secret of the anonymous token, but not both"
             )
-        self._take("secret", found.secret_hash, f"{what} has the same secret as another token")
+        self._claim("secret", found.secret_hash, f"{what} has the same secret as another token")
         _check_identities(found, what)
         return (
             found
@@ -117,7 +117,7 @@ class AclOfArchive:
             read_rules(found.rules)
         except RulesRefused as refused:
             raise unreadable(f"{what} has rules that can't be used: {refused}") from None
-        self._take("policy named", found.name, f"{what} has the same name as another policy")
+        self._claim("policy named", found.name, f"{what} has the same name as another policy")
         return msgspec.structs.replace(found, id=self._id("policy", found.id, what))
 
     def role(self, record: Record) -> Role:
@@ -126,11 +126,11 @@ class AclOfArchive:
         what = _named("role", found.name, record)
         if not ROLE_NAME.fullmatch(found.name):
             raise unreadable(f"{what} has an invalid name")
-        self._take("role named", found.name, f"{what} has the same name as another role")
+        self._claim("role named", found.name, f"{what} has the same name as another role")
         _check_identities(found, what)
         return msgspec.structs.replace(found, id=self._id("role", found.id, what))
 
-    def note_index(self, name: bytes, index: int) -> None:
+    def record_index(self, name: bytes, index: int) -> None:
         """Add the index of any table."""
         if name in INDEXES:
             self.indexes[INDEXES[name]] = index
@@ -139,11 +139,11 @@ class AclOfArchive:
         """Normalise an id."""
         if not is_uuid(id_):
             raise unreadable(f"{what} has the id {id_!r}, which is not a UUID")
-        self._take(kind, id_.lower(), f"{what} has the same id as another record")
+        self._claim(kind, id_.lower(), f"{what} has the same id as another record")
         self.count += 1
         return id_.lower()
 
-    def _take(self, kind: str, name: str | bytes, problem: str) -> None:
+    def _claim(self, kind: str, name: str | bytes, problem: str) -> None:
         if (kind, name) in self._taken:
             raise unreadable(problem)
         self._taken.add((kind, name))

@@ -95,7 +95,7 @@ def commit(
                 if session.node.lower() not in members:
                     sessions.destroy(transaction, index, stamp_ms, SessionDestroy(session.id))
     if transaction.level >= ledger.RESTORES_LEVEL:
-        ledger.note_restore(connection, index)
+        ledger.record_restore(connection, index)
     saved = f" that was saved at index {command.last_index}" if command.last_index else ""
     transaction.notices.append(Notice(index, "restore", f"restored an archive{saved}"))
     return WriteResult(ok=True, index=index)

@@ -87,14 +87,14 @@ class Parts:
         self._tombstones: record_kinds.Tombstones = []
         self._bytes = 0
         self._acl = AclOfArchive(keep_secrets=keep_secrets)
-        self._takers: dict[int, Callable[[Record], None]] = {
-            state_bin.KEY: self._take_key,
-            state_bin.SESSION: self._take_session,
-            state_bin.TOMBSTONE: self._take_tombstone,
-            state_bin.AUTOPILOT: self._take_autopilot,
-            state_bin.INDEX: self._take_index,
-            state_bin.TABLE: self._take_piece,
-            state_bin.ACL_TOKEN: self._take_token,
+        self._readers: dict[int, Callable[[Record], None]] = {
+            state_bin.KEY: self._read_key,
+            state_bin.SESSION: self._read_session,
+            state_bin.TOMBSTONE: self._read_tombstone,
+            state_bin.AUTOPILOT: self._read_autopilot,
+            state_bin.INDEX: self._read_index,
+            state_bin.TABLE: self._read_piece,
+            state_bin.ACL_TOKEN: self._read_token,
             state_bin.ACL_POLICY: lambda record: self._add(
                 record_kinds.ACL, record_kinds.encode(self._acl.policy(record))
             ),
@@ -108,7 +108,7 @@ class Parts:
         """Describe the content of the archive for the log."""
         return f"{self._keys} keys and {self._acl.count} records of the ACL in {self.count} parts"
 
-    def take(self, read: Callable[[int], bytes]) -> None:
+    def read_state(self, read: Callable[[int], bytes]) -> None:
         """Decode ``state.bin``.
 
         :param read: returns the next bytes of ``state.bin``. Its argument is the maximum number of
@@ -123,17 +123,17 @@ class Parts:
         self.last_index = header.last_index
         self._checked = TablesOfArchive(header if self._with_tables else Header(0), self._directory)
         with closing(self._checked):
-            self._take_all(found)
+            self._read_all(found)
             self.flush()
             if self._checked.found and (error := self._run(self._checked.check)):
                 raise error
         self.tables = {name: table.level for name, table in self._checked.found.items()}
         self.saved_ms = header.saved_ms if self.tables else 0
 
-    def _take_all(self, found: Iterator[Record]) -> None:
+    def _read_all(self, found: Iterator[Record]) -> None:
         for record in found:
-            if taker := self._takers.get(record.number):
-                taker(record)
+            if reader := self._readers.get(record.number):
+                reader(record)
                 if state_bin.has_templates(record):
                     self.skipped[state_bin.ACL_TOKEN, state_bin.TEMPLATES] += 1
                 self.last_index = max(self.last_index, consul_records.highest_index(record))
@@ -169,7 +169,7 @@ class Parts:
             self.flush()
         self._bytes += size
 
-    def _take_key(self, record: Record) -> None:
+    def _read_key(self, record: Record) -> None:
         row = consul_records.key_of(record)
         if not row.key:
             raise unreadable(f'the key at byte {record.position} of "state.bin" has no name')
@@ -185,13 +185,13 @@ class Parts:
         self._keys += 1
         self.kv_index = max(self.kv_index, row.modify_index)
 
-    def _take_tombstone(self, record: Record) -> None:
+    def _read_tombstone(self, record: Record) -> None:
         row = consul_records.key_of(record)
         self._grow(len(row.key) + ROW_OVERHEAD_BYTES)
         self._tombstones.append((row.key, row.modify_index))
         self.kv_index = max(self.kv_index, row.modify_index)
 
-    def _take_session(self, record: Record) -> None:
+    def _read_session(self, record: Record) -> None:
         session = consul_records.session_of(record)
         try:
             session = session._replace(
@@ -211,25 +211,25 @@ class Parts:
         self._add(record_kinds.SESSION, record_kinds.encode(session))
         self.sessions_index = max(self.sessions_index, session.create_index)
 
-    def _take_autopilot(self, record: Record) -> None:
+    def _read_autopilot(self, record: Record) -> None:
         self._add(record_kinds.AUTOPILOT, record_kinds.encode(consul_records.autopilot_of(record)))
 
-    def _take_token(self, record: Record) -> None:
+    def _read_token(self, record: Record) -> None:
         if state_bin.has_no_place(record):
             self.skipped[record.number, state_bin.NO_PLACE] += 1
         else:
             self._add(record_kinds.ACL, record_kinds.encode(self._acl.token(record)))
 
-    def _take_piece(self, record: Record) -> None:
+    def _read_piece(self, record: Record) -> None:
         piece = state_bin.piece_of(record)
         if self._with_tables and self._checked.add(piece):
             self._add(table_rows.RECORD + piece.table, piece.rows)
         elif piece.count:
             self.skipped[record.number, SKIPPED_TABLES] += piece.count
 
-    def _take_index(self, record: Record) -> None:
+    def _read_index(self, record: Record) -> None:
         name, index = consul_records.index_of(record)
-        self._acl.note_index(name, index)
+        self._acl.record_index(name, index)
         if name in (consul_records.KVS_INDEX, consul_records.TOMBSTONES_INDEX):
             self.kv_index = max(self.kv_index, index)
         elif name == consul_records.SESSIONS_INDEX:

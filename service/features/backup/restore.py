@@ -90,7 +90,7 @@ def restore_archive(
         try:
             pause = partial(gevent.sleep, TURN_SECONDS)
             meta = Reader(body_reader(environ), pause, room(settings.data_dir) // COPIES).read_all(
-                parts.take
+                parts.read_state
             )
             parts.last_index = max(parts.last_index, meta.index)
         except ArchiveInvalid as error:
@@ -133,7 +133,7 @@ def check_archive(
     with Path(os.devnull).open("wb") as nowhere:
         parts = Parts(nowhere, "", value_bytes_max, keep_secrets=False, directory=directory)
         try:
-            index = max(Reader(read).read_all(parts.take).index, parts.last_index)
+            index = max(Reader(read).read_all(parts.read_state).index, parts.last_index)
         except OSError as error:
             raise KvorumError(f"the archive can't be checked: {error.strerror}") from error
     if index > JUMP_INDEX_MAX:

@@ -12,8 +12,8 @@ from collections.abc import Sequence
 import msgspec
 
 from raft.core.model import Member, NodeId
-from raft.transport.http_answer import Origin
 from raft.transport.http_client import Caller
+from raft.transport.http_response import Origin
 from service.agent.node_context import NodeContext
 from service.agent.peer_calls import EarlierVersion, ErrorResponse, PeerRoute
 from service.features.clients.model import BATCH_MAX, Mark, Number, Page, Survey
@@ -69,7 +69,7 @@ class Peers:
         self._table = table
 
     @ROUTE.handler
-    def answer(self, request: Request, _origin: Origin) -> Response:
+    def handle_peer(self, request: Request, _origin: Origin) -> Response:
         """Respond to another member."""
         own, table = self._node.identity, self._table
         if (request.cluster_id, request.recipient) != (self._node.cluster_id, own.incarnation):

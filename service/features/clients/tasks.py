@@ -42,7 +42,7 @@ def register(context: FeatureContext) -> None:
     context.answer_workers(Store, clients.store)
     context.answer_workers(AskSurvey, lambda _: clients.peers.survey())
     context.answer_workers(AskGoodbyes, clients.goodbyes)
-    context.answer_peers(peers.PATH, clients.peers.answer)
+    context.answer_peers(peers.PATH, clients.peers.handle_peer)
     for task in (clients.keep_time, clients.keep_sweeping, clients.pass_goodbyes_on):
         context.add_task(task, permanent=True)
     context.add_metrics(clients.numbers)

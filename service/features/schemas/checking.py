@@ -43,7 +43,7 @@ class Violation(NamedTuple):
         return escaped(f"{self.key[:1_000].decode(errors='replace')} {self.rule}")
 
 
-class Verdict(NamedTuple):
+class CheckResult(NamedTuple):
     """The first :data:`VIOLATIONS_MAX` violations of schemas in the mode enforce, and in warn."""
 
     refusals: list[Violation]
@@ -75,12 +75,12 @@ class Rules(NamedTuple):
 
     def check_each(
         self, values: Iterable[tuple[bytes, bytes]], doubled: Iterable[bytes] = ()
-    ) -> Verdict:
+    ) -> CheckResult:
         """Check each value against the part of the schema for its key, without any other key.
 
         :param doubled: keys that would also be folders. A list or a map must not be both.
         """
-        verdict, budget = Verdict([], []), Budget(WRITE_SECONDS)
+        verdict, budget = CheckResult([], []), Budget(WRITE_SECONDS)
         bound = [(binding, one) for one in values if (binding := self.of(one[0]))]
         # A costly schema that only warns must not use up the time of one that refuses.
         for binding, one in sorted(bound, key=lambda pair: not pair[0].enforce):
@@ -121,7 +121,7 @@ def check_result(
     prefix: bytes,
     changes: Mapping[bytes, bytes | None],
     budget: Budget | None = None,
-) -> Verdict:
+) -> CheckResult:
     """Check what a folder would contain after a change, against the schemas of the changed keys.
 
     No key outside the folder is read. So if a schema is bound above the folder, its rules across
@@ -130,7 +130,7 @@ def check_result(
     :param prefix: the folder.
     :param changes: maps whole keys in the folder to their new values; None deletes a key.
     """
-    rules, verdict = Rules.read(connection, changes), Verdict([], [])
+    rules, verdict = Rules.read(connection, changes), CheckResult([], [])
     budget = budget or Budget(FOLDER_SECONDS)
     for binding in sorted(rules.bindings.values(), key=lambda one: not one.enforce):
         folder = max(prefix, binding.prefix, key=len)

@@ -17,7 +17,7 @@ OUTAGE_MS_MIN = 3_000
 """A shorter time without a leader is an ordinary election."""
 
 
-class View(NamedTuple):
+class ClusterView(NamedTuple):
     """The cluster as one node sees it. All nodes are given by their names.
 
     :param leader: None if the node knows no leader.
@@ -40,7 +40,7 @@ class Journal:
     def __init__(self, node: str, now_ms: int) -> None:
         self._node = node
         self._events = deque([Event(now_ms, "started", node, 0, {})], maxlen=EVENTS_KEPT)
-        self._view = View()
+        self._view = ClusterView()
         self._leader_term = 0
         self._outage: Event | None = None
 
@@ -48,7 +48,7 @@ class Journal:
         """The events of the last 24 hours."""
         return [event for event in self._events if event.at_ms > now_ms - KEPT_MS]
 
-    def note(self, view: View, now_ms: int) -> None:
+    def record(self, view: ClusterView, now_ms: int) -> None:
         """Record how ``view`` differs from the previous one. Call this about once a second."""
 
         def add(kind: str, node: str, **details: str) -> None:

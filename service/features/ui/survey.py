@@ -15,11 +15,11 @@ import msgspec
 
 from kvorum.addresses import Address, parse_address
 from raft.core.model import Member, NodeId
-from raft.transport.http_answer import Origin
 from raft.transport.http_client import Caller
+from raft.transport.http_response import Origin
 from service.agent.node_context import NodeContext
 from service.agent.peer_calls import EarlierVersion, ErrorResponse, PeerRoute
-from service.features.ui.journal import Journal, View, merge
+from service.features.ui.journal import ClusterView, Journal, merge
 from service.features.ui.model import (
     STEP_MS,
     STEPS_KEPT,
@@ -135,7 +135,7 @@ class Surveyor:
     async def keep_journal(self) -> None:
         """Note the changes of the cluster, until the task is cancelled."""
         while True:
-            self._journal.note(self._view(), now_ms())
+            self._journal.record(self._view(), now_ms())
             await asyncio.sleep(JOURNAL_SECONDS)
 
     async def count(self, served: Served) -> None:
@@ -156,7 +156,7 @@ class Surveyor:
         return News(self._events.cursor, self._events.after(asked.cursor), survey)
 
     @ROUTE.handler
-    def answer_peer(self, request: Request, _origin: Origin) -> Response:
+    def handle_peer(self, request: Request, _origin: Origin) -> Response:
         """Respond to another member, and continue to record events."""
         if request.cluster_id != self._node.cluster_id:
             raise ErrorResponse(409, "this node belongs to another cluster")
@@ -172,15 +172,15 @@ class Surveyor:
         cursor, journal = self._events.cursor, self._journal.events(vitals.at_ms)
         return Response(own.incarnation, vitals, cursor, events, {}, traffic, journal)
 
-    def _view(self) -> View:
+    def _view(self) -> ClusterView:
         server, discovery = self._node.running, self._node.discovery
         if server is None:
-            return View()
+            return ClusterView()
         node = server.driver.node
         names = {one.id: one.name for one in node.configuration.members}
         leader = names.get(server.leader) if server.leader else None
         unreachable = frozenset(discovery.unreachable if discovery else ())
-        return View(leader, node.term, frozenset(names.values()), unreachable)
+        return ClusterView(leader, node.term, frozenset(names.values()), unreachable)
 
     def _record(self) -> None:
         self._recording.extend()

@@ -33,7 +33,7 @@ _TOML_PLACE = re.compile(r" \(at line (\d+), column (\d+)\)\Z")
 _MESSAGE_CHARACTERS_MAX = 300
 
 
-class Verdict(NamedTuple):
+class SyntaxResult(NamedTuple):
     """The result of a check. ``valid`` is None if the text was not checked. Lines and columns
     begin at 1.
     """
@@ -44,23 +44,23 @@ class Verdict(NamedTuple):
     column: int | None = None
 
 
-def check(text: str, language: str) -> Verdict:
+def check(text: str, language: str) -> SyntaxResult:
     """Check a text. This can take a second, so don't call it on the event loop.
 
     :param language: ``json``, ``yaml`` or ``toml``.
     """
     if len(text) > (limit := CHARACTERS_MAX[language]):
-        return Verdict(None, f"the text has {len(text):,} characters; the limit is {limit:,}")
+        return SyntaxResult(None, f"the text has {len(text):,} characters; the limit is {limit:,}")
     try:
         verdict = {"json": _json, "yaml": _yaml, "toml": _toml}[language](text)
     except (RecursionError, TimeoutError):
-        return Verdict(None, "the text is too complex to check")
+        return SyntaxResult(None, "the text is too complex to check")
     except (ValueError, OverflowError, yaml.YAMLError) as error:
-        verdict = Verdict(False, str(error).partition("\n")[0])
+        verdict = SyntaxResult(False, str(error).partition("\n")[0])
     return verdict._replace(message=verdict.message[:_MESSAGE_CHARACTERS_MAX])
 
 
-def _json(text: str) -> Verdict:
+def _json(text: str) -> SyntaxResult:
     def refuse(constant: str) -> None:
         raise ValueError(f"{constant} is not a JSON value")
 
@@ -74,8 +74,8 @@ def _json(text: str) -> Verdict:
         )
     except json.JSONDecodeError as error:
         message = error.msg.removesuffix(" at").removesuffix(" starting")
-        return Verdict(False, message, error.lineno, error.colno)
-    return Verdict(True)
+        return SyntaxResult(False, message, error.lineno, error.colno)
+    return SyntaxResult(True)
 
 
 class _TimedLoader(yaml.SafeLoader):
@@ -89,27 +89,29 @@ class _TimedLoader(yaml.SafeLoader):
         return super().fetch_more_tokens()
 
 
-def _yaml(text: str) -> Verdict:
+def _yaml(text: str) -> SyntaxResult:
     try:
         for document in yaml.compose_all(text, _TimedLoader):
             check_maps(document)
     except yaml.MarkedYAMLError as error:
         message, mark = ", ".join(filter(None, (error.context, error.problem))), error.problem_mark
-        return Verdict(False, message, *((mark.line + 1, mark.column + 1) if mark else ()))
-    return Verdict(True)
+        return SyntaxResult(False, message, *((mark.line + 1, mark.column + 1) if mark else ()))
+    return SyntaxResult(True)
 
 
-def _toml(text: str) -> Verdict:
+def _toml(text: str) -> SyntaxResult:
     for number, line in enumerate(text.split("\n"), 1):
         if (dots := line.count(".")) > TOML_DOTS_MAX:
-            return Verdict(None, f"the line has {dots} dots; the limit is {TOML_DOTS_MAX}", number)
+            return SyntaxResult(
+                None, f"the line has {dots} dots; the limit is {TOML_DOTS_MAX}", number
+            )
     try:
         tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
         if place := _TOML_PLACE.search(str(error)):
-            return Verdict(False, str(error)[: place.start()], int(place[1]), int(place[2]))
-        return Verdict(False, str(error), text.count("\n") + 1)
-    return Verdict(True)
+            return SyntaxResult(False, str(error)[: place.start()], int(place[1]), int(place[2]))
+        return SyntaxResult(False, str(error), text.count("\n") + 1)
+    return SyntaxResult(True)
 
 
 if __name__ == "__main__":

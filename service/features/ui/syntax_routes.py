@@ -79,7 +79,7 @@ def validate() -> dict[str, Any]:
         else:
             with limits.one_child:
                 fields = _check_in_child(syntax.__file__, body)
-    return syntax.Verdict(*fields)._asdict()
+    return syntax.SyntaxResult(*fields)._asdict()
 
 
 def _check_in_child(program: str, body: Text) -> Any:

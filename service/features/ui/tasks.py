@@ -10,6 +10,6 @@ def register(context: FeatureContext) -> None:
     surveyor = survey.Surveyor(context.node, survey.browser_url(context.settings))
     context.answer_workers(AskNews, surveyor.news)
     context.answer_workers(Served, surveyor.count)
-    context.answer_peers(survey.PATH, surveyor.answer_peer)
+    context.answer_peers(survey.PATH, surveyor.handle_peer)
     context.add_task(surveyor.keep_journal, permanent=True)
     context.add_metrics(surveyor.numbers)

@@ -46,7 +46,7 @@ def record(driver: Driver) -> list[list[str]]:
         "publish the lease": (driver._lease, "publish"),
         "note the time of the round": (driver._lease, "sending"),
         "send": (driver._transport, "send"),
-        "write to the disk": (driver._persisting, "take"),
+        "write to the disk": (driver._persisting, "handle"),
         "give batches their place": (driver.proposals, "appended"),
         "tell results": (driver.proposals, "tell_foreseen"),
     }

@@ -305,7 +305,7 @@ def test_queued_work_is_batched_up_to_the_next_standalone_task() -> None:
     inbox.put(task)
     inbox.put(5)
     inbox.close()
-    assert [inbox.take(3) for _ in range(5)] == [[1, 2, 3], [4], task, [5], None]
+    assert [inbox.pop(3) for _ in range(5)] == [[1, 2, 3], [4], task, [5], None]
 
 
 def test_merged_disk_writes_have_the_same_effect_as_separate_ones() -> None:

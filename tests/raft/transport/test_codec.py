@@ -30,7 +30,7 @@ from raft.transport.codec import (
     encode_piece,
 )
 from raft.transport.http import REFUSALS, HttpTransport
-from raft.transport.http_answer import Origin
+from raft.transport.http_response import Origin
 from raft.transport.http_server import HttpServer
 from raft.transport.versions import PROTOCOL_VERSION
 from tests.support.transport.random_messages import (

@@ -15,7 +15,7 @@ def test_a_stop_closes_a_connection_that_has_just_arrived() -> None:
         gate = Gate(Mock(), HttpLimits(), asyncio.Protocol)
         ours, theirs = socket.socketpair()
         with ours, theirs:
-            gate._take(ours)
+            gate._adopt(ours)
             await gate.stop()
             assert ours.fileno() == -1
 

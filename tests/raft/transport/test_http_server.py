@@ -16,8 +16,8 @@ from raft.core.messages import Heartbeat
 from raft.testing.contracts.transport_doubles import CLUSTER, Recorder, until
 from raft.transport.codec import encode
 from raft.transport.http import HttpTransport
-from raft.transport.http_answer import Origin
 from raft.transport.http_client import call
+from raft.transport.http_response import Origin
 from raft.transport.http_server import MESSAGES_PATH, SNAPSHOT_PATH, HttpServer
 from tests.support.transport.listening_node import BODY, HEARTBEAT, LIMITS, echo, request, serving
 

@@ -31,7 +31,7 @@ from raft.testing.contracts.transport_doubles import (
     until,
 )
 from raft.transport.codec import decode_batch, encode_batch, encode_message, in_version
-from raft.transport.http_answer import Answer, Origin, Pending
+from raft.transport.http_response import Origin, Pending, ResponseTuple
 from raft.transport.http_server import MESSAGES_PATH, SNAPSHOT_PATH
 from raft.transport.versions import VERSIONS, VERSIONS_PATH
 
@@ -44,10 +44,10 @@ def make_old(world: Any, node: NodeId) -> None:
     del server.sync_routes[VERSIONS_PATH]
     receive = server.sync_routes[MESSAGES_PATH]
 
-    def receive_version_one(body: bytes, origin: Origin) -> Answer | Pending:
+    def receive_version_one(body: bytes, origin: Origin) -> ResponseTuple | Pending:
         if body[1] != 1:
             return HTTPStatus.UNSUPPORTED_MEDIA_TYPE, b"protocol version 2"
-        answer: Answer | Pending = receive(body, origin)
+        answer: ResponseTuple | Pending = receive(body, origin)
         return answer
 
     server.add_sync_route(MESSAGES_PATH, receive_version_one)
@@ -123,9 +123,9 @@ def test_old_node_gets_snapshots(open_mixed_world: OpenWorld) -> None:
             receive = server.routes[SNAPSHOT_PATH]
             versions = []
 
-            async def note_version(body: bytes, origin: Origin) -> Answer:
+            async def note_version(body: bytes, origin: Origin) -> ResponseTuple:
                 versions.append(body[1])
-                answer: Answer = await receive(body, origin)
+                answer: ResponseTuple = await receive(body, origin)
                 return answer
 
             server.add_route(SNAPSHOT_PATH, note_version)

@@ -21,8 +21,8 @@ from raft.testing.contracts.transport_doubles import (
     until,
 )
 from raft.transport.http import HttpTransport
-from raft.transport.http_answer import Origin
 from raft.transport.http_client import call
+from raft.transport.http_response import Origin
 from raft.transport.http_server import MESSAGES_PATH, SNAPSHOT_PATH, HttpServer
 from raft.transport.limits import HttpLimits
 from raft.transport.security import Contexts, Security

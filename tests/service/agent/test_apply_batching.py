@@ -63,10 +63,10 @@ def test_only_plain_puts_are_batched(streaming: ApplyBatching, other: Entry) -> 
     """Other entries have the usual delay, and no delay while any blocking query waits."""
     assert streaming.delay([PUT, entry(Permitted(1, KvPut(b"k", b"v")))], USUAL) == NEVER
     assert streaming.delay([PUT, other, PUT], USUAL) == USUAL
-    streaming.note("worker", Subscribe(1, on=True))
+    streaming.record("worker", Subscribe(1, on=True))
     assert streaming.delay([other], USUAL) == 0
     assert streaming.delay([PUT], USUAL) == NEVER
-    streaming.note("worker", Subscribe(2, on=False))
+    streaming.record("worker", Subscribe(2, on=False))
     assert streaming.delay([other], USUAL) == USUAL
 
 
@@ -87,8 +87,8 @@ def test_writes_of_watched_keys_are_applied_without_delay(
 ) -> None:
     """A key is urgent until the last worker stops watching it."""
     for worker in "xy":
-        streaming.note(worker, Interest(first, end, on=True))
-    streaming.note("x", Interest(first, end, on=False))
+        streaming.record(worker, Interest(first, end, on=True))
+    streaming.record("x", Interest(first, end, on=False))
     assert streaming.delay([entry(KvPut(b"z", b"")), PUT], USUAL) == delay
     streaming.forget("y")
     assert streaming.delay([PUT], USUAL) == NEVER
@@ -98,14 +98,14 @@ def test_a_transaction_of_puts_counts_as_puts(streaming: ApplyBatching) -> None:
     """It is gathered unless one of its keys is watched."""
     puts = entry(Permitted(1, commands.Txn([commands.TxnOperation("set", b"s"), SET])))
     assert streaming.delay([puts], USUAL) == NEVER
-    streaming.note("worker", Interest(SET.key, SET.key + b"\0", on=True))
+    streaming.record("worker", Interest(SET.key, SET.key + b"\0", on=True))
     assert streaming.delay([puts], USUAL) == 0
 
 
 def test_batching_stops_if_many_prefixes_are_watched(streaming: ApplyBatching) -> None:
     """No query gets a change later than without gathering."""
     for number in range(RANGES_MAX + 1):
-        streaming.note("worker", Interest(b"%d" % number, b"%d~" % number, on=True))
+        streaming.record("worker", Interest(b"%d" % number, b"%d~" % number, on=True))
     assert streaming.delay([PUT], USUAL) == 0
 
 
@@ -153,6 +153,6 @@ def test_a_large_batch_names_its_keys() -> None:
     """Otherwise each batch would evaluate all blocking queries. But the keys must fit a frame."""
     changes = ChangeLog()
     changes.add([b"%d" % number for number in range(2 * ENTRIES_MAX)], [])
-    assert not changes.take(1).everything
+    assert not changes.pop(1).everything
     changes.add([bytes(BYTES_MAX), b"k"], [])
-    assert changes.take(2).everything
+    assert changes.pop(2).everything

@@ -11,7 +11,7 @@ import pytest
 
 from kvorum.addresses import Address
 from service.agent.membership import bootstrap
-from service.agent.membership.bootstrap import PATH, VERSION, Bootstrap, Hello, Outside
+from service.agent.membership.bootstrap import PATH, VERSION, Bootstrap, Hello, NotAMember
 from service.agent.membership.identity import FORMAT, Cluster, FormedMember, Identity
 from service.agent.membership.members import Refused, check_empty
 from service.domain.levels import FEATURE_LEVEL
@@ -56,7 +56,7 @@ class Network:
         """A node with this name listens at its address."""
         identity = Identity(FORMAT, name, incarnation or f"{name}-a")
         made = Bootstrap(identity, members or MEMBERS, cluster, self.call)
-        self.at[f"{name}:8300"] = lambda: made.answer(b"")
+        self.at[f"{name}:8300"] = lambda: made.handle_peer(b"")
         return made
 
     def say(self, name: str, status: int, body: bytes) -> None:
@@ -134,7 +134,7 @@ def test_wiped_member_neither_rejoins_nor_forms_a_new_cluster(
         network.start(other, cluster=cluster)
     wiped = network.start(name, incarnation="new")
     others = tuple(f"{other}:8300" for other in NAMES if other != name)
-    assert run(wiped.find()) == Outside("c1", others)
+    assert run(wiped.find()) == NotAMember("c1", others)
     assert (
         f"cluster c1 has no member {name} with the id new: this node lost its data" in caplog.text
     )
@@ -147,7 +147,7 @@ def test_node_missing_from_the_formed_cluster_is_no_member() -> None:
     for members in ([FormedMember("n2", "n2-a", "n2:8300")], []):
         network = Network()
         network.start("n2", cluster=Cluster("c1", members))
-        assert run(network.start("n1").find()) == Outside("c1", ("n2:8300",))
+        assert run(network.start("n1").find()) == NotAMember("c1", ("n2:8300",))
 
 
 def test_a_node_that_has_found_the_cluster_may_be_added() -> None:
@@ -291,7 +291,7 @@ def test_node_reports_its_identity_before_and_after_forming() -> None:
     """
     network = Network()
     node = network.start("n2", members=list(reversed(MEMBERS)))
-    status, body = asyncio.run(node.answer(b"whatever"))
+    status, body = asyncio.run(node.handle_peer(b"whatever"))
     assert (status, msgspec.json.decode(body, type=Hello)) == (
         200,
         Hello(VERSION, "n2", "n2-a", INITIAL, None, FEATURE_LEVEL, founders={}),

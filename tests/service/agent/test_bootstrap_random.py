@@ -9,7 +9,7 @@ import pytest
 
 from kvorum.addresses import Address
 from service.agent.membership import bootstrap
-from service.agent.membership.bootstrap import Bootstrap, Outside
+from service.agent.membership.bootstrap import Bootstrap, NotAMember
 from service.agent.membership.identity import FORMAT, Cluster, Identity
 from service.settings.addresses import Member
 
@@ -80,7 +80,7 @@ class World:
 
     async def _run(self, process: Process, node: Bootstrap) -> None:
         cluster = await node.find()
-        if isinstance(cluster, Outside):
+        if isinstance(cluster, NotAMember):
             return  # it would have to be added
         await asyncio.sleep(0)  # a crash here loses the record
         process.record = cluster
@@ -115,7 +115,7 @@ class World:
             and node is not None
             and not (lossy and self._random.random() < 0.2)
         ):
-            request.answer = await node.answer(b"")
+            request.answer = await node.handle_peer(b"")
             return
         self._requests.remove(request)
         if request.answer is None or (lossy and self._random.random() < 0.2):

@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from raft import Configuration, Member, Relocate
-from raft.transport.http_answer import Origin
+from raft.transport.http_response import Origin
 from raft.transport.resolver import Resolver
 from service.agent.membership.discovery import (
     BODY_BYTES_MAX,
@@ -89,7 +89,7 @@ class World:
             return 404, b""
         if address not in self.at:
             raise ConnectionRefusedError(address)
-        return self.at[address].answer_peer(body)
+        return self.at[address].handle_peer(body)
 
     async def _change(self, change: Relocate) -> None:
         voters = tuple(
@@ -212,7 +212,7 @@ def test_warning_quotes_the_reason_of_a_members_refusal(
     def refuse(_body: bytes) -> tuple[int, bytes]:
         return 409, b"another\r\ncluster"
 
-    monkeypatch.setattr(world.at["b:1"], "answer_peer", refuse)
+    monkeypatch.setattr(world.at["b:1"], "handle_peer", refuse)
     world.delay_seconds = SILENT_SECONDS
     world.settle()
     assert world.at["a:1"].warnings[0].endswith("(it reports: another??cluster)")
@@ -247,7 +247,7 @@ def test_only_a_member_itself_can_announce_its_address(
 ) -> None:
     """Only a member itself can announce its address."""
     discovery, body = world.at["a:1"], msgspec.json.encode(announcement)
-    assert discovery.answer_peer(body, Origin(names=(sender,)))[0] == status
+    assert discovery.handle_peer(body, Origin(names=(sender,)))[0] == status
     asyncio.run(discovery.poll())
     assert discovery.warnings == []
 

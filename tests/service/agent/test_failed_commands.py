@@ -85,7 +85,7 @@ def test_leader_compares_all_states_after_a_failed_command(
     caplog.set_level("INFO")
 
     async def changes(node: Node) -> None:
-        node.failures.note(CommandFailed(7, "taken"))
+        node.failures.record(CommandFailed(7, "taken"))
         await until(lambda: text in caplog.text)
 
     node = Node("computing", verdict)
@@ -104,9 +104,9 @@ def test_follower_compares_states_only_once_it_leads() -> None:
 
     async def changes(node: Node) -> None:
         node.leads = False
-        node.failures.note(CommandFailed(7, "taken"))
+        node.failures.record(CommandFailed(7, "taken"))
         await until(lambda: node.suspected)
-        node.failures.note(CommandFailed(8, "taken"))
+        node.failures.record(CommandFailed(8, "taken"))
         await until(lambda: len(node.suspected) == 2)
         assert node.proposed == 0
         node.leads = True

@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from service.agent.membership import bootstrap
-from service.agent.membership.bootstrap import VERSION, Bootstrap, Hello, Outside, Search
+from service.agent.membership.bootstrap import VERSION, Bootstrap, Hello, NotAMember, Search
 from service.agent.membership.identity import FORMAT, Cluster, Identity
 from tests.support.agent.forming_world import NAME, World
 
@@ -72,7 +72,7 @@ def empty(name: str, **changes: Any) -> Hello:
 
 def outcome(
     *answers: dict[str, Hello | None], disk: set[str] | None = None, votes: bool = True
-) -> Cluster | Outside | str:
+) -> Cluster | NotAMember | str:
     """What the node ``a`` with ``expect=1`` finds, or what it waits for.
 
     :param answers: the addresses in DNS with their responses, for one attempt after the other.
@@ -89,7 +89,7 @@ def outcome(
             raise TimeoutError
         return 200, msgspec.json.encode(listed[address])
 
-    async def attempt() -> Cluster | Outside | str:
+    async def attempt() -> Cluster | NotAMember | str:
         task = asyncio.create_task(node.find())
         for _ in range(100):
             await asyncio.sleep(0)
@@ -141,7 +141,7 @@ def test_a_node_joins_only_its_own_cluster() -> None:
     """Silent and foreign nodes don't prevent joining. A member may lack the setting."""
     foreign = empty("c", discover="other:1", cluster=THEIRS)
     listed = {"b": empty("b", discover="", cluster=OURS), "c": foreign, "d": None}
-    assert outcome(listed) == Outside("ours", ("b",))
+    assert outcome(listed) == NotAMember("ours", ("b",))
 
 
 def test_a_learner_neither_forms_nor_blocks_a_cluster() -> None:

@@ -243,12 +243,12 @@ def test_malformed_peer_request_is_refused() -> None:
             b'{"operation":{"type":"\xff"}}',
             b'{"x":' + b"[" * 100_000,
         ):
-            status, answer = await world.members[follower].answer_peer(body)
+            status, answer = await world.members[follower].handle_peer(body)
             assert (status, ask.kind_of(msgspec.json.decode(answer))) == (400, ask.MALFORMED)
         envelope = msgspec.json.encode(
             Envelope(msgspec.Raw(ask.encode(ask.Members())), forwarded=True)
         )
-        status, answer = await world.members[follower].answer_peer(envelope)
+        status, answer = await world.members[follower].handle_peer(envelope)
         assert (status, ask.kind_of(msgspec.json.decode(answer))) == (503, ask.NO_LEADER)
         status, local = await world.ask(follower, ask.Members(stale=True))
         assert (status, {member["match_index"] for member in local["members"]}) == (200, {None})
@@ -432,8 +432,8 @@ def test_a_stopped_server_rejects_requests(monkeypatch: pytest.MonkeyPatch) -> N
         monkeypatch.setattr(member_requests, "PATIENCE_SECONDS", 0)
         await world.servers["a"].stop()
         members = world.members["a"]
-        status, body = await members.answer_peer(b'{"operation": {"type": "members"}}')
+        status, body = await members.handle_peer(b'{"operation": {"type": "members"}}')
         assert (status, ask.NO_LEADER.encode() in body) == (503, True)
-        assert kind(await members.answer(ask.encode(ask.Members()), forwarded=True)) == "no-leader"
+        assert kind(await members.handle(ask.encode(ask.Members()), forwarded=True)) == "no-leader"
 
     run(scenario)

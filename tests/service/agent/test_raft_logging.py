@@ -65,7 +65,7 @@ def test_a_raft_problem_stays_a_warning_for_ten_minutes(trouble: Observation, wo
     now = [60.0]
     events = RaftEventLog(lambda: now[0])
     for observation in (trouble, trouble, LeaderChanged("n2", 2)):
-        events.note(observation, Configuration())
+        events.record(observation, Configuration())
     now[0] += 599
     [warning] = events.warnings
     assert warning.startswith("at 00:01:00 UTC ")

@@ -109,7 +109,9 @@ def test_a_repaired_node_remembers_its_cluster(directory: Path) -> None:
     """Otherwise it would form a second cluster if DNS listed only the node itself."""
     alone = {"KVORUM_INITIAL_CLUSTER": "", "KVORUM_DISCOVER": "nodes", "KVORUM_EXPECT": "1"}
     heal(directory, LOG_DAMAGE, Peers(), KVORUM_PEER_ADVERTISE="h1:8300", **alone)
-    assert returning.load(directory) == returning.WayBack("c1", ["h1:8300", "h2:8300", "h3:8300"])
+    assert returning.load(directory) == returning.RejoinInfo(
+        "c1", ["h1:8300", "h2:8300", "h3:8300"]
+    )
 
 
 @pytest.mark.parametrize(

@@ -41,7 +41,7 @@ def test_only_a_write_with_an_idempotency_key_is_sent_again(
 
     async def scenario(node: Node) -> None:
         members = Configuration(voters=(Member("i1", "node1", "a:1"),))
-        node.raft_log.note(LeaderChanged(term=1, leader="i1"), members)
+        node.raft_log.record(LeaderChanged(term=1, leader="i1"), members)
         node.serve()
         node.ask(protocol.Propose([1, 2], [codec.encode(PUT), keyed(since)]))
         node.machine.store.data_index += 50

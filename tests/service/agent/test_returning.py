@@ -169,7 +169,7 @@ def test_a_node_returns_only_to_its_own_cluster() -> None:
         a = await settled(cluster.start(cluster.certificate("a"), name="a"))
         b = await cluster.join("b", a)
         assert a.context is not None
-        way = returning.WayBack(a.context.cluster_id, [b.address])
+        way = returning.RejoinInfo(a.context.cluster_id, [b.address])
         await b.operate(ask.Keep(["b"]))
         await a.stop()
         await b.stop()

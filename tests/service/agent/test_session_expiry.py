@@ -190,16 +190,16 @@ def test_postponed_timer_is_due_again_later() -> None:
     """
     deadlines = Deadlines()
     timer = Timer(TimerKind.SESSION, ONE.encode(), 1, SECOND // TTL_FACTOR)
-    deadlines.note(timer, 0.0)
+    deadlines.record(timer, 0.0)
     assert deadlines.due(1.0) == [timer]
     deadlines.put_back(timer, 2.0)
     assert deadlines.due(1.5) == []
     assert deadlines.due(2.0) == [timer]
     deadlines.put_back(timer, 3.0)
-    deadlines.note(timer._replace(index=2), 2.5)
+    deadlines.record(timer._replace(index=2), 2.5)
     assert deadlines.due(3.0) == []
     assert deadlines.due(3.5) == [timer._replace(index=2)]
-    deadlines.note(Timer(TimerKind.SESSION, ONE.encode(), 3, 0), 3.5)
+    deadlines.record(Timer(TimerKind.SESSION, ONE.encode(), 3, 0), 3.5)
     deadlines.put_back(timer, 4.0)
     assert deadlines.due(9.0) == []
 
@@ -208,7 +208,7 @@ def test_timer_set_twice_for_one_entry_keeps_its_deadline() -> None:
     """A timer that is told again with the same entry keeps its time, and comes up once."""
     deadlines = Deadlines()
     timer = Timer(TimerKind.SESSION, ONE.encode(), 1, SECOND // TTL_FACTOR)
-    deadlines.note(timer, 0.0)
+    deadlines.record(timer, 0.0)
     deadlines.replace([timer], 0.5)
     assert deadlines.due(1.0) == [timer]
     assert deadlines.due(9.0) == []

@@ -239,7 +239,7 @@ def test_voters_and_learners_are_asked_for_their_digests(make_node: Callable[[st
             raise ConnectionRefusedError("refused")
         if name == "n4":
             return 200, b"nonsense"
-        return checks(nodes[name], None, cluster_id="c2" if name == "n5" else CLUSTER).answer_peer(
+        return checks(nodes[name], None, cluster_id="c2" if name == "n5" else CLUSTER).handle_peer(
             body
         )
 
@@ -263,7 +263,7 @@ def test_malformed_or_foreign_digest_request_is_refused(node: Node) -> None:
     """
     alone = checks(node, None)
     for body in (b"{}", b'{"cluster_id":"\xff","index":1}', b'{"x":' + b"[" * 100_000):
-        assert alone.answer_peer(body)[0] == 400
-    assert alone.answer_peer(msgspec.json.encode(Question("other", 1)))[0] == 409
+        assert alone.handle_peer(body)[0] == 400
+    assert alone.handle_peer(msgspec.json.encode(Question("other", 1)))[0] == 409
     with pytest.raises(NotLeader):
         asyncio.run(alone.gather(1))

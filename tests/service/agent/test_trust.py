@@ -15,8 +15,8 @@ from raft.core.messages import Heartbeat
 from raft.testing.servers import until
 from raft.transport.codec import encode
 from raft.transport.dialer import Dialer
-from raft.transport.http_answer import Origin
 from raft.transport.http_client import Caller
+from raft.transport.http_response import Origin
 from raft.transport.http_server import HttpServer
 from raft.transport.security import Credential
 from service.agent.integrity import repair, state_comparison
@@ -188,7 +188,7 @@ def test_new_node_distrusts_the_machine_that_it_replaces() -> None:
     async def scenario(cluster: AgentCluster) -> None:
         a, _, c = await cluster.form("a", "b", "c")
         await c.stop()
-        view = trust.View({"c": "c"}, (10**9, 10**9), number=10**9)
+        view = trust.TrustView({"c": "c"}, (10**9, 10**9), number=10**9)
         old = await liar(c, {"members": [], "view": view})
         new = cluster.start(cluster.unpack(cluster.invite("c", a.address)))
         try:
@@ -205,13 +205,13 @@ def test_a_node_knows_revoked_keys_without_its_log(monkeypatch: pytest.MonkeyPat
     """A removed member can't allow a repair. A removed node also refuses strangers."""
     monkeypatch.setattr(repair, "PAUSE_SECONDS", 0.05)
     responses: list[str] = []
-    usual = repair.Repair._judge
+    usual = repair.Repair._objection
 
     def judge(*arguments: Any) -> str:
         responses.append(usual(*arguments))
         return responses[-1]
 
-    monkeypatch.setattr(repair.Repair, "_judge", judge)
+    monkeypatch.setattr(repair.Repair, "_objection", judge)
 
     async def scenario(cluster: AgentCluster) -> None:
         a, b = await cluster.form("a", "b")
@@ -272,8 +272,8 @@ def test_requests_of_unknown_peers_share_one_member_lookup() -> None:
         changes = member_requests_of(a.server, a._call)
         body = msgspec.json.encode(membership.Envelope(msgspec.Raw(ask.encode(ask.Members()))))
         origin = Origin(False, (), Credential(("x",)))
-        with mock.patch.object(changes, "answer", wraps=changes.answer) as answer:
-            replies = await asyncio.gather(*(changes.answer_peer(body, origin) for _ in range(20)))
+        with mock.patch.object(changes, "handle", wraps=changes.handle) as answer:
+            replies = await asyncio.gather(*(changes.handle_peer(body, origin) for _ in range(20)))
         assert ({status for status, _ in replies}, answer.call_count) == ({200}, 1)
 
     run(scenario)

@@ -27,7 +27,7 @@ def page() -> Iterator[LeasePage]:
 def commit(page: LeasePage, *notes: tuple[int, bytes | None]) -> None:
     """Note entries and tell that the last one is committed."""
     for index, key in notes:
-        page.note(index, key)
+        page.record(index, key)
     page.publish(FAR, notes[-1][0])
 
 
@@ -163,9 +163,9 @@ def test_required_index_is_never_too_low_during_an_update(page: LeasePage) -> No
     """
     view = LeaseView(page.path)
     commit(page, (1, b"a"), (2, None))
-    page.note(3, b"a")
+    page.record(3, b"a")
     assert (view.index(), view.index(A), view.index(B)) == (2, 3, 2)
-    page.note(4, None)
+    page.record(4, None)
     assert (view.index(), view.index(A), view.index(B)) == (2, 3, 2)
 
 

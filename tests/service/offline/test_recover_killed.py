@@ -50,7 +50,7 @@ def _recover(directory: Path, steps: int) -> None:
     recovery.execute(plan(directory, NEW_CLUSTER))
 
 
-def plan(directory: Path, cluster_id: str) -> recovery.Plan:
+def plan(directory: Path, cluster_id: str) -> recovery.RecoveryPlan:
     """A recovery that leaves entry 4 out."""
     return recovery.plan(
         inspect(directory),

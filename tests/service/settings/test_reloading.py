@@ -90,7 +90,7 @@ def test_each_setting_is_reloadable_or_needs_a_restart(row: Setting) -> None:
     if row.reloadable:
         assert len(changes(old, new)) == 1
         live = ReloadableSettings(old)
-        live.take(reloadable_values(new))
+        live.update(reloadable_values(new))
         assert live.now == new
     else:
         with pytest.raises(SettingsInvalid, match=row.name):
@@ -102,7 +102,7 @@ def test_reload_swaps_the_settings_object_atomically() -> None:
     live = ReloadableSettings(load(ENVIRON))
     held = live.now
     logging.getLogger().setLevel(logging.INFO)
-    live.take({"log_level": "error", "raft_heartbeat_ms": 60})
+    live.update({"log_level": "error", "raft_heartbeat_ms": 60})
     assert (held.log_level, held.raft_heartbeat_ms) == ("info", 100)
     assert (live.now.log_level, live.now.raft_heartbeat_ms) == ("error", 60)
     assert logging.getLogger().level == logging.ERROR

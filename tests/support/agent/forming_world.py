@@ -9,7 +9,7 @@ from collections.abc import Collection
 from dataclasses import dataclass, field
 from random import Random
 
-from service.agent.membership.bootstrap import Bootstrap, Outside, Search
+from service.agent.membership.bootstrap import Bootstrap, NotAMember, Search
 from service.agent.membership.identity import FORMAT, Cluster, Identity
 
 NAME = "nodes:8300"
@@ -116,7 +116,7 @@ class World:
         pod.node = pod.task = None
 
     async def _run(self, pod: Pod, node: Bootstrap) -> None:
-        while isinstance(found := await node.find(), Outside):
+        while isinstance(found := await node.find(), NotAMember):
             pod.outside = found.cluster_id
         await asyncio.sleep(0)  # a crash here loses the record
         pod.disk.record = node.cluster = found
@@ -134,7 +134,7 @@ class World:
         node = next((p.node for p in self.pods if p.node and p.address == request.address), None)
         is_lost = lossy and self._random.random() < 0.03
         if request.response is None and node is not None and not is_lost:
-            request.response = await node.answer(b"")
+            request.response = await node.handle_peer(b"")
             return
         self._requests.remove(request)
         if request.done.done():

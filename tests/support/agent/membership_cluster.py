@@ -56,7 +56,7 @@ class MembershipCluster:
 
     def _serve(self, name: str) -> MemberRequests:
         made = member_requests_of(self.servers[name], self.call, lambda: self.required_level)
-        self.at[name, member_requests.PATH] = made.answer_peer
+        self.at[name, member_requests.PATH] = made.handle_peer
         self.introduce(Hello(VERSION, name, name, [], Cluster(OURS, [])), name)
         return made
 
@@ -94,7 +94,7 @@ class MembershipCluster:
 
     async def ask(self, name: str, operation: ask.Operation) -> ask.Reply:
         """Ask the membership of a server."""
-        return await self.members[name].answer(ask.encode(operation))
+        return await self.members[name].handle(ask.encode(operation))
 
 
 def run(scenario: Callable[[MembershipCluster], Coroutine[Any, Any, None]]) -> None:

@@ -8,7 +8,7 @@ from raft.core.messages import Heartbeat
 from raft.testing.contracts.transport_doubles import CLUSTER, Recorder
 from raft.transport.codec import encode
 from raft.transport.http import HttpTransport
-from raft.transport.http_answer import Origin
+from raft.transport.http_response import Origin
 from raft.transport.http_server import MESSAGES_PATH, HttpServer
 from raft.transport.limits import HttpLimits
 

@@ -11,7 +11,7 @@ import msgspec
 
 from service.process.memory_limit import memory_advice
 
-ARGV = (sys.executable, "-P", "-m", "service.features.backup.schedule.making")
+ARGV = (sys.executable, "-P", "-m", "service.features.backup.schedule.worker")
 SECONDS_MAX = 3_600.0
 KILL_SECONDS = 2.0
 

@@ -43,7 +43,7 @@ def store(connection: Connection, ledger: Ledger) -> None:
     connection.execute("INSERT OR REPLACE INTO backups VALUES (1, ?, ?, ?, ?, ?)", ledger)
 
 
-def note_restore(connection: Connection, index: int) -> None:
+def record_restore(connection: Connection, index: int) -> None:
     """Forget the last good backup, because it has the data that a restore has replaced."""
     connection.execute("UPDATE backups SET place = '', name = ''")
     connection.execute("REPLACE INTO table_indexes VALUES ('restores', ?)", (index,))

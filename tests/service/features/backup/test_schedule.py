@@ -28,7 +28,8 @@ from service.domain.commands import (
 from service.errors import SettingsInvalid
 from service.features.backup import tasks
 from service.features.backup.restore import rehearse
-from service.features.backup.schedule import job, making
+from service.features.backup.schedule import job
+from service.features.backup.schedule import worker as backup_worker
 from service.features.backup.schedule.job import Job, Outcome
 from service.features.backup.schedule.retention import surplus
 from service.settings import load, rules
@@ -167,7 +168,7 @@ def wanted(node: Node, tmp_path: Path) -> Job:
     """A job for a state with one good backup, and with a later change."""
     node.apply(RaiseLevel(4), KvPut(b"a", b"1"))
     made = Job(str(node.directory), CLUSTER_ID, str(tmp_path / "backups"), "last=1", True)
-    assert making.back_up(made).failure == ""
+    assert backup_worker.back_up(made).failure == ""
     node.apply(KvPut(b"b", b"2"))
     return made
 
@@ -183,7 +184,7 @@ def test_a_good_backup_replaces_the_old_one(wanted: Job) -> None:
     foreign = old.replace(TAG, "f" * 12) + ".partial"
     for name in (old + ".partial", foreign):
         (place / name).touch()
-    outcome = making.back_up(wanted)
+    outcome = backup_worker.back_up(wanted)
     assert names(wanted) == [outcome.name, foreign]
     assert [one.keys for one in backups_among(names(wanted))] == [2]
     modes = [stat.S_IMODE(path.stat().st_mode) for path in (place, place / outcome.name)]
@@ -209,8 +210,8 @@ def _refused(*_arguments: object) -> None:
     [
         ((shutil, "copyfileobj", _full), "No space left on device"),
         ((shutil, "copyfileobj", _lossy), "was read back with other content"),
-        ((making, "check_archive", _refused), "a restore would refuse the archive"),
-        ((making, "RESERVE_BYTES", 10**18), "MB of free space"),
+        ((backup_worker, "check_archive", _refused), "a restore would refuse the archive"),
+        ((backup_worker, "RESERVE_BYTES", 10**18), "MB of free space"),
     ],
 )
 def test_a_failed_backup_changes_nothing(
@@ -219,7 +220,7 @@ def test_a_failed_backup_changes_nothing(
     """The old backup stays, and no new file does."""
     before = names(wanted)
     monkeypatch.setattr(*fault)
-    outcome = making.back_up(wanted)
+    outcome = backup_worker.back_up(wanted)
     assert (outcome.name, names(wanted)) == ("", before)
     assert failure in outcome.failure
 
@@ -229,7 +230,7 @@ def test_backup_succeeds_even_if_removing_old_ones_fails(
 ) -> None:
     """The failure is reported, too."""
     monkeypatch.setattr(Directory, "remove", lambda self, _name: self.store("a/b", None))
-    outcome = making.back_up(wanted)
+    outcome = backup_worker.back_up(wanted)
     assert outcome.name in names(wanted)
     assert "old ones remain" in outcome.failure
 

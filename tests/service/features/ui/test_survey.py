@@ -10,7 +10,7 @@ import pytest
 from raft.core.messages import Heartbeat, ProposeRequest, VoteResponse
 from raft.core.model import Configuration, Member
 from service.features.ui import journal, raft_events, survey
-from service.features.ui.journal import Journal, View
+from service.features.ui.journal import ClusterView, Journal
 from service.features.ui.model import STEPS_KEPT, Event, Served, Vitals
 from service.features.ui.raft_events import EventLog, Recorder
 from service.ipc.traffic import Traffic
@@ -64,7 +64,7 @@ def test_survey_merges_messages_and_traffic_without_duplicates(
     surveyor = survey.Surveyor(node, "http://a")
 
     async def ask(cluster_id: str) -> tuple[int, bytes]:
-        return surveyor.answer_peer(msgspec.json.encode(survey.Request(cluster_id, "b", 1, 0)))
+        return surveyor.handle_peer(msgspec.json.encode(survey.Request(cluster_id, "b", 1, 0)))
 
     assert asyncio.run(ask("another"))[0] == 409
     asyncio.run(ask("c1"))
@@ -90,19 +90,19 @@ def test_a_response_of_version_1_is_understood() -> None:
 def test_journals_tell_of_an_outage_once() -> None:
     """A short election is no outage. A change that two nodes have noticed appears once."""
     a, b = Journal("a", 0), Journal("b", 1)
-    well = View("b", 1, frozenset("abc"))
+    well = ClusterView("b", 1, frozenset("abc"))
     for second, view, observers in [
         (1, well, (a, b)),
         (2, well._replace(leader=None), (a, b)),
         (3, well._replace(term=2), (a, b)),
         (4, well._replace(term=2, unreachable=frozenset("c")), (a, b)),
-        (5, View(None, 2, well.members, frozenset("c")), (a,)),
-        (9, View(), (a,)),
-        (65, View("a", 3, well.members), (a, b)),
-        (99, View("a", 3, frozenset("ab")), (a, b)),
+        (5, ClusterView(None, 2, well.members, frozenset("c")), (a,)),
+        (9, ClusterView(), (a,)),
+        (65, ClusterView("a", 3, well.members), (a, b)),
+        (99, ClusterView("a", 3, frozenset("ab")), (a, b)),
     ]:
         for one in observers:
-            one.note(view, second * 1000)
+            one.record(view, second * 1000)
     merged = journal.merge(a.events(99_000) + b.events(99_000))
     assert [(one.at_ms // 1000, one.kind, one.node, one.details) for one in merged] == [
         (0, "started", "a", {}),
@@ -121,7 +121,7 @@ def test_a_journal_is_bounded() -> None:
     """A journal has only the newest events, and none that is older than a day."""
     kept = Journal("a", 0)
     for term in range(1, 1_001):
-        kept.note(View("a", term, frozenset("a")), term)
+        kept.record(ClusterView("a", term, frozenset("a")), term)
     assert len(kept.events(1_000)) == journal.EVENTS_KEPT
     assert [event.term for event in kept.events(journal.KEPT_MS + 999)] == [1_000]
 

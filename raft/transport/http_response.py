@@ -6,12 +6,12 @@ from typing import NamedTuple
 
 from raft.transport.security import Credential
 
-Answer = tuple[int, bytes]
+ResponseTuple = tuple[int, bytes]
 """A response: status and body."""
 
 OK = HTTPStatus.OK
 """For code that runs for each message: Python 3.11 needs a call to look up a member of an enum."""
-NO_CONTENT: Answer = (HTTPStatus.NO_CONTENT, b"")
+NO_CONTENT: ResponseTuple = (HTTPStatus.NO_CONTENT, b"")
 
 
 class Pending:
@@ -19,16 +19,16 @@ class Pending:
     connection has ended by then, the response is discarded.
     """
 
-    __slots__ = ("_settled", "answer")
+    __slots__ = ("_settled", "response")
 
     def __init__(self) -> None:
-        self.answer: Answer | None = None
+        self.response: ResponseTuple | None = None
         self._settled: Callable[[], None] | None = None
 
     @property
     def is_open(self) -> bool:
         """Whether the connection still waits for the response."""
-        return self.answer is None
+        return self.response is None
 
     def attach(self, settled: Callable[[], None]) -> None:
         """Set the function to call when the response is available."""
@@ -36,8 +36,8 @@ class Pending:
 
     def settle(self, status: int, body: bytes) -> None:
         """Provide the response. Further calls have no effect."""
-        if self.answer is None:
-            self.answer = (status, body)
+        if self.response is None:
+            self.response = (status, body)
             if self._settled is not None:
                 self._settled()
 
@@ -46,8 +46,8 @@ class Origin(NamedTuple):
     """What the server knows about the sender of a request.
 
     :ivar takes_messages: whether the client accepts Raft messages in the response.
-    :ivar names: the names under which the client counts as a member. Empty for a stranger, and None
-        for a connection without TLS.
+    :ivar names: the names under which the client counts as a member. Empty for a non-member, and
+        None for a connection without TLS.
     :ivar credential: what the client has proved; None for a connection without TLS.
     """
 
@@ -56,7 +56,7 @@ class Origin(NamedTuple):
     credential: Credential | None = None
 
     @property
-    def is_stranger(self) -> bool:
+    def is_non_member(self) -> bool:
         """Whether the client has a valid certificate, but is not a member."""
         return self.names == ()
 
@@ -65,11 +65,11 @@ PLAIN = Origin()
 """The origin of a request without TLS, from a client that accepts no messages."""
 
 
-Route = Callable[[bytes, Origin], Awaitable[Answer]]
+Route = Callable[[bytes, Origin], Awaitable[ResponseTuple]]
 """An asynchronous route: takes the body and the origin of a request, and returns the response.
 Later requests on the same connection wait until the response is there.
 """
-SyncRoute = Callable[[bytes, Origin], Answer | Pending]
+SyncRoute = Callable[[bytes, Origin], ResponseTuple | Pending]
 """A synchronous route: takes the body and the origin of a request, and returns the response, or a
 :class:`Pending` if the response comes later.
 """
