@@ -19,7 +19,7 @@ else:
         public = import_module("raft.public")
         if name == "__all__":
             return [one for one in dir(public) if not one.startswith("_")]
-        return getattr(public, name)
+        return globals().get(name) or getattr(public, name)  # the import has added the submodules
 
     def __dir__() -> list[str]:
         return [*globals(), *__getattr__("__all__")]
