@@ -13,7 +13,7 @@ from raft.runtime.transfers import Transfer
 Answer = TypeVar("Answer")
 
 
-async def result_of(
+async def result(
     future: "asyncio.Future[Answer]", waiter: Batch | Read | Transfer | None
 ) -> Answer:
     """Wait for the answer to a request. If the caller is cancelled, the request is dropped."""

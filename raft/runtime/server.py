@@ -27,7 +27,7 @@ from raft.ports.storage import LogStore, SnapshotSource, SnapshotStore, StableSt
 from raft.ports.transport import Transport
 from raft.runtime import handover
 from raft.runtime.admission import Precede, check_transport, none_before
-from raft.runtime.awaitables import resolver, result_of, unless_stopped
+from raft.runtime.awaitables import resolver, result, unless_stopped
 from raft.runtime.callbacks import Observers, call, ignore
 from raft.runtime.disk import DiskStatistics
 from raft.runtime.driver import Driver
@@ -290,7 +290,7 @@ class RaftServer:
         is cancelled after that, the outcome is unknown.
         """
         future: asyncio.Future[tuple[bytes, ...]] = asyncio.get_running_loop().create_future()
-        return await result_of(
+        return await result(
             future, self.driver.requests.propose(list(commands), resolver(future), within)
         )
 
@@ -309,7 +309,7 @@ class RaftServer:
         :raises Rejected: when no leader confirmed the read in time.
         """
         future: asyncio.Future[int] = asyncio.get_running_loop().create_future()
-        return await result_of(
+        return await result(
             future, self.driver.requests.read(resolver(future), within, lease=lease)
         )
 
@@ -366,7 +366,7 @@ class RaftServer:
         :raises OutcomeUnknown: when the change may have taken effect, or may still take effect.
         """
         future: asyncio.Future[tuple[bytes, ...]] = asyncio.get_running_loop().create_future()
-        await result_of(future, self.driver.requests.change(wanted, resolver(future), within, seen))
+        await result(future, self.driver.requests.change(wanted, resolver(future), within, seen))
 
     def know(self, addresses: Mapping[NodeId, str], *, verified: bool = False) -> None:
         """Give the node the addresses of other servers, as ``host:port``. A server that joins needs
@@ -396,9 +396,7 @@ class RaftServer:
             over.
         """
         future: asyncio.Future[NodeId] = asyncio.get_running_loop().create_future()
-        return await result_of(
-            future, self.driver.requests.transfer(target, resolver(future), within)
-        )
+        return await result(future, self.driver.requests.transfer(target, resolver(future), within))
 
     def reconfigure(self, config: RaftConfig) -> tuple[str, ...]:
         """Change settings without a restart. :data:`raft.config.RELOADABLE` lists the settings that

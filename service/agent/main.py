@@ -40,6 +40,7 @@ from service.agent.integrity.failed_commands import FailedCommands
 from service.agent.integrity.full_disk import MIB, ROOM_BYTES, DiskSpace
 from service.agent.integrity.repair import Repair, RepairRefused, prepare_return
 from service.agent.integrity.state_comparison import StateComparison
+from service.agent.integrity.stores import Stores, open_stores
 from service.agent.machine import ObservedMachine
 from service.agent.membership import (
     bootstrap,
@@ -57,7 +58,6 @@ from service.agent.node_context import NodeContext
 from service.agent.raft_lifecycle import DATA_DIRECTORY, LISTENER, RaftLifecycle
 from service.agent.reloading import Reloading
 from service.agent.report import WorkerMetrics, create_report
-from service.agent.stores import Stores, open_stores
 from service.agent.tasks.acl_switch import AclSwitch
 from service.agent.worker_requests import WorkerRequests
 from service.errors import SettingsInvalid

@@ -15,10 +15,10 @@ from raft.errors import StorageCorrupt, StorageFailed
 from raft.storage.sqlite import SqliteLog
 from service.agent.integrity import quarantine, repair
 from service.agent.integrity.repair import REPAIRS_MAX, Repair, RepairRefused
+from service.agent.integrity.stores import open_stores
 from service.agent.machine import StateCorrupt
 from service.agent.membership import identity, returning
 from service.agent.membership.identity import Cluster, FormedMember
-from service.agent.stores import open_stores
 from service.features.state import REGISTRY
 from service.settings import load
 
