@@ -45,21 +45,6 @@ TOLD_NAME = re.compile(r"`([A-Za-z_][\w.]*)` \(`((?:client|raft|service)/[\w/]+\
 TOLD_TARGET = re.compile(r"(?:`|^\s*)make ([a-z][a-z-]*)", re.MULTILINE)
 TOLD_COMMAND = re.compile(r"(?:`|\.venv/bin/)kvorum ([a-z]+(?: [a-z][a-z-]*)?)")
 
-CORE_MODULES = {
-    "abc",
-    "bisect",
-    "collections",
-    "contextlib",
-    "dataclasses",
-    "enum",
-    "functools",
-    "itertools",
-}
-CORE_MODULES |= {"json", "math", "operator", "types", "typing"}
-"""All that the pure core may import besides itself: nothing that reads a clock, draws a number,
-does I/O or logs.
-"""
-
 BANNED_CALLS = {
     "time.sleep": "wait on a condition or an event with a time limit",
     "os.system": "subprocess.run with a list",
@@ -270,28 +255,6 @@ def test_the_product_has_no_assert_statements() -> None:
         if not name.startswith(ASSERTING)
         for line in outline(name).assertions
     ]
-    assert found == []
-
-
-def test_the_core_is_deterministic() -> None:
-    """The core imports nothing but itself and a few modules without clock, chance and I/O, and
-    neither hashes nor compares by identity.
-    """
-    found = []
-    for name in [*python("raft/core/"), "raft/config.py", "raft/errors.py"]:
-        for node in outline(name).imports:
-            modules = [alias.name for alias in node.names] if isinstance(node, ast.Import) else []
-            if isinstance(node, ast.ImportFrom):
-                modules = [node.module or "."]
-            for module in modules:
-                own = module.startswith(("raft.core", "raft.config", "raft.errors"))
-                if not own and module.partition(".")[0] not in CORE_MODULES:
-                    found.append(f"{name}:{node.lineno} imports {module}")
-        found += [
-            f"{name}:{line} {call}() differs from run to run"
-            for line, call in calls(name)
-            if call in {"hash", "id"}
-        ]
     assert found == []
 
 

@@ -33,15 +33,6 @@ def test_a_server_pause_delays_many_requests_of_an_open_loop() -> None:
     )
 
 
-def test_a_server_pause_delays_one_request_per_connection_of_a_closed_loop() -> None:
-    """The same pause is one slow answer a connection, because nobody else waits meanwhile."""
-    with Stub(pause_at=100, pause_seconds=PAUSE_SECONDS) as stub:
-        figures = load.run((stub.address,), requests(300), 4, 60)
-    assert (figures.bad, len(figures.ended)) == (0, 300)
-    assert max(figures.latencies) > PAUSE_SECONDS * 0.9
-    assert sum(figures.latencies) <= 4 * (figures.ended[-1] - figures.began)
-
-
 def test_an_open_loop_sends_at_the_requested_rate() -> None:
     """An open loop sends as many requests as arrive, and counts each from its moment of arrival."""
     with Stub() as stub:

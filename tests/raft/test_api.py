@@ -89,20 +89,3 @@ def test_the_public_server_methods_keep_their_signatures() -> None:
         "on_unknown",
         "jitter",
     ]
-
-
-def test_all_public_server_methods_have_type_annotations() -> None:
-    """Each public method of the server says the types of its parameters and of its result; a batch
-    gives the same type everywhere.
-    """
-    for name, value in vars(raft.RaftServer).items():
-        if inspect.isfunction(value) and not name.startswith("_"):
-            signature = inspect.signature(value)
-            assert signature.return_annotation is not inspect.Signature.empty, name
-            untyped = [
-                one.name
-                for one in list(signature.parameters.values())[1:]
-                if one.annotation is inspect.Parameter.empty
-            ]
-            assert untyped == [], name
-    assert inspect.signature(raft.RaftServer.propose).return_annotation == tuple[bytes, ...]

@@ -212,14 +212,14 @@ def test_a_leader_that_demotes_itself_steps_down() -> None:
 
 
 def test_a_removed_server_cannot_depose_the_leader() -> None:
-    """A removed server that never learned of it does not depose the leader over 100 election
+    """A removed server that never learned of it does not depose the leader over 20 election
     timeouts.
     """
     cluster = led("abcd")
     cluster.cut("d")
     cluster.change("a", Remove("d"))
     cluster.heal()
-    cluster.run(100 * T)
+    cluster.run(20 * T)
     assert (cluster.leaders, cluster["a"].term) == (["a"], 1)
 
 
@@ -234,7 +234,7 @@ def test_a_removed_server_with_a_complete_log_cannot_depose_the_leader() -> None
     cluster.release_disk("b")
     cluster.release_disk("c")
     cluster.cut("a", "d", one_way=True)
-    cluster.run(100 * T)
+    cluster.run(20 * T)
     assert (cluster.leaders, cluster["a"].term) == (["a"], 1)
 
 

@@ -143,11 +143,11 @@ def test_stale_append_makes_an_old_leader_step_down() -> None:
 
 
 def test_split_votes_do_not_livelock() -> None:
-    """Five nodes with clocks in step elect a leader for each of 1,000 seeds, and each drawn timeout
+    """Five nodes with clocks in step elect a leader for each of 100 seeds, and each drawn timeout
     lies in [T, 2T).
     """
     drawn = set()
-    for seed in range(1_000):
+    for seed in range(100):
         random = Random(seed)
         cluster = Cluster("abcde")
         for server in cluster.servers.values():

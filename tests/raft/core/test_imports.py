@@ -9,7 +9,8 @@ import raft.core
 
 ALLOWED = {"collections", "collections.abc", "dataclasses", "enum", "json", "typing"}
 OWN = ("raft.core", "raft.config", "raft.errors")
-FILES = sorted(Path(raft.core.__path__[0]).glob("*.py"))
+CORE = Path(raft.core.__path__[0])
+FILES = [*sorted(CORE.glob("*.py")), CORE.parent / "config.py", CORE.parent / "errors.py"]
 
 
 def imported(file: Path) -> set[str]:
@@ -30,12 +31,6 @@ def test_the_core_imports_only_allowed_modules(file: Path) -> None:
     """
     foreign = {name for name in imported(file) if name not in ALLOWED and not name.startswith(OWN)}
     assert foreign == set()
-
-
-def test_the_quorum_module_imports_only_the_standard_library() -> None:
-    """The arithmetic stands alone."""
-    (file,) = [file for file in FILES if file.stem == "quorum"]
-    assert imported(file) <= ALLOWED
 
 
 @pytest.mark.parametrize("file", FILES, ids=lambda file: file.stem)

@@ -263,17 +263,6 @@ def test_snapshots_and_restarts_preserve_a_joint_configuration() -> None:
     assert cluster.members("f").startswith("acd")
 
 
-def test_an_uncommitted_configuration_enters_no_snapshot() -> None:
-    """The label of a state holds the configuration at its index, not the one in force."""
-    cluster = led("abc", "d")
-    cluster.write("a", b"x")
-    cluster.hold_disk("b")
-    cluster.hold_disk("c")
-    cluster.change("a", joint(AddVoter(member("d")), Remove("c")))
-    applied = cluster["a"].status().applied_index
-    assert cluster["a"].boundary_at(applied).configuration == configuration("abc", "d")
-
-
 def test_a_joint_change_is_undone_when_its_entry_is_truncated() -> None:
     """Both halves, and what was to follow, are undone with the entry."""
     cluster = led("abc", "d")

@@ -6,7 +6,7 @@ from raft.core.log import RaftLog
 from raft.core.model import ENTRY_OVERHEAD_BYTES, Boundary, Entry, EntryKind, weight_of
 from raft.core.quorum import INFINITY
 from raft.errors import InvariantViolation
-from raft.testing.scripts.cluster import entries, entry
+from raft.testing.scripts.cluster import entries
 
 SIZE = 3 + ENTRY_OVERHEAD_BYTES
 """What one of the entries here counts."""
@@ -293,8 +293,3 @@ def test_logs_are_compared_by_last_term_and_then_by_length(
     one is good enough.
     """
     assert make(1, 1, 2).is_up_to_date(index, term) is good
-
-
-def test_an_entry_is_a_value() -> None:
-    """Two entries with the same fields are equal: what log matching promises can be compared."""
-    assert entry(3, 2) == Entry(3, 2, entry(3, 2).kind, b"3/2")

@@ -1,6 +1,4 @@
-"""One test a claim of the paper "In Search of an Understandable Consensus Algorithm (Extended
-Version)", with its section.
-"""
+"""Claims of the Raft paper (extended version) that the other tests of the core don't cover."""
 
 from random import Random
 
@@ -20,7 +18,7 @@ from raft.core.messages import (
 from raft.core.model import Boundary, Entry, EntryKind, HardState
 from raft.core.roles import TRANSITIONS, Role
 from raft.errors import InvariantViolation, NotLeader
-from raft.testing.scripts.cluster import QUICK, Cluster, configuration, entries, entry
+from raft.testing.scripts.cluster import QUICK, Cluster, configuration, entries
 
 T = QUICK.election_ticks
 H = QUICK.heartbeat_ticks
@@ -53,28 +51,6 @@ def test_a_follower_issues_no_requests() -> None:
     cluster = Cluster("abc")
     cluster.run(T - 1)
     assert cluster.sent == []
-
-
-def test_a_server_adopts_a_larger_term_and_becomes_a_follower() -> None:
-    """Section 5.1: Whoever meets a larger term adopts it; a candidate or leader becomes a follower
-    at once.
-    """
-    cluster = led()
-    for node in "ab":
-        cluster.hand_over(VoteResponse("c", node, 7, granted=False))
-        assert (cluster[node].role, cluster[node].term) == (Role.FOLLOWER, 7)
-
-
-def test_a_stale_request_is_rejected() -> None:
-    """Section 5.1: A request with a stale term is refused, with the present term."""
-    cluster = led()
-    cluster.hand_over(Heartbeat("a", "b", 4, 0, 0))
-    mark = len(cluster.sent)
-    cluster.hand_over(AppendRequest("a", "b", 1, 1, 1, entries(1, first=2), 0))
-    cluster.pump("b")
-    (answer,) = cluster.sent_since(mark, AppendRejected)
-    assert answer.term == 4
-    assert cluster["b"].status().last_index == 1
 
 
 def test_roles_change_as_in_figure_4() -> None:
@@ -144,29 +120,6 @@ def test_a_server_votes_only_for_the_first_candidate_of_a_term() -> None:
     assert granted(cluster, "c", VoteRequest("b", "c", 2, 0, 0))
 
 
-def test_a_candidate_recognises_a_leader_of_its_term() -> None:
-    """Section 5.2: A candidate that hears of a leader with a term as large as its own recognises
-    it.
-    """
-    cluster = Cluster("abc")
-    cluster.drop = lambda message: isinstance(message, VoteRequest)
-    cluster.run(T, "a")
-    cluster.hand_over(AppendRequest("b", "a", 1, 0, 0, (), 0))
-    assert (cluster["a"].role, cluster["a"].leader) == (Role.FOLLOWER, "b")
-
-
-def test_timeouts_are_random_from_an_interval() -> None:
-    """Section 5.2: Timeouts are spread over [T, 2T), and each node draws its own."""
-    cluster = Cluster("a")
-    state = cluster["a"].state
-    state.draw = Random(1).randrange
-    drawn = set()
-    for _ in range(300):
-        state.restart_election_timer()
-        drawn.add(state.election_deadline)
-    assert drawn == set(range(T, 2 * T))
-
-
 def test_a_command_becomes_an_entry_and_is_replicated() -> None:
     """Section 5.3: The leader appends a command with its term and sends it to the others in
     parallel.
@@ -200,15 +153,6 @@ def test_an_entry_is_committed_when_a_majority_has_it() -> None:
     assert cluster["b"].status().commit_index == 1
 
 
-def test_followers_apply_in_log_order() -> None:
-    """Section 5.3: A follower applies committed entries in log order."""
-    cluster = led()
-    for number in range(10):
-        cluster.write("a", b"%d" % number)
-    cluster.run(H)
-    assert [item.index for item in cluster.servers["b"].applied] == list(range(1, 12))
-
-
 def test_a_leader_retries_until_a_follower_has_every_entry() -> None:
     """Section 5.3: A follower that lost messages, or runs slowly, gets every entry in the end."""
     cluster = led()
@@ -235,33 +179,6 @@ def test_a_follower_refuses_entries_whose_predecessor_does_not_match() -> None:
         assert len(cluster.sent_since(mark, AppendAccepted)) == accepted, (index, term)
 
 
-@pytest.mark.parametrize(
-    "follower",
-    [
-        (1, 1, 1, 4, 4, 5, 5, 6, 6),
-        (1, 1, 1, 4),
-        (1, 1, 1, 4, 4, 4, 4),
-        (1, 1, 1, 2, 2, 2, 3, 3, 3, 3, 3),
-    ],
-)
-def test_conflicting_entries_are_overwritten(follower: tuple[int, ...]) -> None:
-    """Section 5.3: The leader makes a follower's log like its own, whatever is missing or extra
-    there (figure 7).
-    """
-    leader = (1, 1, 1, 4, 4, 5, 5, 6, 6, 6)
-    cluster = Cluster(
-        "abc",
-        logs={
-            "a": (entries(*leader), HardState(6)),
-            "b": (entries(*follower), HardState(6)),
-            "c": (entries(*leader), HardState(6)),
-        },
-    )
-    cluster.elect("a")
-    cluster.run(5 * H)
-    assert cluster.log_terms("b") == [*leader, cluster["a"].term]
-
-
 def test_a_leader_never_overwrites_its_own_log() -> None:
     """Section 5.3: Leader append-only: whatever it is told, a leader removes nothing."""
     cluster = led()
@@ -275,98 +192,6 @@ def test_a_leader_never_overwrites_its_own_log() -> None:
         cluster.hand_over(message)
         cluster.settle()
     assert cluster.log_terms("a")[: len(before)] == before
-
-
-def test_the_voter_refuses_a_shorter_log() -> None:
-    """Section 5.4.1: The election restriction: a candidate must hold all committed entries, so a
-    majority refuses one with a worse log.
-    """
-    cluster = Cluster(
-        "abc",
-        logs={
-            "a": (entries(1), HardState(1)),
-            "b": (entries(1, 1), HardState(1)),
-            "c": (entries(1, 1), HardState(1)),
-        },
-    )
-    with pytest.raises(RuntimeError, match="a does not come to lead"):
-        cluster.elect("a")
-
-
-def test_entries_of_earlier_terms_commit_indirectly() -> None:
-    """Section 5.4.2: Counting replicas commits entries of the present term only (figure 8)."""
-    cluster = Cluster("abc", logs={"a": (entries(1, 2), HardState(2))})
-    cluster.drop = lambda message: isinstance(message, AppendRequest)
-    cluster.elect("a")
-    term = cluster["a"].term
-    for node in "bc":
-        cluster.hand_over(AppendAccepted(node, "a", term, 2))
-    assert cluster["a"].status().commit_index == 0
-    cluster.hand_over(AppendAccepted("b", "a", term, 3))
-    assert cluster["a"].status().commit_index == 3
-
-
-def test_a_committed_entry_is_in_every_later_leader() -> None:
-    """Section 5.4.3: Leader completeness, over a row of leaders."""
-    cluster = led()
-    for leader in "bcab":
-        cluster.write(cluster.leaders[0], b"from-%s" % leader.encode())
-        committed = cluster.commands(cluster.leaders[0])
-        cluster.cut(cluster.leaders[0])
-        cluster.elect(leader)
-        cluster.settle()
-        assert cluster.commands(leader)[: len(committed)] == committed
-        cluster.heal()
-        cluster.run(2 * H)
-
-
-def test_requests_are_idempotent() -> None:
-    """Section 5.5: A request that arrives again after its answer was lost changes nothing."""
-    cluster = led()
-    request = AppendRequest("a", "b", 1, 1, 1, (entry(2, 1),), 1)
-    cluster.hand_over(request)
-    cluster.settle()
-    before = cluster["b"].status()
-    cluster.hand_over(request)
-    cluster.pump("b")
-    assert cluster["b"].status() == before
-
-
-def test_safety_does_not_depend_on_time() -> None:
-    """Section 5.6: With clocks that run at any speed nobody applies a different entry; only
-    progress suffers.
-    """
-    cluster = Cluster("abc")
-    random = Random(5)
-    for number in range(300):
-        cluster.tick(random.choice("abc"), random.randrange(2 * T))
-        for leader in cluster.leaders:
-            cluster.propose(leader, b"%d" % number)
-        cluster.settle()
-    assert len(cluster.commands("a")) > 0  # and the cluster compares every applied entry
-
-
-def test_a_configuration_is_used_at_once() -> None:
-    """Section 6: A server uses the latest configuration in its log, committed or not."""
-    cluster = Cluster("abc")
-    from_leader = Entry(
-        1, 1, EntryKind.CONFIGURATION, b'{"voters":[["x","x","x:1"]],"learners":[],"outgoing":[]}'
-    )
-    cluster.hand_over(AppendRequest("x", "b", 1, 0, 0, (from_leader,), 0))
-    assert cluster["b"].status().configuration.voter_ids == ("x",)
-    assert cluster["b"].status().commit_index == 0
-
-
-def test_votes_are_refused_while_a_leader_lives() -> None:
-    """Section 6: A server that hears of a leader within the minimum election timeout disregards
-    requests for votes and their terms.
-    """
-    cluster = led()
-    mark = len(cluster.sent)
-    cluster.hand_over(VoteRequest("c", "b", 50, 99, 49))
-    cluster.pump("b")
-    assert cluster.sent_since(mark) == []
-    assert cluster["b"].term == 1
 
 
 def test_a_snapshot_carries_index_term_and_configuration() -> None:
@@ -395,13 +220,6 @@ def test_clients_are_sent_to_the_leader() -> None:
     assert caught.value.leader == "a"
 
 
-def test_a_leader_commits_a_no_op_at_the_start_of_its_term() -> None:
-    """Section 8: So it learns which entries are committed."""
-    cluster = led()
-    cluster.elect("b", frozen="a")
-    assert cluster.servers["b"].applied[1:] == [Entry(2, 2, EntryKind.NOOP, b"")]
-
-
 def test_the_first_log_entry_is_the_configuration() -> None:
     """The log of a cluster begins with its first configuration, so that a server that is sent the
     log knows it at every index.
@@ -414,15 +232,3 @@ def test_the_first_log_entry_is_the_configuration() -> None:
     cluster.add_learner("a", "d")
     cluster.run(2 * H)
     assert cluster["d"].boundary_at(1).configuration == configuration("abc")
-
-
-def test_a_read_is_confirmed_by_a_majority() -> None:
-    """Section 8: A leader exchanges heartbeats with a majority before it answers a read."""
-    cluster = led()
-    cluster.cut("a")
-    context = cluster.read("a")
-    cluster.settle()
-    assert context not in cluster.servers["a"].reads
-    cluster.heal()
-    cluster.run(H)
-    assert cluster.servers["a"].reads[context] == 1

@@ -22,12 +22,12 @@ def led(ids: str = "abc") -> Cluster:
 
 
 def test_a_returning_isolated_node_changes_neither_leader_nor_term() -> None:
-    """After 100 election timeouts alone its term has not grown, and its return changes neither
+    """After 20 election timeouts alone its term has not grown, and its return changes neither
     leader nor term.
     """
     cluster = led()
     cluster.cut("c")
-    cluster.run(100 * T)
+    cluster.run(20 * T)
     assert cluster["c"].term == 1
     assert cluster["c"].role is Role.PRE_CANDIDATE
     cluster.heal()

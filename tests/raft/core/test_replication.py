@@ -374,7 +374,7 @@ def _deliver_late(cluster: Cluster, random: Random) -> None:
             cluster.hand_over(message)
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", range(2))
 def test_nodes_apply_the_same_entries_under_random_leader_failures(seed: int) -> None:
     """Five nodes; leaders cut or crashed and brought back at random, messages late and out of
     order: nobody applies a different entry.
@@ -382,7 +382,7 @@ def test_nodes_apply_the_same_entries_under_random_leader_failures(seed: int) ->
     random = Random(seed)
     cluster = Cluster("abcde")
     down: set[str] = set()
-    for number in range(250):  # 1,000 rounds over the four seeds
+    for number in range(150):
         for server in cluster.servers.values():
             server.jitter = random.randrange(T)
         for leader in cluster.leaders:

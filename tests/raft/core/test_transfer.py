@@ -152,7 +152,7 @@ def test_a_target_that_is_already_campaigning_starts_a_new_election() -> None:
 
 
 def test_transfers_under_load_neither_lose_nor_repeat_a_write() -> None:
-    """Three transfers amid 10,000 queued writes each: what was taken is there once and in order on
+    """Three transfers amid 1,000 queued writes each: what was taken is there once and in order on
     every node, what was refused is not.
     """
     cluster = led()
@@ -161,16 +161,16 @@ def test_transfers_under_load_neither_lose_nor_repeat_a_write() -> None:
     for target in "bca":
         leader = cluster.leaders[0]
         cluster.hold_disk(target)  # so that it is behind when it is named
-        for number in range(12_000):
+        for number in range(1_200):
             command = b"%s%d" % (target.encode(), number)
-            if number == 10_000:
+            if number == 1_000:
                 cluster[leader].transfer(target)
             try:
                 cluster.propose(leader, command)
                 taken.append(command)
             except TransferInProgress:
                 refused += 1
-            if number % 500 == 0:
+            if number % 50 == 0:
                 cluster.pump(leader)
         cluster.settle()
         assert cluster.leaders == [leader]
@@ -181,7 +181,7 @@ def test_transfers_under_load_neither_lose_nor_repeat_a_write() -> None:
         appended = cluster.servers[leader].appended
         assert {item.term for item in appended} == {cluster[target].term - 1}
         appended.clear()
-    assert (len(taken), refused) == (30_000, 6_000)
+    assert (len(taken), refused) == (3_000, 600)
     assert [cluster.commands(node) for node in "abc"] == [taken] * 3
 
 

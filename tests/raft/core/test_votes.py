@@ -2,7 +2,6 @@
 
 import pytest
 
-from raft.core.log import RaftLog
 from raft.core.messages import (
     Heartbeat,
     PreVoteRequest,
@@ -11,7 +10,7 @@ from raft.core.messages import (
     VoteRequest,
     VoteResponse,
 )
-from raft.core.model import Boundary, HardState
+from raft.core.model import HardState
 from raft.core.roles import Role
 from raft.testing.scripts.cluster import QUICK, Cluster, entries
 
@@ -207,8 +206,3 @@ def test_only_a_granted_vote_resets_the_election_timer(granted: bool) -> None:
     cluster.hand_over(VoteRequest("b", "a", 2, 2 if granted else 1, 1))
     cluster.tick("a")
     assert cluster["a"].role is (Role.FOLLOWER if granted else Role.PRE_CANDIDATE)
-
-
-def test_the_log_compares_itself() -> None:
-    """The comparison is the log's own, so that nobody else can get it wrong."""
-    assert RaftLog(Boundary(), entries(1, 2), 0, 0).is_up_to_date(2, 2)

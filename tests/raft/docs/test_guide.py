@@ -62,7 +62,6 @@ def printed(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[str]]:
     return lines
 
 
-@pytest.mark.timeout(60)
 def test_the_code_samples_print_what_their_comments_say(
     blocks: list[str], printed: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

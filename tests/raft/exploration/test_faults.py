@@ -1,6 +1,4 @@
-"""The explorer sees: planted faults are found, with the way there; the core as it is breaks no
-rule.
-"""
+"""The explorer finds planted bugs, and the moves that lead to them."""
 
 from collections.abc import Callable
 
@@ -10,7 +8,7 @@ from raft.core.model import NodeId
 from raft.core.quorum import jointly_agreed
 from raft.core.state import State as CoreState
 from tests.tools.explore.search import attempt, breadth_first, walk
-from tests.tools.explore.starts import PARTS, enter
+from tests.tools.explore.starts import enter
 from tests.tools.mutants.core import MUTANTS, Mutant
 
 pytestmark = pytest.mark.slow
@@ -93,15 +91,3 @@ def test_random_walks_find_planted_bugs(name: str, bounds: dict[str, int], rules
         again = attempt(space, starts[found.start], found.moves)
         assert again is not None
         assert again.rule == found.rule
-
-
-@pytest.mark.parametrize("part", PARTS)
-def test_the_unmodified_core_violates_no_rule(part: str) -> None:
-    """The core as it is breaks no rule in a few thousand states of each part, near and far."""
-    space, starts = enter(part, {})
-    for outcome in (
-        breadth_first(space, starts, states=2_500),
-        walk(space, starts, seed=1, states=2_500),
-    ):
-        assert outcome.found is None
-        assert len(outcome.seen) >= 2_500

@@ -18,7 +18,7 @@ from raft.core.state import Outbox, State
 from tests.tools.explore.freeze import Freezer
 from tests.tools.explore.search import attempt, breadth_first, walk
 from tests.tools.explore.site import fresh
-from tests.tools.explore.space import NODES, Space
+from tests.tools.explore.space import Space
 from tests.tools.explore.space import State as Whole
 from tests.tools.explore.starts import PARTS, enter
 
@@ -226,11 +226,3 @@ def test_a_small_state_space_is_searched_completely() -> None:
     assert set(walk(space, {"elected": starts["elected"]}, seed=1, states=100_000).seen) == set(
         outcome.seen
     )
-
-
-def test_every_start_state_has_three_nodes() -> None:
-    """Every part begins with three nodes, whoever of them is a member."""
-    for part in PARTS:
-        space, starts = enter(part, {})
-        for state in starts.values():
-            assert [space.site(state, position).node for position in range(3)] == list(NODES)

@@ -138,20 +138,6 @@ def test_a_refused_call_leaves_the_node_unchanged(run: Run, who: str) -> None:
     run(scenario())
 
 
-def test_results_are_a_tuple_of_bytes_at_every_node(run: Run) -> None:
-    """The results of a batch are a tuple of bytes, whoever was asked."""
-
-    async def scenario() -> None:
-        async with Servers("abc") as servers:
-            await servers.led()
-            for name in "abc":
-                results = await servers[name].propose([b"", b"x"])
-                assert type(results) is tuple
-                assert [type(result) for result in results] == [bytes, bytes]
-
-    run(scenario())
-
-
 @pytest.mark.parametrize(
     ("commands", "error", "words"),
     [

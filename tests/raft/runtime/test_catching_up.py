@@ -86,7 +86,7 @@ def test_the_leader_compacts_its_log_if_a_snapshot_transfer_takes_too_long(run: 
         async with Servers("abc", config=SHORT_LOG, keeps=True) as servers:
             commands: list[bytes] = []
             leader, late = await installing(servers, commands)
-            for _ in range(10):
+            for _ in range(HELD_FACTOR + 2):
                 await write(servers, leader, commands, 20)
                 status = servers[leader].status()
                 assert (

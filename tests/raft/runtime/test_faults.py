@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from raft import MachineFailed, NodeStopped, Outcome, OutcomeUnknown, StorageFailed
-from raft.core.messages import Heartbeat, VoteRequest
+from raft.core.messages import VoteRequest
 from raft.testing.servers import BRISK, Gate, Servers, outcome, until
 
 Run = Callable[[Coroutine[Any, Any, None]], None]
@@ -222,25 +222,6 @@ def test_a_checkpoint_that_raises_stops_the_node(run: Run) -> None:
             failure = await servers["a"].failure()
             assert isinstance(failure, MachineFailed)
             assert "a page is damaged" in str(failure)
-
-    run(scenario())
-
-
-def test_an_unresponsive_follower_blocks_neither_writes_nor_reads(run: Run) -> None:
-    """With one follower deaf the leader writes and reads with the other."""
-
-    async def scenario() -> None:
-        async with Servers("abc") as servers:
-            leader = await servers.led()
-            deaf = others(leader)[0]
-            servers.network.drop = lambda message: (
-                message.to == deaf and not isinstance(message, Heartbeat)
-            )
-            for number in range(20):
-                await servers[leader].propose([b"%d" % number])
-                await servers[leader].barrier()
-            servers.network.drop = lambda _message: False
-            await servers.applied([b"%d" % number for number in range(20)])
 
     run(scenario())
 

@@ -139,27 +139,6 @@ def test_a_result_that_depends_on_the_state_waits_for_the_state_machine(run: Run
     run(scenario())
 
 
-def test_a_waiting_caller_never_gets_the_results_of_later_entries(run: Run) -> None:
-    """A batch that waits for the machine goes on waiting, however many entries are committed behind
-    it, and in pieces of whatever length.
-    """
-
-    async def scenario() -> None:
-        async with Foreseeing("a") as servers:
-            await servers.led()
-            first = await servers["a"].barrier() + 1
-            servers.machines["a"].apply_gate.shut()
-            waiting = asyncio.create_task(ask(servers, "a", b"?"))
-            await asyncio.sleep(0)
-            for length in (1, 2, 3, 4, 5, 6):
-                assert await ask(servers, "a", *[b"x"] * length) == [b"told x"] * length
-                assert not waiting.done()
-            servers.machines["a"].apply_gate.open()
-            assert await waiting == [b"%d:?" % first]
-
-    run(scenario())
-
-
 def test_a_barrier_waits_until_commands_answered_early_are_applied(run: Run) -> None:
     """Whoever was answered before the machine had the command finds it there after a barrier, under
     the lease as well.

@@ -93,7 +93,7 @@ def test_a_change_based_on_an_outdated_configuration_is_refused(run: Run) -> Non
     run(scenario())
 
 
-def test_the_measure_callback_gets_the_durations_of_operations(run: Run) -> None:
+def test_the_measure_callback_gets_the_durations_of_operations() -> None:
     """An application that keeps metrics is called with the duration of each write, batch and
     proposal.
     """
@@ -109,4 +109,4 @@ def test_the_measure_callback_gets_the_durations_of_operations(run: Run) -> None
         await server.stop()
         assert all(value >= 0 for value in seconds.values())
 
-    run(scenario())
+    asyncio.run(scenario())  # durations need a clock that skips no time

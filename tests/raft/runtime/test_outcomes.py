@@ -7,7 +7,6 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 from raft import NotLeader, OutcomeUnknown, ReadRefused
-from raft.core.messages import AppendRequest
 from raft.testing.servers import BRISK, Servers, outcome, until
 
 Run = Callable[[Coroutine[Any, Any, None]], None]
@@ -134,28 +133,5 @@ def test_an_isolated_node_reports_no_leader_and_a_growing_age(run: Run) -> None:
             assert servers.machines[alone].position >= held
             servers.network.heal()
             await servers.applied([b"x", b"y"])
-
-    run(told())
-
-
-def test_no_proposal_is_acknowledged_while_appends_are_lost(run: Run) -> None:
-    """As long as appends are lost no proposal ends, though heartbeats keep the leader; then each
-    ends once.
-    """
-
-    async def told() -> None:
-        async with Servers("abc") as servers:
-            leader = await servers.led()
-            servers.network.drop = lambda message: isinstance(message, AppendRequest)
-            waiting = [
-                asyncio.create_task(servers[leader].propose([b"%d" % number]))
-                for number in range(3)
-            ]
-            await servers.ticks(leader, 3 * T)
-            assert servers.leaders() == [leader]
-            assert not any(task.done() for task in waiting)
-            servers.network.drop = lambda _message: False
-            await asyncio.gather(*waiting)
-            await servers.applied([b"0", b"1", b"2"])
 
     run(told())

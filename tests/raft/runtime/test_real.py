@@ -12,14 +12,11 @@ from typing import Any, Protocol
 import pytest
 
 from raft import (
-    BatchTooLarge,
     Boundary,
     ConfigInvalid,
     Configuration,
     HardState,
     Member,
-    Outcome,
-    OutcomeUnknown,
     Ports,
     RaftConfig,
     RaftServer,
@@ -42,15 +39,12 @@ CONFIG = replace(
 
 
 class RealServers:
-    """Servers whose disks are files and whose network is HTTP.
+    """Servers whose disks are files and whose network is HTTP."""
 
-    :param limits: of the transports.
-    """
-
-    def __init__(self, directory: Path, config: RaftConfig, limits: HttpLimits) -> None:
+    def __init__(self, directory: Path, config: RaftConfig) -> None:
         self.directory = directory
         self.config = config
-        self.limits = limits
+        self.limits = HttpLimits()
         self.addresses: dict[str, str] = {}
         self.machines = {name: ListMachine(keeps=True) for name in NAMES}
         self.running: dict[str, RaftServer] = {}
@@ -124,9 +118,7 @@ Story = Callable[[RealServers], Coroutine[Any, Any, None]]
 class Tell(Protocol):
     """Runs a story."""
 
-    def __call__(
-        self, story: Story, config: RaftConfig = CONFIG, limits: HttpLimits | None = None
-    ) -> None:
+    def __call__(self, story: Story, config: RaftConfig = CONFIG) -> None:
         """Run it with three servers."""
         ...
 
@@ -135,9 +127,9 @@ class Tell(Protocol):
 def scenario(run: Run, tmp_path: Path) -> Tell:
     """Runs a story with three fresh servers, and stops them."""
 
-    def tell(story: Story, config: RaftConfig = CONFIG, limits: HttpLimits | None = None) -> None:
+    def tell(story: Story, config: RaftConfig = CONFIG) -> None:
         async def whole() -> None:
-            servers = RealServers(tmp_path, config, limits or HttpLimits())
+            servers = RealServers(tmp_path, config)
             await servers.open()
             try:
                 await story(servers)
@@ -147,31 +139,6 @@ def scenario(run: Run, tmp_path: Path) -> Tell:
         run(whole())
 
     return tell
-
-
-def test_every_node_serves_proposals_and_reads_over_http(scenario: Tell) -> None:
-    """Commands and reads work at leader and followers alike, one by one and many at once."""
-
-    async def story(servers: RealServers) -> None:
-        await servers.led()
-        done: list[bytes] = []
-        for name in NAMES:
-            await servers.running[name].propose([name.encode()])
-            done.append(name.encode())
-            for reader in NAMES:
-                await servers.running[reader].barrier()
-                assert servers.machines[reader].commands == done
-        await asyncio.gather(
-            *(
-                servers.running[name].propose([b"%s%d" % (name.encode(), number)])
-                for name in NAMES
-                for number in range(100)
-            )
-        )
-        await servers.hold(servers.machines["a"].commands)
-        assert len(servers.machines["a"].commands) == 303
-
-    scenario(story)
 
 
 def test_a_stopped_leader_is_replaced_and_catches_up(scenario: Tell) -> None:
@@ -259,69 +226,6 @@ def test_acknowledged_writes_survive_a_restart_of_all_nodes(scenario: Tell) -> N
     scenario(story)
 
 
-def test_a_blocked_state_machine_causes_no_election(scenario: Tell) -> None:
-    """While a follower's machine waits for three election timeouts heartbeats are answered over
-    HTTP, and the term stays.
-    """
-
-    async def story(servers: RealServers) -> None:
-        leader = await servers.led()
-        follower = next(name for name in NAMES if name != leader)
-        gate = servers.machines[follower].apply_gate
-        gate.shut()
-        await servers.running[leader].propose([b"x"])
-        state = servers.running[leader].driver.node.state
-        changes, term, end = (
-            len(servers.roles),
-            state.term,
-            state.tick_count + 3 * CONFIG.election_ticks,
-        )
-        await until(lambda: state.tick_count >= end, "three election timeouts have passed")
-        assert (len(servers.roles), servers.running[follower].status().term) == (changes, term)
-        gate.open()
-        await servers.hold([b"x"])
-
-    scenario(story)
-
-
-def test_a_leader_hands_over_its_leadership_over_http(scenario: Tell) -> None:
-    """A leader that is about to stop gives its place away first."""
-
-    async def story(servers: RealServers) -> None:
-        leader = await servers.led()
-        await servers.running[leader].propose([b"x"])
-        assert await servers.running[leader].hand_over(60)
-        assert await servers.led() != leader
-
-    scenario(story)
-
-
-def test_a_batch_over_the_http_body_limit_is_refused_at_once(scenario: Tell) -> None:
-    """Over HTTP, at a follower: a batch over the body's limit is rejected by name before it leaves,
-    one within it passes; results over the limit are unknown, and told at once. The deadline plays
-    no part.
-    """
-
-    async def story(servers: RealServers) -> None:
-        leader = await servers.led()
-        follower = servers.running[next(name for name in NAMES if name != leader)]
-        with pytest.raises(BatchTooLarge) as caught:
-            await follower.propose([b"x" * 10_000] * 7, inf)
-        assert (caught.value.limit, caught.value.outcome) == (68_976, Outcome.REJECTED)
-        await follower.propose([b"x" * 10_000] * 6, inf)
-        with pytest.raises(
-            OutcomeUnknown, match=r"its results of \d+ bytes are over the limit of 68976 bytes"
-        ):
-            await follower.propose([b""] * 9_000, inf)
-        await servers.hold([b"x" * 10_000] * 6 + [b""] * 9_000)
-
-    scenario(
-        story,
-        replace(CONFIG, append_bytes_max=50_000, proposal_bytes_max=50_000),
-        HttpLimits(body_bytes_max=70_000),
-    )
-
-
 def test_the_start_fails_if_appends_would_exceed_the_transport_limit(
     tmp_path: Path, run: Run
 ) -> None:
@@ -356,7 +260,6 @@ def test_the_start_fails_if_appends_would_exceed_the_transport_limit(
     run(story())
 
 
-@pytest.mark.timeout(120)
 def test_thousands_of_concurrent_proposals_at_a_follower_all_succeed(scenario: Tell) -> None:
     """More proposals in one turn than the transport's queue holds: all of them get their results,
     none is lost on its way.

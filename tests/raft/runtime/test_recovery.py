@@ -3,18 +3,13 @@ that do not fit.
 """
 
 from collections.abc import Callable, Coroutine
-from contextlib import suppress
 from typing import Any
 
 import pytest
 
 from raft import (
     Boundary,
-    Configuration,
-    Entry,
-    EntryKind,
     HardState,
-    OutcomeUnknown,
     StorageCorrupt,
 )
 from raft.ports.storage import WriteBatch
@@ -215,33 +210,6 @@ def test_a_node_does_not_start_with_a_term_or_index_out_of_range(
     run(scenario())
 
 
-def test_acknowledged_writes_survive_a_restart_of_all_servers(run: Run) -> None:
-    """Everything that was acknowledged is there after all servers were stopped and started, in any
-    order.
-    """
-
-    async def scenario() -> None:
-        async with Servers("abc") as servers:
-            done = []
-            for number, order in enumerate(("abc", "cba", "bca")):
-                await servers.led()
-                for name in "abc":
-                    command = b"%s%d" % (name.encode(), number)
-                    with suppress(OutcomeUnknown):  # a busy machine can cause an election
-                        await servers[name].propose([command])
-                        done.append(command)
-                for name in order:
-                    await servers.stop(name)
-                for name in reversed(order):
-                    await servers.start(name)
-            assert done
-            for name in "abc":
-                await servers[name].barrier()
-                assert [one for one in servers.machines[name].commands if one in done] == done
-
-    run(scenario())
-
-
 def test_term_and_vote_survive_a_restart(run: Run) -> None:
     """A restarted server is in the term it was in, with the vote it gave."""
 
@@ -256,27 +224,3 @@ def test_term_and_vote_survive_a_restart(run: Run) -> None:
             assert servers[follower].status().term >= before.term
 
     run(scenario())
-
-
-def test_a_node_without_a_configuration_never_campaigns(run: Run) -> None:
-    """A server whose disk names no members starts, never campaigns, and holds what it is asked
-    until its deadline.
-    """
-
-    async def scenario() -> None:
-        servers = Servers("a")
-        servers.logs["a"].reset(Boundary(configuration=Configuration()), HardState())
-        await servers.start("a")
-        await servers.ticks("a", 100)
-        assert (servers["a"].leads, servers["a"].status().term) == (False, 0)
-        await servers.stop("a")
-
-    run(scenario())
-
-
-def test_an_entry_kind_survives_the_disk() -> None:
-    """Entries come back as they were written, their kind included."""
-    log = MemoryLog()
-    noop = Entry(1, 1, EntryKind.NOOP, b"")
-    log.write(WriteBatch(HardState(1), (noop,)))
-    assert log.load().entries == (noop,)

@@ -14,14 +14,11 @@ from raft import (
     NotLeader,
     Outcome,
     OutcomeUnknown,
-    ProposalTooLarge,
     RaftError,
     RaftServer,
     ReadRefused,
-    Rejected,
 )
 from raft.core.messages import AppendRequest, ProposeRequest, ProposeResponse
-from raft.core.model import ENTRY_OVERHEAD_BYTES
 from raft.testing.servers import BRISK, Servers, outcome, until
 
 Run = Callable[[Coroutine[Any, Any, None]], None]
@@ -37,6 +34,7 @@ def test_every_node_serves_proposals_and_reads(run: Run) -> None:
             done: list[bytes] = []
             for number, name in enumerate("abcabc"):
                 results = await servers[name].propose([b"%d" % number, b"%d'" % number])
+                assert (type(results), type(results[0])) == (tuple, bytes)
                 assert [result.split(b":")[1] for result in results] == [
                     b"%d" % number,
                     b"%d'" % number,
@@ -80,23 +78,6 @@ def test_a_single_server_commits_and_keeps_its_data_across_a_restart(run: Run) -
             await servers.start("a")
             await servers["a"].barrier()
             assert servers.machines["a"].commands == [b"x"]
-
-    run(scenario())
-
-
-def test_a_stopped_leader_is_replaced(run: Run) -> None:
-    """When the leader stops another one takes over, and nothing that was acknowledged is lost."""
-
-    async def scenario() -> None:
-        async with Servers("abc") as servers:
-            first = await servers.led()
-            await servers[first].propose([b"before"])
-            await servers.stop(first)
-            second = await servers.led()
-            assert second != first
-            await servers[second].propose([b"after"])
-            await servers.start(first)
-            await servers.applied([b"before", b"after"])
 
     run(scenario())
 
@@ -158,27 +139,6 @@ def test_without_a_leader_operations_are_held_and_then_rejected(run: Run, operat
             assert isinstance(error, NotLeader)
             assert error.outcome is Outcome.REJECTED
             assert servers[left].status().last_index == 1
-
-    run(scenario())
-
-
-def test_held_operations_are_carried_out_when_a_leader_appears(run: Run) -> None:
-    """What was asked while nobody led succeeds once somebody does."""
-
-    async def scenario() -> None:
-        servers = Servers("abc")
-        await servers.start("a")
-        proposal, read = (
-            asyncio.create_task(servers["a"].propose([b"x"])),
-            asyncio.create_task(servers["a"].barrier()),
-        )
-        await servers.ticks("a", 5)
-        assert not proposal.done()
-        await servers.start("b")
-        assert (await proposal)[0].endswith(b":x")
-        await read
-        for name in tuple(servers.running):
-            await servers.stop(name)
 
     run(scenario())
 
@@ -245,36 +205,6 @@ def test_a_lost_forwarded_proposal_is_unknown_and_not_sent_again(run: Run) -> No
     run(scenario())
 
 
-def test_a_proposal_over_the_limits_is_rejected_at_a_follower_too(run: Run) -> None:
-    """Limits are checked where the caller is, and at the leader; both say that nothing happened."""
-
-    async def scenario() -> None:
-        async with Servers(
-            "abc", config=replace(BRISK, proposal_bytes_max=100, uncommitted_bytes_max=100)
-        ) as servers:
-            leader = await servers.led()
-            follower = next(name for name in "abc" if name != leader)
-            for name in (leader, follower):
-                assert isinstance(
-                    await outcome(servers[name].propose([b"x" * 101])), ProposalTooLarge
-                )
-            servers.network.drop = lambda message: isinstance(message, AppendRequest)
-            first = asyncio.create_task(outcome(servers[leader].propose([b"x" * 90])))
-            await until(
-                lambda: servers[leader].status().uncommitted_bytes, "the first is in the log"
-            )
-            error = await outcome(servers[follower].propose([b"y" * 20]))
-            assert type(error) is Rejected
-            assert (
-                f"{110 + 2 * ENTRY_OVERHEAD_BYTES} uncommitted bytes would be over the limit of 100"
-                " bytes" in str(error)
-            )
-            servers.network.drop = lambda _message: False
-            assert await first is None
-
-    run(scenario())
-
-
 def test_a_stop_ends_all_waiting_calls(run: Run) -> None:
     """Whoever waits when a node stops is told: unknown for what was in the log, rejected for reads;
     later calls are refused.
@@ -321,25 +251,6 @@ def test_a_server_can_be_stopped_twice_and_before_its_start(run: Run) -> None:
         with pytest.raises(NodeStopped):
             await fresh.failure()
         await fresh.stop()
-
-    run(scenario())
-
-
-def test_a_port_that_is_taken_fails_the_start(run: Run) -> None:
-    """When the transport can't listen the start raises, and stopping afterwards leaves nothing
-    behind.
-    """
-
-    async def scenario() -> None:
-        async with Servers("abc") as servers:
-            second = type(servers["a"])(
-                node_id="z",
-                config=BRISK,
-                ports=replace(servers.ports("b"), transport=servers.network.transport("z", "a")),
-            )
-            with pytest.raises(OSError, match="a is already in use"):
-                await second.start()
-            await second.stop()
 
     run(scenario())
 

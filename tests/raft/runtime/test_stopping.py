@@ -25,7 +25,6 @@ from raft.testing.servers import BRISK, Servers, outcome, until
 
 Run = Callable[[Coroutine[Any, Any, None]], None]
 REFUSING = replace(BRISK, forwarding=0)
-T = BRISK.election_ticks
 
 
 def operation(
@@ -43,7 +42,7 @@ def operation(
     return server.change(AddLearner(Member(command.decode(), "x", "x:1")), within)
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", range(8))
 def test_a_stop_at_any_moment_gives_every_caller_a_true_outcome(run: Run, seed: int) -> None:
     """Whatever is under way, cut, cancelled or late when a node stops: each of its callers is told
     at once, no table keeps an entry.

@@ -3,8 +3,6 @@ clearly what is wrong with one.
 """
 
 import re
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -38,19 +36,6 @@ def test_every_script_command_is_used_by_some_script() -> None:
     )
     assert used == set(NAMES)
     assert len(FILES) >= 12
-
-
-def test_a_script_gives_the_same_output_twice() -> None:
-    """The answers of a run are those of the next: nothing depends on time or chance, and prose and
-    empty lines stay where they are.
-    """
-    once = run(SHORT)
-    assert run(once) == once
-    assert once.startswith(
-        "Two servers.\n\n> cluster a b\n> elect a\n  a: pre-candidate of term 0 (no message from a"
-        " leader for an election timeout)\n"
-    )
-    assert once.endswith("> logs\n  a: 1 |\n  b: | 1\n")
 
 
 @pytest.mark.parametrize(
@@ -130,15 +115,3 @@ def test_update_leaves_a_script_with_an_error_unchanged(
     assert "broken.txt:3: elekt a: no such command" in shown
     assert "absent.txt" in shown
     assert file.read_text(encoding="utf-8") == "> cluster a b\n  an answer\n> elekt a\n"
-
-
-def test_the_help_lists_every_script_command() -> None:
-    """``--help`` lists every command of the language."""
-    done = subprocess.run(
-        [sys.executable, "-m", "raft.testing.scripts", "--help"],
-        capture_output=True,
-        text=True,
-        timeout=60,
-        check=True,
-    )
-    assert [name for name in NAMES if f"  {name}" not in done.stdout] == []

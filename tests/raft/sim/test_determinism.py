@@ -19,5 +19,4 @@ def test_a_seed_repeats_its_steps_in_another_process() -> None:
         text=True,
     ).splitlines()
     assert sum(" receives " in line for line in lines) > 1_000
-    assert run_seed(12, digest=True).digest not in lines[-1]
-    assert run_seed(11, digest=True).digest in lines[-1]
+    assert lines[-1].split()[-1] == run_seed(11, digest=True).digest

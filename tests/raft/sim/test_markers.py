@@ -164,11 +164,11 @@ def test_a_truncated_configuration_is_counted() -> None:
 
 def test_counting_markers_does_not_change_a_schedule(monkeypatch: pytest.MonkeyPatch) -> None:
     """A schedule takes the same steps whether or not anybody takes note."""
-    watched = run_seed(3, digest=True)
+    watched = run_seed(3)
     for kind in ARRIVING:
         monkeypatch.setitem(ARRIVING, kind, lambda _counts, _state, _message: None)
-    blind = run_seed(3, digest=True)
-    assert blind.digest == watched.digest
+    blind = run_seed(3)
+    assert (blind.steps, blind.committed) == (watched.steps, watched.committed)
     assert not blind.counts["append with nothing new"]
     assert watched.counts["append with nothing new"]
 

@@ -3,7 +3,6 @@
 import pytest
 
 from raft.testing.sim.runner import main
-from raft.testing.sim.world import ScheduleFailed, World
 from tests.tools.mutants.core import MUTANTS, Mutant, hunt
 
 pytestmark = pytest.mark.slow
@@ -59,28 +58,13 @@ def test_the_simulator_finds_each_mutant(mutant: Mutant) -> None:
     assert verdict.rule, f"{mutant.name} survived {verdict.schedules} schedules: {mutant.fault}"
 
 
-def test_a_failed_schedule_prints_its_replay_command() -> None:
-    """What a failing schedule raises names the rule, shows the last steps and gives the command
-    that replays it.
-    """
-    mutant = next(mutant for mutant in MUTANTS if mutant.name == "early replies")
-    with mutant.planted(), pytest.raises(ScheduleFailed) as caught:
-        World(1).run()
-    assert caught.value.rule == "durability"
-    assert "replay: python -m raft.testing.sim --seed 1" in str(caught.value)
-    assert str(caught.value).count("\n") > 20
-
-
-def test_the_command_fails_with_a_violation(capsys: pytest.CaptureFixture[str]) -> None:
-    """The exit status is 1 when a schedule failed, and the seeds are listed."""
-    mutant = next(mutant for mutant in MUTANTS if mutant.name == "early replies")
-    with mutant.planted():
-        assert main(["--start", "1", "--count", "2"]) == 1
-    assert "failed: python -m raft.testing.sim --seed 1" in capsys.readouterr().out
-
-
-def test_the_core_works_again_after_a_mutant_is_removed() -> None:
-    """The core is whole again after a hunt."""
-    with MUTANTS[0].planted():
-        pass
-    assert World(1).run().committed > 0
+def test_a_violation_fails_the_command_and_prints_how_to_replay_it(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    """The output names the rule, and shows the last steps."""
+    with next(mutant for mutant in MUTANTS if mutant.name == "early replies").planted():
+        assert main(["--start", "1", "--count", "1"]) == 1
+    output = capsys.readouterr().out
+    assert "durability" in output
+    assert output.count("\n") > 20
+    assert "replay: python -m raft.testing.sim --seed 1" in output

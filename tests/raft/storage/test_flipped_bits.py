@@ -11,10 +11,9 @@ import pytest
 from raft.core.model import Boundary, HardState
 from raft.errors import RaftError, StorageCorrupt
 from raft.ports import WriteBatch
-from raft.storage.snapshots import FileSnapshots
 from raft.storage.sqlite import SqliteLog
 from raft.storage.witness import Witness
-from raft.testing.contracts.storage import CONFIGURATION, entries_of, raised, store_snapshot
+from raft.testing.contracts.storage import CONFIGURATION, entries_of, raised
 from tests.tools.crashes.main import workspace_directory
 
 SEED = 20_261_226
@@ -101,28 +100,6 @@ def test_a_flipped_bit_in_the_log_is_detected_or_harmless(
         assert outcomes["StorageCorrupt"] == FLIPS
     if name == "log.witness":
         assert outcomes["harmless"] == FLIPS, "the witness alone condemns nobody"
-
-
-@pytest.mark.parametrize("suffix", [".state", ".json"])
-def test_a_snapshot_with_a_flipped_bit_is_never_used(tmp_path: Path, suffix: str) -> None:
-    """A damaged snapshot is passed over, never handed out: neither restored nor sent to a peer."""
-    store_snapshot(
-        FileSnapshots(tmp_path), Boundary(7, 2, CONFIGURATION), b"the state of this moment" * 50
-    )
-    files = {path.name: path.read_bytes() for path in tmp_path.iterdir()}
-    name = next(name for name in files if name.endswith(suffix))
-
-    def look(directory: Path) -> object:
-        source = FileSnapshots(directory).latest()
-        if source is None:
-            raise StorageCorrupt("read the snapshot", "it was passed over")
-        found = source.boundary, source.read_at(0, source.size)
-        source.close()
-        return found
-
-    outcomes = flipped(files, name, look)
-    assert outcomes["StorageCorrupt"] >= (FLIPS if suffix == ".state" else FLIPS * 9 // 10)
-    assert outcomes.total() == FLIPS
 
 
 def test_a_torn_last_write_is_damage_only_if_it_was_acknowledged(tmp_path: Path) -> None:

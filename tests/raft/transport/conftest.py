@@ -229,6 +229,12 @@ def single() -> Callable[..., Coroutine[Any, Any, tuple[HttpTransport, Recorder]
     return single_node
 
 
+@pytest.fixture(autouse=True)
+def _cheap_debugging(monkeypatch: pytest.MonkeyPatch) -> None:
+    """In debug mode, asyncio records a stack for each callback. One frame costs much less."""
+    monkeypatch.setattr(asyncio.constants, "DEBUG_STACK_DEPTH", 1)
+
+
 @pytest.fixture(params=[None, uvloop.new_event_loop], ids=["asyncio", "uvloop"])
 def run(request: pytest.FixtureRequest) -> Callable[[Awaitable[None]], None]:
     """Runs a scenario on either event loop."""

@@ -43,7 +43,7 @@ from tests.support.transport.random_messages import (
 )
 
 MIB = 1024 * 1024
-RELAXED = settings(deadline=None)  # the machine may be busy
+RELAXED = settings(deadline=None, max_examples=50)  # the program fuzz-cluster tries many more
 
 
 def body_of(
@@ -157,31 +157,13 @@ def test_truncated_bodies_are_refused(message: Message, data: st.DataObject) -> 
 
 
 @given(st.binary(max_size=300))
-@settings(RELAXED, max_examples=300)
+@RELAXED
 def test_garbage_is_refused(body: bytes) -> None:
     """Random bytes never decode and never raise anything but a refusal."""
     with pytest.raises(MessageRefused):
         accept(body)
     with pytest.raises(MessageRefused):
         decode_piece(body, CLUSTER, TO, MIB)
-
-
-@given(messages, st.data())
-@settings(RELAXED, max_examples=300)
-def test_a_body_with_a_changed_byte_is_refused_or_decodes_to_valid_messages(
-    message: Message, data: st.DataObject
-) -> None:
-    """A body with one changed byte is refused or decodes to legal messages; no other error gets
-    out.
-    """
-    body = bytearray(encode(CLUSTER, [message]))
-    body[data.draw(st.integers(0, len(body) - 1))] = data.draw(st.integers(0, 255))
-    try:
-        decoded = accept(bytes(body))
-    except MessageRefused:
-        return
-    assert all(type(found) in KINDS.values() for found in decoded)
-    assert accept(encode(CLUSTER, decoded)) == decoded
 
 
 @st.composite
@@ -213,7 +195,7 @@ def damages(draw: st.DrawFn) -> Callable[[bytes], bytes]:
 
 
 @given(st.lists(messages, min_size=1, max_size=4), st.lists(damages(), min_size=1, max_size=5))
-@settings(RELAXED, max_examples=200)
+@settings(RELAXED, max_examples=100)
 def test_a_damaged_frame_is_refused_or_decodes_to_valid_messages(
     batch: list[Message], accidents: list[Callable[[bytes], bytes]]
 ) -> None:
@@ -234,7 +216,7 @@ def test_a_damaged_frame_is_refused_or_decodes_to_valid_messages(
 
 
 @given(install_snapshots(), st.binary(max_size=100), st.lists(damages(), min_size=1, max_size=5))
-@settings(RELAXED, max_examples=120)
+@RELAXED
 def test_a_damaged_snapshot_piece_is_refused_or_still_valid(
     message: InstallSnapshot, data: bytes, accidents: list[Callable[[bytes], bytes]]
 ) -> None:
@@ -253,7 +235,7 @@ def test_a_damaged_snapshot_piece_is_refused_or_still_valid(
 
 
 @given(st.lists(messages, min_size=1, max_size=3), st.lists(damages(), max_size=3))
-@settings(RELAXED, max_examples=120)
+@RELAXED
 def test_the_transport_answers_any_frame_without_raising(
     batch: list[Message], accidents: list[Callable[[bytes], bytes]]
 ) -> None:
@@ -284,7 +266,6 @@ def test_the_transport_answers_any_frame_without_raising(
     assert accidents or tuple(handed) == tuple(batch)
 
 
-@pytest.mark.timeout(30)
 @pytest.mark.parametrize(
     "head",
     [

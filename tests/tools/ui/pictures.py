@@ -1,8 +1,7 @@
-"""Takes screenshots of every page of the web UI, and measures the UI: ``python -m tests.tools
-ui-pictures``.
+"""Takes screenshots of every page of the web UI: ``python -m tests.tools ui-pictures``.
 
 Each page is shown light and dark, 390 and 1,440 pixels wide, and axe examines it. The program fails
-if a tab notices a fault. It only prints its measurements.
+if a tab notices a fault.
 """
 
 import argparse
@@ -21,7 +20,6 @@ from tests.support.many_keys import add_many_keys
 from tests.support.ui.fleet import Fleet
 from tests.support.ui.shop import DATABASE, KEYS, MANAGEMENT, WITH_ACL, Api
 from tests.support.ui.tab import Tab, chromium
-from tests.tools.ui import timings
 
 SETTINGS = WITH_ACL | {"KVORUM_START_COMMAND": "docker compose start NODE"}
 KEY = "shop/prod/database"
@@ -209,7 +207,8 @@ def editing(camera: Camera, api: Api) -> None:
 
 def pause_at_a_vote(tab: Tab, leader: str, kill: Callable[[], object]) -> None:
     """Kill the leader, and pause the open live page in the election that follows."""
-    timings.election(tab, kill)
+    kill()
+    tab.sees("wins the election", ".stage")
     tab.sees(f"{leader} stops", ".milestones")
     tab.page.locator(".events button", has_text=" votes for ").first.click()
     tab.sees("my vote", ".ring")
@@ -250,7 +249,7 @@ def tour(camera: Camera, cluster: Cluster, keys: int) -> None:
     past(api, cluster.nodes[-1])
     session = api.lock("billing/leader", "invoice-worker-1")
     api.lock("warehouse/stocktaking", "nightly-stocktaking")
-    timings.first_load(camera.tab)
+    camera.tab.open("")
     with customers(api):
         limited(camera, api)
         for name, address in (PAGES | {"session": f"locks/{session}"}).items():
@@ -266,9 +265,7 @@ def tour(camera: Camera, cluster: Cluster, keys: int) -> None:
         for node in cluster.nodes:
             add_many_keys(node.data_dir, keys)
         cluster.start_all()
-        for address in ("keys/", "keys/warehouse/", f"keys/carts/?from=cart-{keys // 2:07}"):
-            timings.folder(camera.tab, address)
-        camera.take("keys-million")
+        camera.take("keys-million", f"keys/carts/?from=cart-{keys // 2:07}")
         camera.take("overview-million", "")
 
 
