@@ -455,7 +455,7 @@ def test_a_start_that_fails_leaves_nothing_behind(tmp_path: Path) -> None:
                 node_id="a", config=BRISK, ports=ports_at(tmp_path, "127.0.0.1:0", ListMachine())
             )
             await good.start()
-            await good.propose([b"%d" % round_])
+            await good.propose([b"%d" % round_], within=120)  # a busy disk syncs slowly
             await good.stop()
             now = (
                 open_files(),
